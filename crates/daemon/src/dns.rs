@@ -23,7 +23,7 @@ use std::time::Duration;
 use anyhow::Context;
 use linux::datagrams::ServerSocket;
 use names::upstream::Condition;
-use names::{Change, Hostname};
+use names::{Hostname, ZoneChange};
 use report::health::{self, Kind};
 use tokio::sync::mpsc;
 
@@ -157,7 +157,7 @@ pub struct Dns {
 pub fn start(
     options: Option<DnsOptions>,
     sockets: Option<Sockets>,
-    known: Vec<Change>,
+    known: Vec<ZoneChange>,
     host: &HostOptions,
     tasks: &Tasks,
 ) -> anyhow::Result<(Option<Dns>, NamesReader)> {
@@ -175,7 +175,7 @@ impl Dns {
     fn start(
         options: DnsOptions,
         sockets: Option<Sockets>,
-        known: Vec<Change>,
+        known: Vec<ZoneChange>,
         bridges: [String; 2],
         tasks: &Tasks,
     ) -> anyhow::Result<Self> {
@@ -270,7 +270,7 @@ impl Dns {
     /// Returns the upstream resolvers in use.
     fn upstream(&self) -> Vec<String> {
         let all = self.shown().upstream.into_iter();
-        let used = all.filter(|(_, condition)| *condition != Condition::LeadsBack);
+        let used = all.filter(|(_, condition)| *condition != Condition::ForwardingLoop);
         used.map(|(address, _)| name_of(address)).collect()
     }
 
@@ -278,7 +278,7 @@ impl Dns {
     pub fn conditions(&self) -> Vec<health::Condition> {
         let shown = self.shown();
         let loops = shown.upstream.iter();
-        let loops = loops.filter(|(_, condition)| *condition == Condition::LeadsBack);
+        let loops = loops.filter(|(_, condition)| *condition == Condition::ForwardingLoop);
         let loops = loops.map(|(address, _)| {
             let (server, file) = (name_of(*address), self.options.resolv_conf.display());
             format!(

@@ -18,7 +18,7 @@ use host::{
 };
 use linux::bridge::BridgeError;
 use linux::firewall::Services;
-use linux::kernel::{ChangeError, Kernel, Ports, Surroundings};
+use linux::kernel::{ApplyError, FirewallInputs, Kernel, Ports};
 use linux::netlink::{LinkError, LinkKind, PORTS_MAX};
 use linux::sandbox_reconcile::Containers;
 use report::health::{Condition, Kind};
@@ -93,7 +93,7 @@ pub enum HostError {
         /// The resource.
         resource: Resource,
         /// The underlying error.
-        cause: ChangeError,
+        cause: ApplyError,
     },
     /// A network namespace could not be used.
     #[error(transparent)]
@@ -151,7 +151,7 @@ impl HostError {
 }
 
 /// A resource and the result of repairing it.
-type Mended = (Resource, Result<(), ChangeError>);
+type Mended = (Resource, Result<(), ApplyError>);
 
 /// The host's current health conditions, shared with status readers.
 #[derive(Debug, Clone, Default)]
@@ -262,7 +262,7 @@ impl Host {
             inside: (clock::now(), false),
             plugged: news::Sender::default(),
         };
-        if !linux::inherited::is_borrowed() {
+        if !linux::inherited::is_handover_pending() {
             host.set_up()?;
         }
         Ok(host)
@@ -311,16 +311,16 @@ impl Host {
 
     /// Runs one reconcile pass and applies the repairs that are due. Returns each repaired resource with its result.
     fn mend(&mut self, firewall: bool) -> Result<Vec<Mended>, LinkError> {
-        self.desired.containers = self.containers.given();
-        let observed = self.kernel.look(&self.desired, firewall)?;
+        self.desired.containers = self.containers.desired();
+        let observed = self.kernel.observe(&self.desired, firewall)?;
         self.tell_plugged(&observed);
         self.note_bridges(&observed);
         self.kernel.pin_docker_mac(&observed);
         let found = differences(&self.desired, &observed);
         let mut done = Vec::new();
-        for repair in self.reconciler.handle_look(found, clock::now()) {
+        for repair in self.reconciler.handle_scan(found, clock::now()) {
             let result = self.kernel.apply(&self.desired, &repair.change);
-            if result.is_err() && !self.kernel.is_bridge_of(&self.desired, &observed) {
+            if result.is_err() && !self.kernel.is_same_bridge(&self.desired, &observed) {
                 // The remaining repairs were computed for a bridge that no longer exists.
                 self.reconciler.handle_event(clock::now());
                 break;
@@ -389,7 +389,7 @@ impl Host {
         };
         if now - looked_at >= period {
             self.inside = (now, false);
-            self.containers.hear_all();
+            self.containers.invalidate_all();
         }
         match self.mend(firewall) {
             Ok(_) => {
@@ -401,7 +401,7 @@ impl Host {
                     tracing::error!(%error, "cannot read the host's network configuration");
                 }
                 self.firewall = (seen_at, is_changed);
-                self.reconciler.handle_blindness(now);
+                self.reconciler.handle_scan_failure(now);
             }
         }
         if self.firewall.1 && !self.is_blind {
@@ -517,7 +517,7 @@ impl Host {
 
     /// Updates the firewall to match the desired state. The next reconcile pass retries and reports any failure.
     fn update_firewall(&mut self) {
-        let Ok(observed) = self.kernel.look(&self.desired, true) else {
+        let Ok(observed) = self.kernel.observe(&self.desired, true) else {
             return;
         };
         for repair in differences(&self.desired, &observed) {
@@ -532,8 +532,8 @@ impl Host {
     }
 
     /// Updates the firewall's view of peer addresses and of the bridges that belong to container runtimes.
-    fn set_surroundings(&mut self, surroundings: Surroundings) {
-        if self.kernel.know(surroundings) {
+    fn set_surroundings(&mut self, surroundings: FirewallInputs) {
+        if self.kernel.set_firewall_inputs(surroundings) {
             self.update_firewall();
         }
     }

@@ -8,19 +8,19 @@ use std::sync::{Arc, RwLock};
 
 use arbitrary::{Result, Unstructured};
 use nacl::SessionKey;
-use overlay::forward::{Compiler, Framings, SleeveOpening, ThreadPlan, Tunnel};
+use overlay::forward::{Framings, SleeveDecoder, TableCompiler, ThreadTable, Tunnel};
 use overlay::frame::capture::CapturePath;
+use overlay::frame::compiled::{Hop, UdpPath};
 use overlay::frame::counters::Counters;
-use overlay::frame::egress::{Injection, Outlet};
-use overlay::frame::plan::{Hop, UdpPath};
-use overlay::frame::receive::{ReceivePath, Scene};
+use overlay::frame::egress::{InjectMetadata, PacketSink};
+use overlay::frame::receive::{ReceiveContext, ReceivePath};
 use overlay::frame::segment::{SuperFrame, VnetHeader};
-use overlay::kind::{Kind, Lane, Lanes};
+use overlay::kind::{Kind, NeighbourTunnels, TunnelParams};
+use overlay::mac::MacSighting;
 use overlay::mac::MacTable;
-use overlay::mac::Sighting;
 use overlay::protection::{Cipher, Protection};
 use overlay::sleeve::framing::SleeveTunnel;
-use overlay::sleeve::lane::{SleeveLane, SpecialKind};
+use overlay::sleeve::params::{SleeveParams, SpecialKind};
 use overlay::table::{ForwardingTable, Neighbour, Routes};
 use wire::sleeve::{
     FRAME_HEADER_BYTES, Frames, UDP_PAYLOAD_MAX_BYTES, parse_datagram, write_frame_header,
@@ -55,10 +55,10 @@ pub fn run(bytes: &[u8]) {
     }
 }
 
-fn lane(n: usize, outbound: bool, flags: u8) -> SleeveLane {
+fn lane(n: usize, outbound: bool, flags: u8) -> SleeveParams {
     let cipher = [Cipher::Secretbox, Cipher::AesGcm][usize::from(flags >> 6 & 1)];
     let key = (n > 0).then(|| Arc::new(SessionKey::from_bytes([n as u8; 32])));
-    SleeveLane {
+    SleeveParams {
         protection: key.map_or(Protection::Clear, |key| Protection::Sealed(key, cipher)),
         outbound,
         remote_address: (flags & 1 == 0 || n == 0).then(|| address(n as u8 + 1)),
@@ -80,13 +80,13 @@ fn neighbour(n: usize, flags: u8) -> Neighbour {
         link: link(n),
         serial: n as u64 + 1,
         remote: PEERS[n],
-        lanes: Lanes::from_iter([Lane::Sleeve(lane(n, n == 1, flags))]),
+        tunnels: NeighbourTunnels::from_iter([TunnelParams::Sleeve(lane(n, n == 1, flags))]),
         chosen: (flags & 2 == 0 || n < 2).then_some(Kind::Sleeve),
     }
 }
 
 struct World {
-    plan: ThreadPlan,
+    plan: ThreadTable,
     macs: RwLock<MacTable>,
     counters: Counters,
     receive: ReceivePath<Framings>,
@@ -121,7 +121,7 @@ impl World {
         };
         let far = (0..3).map(|n| (PEERS[n], SleeveTunnel::new(&lane(n, n != 1, flags))));
         Self {
-            plan: Compiler::new().compile(&table),
+            plan: TableCompiler::new().compile(&table),
             macs: RwLock::default(),
             counters: Counters::default(),
             receive: ReceivePath::new(flags & 16 != 0),
@@ -175,13 +175,13 @@ impl World {
         let largest = datagrams.first().map_or(1, Vec::len).max(1);
         let mut arena = datagrams.concat();
         let length = arena.len();
-        let scene = Scene {
-            plan: &self.plan,
+        let scene = ReceiveContext {
+            table: &self.plan,
             macs: Some(&self.macs),
             now_millis: 1000,
             counters: &self.counters,
         };
-        let opening = &mut SleeveOpening::new(&self.plan, address(neighbour as u8 + 1));
+        let opening = &mut SleeveDecoder::new(&self.plan, address(neighbour as u8 + 1));
         // As the kernel hands over what it joined: all but the last are of one size. If these are
         // not, most of what follows is noise, which must do no harm either.
         let is_joined = datagrams
@@ -288,7 +288,7 @@ struct Far {
     told: RefCell<Vec<(LinkId, Option<SpecialKind>)>>,
 }
 
-impl Outlet<Framings> for Far {
+impl PacketSink<Framings> for Far {
     fn transmit(
         &mut self,
         _: &Tunnel,
@@ -322,7 +322,13 @@ impl Outlet<Framings> for Far {
         }
     }
 
-    fn inject(&mut self, _: Injection, header: &VnetHeader, arena: &[u8], parts: &[Range<usize>]) {
+    fn inject(
+        &mut self,
+        _: InjectMetadata,
+        header: &VnetHeader,
+        arena: &[u8],
+        parts: &[Range<usize>],
+    ) {
         let frame: Vec<u8> = parts
             .iter()
             .flat_map(|part| &arena[part.clone()])
@@ -354,11 +360,11 @@ impl Outlet<Framings> for Far {
         self.told.borrow_mut().push((of, None));
     }
 
-    fn learned(&mut self, sighting: Sighting) {
+    fn learned(&mut self, sighting: MacSighting) {
         assert!(sighting.peer == US || PEERS.contains(&sighting.peer));
     }
 
-    fn complain(&mut self, sender: PeerName, error: &dyn std::fmt::Display) {
+    fn report_malformed(&mut self, sender: PeerName, error: &dyn std::fmt::Display) {
         assert!(PEERS.contains(&sender) && !error.to_string().is_empty());
     }
 }

@@ -8,17 +8,18 @@ use blake2::digest::consts::U16;
 use blake2::digest::{KeyInit, Mac};
 use blake2::{Blake2s256, Blake2sMac, Digest};
 use wireguard::device::Device;
-use wireguard::inbound::{Inbound, Table};
+use wireguard::inbound::{Inbound, LookupTables};
 use wireguard::keys::{PrivateKey, to_hex};
-use wireguard::lane::{Endpoint, Event};
 use wireguard::limits::REJECT_AFTER_MESSAGES;
 use wireguard::message::{
-    COOKIE_BYTES, DATA_HEAD_BYTES, INITIATION_BYTES, KEEPALIVE_BYTES, Kind, RESPONSE_BYTES, kind,
+    COOKIE_BYTES, DATA_HEADER_BYTES, INITIATION_BYTES, KEEPALIVE_BYTES, MessageType,
+    RESPONSE_BYTES, message_type,
 };
 use wireguard::output::{Now, Output};
 use wireguard::replay::{ReplayWindow, WINDOW};
-use wireguard::session::{Refused, Session};
+use wireguard::session::{ReceiveError, Session};
 use wireguard::settings::Settings;
+use wireguard::shared_peer::{Endpoint, Event};
 
 /// Of one peer: the current one, the next, and three older ones.
 const SESSIONS_MAX: usize = 5;
@@ -31,7 +32,7 @@ const PACKETS: [[u8; 20]; 2] = [packet(1, 2), packet(2, 1)];
 
 struct Side {
     device: Device,
-    table: Arc<Table>,
+    table: Arc<LookupTables>,
     inbound: Inbound,
 }
 
@@ -58,8 +59,8 @@ pub fn run(bytes: &[u8]) {
     for step in bytes.chunks_exact(3).take(2000) {
         scene.step(step[0], usize::from(step[1]), step[2]);
         for side in &scene.sides {
-            assert!(side.table.sessions() <= SESSIONS_MAX);
-            assert!(side.device.remembered() <= REMEMBERED_MAX);
+            assert!(side.table.session_count() <= SESSIONS_MAX);
+            assert!(side.device.transient_entries() <= REMEMBERED_MAX);
         }
     }
     jump(bytes);
@@ -102,7 +103,10 @@ fn key(side: usize) -> PrivateKey {
 
 /// Gives a handshake for a side its first authenticator, as everybody can who knows that side (the paper, 5.4.4).
 fn sign(message: &mut [u8], to: usize) {
-    if matches!(kind(message), Some(Kind::Initiation | Kind::Response)) {
+    if matches!(
+        message_type(message),
+        Some(MessageType::Initiation | MessageType::Response)
+    ) {
         let label = Blake2s256::digest([b"mac1----", &key(to).public().0[..]].concat());
         let mut mac = <Blake2sMac<U16> as KeyInit>::new_from_slice(&label).expect("32 bytes");
         let (body, macs) = message.split_at_mut(message.len() - 32);
@@ -135,7 +139,7 @@ impl Side {
 
 fn at(up: Duration) -> Now {
     Now {
-        up,
+        uptime: up,
         unix: Duration::from_secs(1_700_000_000) + up,
     }
 }
@@ -230,15 +234,19 @@ impl Scene {
         } else {
             [10, 0, 0, 1]
         };
-        let lane = table.routes().find(to.into()).cloned().expect("a peer");
+        let lane = table
+            .allowed_ips()
+            .find(to.into())
+            .cloned()
+            .expect("a peer");
         let mut events = Vec::new();
         let mut tell = |event: Event| {
             events.push(event);
             true
         };
-        if let Some(way) = lane.way(self.now, &mut tell) {
+        if let Some(way) = lane.send_path(self.now, &mut tell) {
             let mut message = vec![0; Session::message_bytes(packet.len(), 1420)];
-            message[DATA_HEAD_BYTES..][..packet.len()].copy_from_slice(packet);
+            message[DATA_HEADER_BYTES..][..packet.len()].copy_from_slice(packet);
             if way.session.seal(&mut message) {
                 lane.note_sent(message.len(), true, self.now, &mut tell);
                 // With its padding, which a packet may claim as its own.
@@ -270,14 +278,18 @@ impl Scene {
             table,
             inbound,
         } = &mut self.sides[to];
-        if kind(&message) == Some(Kind::Data) {
+        if message_type(&message) == Some(MessageType::Data) {
             let mut events = Vec::new();
             let mut tell = |event: Event| {
                 events.push(event);
                 true
             };
             let source = [10, 0, 0, 2 - to as u8];
-            let lane = table.routes().find(source.into()).cloned().expect("a peer");
+            let lane = table
+                .allowed_ips()
+                .find(source.into())
+                .cloned()
+                .expect("a peer");
             let place = lane.endpoint();
             inbound.begin(table);
             let opened = inbound.open(table, from, &mut message, self.now, &mut tell);
@@ -292,10 +304,10 @@ impl Scene {
                     assert!(sent.starts_with(&message[packet]));
                     assert_eq!(sent[12..16], source);
                 }
-                Err(Refused::NoSession | Refused::Forged | Refused::Replayed) => {
+                Err(ReceiveError::NoSession | ReceiveError::Forged | ReceiveError::Replayed) => {
                     assert_eq!(lane.endpoint(), place);
                 }
-                Ok(None) | Err(Refused::NoPacket | Refused::Source) => {}
+                Ok(None) | Err(ReceiveError::NoPacket | ReceiveError::DisallowedSource) => {}
             }
             events
                 .into_iter()
@@ -308,7 +320,7 @@ impl Scene {
 
     fn collect(&mut self, from: usize) {
         while let Some(output) = self.sides[from].device.poll_output() {
-            if let Output::Send { message, .. } | Output::Offer { message, .. } = output {
+            if let Output::Send { message, .. } | Output::SendCookie { message, .. } = output {
                 self.mail.push_back((1 - from, message, true));
             }
         }

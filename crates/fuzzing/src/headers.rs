@@ -2,7 +2,7 @@
 //! and fragments.
 
 use overlay::frame::fragment::Fragmenter;
-use overlay::frame::icmp::{ANSWER_BYTES_MAX, too_big};
+use overlay::frame::icmp::{ERROR_BYTES_MAX, too_big};
 use wire::ethernet::{
     EthernetView, IPV4_HEADER_BYTES, IPV6_HEADER_BYTES, Ipv4View, Ipv6View, TcpView, UdpView,
     checksum, fold, sum,
@@ -131,7 +131,7 @@ fn read_transport(bytes: &[u8]) {
 }
 
 fn answer(frame: &[u8], mtu: usize) {
-    let mut out = [0; ANSWER_BYTES_MAX];
+    let mut out = [0; ERROR_BYTES_MAX];
     let Some(length) = too_big(frame, mtu, &mut out) else {
         return;
     };
@@ -147,7 +147,7 @@ fn answer(frame: &[u8], mtu: usize) {
         assert_eq!((checksum(ip.header()), checksum(ip.payload())), (0, 0));
     }
     assert!(
-        too_big(&out[..length], mtu, &mut [0; ANSWER_BYTES_MAX]).is_none(),
+        too_big(&out[..length], mtu, &mut [0; ERROR_BYTES_MAX]).is_none(),
         "answers are not answered"
     );
 }

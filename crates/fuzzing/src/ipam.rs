@@ -14,7 +14,7 @@ use wire::ipam::{
     encode_state, stored,
 };
 use wire::message::Delivery;
-use wire::{Namesake, PeerName, Range, Trace};
+use wire::{DuplicateEvidence, DuplicatePeer, PeerName, Range};
 
 use crate::shell::base;
 
@@ -188,9 +188,9 @@ impl Scene {
                 .ipam
                 .handle_unicast_failed(any_name(input)?, "no route", now),
             1 => {
-                let namesake = input.arbitrary::<bool>()?.then_some(Namesake {
+                let namesake = input.arbitrary::<bool>()?.then_some(DuplicatePeer {
                     name: name(0),
-                    trace: Trace::Heard { uid: 2 },
+                    evidence: DuplicateEvidence::Heard { uid: 2 },
                 });
                 self.ipam.handle_namesake(namesake, now);
             }

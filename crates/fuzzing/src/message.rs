@@ -1,6 +1,6 @@
 //! Messages of a link and the frames that carry them.
 
-use wire::delta::TopologyNews;
+use wire::delta::TopologyMessage;
 use wire::gob::StreamReader;
 use wire::message::{FrameReader, Message, MessageError, encode_frame, encode_frame_v1};
 
@@ -54,8 +54,8 @@ fn read_message(bytes: &[u8]) {
 
 /// What peers that understand it say of the topology shortly.
 fn read_news(bytes: &[u8]) {
-    if let Ok(news) = TopologyNews::decode(bytes) {
-        assert_eq!(TopologyNews::decode(&news.encode()), Ok(news));
+    if let Ok(news) = TopologyMessage::decode(bytes) {
+        assert_eq!(TopologyMessage::decode(&news.encode()), Ok(news));
     }
 }
 

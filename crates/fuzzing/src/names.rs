@@ -5,11 +5,12 @@ use std::time::{Duration, Instant};
 
 use arbitrary::{Result, Unstructured};
 use names::{
-    Add, Change, Hostname, Live, MeshView, NamesConfig, NamesOutput, Registry, Remove, for_wefts,
+    Add, AddressRecord, Hostname, MeshView, NamesConfig, NamesOutput, Registry, Remove, ZoneChange,
+    encode_for_weft,
 };
 use wire::PeerName;
 use wire::message::Delivery;
-use wire::names::{Digest, Marks, NamesNews, Shelf};
+use wire::names::{Digest, EntryDigests, NamesMessage, OriginDigest};
 use wire::nameserver::{self, Entry};
 
 use crate::shell::base;
@@ -46,8 +47,8 @@ fn formats(bytes: &[u8]) {
         let gossip = nameserver::decode(&sane).expect("we encode what we decode");
         assert_eq!(nameserver::encode(gossip.timestamp, gossip.entries), sane);
     }
-    if let Ok(news) = NamesNews::decode(bytes) {
-        assert_eq!(NamesNews::decode(&news.encode()), Ok(news));
+    if let Ok(news) = NamesMessage::decode(bytes) {
+        assert_eq!(NamesMessage::decode(&news.encode()), Ok(news));
     }
 }
 
@@ -70,7 +71,7 @@ fn any_container(input: &mut Unstructured<'_>) -> Result<String> {
 
 struct Scene {
     registry: Registry,
-    living: BTreeMap<Live, usize>,
+    living: BTreeMap<AddressRecord, usize>,
     now: Instant,
 }
 
@@ -101,14 +102,14 @@ impl Scene {
             4..=6 => {
                 let payload = any_news(input)?.encode();
                 self.registry
-                    .handle_weft(any_delivery(input)?, &payload, now);
+                    .handle_weft_gossip(any_delivery(input)?, &payload, now);
             }
             7 => {
                 let delivery = any_delivery(input)?;
                 let length = input.int_in_range(0..=64_usize)?.min(input.len());
                 let payload = input.bytes(length)?;
                 self.registry.handle_gossip(delivery, payload, now);
-                self.registry.handle_weft(delivery, payload, now);
+                self.registry.handle_weft_gossip(delivery, payload, now);
             }
             8 => self.mesh(input)?,
             _ => {
@@ -130,7 +131,7 @@ impl Scene {
                     hostname,
                     container,
                     address,
-                    is_given: input.arbitrary()?,
+                    is_manual: input.arbitrary()?,
                 };
                 // Outside our domain it is refused.
                 let _ = self.registry.add(add, now);
@@ -159,12 +160,12 @@ impl Scene {
         let known = (0..PEERS).filter(|n| *n == 0 || mask & (1 << n) != 0);
         let view = MeshView {
             peers: known.map(|n| (name(n), incarnation)).collect(),
-            wefts: usize::from(mask >> 6),
-            originals: usize::from(mask >> 5 & 1),
+            weft_neighbours: usize::from(mask >> 6),
+            weave_neighbours: usize::from(mask >> 5 & 1),
             bucket_neighbours: [name(1)].into(),
-            run_neighbours: [name(1), name(2)].into(),
+            incarnation_neighbours: [name(1), name(2)].into(),
             is_sparse: mask >> 6 == 3,
-            has_namesake: mask & 0x11 == 0x11,
+            has_duplicate_peer: mask & 0x11 == 0x11,
         };
         self.registry.handle_mesh(view, self.now);
         Ok(())
@@ -178,20 +179,22 @@ impl Scene {
             assert!(outputs < OUTPUTS_MAX, "an event has no end");
             match output {
                 NamesOutput::Changed(changes) => changes.into_iter().for_each(|c| self.note(c)),
-                NamesOutput::Broadcast { entries, .. } | NamesOutput::Spread { entries, .. } => {
+                NamesOutput::Broadcast { entries, .. }
+                | NamesOutput::GossipToWeave { entries, .. } => {
                     assert!(!entries.is_empty());
-                    if let Some(payload) = self.registry.for_originals(entries.clone(), self.now) {
+                    if let Some(payload) = self.registry.encode_for_weave(entries.clone(), self.now)
+                    {
                         nameserver::decode(&payload).expect("our own gossip");
                     }
-                    NamesNews::decode(&for_wefts(entries)).expect("our own news");
+                    NamesMessage::decode(&encode_for_weft(entries)).expect("our own news");
                 }
-                NamesOutput::Tell { payload, .. } => {
-                    NamesNews::decode(&payload).expect("our own news");
+                NamesOutput::Unicast { payload, .. } => {
+                    NamesMessage::decode(&payload).expect("our own news");
                 }
-                NamesOutput::State(state) => {
+                NamesOutput::WeaveState(state) => {
                     nameserver::decode(&state).expect("our own state");
                 }
-                NamesOutput::Given { name, is_live } => {
+                NamesOutput::Persist { name, is_live } => {
                     let entries = self.registry.snapshot().entries();
                     let is_it = |entry: &names::Entry| {
                         entry.origin == self::name(0)
@@ -204,8 +207,8 @@ impl Scene {
                         .any(|entry| is_it(entry) && entry.tombstone == 0);
                     assert!(lives || !is_live, "{name:?} is remembered, and dead");
                 }
-                NamesOutput::Compare => {
-                    NamesNews::decode(&self.registry.weft_state(self.now)).expect("a digest");
+                NamesOutput::GossipDigest => {
+                    NamesMessage::decode(&self.registry.weft_state(self.now)).expect("a digest");
                 }
             }
         }
@@ -214,10 +217,10 @@ impl Scene {
         assert!(seen.is_sorted_by_key(|entry| entry.hostname.folded().to_owned()));
     }
 
-    fn note(&mut self, change: Change) {
+    fn note(&mut self, change: ZoneChange) {
         match change {
-            Change::Appeared(live) => *self.living.entry(live).or_default() += 1,
-            Change::Vanished(live) => {
+            ZoneChange::Added(live) => *self.living.entry(live).or_default() += 1,
+            ZoneChange::Removed(live) => {
                 let count = self.living.get_mut(&live).expect("it had come");
                 *count -= 1;
                 if *count == 0 {
@@ -244,7 +247,7 @@ impl Scene {
         for entry in live {
             // However often it is spelled for one container.
             let who = (entry.origin, entry.container);
-            let live = Live {
+            let live = AddressRecord {
                 hostname: entry.hostname,
                 address: entry.address,
             };
@@ -296,39 +299,39 @@ fn any_entries(input: &mut Unstructured<'_>) -> Result<Vec<Entry>> {
     (0..count).map(entry).collect()
 }
 
-fn any_news(input: &mut Unstructured<'_>) -> Result<NamesNews> {
-    let shelves = |input: &mut Unstructured<'_>| -> Result<Vec<Shelf>> {
+fn any_news(input: &mut Unstructured<'_>) -> Result<NamesMessage> {
+    let shelves = |input: &mut Unstructured<'_>| -> Result<Vec<OriginDigest>> {
         let count = input.int_in_range(0..=3_u8)?;
         let shelf = |_| {
             let (origin, hash) = (any_name(input)?, input.int_in_range(0..=2)?);
-            Ok(Shelf { origin, hash })
+            Ok(OriginDigest { origin, hash })
         };
         (0..count).map(shelf).collect()
     };
     Ok(match input.int_in_range(0..=6_u8)? {
-        0 => NamesNews::Digest(Digest {
+        0 => NamesMessage::Digest(Digest {
             hash: input.int_in_range(0..=1)?,
             clock: any_time(input)?,
             neighbours: input.int_in_range(0..=3)?,
             is_answer: input.arbitrary()?,
         }),
-        1 => NamesNews::Shelves {
+        1 => NamesMessage::OriginDigests {
             scope: wire::digest::Scope::ALL,
             known: shelves(input)?,
             hidden: shelves(input)?,
         },
         kind @ 2..=3 => {
             let shelves = shelves(input)?.into_iter();
-            let marks = shelves.map(|of| Marks {
+            let marks = shelves.map(|of| EntryDigests {
                 origin: of.origin,
-                marks: vec![of.hash],
+                digests: vec![of.hash],
             });
             if kind == 2 {
-                NamesNews::Have(marks.collect())
+                NamesMessage::Have(marks.collect())
             } else {
-                NamesNews::Want(marks.collect())
+                NamesMessage::Want(marks.collect())
             }
         }
-        _ => NamesNews::Entries(any_entries(input)?),
+        _ => NamesMessage::Entries(any_entries(input)?),
     })
 }

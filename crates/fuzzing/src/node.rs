@@ -8,7 +8,7 @@ use arbitrary::{Result, Unstructured};
 use mesh::{DirectPeer, LinkSeed};
 use node::{Command, Connect, Forget, Input};
 use overlay::Overlay;
-use overlay::kind::{Kind, LaneEvent};
+use overlay::kind::{Kind, TunnelEventKind};
 use overlay::tunnel::Signal;
 use wire::handshake::Features;
 use wire::message::{Message, OverlayControl};
@@ -251,7 +251,7 @@ impl World {
         let neighbour = self.shell.table.neighbour(link);
         let chosen = neighbour.and_then(|neighbour| neighbour.chosen);
         let kind = chosen.unwrap_or(Kind::COMPATIBLE);
-        if let Some(event) = LaneEvent::of(kind, signal, from) {
+        if let Some(event) = TunnelEventKind::from_signal(kind, signal, from) {
             self.shell.input(Input::Tunnel(event.on(link)));
         }
         Ok(())

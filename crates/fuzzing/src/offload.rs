@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use arbitrary::{Result, Unstructured};
-use overlay::frame::merge::{MERGED_BYTES_MAX, Merger, PARTS_MAX};
+use overlay::frame::gro::{GroCoalescer, MERGED_BYTES_MAX, PARTS_MAX};
 use overlay::frame::segment::{SuperFrame, VnetHeader, complete_checksum};
 use wire::ethernet::{EthernetView, TcpView, UdpView, ethertype, fold, protocol, sum};
 
@@ -142,7 +142,7 @@ fn assert_merges(frames: &[Vec<u8>], merge_udp: bool) {
         pieces.iter().for_each(|piece| assert_valid(piece));
         out.extend(pieces);
     };
-    let mut merger = Merger::new(merge_udp, MERGED_BYTES_MAX);
+    let mut merger = GroCoalescer::new(merge_udp, MERGED_BYTES_MAX);
     let mut start = 0;
     for frame in frames {
         merger.push(&mut arena, start..start + frame.len(), &mut inject);

@@ -1,8 +1,8 @@
 //! Questions about names, from whoever can reach the port.
 
-use names::answer::{Answer, Answerer};
+use names::answer::{Action, Responder};
 use names::zone::Zone;
-use names::{Change, Hostname, Live, Transport};
+use names::{AddressRecord, Hostname, Transport, ZoneChange};
 
 /// What nobody has to be able to take more of, bytes.
 const PLAIN_BYTES: usize = 512;
@@ -13,23 +13,23 @@ const DATAGRAM_BYTES_MAX: usize = 4096;
 /// answered itself; the same question has the same fate on a stream.
 pub fn run(bytes: &[u8]) {
     let zone = zone();
-    let mut answerer = Answerer::new(1, [7; 32]);
+    let mut answerer = Responder::new(1, [7; 32]);
     let reply = match answerer.answer(&zone, bytes, Transport::Datagram) {
-        Answer::Reply(reply) => Some(reply.to_vec()),
-        Answer::Forward { limit } => {
+        Action::Reply(reply) => Some(reply.to_vec()),
+        Action::Forward { limit } => {
             assert!(limit >= PLAIN_BYTES);
             None
         }
-        Answer::Ignore => None,
+        Action::Ignore => None,
     };
     if let Some(reply) = &reply {
         assert!(reply.len() <= DATAGRAM_BYTES_MAX);
         assert_eq!(reply[..2], bytes[..2]);
         let again = answerer.answer(&zone, reply, Transport::Datagram);
-        assert_eq!(again, Answer::Ignore, "two who answer each other never end");
+        assert_eq!(again, Action::Ignore, "two who answer each other never end");
     }
     let on_stream = answerer.answer(&zone, bytes, Transport::Stream);
-    assert_eq!(matches!(on_stream, Answer::Reply(_)), reply.is_some());
+    assert_eq!(matches!(on_stream, Action::Reply(_)), reply.is_some());
 }
 
 /// A few names: one of many containers, some below others, one of another domain.
@@ -46,7 +46,7 @@ pub(crate) fn zone() -> Zone {
     for (text, last) in many.chain(few) {
         let address = (0x0a20_0000_u32 + last).into();
         let hostname = name(text);
-        zone.apply(Change::Appeared(Live { hostname, address }));
+        zone.apply(ZoneChange::Added(AddressRecord { hostname, address }));
     }
     zone
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use arbitrary::{Result, Unstructured};
 use names::Transport;
-use names::upstream::{Asker, ExchangeId, Output, PortId, Upstream};
+use names::upstream::{DnsClient, ExchangeId, Output, PortId, Upstream};
 
 use crate::shell::base;
 
@@ -63,7 +63,7 @@ impl Scene {
                 let at = input.choose_index(self.sent.len())?;
                 let (port, question) = self.sent[at].clone();
                 let answer = answer(input, &question)?;
-                self.upstream.handle_answer(port, &answer, self.now);
+                self.upstream.handle_response(port, &answer, self.now);
             }
             4 if !self.exchanges.is_empty() => {
                 let at = input.choose_index(self.exchanges.len())?;
@@ -95,7 +95,7 @@ impl Scene {
         let id = [0, label];
         let mut question = vec![0, label, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0, 1, label];
         question.extend_from_slice(b"\x07example\x00\x00\x01\x00\x01");
-        let asker = Asker {
+        let asker = DnsClient {
             address: [10, 32, 0, label].into(),
             transport: if is_stream {
                 Transport::Stream
@@ -107,7 +107,7 @@ impl Scene {
         };
         self.waiting.insert(self.asked, (limit, id));
         self.asked += 1;
-        self.upstream.handle_question(asker, &question, self.now);
+        self.upstream.handle_query(asker, &question, self.now);
         Ok(())
     }
 
@@ -130,7 +130,7 @@ impl Scene {
                     assert!(self.open.contains(&port));
                     self.sent.push((port, message));
                 }
-                Output::Exchange {
+                Output::TcpExchange {
                     exchange, message, ..
                 } => self.exchanges.push((exchange, message)),
                 Output::Reply { to, message } => {
@@ -138,7 +138,7 @@ impl Scene {
                     assert!(message.len() <= limit, "{} of {limit}", message.len());
                     assert_eq!(message[..2], id);
                 }
-                Output::Notice { .. } => {}
+                Output::ConditionChanged { .. } => {}
             }
         }
     }

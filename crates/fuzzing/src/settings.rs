@@ -12,12 +12,12 @@ pub fn run(bytes: &[u8]) {
         return;
     };
     let now = Now {
-        up: Duration::from_secs(1),
+        uptime: Duration::from_secs(1),
         unix: Duration::from_secs(2),
     };
     let mut device = Device::new([1; 32]);
     device.apply(settings, now);
-    let told = device.describe(1, 2);
+    let told = device.to_uapi(1, 2);
     let is_setting = |line: &&str| {
         let tells = ["last_handshake", "tx_bytes", "rx_bytes"];
         !tells.iter().any(|key| line.starts_with(key))
@@ -29,5 +29,5 @@ pub fn run(bytes: &[u8]) {
         .collect();
     let mut copy = Device::new([1; 32]);
     copy.apply(Settings::read(&again).expect("what we say is right"), now);
-    assert_eq!(*copy.describe(1, 2), *told);
+    assert_eq!(*copy.to_uapi(1, 2), *told);
 }

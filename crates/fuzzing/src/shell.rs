@@ -322,10 +322,10 @@ impl Shell {
         assert!(table.routes.peers.is_sorted() && table.routes.knows(US));
         for (remote, neighbour) in &table.neighbours {
             assert_eq!(*remote, neighbour.remote);
-            for lane in neighbour.lanes.iter() {
+            for lane in neighbour.tunnels.iter() {
                 assert!(lane.mtu_bytes() <= 65_535);
                 assert!(lane.max_payload_bytes() <= 65_507);
-                let is_sealed = lane.is_sealed();
+                let is_sealed = lane.is_encrypted();
                 assert!(is_sealed == self.setting.has_password || self.setting.trusts);
             }
         }

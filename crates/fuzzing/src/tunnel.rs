@@ -9,12 +9,12 @@ use std::time::{Duration, Instant};
 use arbitrary::{Result, Unstructured};
 use nacl::SessionKey;
 use overlay::capabilities::Capabilities;
-use overlay::kind::{Kind, LaneEvent};
+use overlay::kind::{Kind, TunnelEventKind};
 use overlay::mac::{ENTRIES_MAX, EXPIRY_MILLIS, Learned, MacTable, REFRESH_MILLIS};
-use overlay::machine::{Machine, MachineOutput};
+use overlay::machine::{MachineOutput, TunnelStateMachine};
 use overlay::protection::{Cipher, Protection};
 use overlay::ticks::Ticks;
-use overlay::tunnel::{Local, Signal, TunnelConfig};
+use overlay::tunnel::{LocalConfig, Signal, TunnelConfig};
 use wire::PeerName;
 use wire::ethernet::MacAddr;
 
@@ -56,7 +56,7 @@ pub fn run(bytes: &[u8]) {
 }
 
 struct Scene {
-    machine: Machine,
+    machine: TunnelStateMachine,
     now: Instant,
     last_heartbeat: Instant,
     established: bool,
@@ -82,17 +82,17 @@ impl Scene {
                 Protection::Sealed(key, Cipher::Secretbox)
             }),
             ipsec_as: None,
-            terms: None,
+            paths: None,
             punched: None,
             tcp_seed: None,
             quiet: (flags & 8 != 0).then_some(Ticks::new(now)),
-            local: Local {
+            local: LocalConfig {
                 port: 6783,
                 mtu_bytes: 1376,
             },
             capabilities: Capabilities::default(),
         };
-        let machine = Machine::prepare(Kind::COMPATIBLE, &config);
+        let machine = TunnelStateMachine::prepare(Kind::COMPATIBLE, &config);
         let mut machine = machine.expect("every peer has it, at any address");
         assert!(machine.poll_timeout().is_none(), "silent until confirmed");
         machine.confirm(now);
@@ -118,7 +118,7 @@ impl Scene {
             }
             // The acknowledgement of the test that runs, if any: the far end got it.
             1 | 2 => {
-                let mtu = self.machine.lane().mtu_bytes() as u16;
+                let mtu = self.machine.params().mtu_bytes() as u16;
                 let mtu = mtu.wrapping_sub(input.int_in_range(0..=3)?);
                 self.machine.handle_control(3, &mtu.to_be_bytes(), now);
             }
@@ -168,7 +168,7 @@ impl Scene {
 
     /// The data plane reports something.
     fn tell(&mut self, signal: Signal, from: SocketAddr) {
-        let event = LaneEvent::of(Kind::COMPATIBLE, signal, from);
+        let event = TunnelEventKind::from_signal(Kind::COMPATIBLE, signal, from);
         let event = event.expect("it has a word for everything");
         self.machine.handle_event(event, self.now);
     }
@@ -184,7 +184,7 @@ impl Scene {
                     assert!((1..=3).contains(&tag) && body.len() == if tag == 3 { 2 } else { 0 });
                 }
                 MachineOutput::Probe(probe) => {
-                    let to = self.machine.lane().remote_address();
+                    let to = self.machine.params().remote_address();
                     assert!(to.is_some(), "there is somewhere to send");
                     let frame_bytes = probe.frame_bytes();
                     let is_heartbeat = probe.connection_uid().is_some();
@@ -215,7 +215,7 @@ impl Scene {
     }
 
     fn check(&self) {
-        let lane = self.machine.lane();
+        let lane = self.machine.params();
         assert!((68..=65_535).contains(&lane.mtu_bytes()));
         assert!((68..=UDP_PAYLOAD_MAX_BYTES).contains(&lane.max_payload_bytes()));
         match self.machine.poll_timeout() {

@@ -82,7 +82,7 @@ impl Claims {
     }
 
     /// These are in use now. What was refused and still is in use is claimed again.
-    pub fn handle_look(&mut self, in_use: &BTreeSet<InUse>) {
+    pub fn handle_scan(&mut self, in_use: &BTreeSet<InUse>) {
         self.look_at = None;
         let again = std::mem::take(&mut self.refused).into_keys();
         self.left
@@ -160,7 +160,7 @@ mod tests {
             assert_eq!(refuse_all(&mut claims, now), 256);
             told.extend(claims.take_notices());
             now = claims.look_at().expect("they are tried again");
-            claims.handle_look(&(0..256).map(in_use).collect());
+            claims.handle_scan(&(0..256).map(in_use).collect());
         }
         assert_eq!(told.len(), 2, "{told:?}");
         assert!(told[1].starts_with(
@@ -173,7 +173,7 @@ mod tests {
     fn what_is_no_longer_in_use_is_not_claimed_again() {
         let mut claims = Claims::new(vec![in_use(1), in_use(2)], 0);
         refuse_all(&mut claims, beginning());
-        claims.handle_look(&BTreeSet::from([in_use(2)]));
+        claims.handle_scan(&BTreeSet::from([in_use(2)]));
         assert_eq!(claims.poll_claim(), Some(in_use(2)));
         assert_eq!((claims.poll_claim(), claims.look_at()), (None, None));
     }

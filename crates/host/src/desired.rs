@@ -25,12 +25,12 @@ pub struct Desired {
     /// is masqueraded.
     pub exposed: BTreeMap<Cidr, bool>,
     /// The desired state of each container, by the index of its host end.
-    pub containers: BTreeMap<u32, Kept>,
+    pub containers: BTreeMap<u32, DesiredInterface>,
 }
 
 /// The desired state of one container interface.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Kept {
+pub struct DesiredInterface {
     /// The ifalias tag of the host end, which names the owner.
     pub label: Option<IfaliasTag>,
     /// The assigned addresses.

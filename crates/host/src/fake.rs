@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use wire::ethernet::MacAddr;
 
 use crate::change::{Change, Property};
-use crate::desired::{Bridge, Desired, Kept};
+use crate::desired::{Bridge, Desired, DesiredInterface};
 use crate::difference::differences;
 use crate::observed::{Inside, Link, LinkKind, Observed, Rules};
 use crate::reconciler::{Notice, Reconciler};
@@ -68,7 +68,7 @@ impl Host {
             exposed: BTreeMap::from([(exposed, true)]),
             containers: BTreeMap::from([(
                 3,
-                Kept {
+                DesiredInterface {
                     is_without_hairpin: false,
                     label: Some(IfaliasTag::new(
                         &EndpointId::Container("web".to_owned()),
@@ -107,7 +107,7 @@ impl Host {
             self.now = self.now.max(self.reconciler.poll_timeout().0);
             self.looks += 1;
             let found = differences(&self.desired, &self.observed);
-            for repair in self.reconciler.handle_look(found, self.now) {
+            for repair in self.reconciler.handle_scan(found, self.now) {
                 self.tries += 1;
                 let result = match self.refusal {
                     Some(error) => Err(error.to_owned()),

@@ -36,7 +36,7 @@ mod work_queue;
 
 pub use change::{Change, Property, Repair, Resource};
 pub use claims::{Claims, InUse, believable};
-pub use desired::{BRIDGE_LINK_PREFIX, BRIDGE_PORT_PREFIXES, Bridge, Desired, Kept};
+pub use desired::{BRIDGE_LINK_PREFIX, BRIDGE_PORT_PREFIXES, Bridge, Desired, DesiredInterface};
 pub use difference::differences;
 pub use endpoint_entry::{Assignment, Entry, PairUser, Peer, Placement, Pod, Port};
 pub use endpoint_id::{DEFAULT_INTERFACE, EndpointId, NamespaceId};

@@ -42,7 +42,7 @@ impl Liveness {
     }
 
     /// Handles a scan of the host; `plugged` lists the owners that have an interface.
-    pub fn handle_look(&mut self, plugged: BTreeSet<EndpointId>) {
+    pub fn handle_scan(&mut self, plugged: BTreeSet<EndpointId>) {
         let before = std::mem::replace(&mut self.plugged, plugged);
         for id in before.difference(&self.plugged) {
             if id.ends_with_its_interface() {
@@ -157,13 +157,13 @@ mod tests {
     #[test]
     fn a_namespace_ends_with_its_interface_and_may_be_seen_again() {
         let mut life = Liveness::default();
-        life.handle_look(set(&[SPACE, "web"]));
+        life.handle_scan(set(&[SPACE, "web"]));
         assert_eq!(told(&mut life), []);
-        life.handle_look(set(&["web"]));
+        life.handle_scan(set(&["web"]));
         assert_eq!(told(&mut life), one(SPACE, LivenessEvent::Died));
-        life.handle_look(set(&["web"]));
+        life.handle_scan(set(&["web"]));
         assert_eq!(told(&mut life), []);
-        life.handle_look(set(&[SPACE, "web"]));
+        life.handle_scan(set(&[SPACE, "web"]));
         assert_eq!(told(&mut life), one(SPACE, LivenessEvent::Started));
     }
 
@@ -171,30 +171,30 @@ mod tests {
     fn one_that_ended_before_anybody_looked_is_told_too() {
         let mut life = Liveness::default();
         life.handle_attached(&id(SPACE));
-        life.handle_look(BTreeSet::new());
+        life.handle_scan(BTreeSet::new());
         assert_eq!(told(&mut life), one(SPACE, LivenessEvent::Died));
     }
 
     #[test]
     fn a_container_whose_namespace_another_one_keeps_has_not_ended() {
         let mut life = Liveness::default();
-        life.handle_look(set(&["web"]));
+        life.handle_scan(set(&["web"]));
         life.handle_runtime(DOCKER, &id("web"), LivenessEvent::Died);
         assert_eq!(told(&mut life), []);
         life.handle_runtime(DOCKER, &id("web"), LivenessEvent::Destroyed);
         assert_eq!(told(&mut life), []);
-        life.handle_look(BTreeSet::new());
+        life.handle_scan(BTreeSet::new());
         assert_eq!(told(&mut life), one("web", LivenessEvent::Destroyed));
     }
 
     #[test]
     fn a_container_that_is_started_again_has_not_ended_whatever_becomes_of_its_old_interface() {
         let mut life = Liveness::default();
-        life.handle_look(set(&["web"]));
+        life.handle_scan(set(&["web"]));
         life.handle_runtime(DOCKER, &id("web"), LivenessEvent::Died);
         life.handle_runtime(DOCKER, &id("web"), LivenessEvent::Started);
         assert_eq!(told(&mut life), one("web", LivenessEvent::Started));
-        life.handle_look(BTreeSet::new());
+        life.handle_scan(BTreeSet::new());
         assert_eq!(told(&mut life), []);
         // Without an interface, the runtime's report takes effect immediately.
         life.handle_runtime(DOCKER, &id("web"), LivenessEvent::Died);
@@ -204,7 +204,7 @@ mod tests {
     #[test]
     fn what_happened_while_the_engine_was_away_is_made_up_for() {
         let mut life = Liveness::default();
-        life.handle_look(set(&["kept"]));
+        life.handle_scan(set(&["kept"]));
         let holders = set(&["runs", "ended", "kept", SPACE]);
         life.handle_running(DOCKER, &set(&["runs"]), &holders);
         let expected = [
@@ -217,7 +217,7 @@ mod tests {
     #[test]
     fn of_an_engine_that_cannot_be_asked_no_container_is_taken_for_dead() {
         let mut life = Liveness::default();
-        life.handle_look(set(&["kept"]));
+        life.handle_scan(set(&["kept"]));
         let holders = set(&["runs", "ended", "kept", SPACE]);
         let living = life.living(holders.clone(), &BTreeMap::from([(DOCKER, set(&["runs"]))]));
         assert_eq!(living, set(&["runs", "kept"]));

@@ -68,7 +68,7 @@ pub struct Trouble {
 /// Tracks recent faults and schedules scans. Performs no I/O.
 ///
 /// Scan the host when [`poll_timeout`](Self::poll_timeout) is due, pass the differences to
-/// [`handle_look`](Self::handle_look), apply the repairs that it returns, pass each result to
+/// [`handle_scan`](Self::handle_look), apply the repairs that it returns, pass each result to
 /// [`handle_result`](Self::handle_result), and log every [`poll_notice`](Self::poll_notice).
 #[derive(Debug)]
 pub struct Reconciler {
@@ -133,13 +133,13 @@ impl Reconciler {
     }
 
     /// Handles a failed scan. All records stay unchanged.
-    pub fn handle_blindness(&mut self, now: Instant) {
+    pub fn handle_scan_failure(&mut self, now: Instant) {
         self.looked_at = Some(now);
         self.due = (now + LOOK_PERIOD, "usual look");
     }
 
     /// Takes the differences from a scan and returns the repairs to apply now, in order.
-    pub fn handle_look(&mut self, found: Vec<Repair>, now: Instant) -> Vec<Repair> {
+    pub fn handle_scan(&mut self, found: Vec<Repair>, now: Instant) -> Vec<Repair> {
         self.looked_at = Some(now);
         self.due = (now + LOOK_PERIOD, "usual look");
         self.follows_new_bridge = [false, self.follows_new_bridge[0]];

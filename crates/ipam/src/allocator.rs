@@ -41,7 +41,7 @@ use rand::rngs::StdRng;
 use tracing::{debug, info, warn};
 use wire::ipam::Cut;
 use wire::message::Delivery;
-use wire::{Ipv4Cidr, Namesake, PeerName, Range};
+use wire::{DuplicatePeer, Ipv4Cidr, PeerName, Range};
 
 pub use waiting::WAITING_MAX;
 
@@ -130,7 +130,7 @@ struct Event {
     /// Whether we handed everything over and serve nobody any more.
     is_leaving: bool,
     /// Another machine that claims our name, while there is one.
-    namesake: Option<Namesake>,
+    namesake: Option<DuplicatePeer>,
     /// Whether requests for new addresses wait until a peer has accepted our name.
     is_paused: bool,
     /// Why rows cannot be written, while that is so.
@@ -361,7 +361,7 @@ impl Ipam {
 
     /// Another machine claims our name: nothing new is given out or donated, and requests are refused
     /// with it. `None` when that is over.
-    pub fn handle_namesake(&mut self, namesake: Option<Namesake>, now: Instant) {
+    pub fn handle_namesake(&mut self, namesake: Option<DuplicatePeer>, now: Instant) {
         self.event.namesake = namesake;
         self.event.should_retry = true;
         self.finish(now);

@@ -126,12 +126,12 @@ impl Paxos {
         };
         self.claims.entry(self.us).or_default().promise = ballot;
         if self.quorum == 1 {
-            self.think();
+            self.step();
         }
     }
 
     /// Promises and accepts what can be; returns whether our own claims changed.
-    pub fn think(&mut self) -> bool {
+    pub fn step(&mut self) -> bool {
         let before = self.ours().cloned().unwrap_or_default();
         let mut ours = before.clone();
         let highest = self.claims.values().map(|claims| claims.promise).max();

@@ -6,7 +6,7 @@
 use std::fmt;
 use std::net::Ipv4Addr;
 
-use wire::{Ipv4Cidr, Namesake, PeerName, Range};
+use wire::{DuplicatePeer, Ipv4Cidr, PeerName, Range};
 
 use crate::address::Subnet;
 use crate::ring::Prefix;
@@ -25,7 +25,7 @@ pub enum Refusal {
     Disabled,
     /// Another live machine has our name.
     #[error("{0}")]
-    NameTaken(Namesake),
+    NameTaken(DuplicatePeer),
     /// The request needs a write, and the state cannot be written for this reason.
     #[error("{0}")]
     NotSaved(String),
@@ -61,7 +61,7 @@ pub enum Refusal {
         /// Whose it is.
         owner: Peer,
         /// What the owner says to our asking for it.
-        stance: Stance,
+        stance: OwnerResponse,
     },
     /// Nothing to give back.
     #[error("Delete: no addresses for {ident}")]
@@ -165,7 +165,7 @@ pub enum Refusal {
 pub enum NoRing {
     /// Another live machine has our name, so we do not vote.
     #[error("{0}")]
-    NameTaken(Namesake),
+    NameTaken(DuplicatePeer),
     /// We do not vote, and nobody told us.
     #[error("no ring yet: this peer is an observer and waits for others to divide the range")]
     Observer,
@@ -216,7 +216,7 @@ pub enum Dispute {
 
 /// What the owner of an address says to a request for it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Stance {
+pub enum OwnerResponse {
     /// It does not give it.
     Denies,
     /// It could not be asked, and not for the first time.
@@ -289,7 +289,7 @@ impl Refusal {
     }
 
     /// Whether the same request may be served later: it was asked with little patience.
-    pub const fn is_passing(&self) -> bool {
+    pub const fn is_retryable(&self) -> bool {
         match self {
             Self::NoRing(_)
             | Self::OtherRange { .. }
@@ -300,7 +300,7 @@ impl Refusal {
             | Self::Exhausted { .. }
             | Self::TooManyWaiting { .. } => true,
             Self::OwnedElsewhere { stance, .. } => {
-                matches!(stance, Stance::Silent | Stance::OutOfReach)
+                matches!(stance, OwnerResponse::Silent | OwnerResponse::OutOfReach)
             }
             Self::Cancelled
             | Self::Disabled
@@ -320,7 +320,7 @@ impl Refusal {
 }
 
 /// Begins with a blank or is empty: what follows the owner's name.
-impl fmt::Display for Stance {
+impl fmt::Display for OwnerResponse {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Denies => Ok(()),

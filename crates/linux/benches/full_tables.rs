@@ -33,7 +33,7 @@ fn fill(rig: &mut Rig, peers: u16, machines: u32) -> Vec<[Vec<u8>; 2]> {
         .map(|(n, peer)| [packet(peer, &frame(n, 0)), frame(0, n)])
         .collect();
     flows.iter().for_each(|flow| exchange(rig, flow));
-    assert_eq!(rig.fastdp.places().all().len(), flows.len() + 1);
+    assert_eq!(rig.fastdp.mac_map().all().len(), flows.len() + 1);
     flows
 }
 

@@ -15,8 +15,8 @@ use wire::Cidr;
 use wire::ethernet::MacAddr;
 
 use crate::attach_config::PORT_PREFIX;
-use crate::bridge::{BridgeError, need_bridge};
-use crate::namespace_id::{is_first, namespace_id, netns_cookie};
+use crate::bridge::{BridgeError, require_bridge};
+use crate::namespace_id::{is_initial_netns, namespace_id, netns_cookie};
 use crate::netlink::{Link, LinkError, LinkProperty, Netlink, VethConfig};
 use crate::netns::{Netns, NetnsError, run_in};
 use crate::sandbox_reconcile::{self, Absence, Container, Containers};
@@ -24,7 +24,7 @@ use crate::{arp, sysctl};
 use pair::Pair;
 
 pub use crate::attach_config::AttachConfig;
-pub(crate) use pair::is_ours;
+pub(crate) use pair::is_container_port;
 
 /// What attaching changed.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -126,8 +126,9 @@ impl Sandbox {
     /// Opens a namespace. Rejects the host's own.
     pub fn enter(netns: Netns) -> Result<Self, AttachError> {
         netns.refuse_host()?;
-        let (cookie, is_first, inner) =
-            run_in(&netns, || (netns_cookie(), is_first(), Netlink::open()))?;
+        let (cookie, is_first, inner) = run_in(&netns, || {
+            (netns_cookie(), is_initial_netns(), Netlink::open())
+        })?;
         if is_first {
             return Err(NetnsError::Host.into());
         }
@@ -176,18 +177,18 @@ impl Sandbox {
     ) -> Result<Attached, AttachError> {
         let _changing = containers.change(VethNames::host_ends(config)?);
         let mut host = Netlink::open()?;
-        let bridge = need_bridge(&mut host, &config.bridge)?;
+        let bridge = require_bridge(&mut host, &config.bridge)?;
         let (pair, created) = self.find_or_create(&mut host, &bridge, config)?;
         let known = containers.of(&pair.port, &self.netns, self.id, config);
-        let mut given = known.lock();
-        given.note_route(config.multicast_route);
+        let mut desired = known.lock();
+        desired.note_route(config.multicast_route);
         let done = self.complete(&mut host, &bridge, &pair, config, created);
         match &done {
             Ok(attached) => {
-                given.add(&config.addresses);
-                given.note_options(config);
+                desired.add(&config.addresses);
+                desired.note_options(config);
                 if config.label.as_ref().is_some_and(IfaliasTag::is_managed) {
-                    given.keep_identity(&attached.port, attached.mac);
+                    desired.keep_identity(&attached.port, attached.mac);
                 }
             }
             Err(_) if created => {
@@ -219,11 +220,11 @@ impl Sandbox {
                 }
                 None => continue,
             }
-            let given = lost.lock();
+            let desired = lost.lock();
             // Another thread may have restored it while we waited for the lock.
             let is_lost = containers.at(index).is_some();
-            if is_lost && !given.addresses().is_empty() && lost.is_ours() {
-                self.attach(containers, given.config())?;
+            if is_lost && !desired.addresses().is_empty() && lost.is_ours() {
+                self.attach(containers, desired.config())?;
                 containers.forget(index);
             }
         }
@@ -232,14 +233,14 @@ impl Sandbox {
 
     /// Creates the interface, if missing, for an endpoint that is waiting for an address: attached to the bridge, but
     /// down. [`attach`](Self::attach) completes it.
-    pub fn announce(
+    pub fn create_placeholder(
         &mut self,
         containers: &Containers,
         config: &AttachConfig,
     ) -> Result<(), AttachError> {
         let _changing = containers.change(VethNames::host_ends(config)?);
         let mut host = Netlink::open()?;
-        let bridge = need_bridge(&mut host, &config.bridge)?;
+        let bridge = require_bridge(&mut host, &config.bridge)?;
         let (pair, created) = self.find_or_create(&mut host, &bridge, config)?;
         if !created {
             return Ok(());
@@ -252,7 +253,7 @@ impl Sandbox {
     }
 
     /// Removes an interface that was only announced.
-    pub fn withdraw(&mut self, interface: &str) -> Result<(), AttachError> {
+    pub fn remove_placeholder(&mut self, interface: &str) -> Result<(), AttachError> {
         if let Some(pair) = self.find(&mut Netlink::open()?, interface)?
             && self.is_bare(&pair)?
         {
@@ -318,7 +319,7 @@ impl Sandbox {
                 guest: names.guest.clone(),
                 source,
             })?;
-        let port = host.need_link(&names.host)?;
+        let port = host.require_link(&names.host)?;
         let inner = port
             .peer_index
             .map(|index| self.inner.link_by_index(index))
@@ -383,15 +384,17 @@ impl Sandbox {
     ) -> Result<Detached, AttachError> {
         let Some(pair) = self.find(&mut Netlink::open()?, interface)? else {
             // A detach that a crash interrupted may have left the rules.
-            run_in(&self.netns, || sandbox_reconcile::unguard(interface))?;
+            run_in(&self.netns, || {
+                sandbox_reconcile::unguard_multicast(interface)
+            })?;
             return Err(self.absence(containers, interface, label));
         };
         let Pair { inner: link, port } = pair;
         // Update the desired state first, so that the reconciler does not restore the addresses.
         let known = containers.at(port.index);
-        let mut given = known.as_ref().map(Container::lock);
-        if let Some(given) = &mut given {
-            given.remove(addresses);
+        let mut desired = known.as_ref().map(Container::lock);
+        if let Some(desired) = &mut desired {
+            desired.remove(addresses);
         }
         let mut present = self.inner.addresses(&link)?;
         let is_meant = |cidr: &&Cidr| {
@@ -408,10 +411,10 @@ impl Sandbox {
         let deleted = !present.iter().any(|p| p.address().is_ipv4());
         if deleted {
             let unguard = || {
-                sandbox_reconcile::unguard(&link.name);
+                sandbox_reconcile::unguard_multicast(&link.name);
                 if link.name != interface {
                     // The interface had this name when it was created.
-                    sandbox_reconcile::unguard(interface);
+                    sandbox_reconcile::unguard_multicast(interface);
                 }
             };
             // Each step waits for an RCU grace period, so they run together. If a crash leaves the rules behind, they
@@ -426,8 +429,10 @@ impl Sandbox {
             })?;
         } else if !removed.is_empty() {
             run_in(&self.netns, || {
-                let given = given.as_ref().map_or(&[][..], |given| given.addresses());
-                sandbox_reconcile::guard(&link, given, &present);
+                let desired = desired
+                    .as_ref()
+                    .map_or(&[][..], |desired| desired.addresses());
+                sandbox_reconcile::guard_multicast(&link, desired, &present);
             })?;
         }
         Ok(Detached { removed, deleted })
@@ -440,8 +445,8 @@ pub(crate) fn restore(containers: &Containers, index: u32) -> Result<(), AttachE
         return Ok(());
     };
     let (netns, interface) = {
-        let mut given = lost.lock();
-        (lost.netns(&mut given), given.config().interface.clone())
+        let mut desired = lost.lock();
+        (lost.netns(&mut desired), desired.config().interface.clone())
     };
     match netns {
         Ok(netns) => Sandbox::enter(netns)?.restore(containers, &interface),
@@ -574,7 +579,7 @@ impl Ends<'_> {
             });
         };
         if created {
-            sandbox_reconcile::unguard(name);
+            sandbox_reconcile::unguard_multicast(name);
             return Err(error.into());
         }
         for cidr in &added {
@@ -582,7 +587,7 @@ impl Ends<'_> {
                 tracing::warn!(interface = name, %error, "cannot remove address");
             }
         }
-        sandbox_reconcile::guard(self.link, &[], &before);
+        sandbox_reconcile::guard_multicast(self.link, &[], &before);
         Err(error.into())
     }
 
@@ -600,7 +605,7 @@ impl Ends<'_> {
                 added.push(*cidr);
             }
         }
-        sandbox_reconcile::guard(self.link, &config.addresses, &present);
+        sandbox_reconcile::guard_multicast(self.link, &config.addresses, &present);
         if !self.link.up {
             self.inner.change(self.link, &[LinkProperty::Up(true)])?;
         }

@@ -10,7 +10,7 @@ use host::{EndpointId, IfaliasTag, ManagedId, NamespaceId};
 use wire::Cidr;
 use wire::ethernet::MacAddr;
 
-use crate::attach::{AttachError, is_ours};
+use crate::attach::{AttachError, is_container_port};
 use crate::bridge::{BridgeError, bridge_state};
 use crate::namespace_id::{namespace_id, netns_cookie};
 use crate::netlink::{Link, LinkError, Netlink, Route};
@@ -97,7 +97,7 @@ pub fn find_attachments(bridge: &str) -> Result<Vec<Attachment>, BridgeError> {
     };
     // Ports by the id of their peer's namespace, where the peers are then checked.
     let mut leading: BTreeMap<i32, Vec<Link>> = BTreeMap::new();
-    for port in ports.into_iter().filter(is_ours) {
+    for port in ports.into_iter().filter(is_container_port) {
         if let Some(id) = port.peer_netns_id {
             leading.entry(id).or_default().push(port);
         }
@@ -107,7 +107,7 @@ pub fn find_attachments(bridge: &str) -> Result<Vec<Attachment>, BridgeError> {
         let id = host.netns_id(netns.as_fd())?;
         for port in id.and_then(|id| leading.remove(&id)).unwrap_or_default() {
             // Several ports may lead to one namespace; each attachment gets a handle.
-            let Some(netns) = netns.way().follow() else {
+            let Some(netns) = netns.locator().reopen() else {
                 continue;
             };
             let name = port.name.clone();
@@ -134,7 +134,7 @@ pub fn delete_offline(owner: &ManagedId) -> Result<(), LinkError> {
         if port.peer_netns_id.is_some() && host.netns_id(netns.as_fd())? == port.peer_netns_id {
             // The rules name the interface by its index, so they do no harm if they stay.
             let _ = run_in(&netns, || {
-                crate::sandbox_reconcile::unguard(owner.interface())
+                crate::sandbox_reconcile::unguard_multicast(owner.interface())
             });
         }
     }
@@ -143,7 +143,9 @@ pub fn delete_offline(owner: &ManagedId) -> Result<(), LinkError> {
 
 /// Deletes the interfaces of these owners whose namespace has no process and no name any more, which the kernel can take
 /// long to do. Returns the owners that have no interface left.
-pub fn remove_vacated(mut owners: BTreeSet<EndpointId>) -> Result<BTreeSet<EndpointId>, LinkError> {
+pub fn remove_orphaned(
+    mut owners: BTreeSet<EndpointId>,
+) -> Result<BTreeSet<EndpointId>, LinkError> {
     let mut host = Netlink::open()?;
     let mut ports = crate::netlink::cached_links()?;
     ports.retain(|port| {

@@ -112,14 +112,14 @@ fn create(netlink: &mut Netlink, config: &BridgeConfig) -> Result<bool, BridgeEr
 
 /// Changes what is not as it should be.
 fn settle(netlink: &mut Netlink, config: &BridgeConfig, created: bool) -> Result<(), BridgeError> {
-    let mut bridge = need_bridge(netlink, &config.name)?;
+    let mut bridge = require_bridge(netlink, &config.name)?;
     // A bridge follows the smallest MTU of its ports until its own is *changed* once, and setting
     // the value it already has is no change.
     if created && bridge.mtu_bytes == config.mtu_bytes {
         bridge.mtu_bytes -= 1;
         netlink.change(&bridge, &[LinkProperty::Mtu(bridge.mtu_bytes)])?;
     }
-    unaddress(netlink, &bridge)?;
+    remove_link_local(netlink, &bridge)?;
     let mut changes = Vec::new();
     if bridge.mac != Some(config.mac) {
         changes.push(LinkProperty::Mac(config.mac));
@@ -145,7 +145,7 @@ fn settle(netlink: &mut Netlink, config: &BridgeConfig, created: bool) -> Result
 
 /// Takes away the IPv6 address that the kernel gave a bridge by itself, for good: containers would reach this host by it
 /// though it is not exposed.
-pub(crate) fn unaddress(netlink: &mut Netlink, bridge: &Link) -> Result<(), LinkError> {
+pub(crate) fn remove_link_local(netlink: &mut Netlink, bridge: &Link) -> Result<(), LinkError> {
     sysctl::generate_no_addresses(&bridge.name);
     for generated in netlink.generated_addresses(bridge)? {
         netlink.delete_address(bridge, generated)?;
@@ -198,7 +198,7 @@ pub fn bridge_state(name: &str) -> Result<Option<BridgeState>, BridgeError> {
     if netlink.link(name)?.is_none() {
         return Ok(None);
     }
-    let link = need_bridge(&mut netlink, name)?;
+    let link = require_bridge(&mut netlink, name)?;
     let mut ports = netlink.links()?;
     ports.retain(|l| l.master == Some(link.index));
     Ok(Some(BridgeState { link, ports }))
@@ -208,10 +208,10 @@ pub fn bridge_state(name: &str) -> Result<Option<BridgeState>, BridgeError> {
 ///
 /// Its MTU, as far as the device can, and segmentation-offload limit become the bridge's: a port must never offer the host or a
 /// tunnel a packet the others cannot take.
-pub fn plug(bridge: &str, port: &str) -> Result<(), BridgeError> {
+pub fn add_port(bridge: &str, port: &str) -> Result<(), BridgeError> {
     let mut netlink = Netlink::open()?;
-    let bridge = need_bridge(&mut netlink, bridge)?;
-    let port = netlink.need_link(port)?;
+    let bridge = require_bridge(&mut netlink, bridge)?;
+    let port = netlink.require_link(port)?;
     let mut changes = Vec::new();
     match port.master {
         Some(master) if master == bridge.index => {}
@@ -242,7 +242,7 @@ pub fn plug(bridge: &str, port: &str) -> Result<(), BridgeError> {
 }
 
 /// The link of that name, which has to exist and be a bridge.
-pub(crate) fn need_bridge(netlink: &mut Netlink, name: &str) -> Result<Link, BridgeError> {
+pub(crate) fn require_bridge(netlink: &mut Netlink, name: &str) -> Result<Link, BridgeError> {
     let Some(link) = netlink.link(name)? else {
         return Err(BridgeError::NoBridge(name.to_owned()));
     };

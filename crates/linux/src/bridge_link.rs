@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use host::{BRIDGE_LINK_PREFIX, Link, LinkKind};
 use wire::Cidr;
 
-use crate::bridge::{BridgeError, need_bridge};
+use crate::bridge::{BridgeError, require_bridge};
 use crate::netlink::{LinkProperty, Netlink, VethConfig};
 use crate::sysctl;
 
@@ -17,7 +17,7 @@ const SUFFIX_BYTES_MAX: usize = 7;
 /// Connects `other` to `bridge`. Repeating it changes nothing.
 pub fn attach(bridge: &str, other: &str) -> Result<(), BridgeError> {
     let mut netlink = Netlink::open()?;
-    let own = need_bridge(&mut netlink, bridge)?;
+    let own = require_bridge(&mut netlink, bridge)?;
     let links = netlink.links()?;
     let found = links
         .iter()
@@ -42,7 +42,7 @@ pub fn attach(bridge: &str, other: &str) -> Result<(), BridgeError> {
     }
     for (name, master) in [(near, own.index), (far, other.index)] {
         sysctl::ignore_router_advertisements(&name);
-        let end = netlink.need_link(&name)?;
+        let end = netlink.require_link(&name)?;
         netlink.change(
             &end,
             &[LinkProperty::Master(Some(master)), LinkProperty::Up(true)],

@@ -19,7 +19,7 @@ pub struct Capture {
 
 /// A frame that was sent.
 #[derive(Debug, Clone, Copy)]
-pub struct Seen<'a> {
+pub struct CapturedFrame<'a> {
     /// The index of its interface.
     pub interface: u32,
     /// Its type.
@@ -54,7 +54,7 @@ impl Capture {
     }
 
     /// The next; `None` if there is none yet.
-    pub fn receive(&mut self) -> io::Result<Option<Seen<'_>>> {
+    pub fn receive(&mut self) -> io::Result<Option<CapturedFrame<'_>>> {
         // SAFETY: all-zero bytes are a valid `sockaddr_ll`.
         let mut from: libc::sockaddr_ll = unsafe { std::mem::zeroed() };
         let mut from_bytes = size_of_val(&from) as libc::socklen_t;
@@ -74,7 +74,7 @@ impl Capture {
             let is_empty = error.kind() == io::ErrorKind::WouldBlock;
             return if is_empty { Ok(None) } else { Err(error) };
         };
-        Ok(Some(Seen {
+        Ok(Some(CapturedFrame {
             interface: from.sll_ifindex.cast_unsigned(),
             ethertype: u16::from_be(from.sll_protocol),
             payload: &self.packet[..bytes],
@@ -82,10 +82,10 @@ impl Capture {
     }
 
     /// Waits for a packet, so long at most.
-    pub fn wait(&self, patience: Duration) -> io::Result<()> {
-        let patience = Timespec::try_from(patience).map_err(io::Error::other)?;
+    pub fn wait(&self, timeout: Duration) -> io::Result<()> {
+        let timeout = Timespec::try_from(timeout).map_err(io::Error::other)?;
         let mut wanted = [PollFd::new(&self.socket, PollFlags::IN)];
-        match poll(&mut wanted, Some(&patience)) {
+        match poll(&mut wanted, Some(&timeout)) {
             Ok(_) | Err(rustix::io::Errno::INTR) => Ok(()),
             Err(error) => Err(error.into()),
         }

@@ -14,7 +14,7 @@ use std::ptr;
 use libc::{c_int, c_uint, iovec, mmsghdr, sockaddr_storage, socklen_t};
 use socket2::{SockAddr, Socket};
 
-use crate::control::{CONTROL_BYTES, Control, Correspondent, write_control};
+use crate::cmsg::{CONTROL_BYTES, CmsgBuffer, UdpPeer, write_control};
 use crate::inherited;
 use crate::udp::{SEND_TIMEOUT, UdpError, bound, set, set_buffer, to_socket_addr};
 
@@ -78,18 +78,18 @@ impl AsFd for ServerSocket {
 }
 
 /// Room for datagrams that come together.
-pub struct Inbox {
+pub struct RecvBatch {
     /// Of `headers`, one after the other.
     buffer: Box<[u8]>,
     datagram_bytes: usize,
     addresses: Box<[sockaddr_storage]>,
-    controls: Box<[Control]>,
+    controls: Box<[CmsgBuffer]>,
     parts: Box<[iovec]>,
     headers: Box<[mmsghdr]>,
     count: usize,
 }
 
-impl Inbox {
+impl RecvBatch {
     /// For so many datagrams; of larger ones the end is lost.
     pub fn new(datagrams: usize, datagram_bytes: usize) -> Self {
         // SAFETY: all-zero is a valid address, part and header: numbers and null pointers.
@@ -98,7 +98,7 @@ impl Inbox {
             buffer: vec![0; datagrams * datagram_bytes].into(),
             datagram_bytes,
             addresses: vec![address; datagrams].into(),
-            controls: vec![Control([0; CONTROL_BYTES]); datagrams].into(),
+            controls: vec![CmsgBuffer([0; CONTROL_BYTES]); datagrams].into(),
             parts: vec![part; datagrams].into(),
             headers: vec![header; datagrams].into(),
             count: 0,
@@ -127,7 +127,7 @@ impl Inbox {
             header.msg_iov = &raw mut self.parts[at];
             header.msg_iovlen = 1;
             header.msg_control = (&raw mut self.controls[at]).cast();
-            header.msg_controllen = size_of::<Control>() as _;
+            header.msg_controllen = size_of::<CmsgBuffer>() as _;
         }
         // SAFETY: each header points to memory of the stated lengths in boxes that this value owns and
         // that do not move or grow.
@@ -153,14 +153,14 @@ impl Inbox {
     }
 
     /// One of those that came last: who sent it, and what.
-    pub fn get(&self, at: usize) -> Option<(Correspondent, &[u8])> {
+    pub fn get(&self, at: usize) -> Option<(UdpPeer, &[u8])> {
         let header = self.headers[..self.count].get(at)?;
         let start = at * self.datagram_bytes;
         let bytes = &self.buffer[start..start + header.msg_len as usize];
         let address = to_socket_addr(&self.addresses[at])?;
         // SAFETY: the header is as the kernel left it, and its control buffer lives as long as `self`.
         let local = unsafe { destination(&header.msg_hdr) };
-        Some((Correspondent { address, local }, bytes))
+        Some((UdpPeer { address, local }, bytes))
     }
 }
 
@@ -195,12 +195,12 @@ unsafe fn destination(message: &libc::msghdr) -> Option<IpAddr> {
 
 /// Datagrams that leave together: answers, or questions to whom a socket is connected to.
 #[derive(Default)]
-pub struct Outbox {
+pub struct SendBatch {
     buffer: Vec<u8>,
     answers: Vec<Answer>,
     packets: Vec<Packet>,
     addresses: Vec<Option<SockAddr>>,
-    controls: Vec<Control>,
+    controls: Vec<CmsgBuffer>,
     /// One for each answer.
     parts: Vec<iovec>,
     /// One for each packet.
@@ -212,7 +212,7 @@ pub struct Outbox {
 /// One answer: to whom, if the socket does not know, and where it stands in the buffer.
 #[derive(Clone, Copy)]
 struct Answer {
-    to: Option<Correspondent>,
+    to: Option<UdpPeer>,
     start: usize,
     length: usize,
 }
@@ -224,9 +224,9 @@ struct Packet {
     count: usize,
 }
 
-impl Outbox {
+impl SendBatch {
     /// Adds an answer.
-    pub fn push(&mut self, to: Correspondent, answer: &[u8]) {
+    pub fn push(&mut self, to: UdpPeer, answer: &[u8]) {
         self.add(Some(to), answer);
     }
 
@@ -235,7 +235,7 @@ impl Outbox {
         self.add(None, datagram);
     }
 
-    fn add(&mut self, to: Option<Correspondent>, answer: &[u8]) {
+    fn add(&mut self, to: Option<UdpPeer>, answer: &[u8]) {
         let (start, length) = (self.buffer.len(), answer.len());
         self.buffer.extend_from_slice(answer);
         self.answers.push(Answer { to, start, length });
@@ -321,7 +321,7 @@ impl Outbox {
             self.addresses.push(address);
         }
         self.controls
-            .resize(self.packets.len(), Control([0; CONTROL_BYTES]));
+            .resize(self.packets.len(), CmsgBuffer([0; CONTROL_BYTES]));
         self.headers.clear();
         for (at, packet) in self.packets.iter().enumerate() {
             // SAFETY: all-zero is a valid header: null pointers and zero lengths.
@@ -405,8 +405,8 @@ mod tests {
                     client.send_to(&[at as u8, round], to).expect("sent");
                 }
             }
-            let mut inbox = Inbox::new(16, 16);
-            let mut outbox = Outbox::default();
+            let mut inbox = RecvBatch::new(16, 16);
+            let mut outbox = SendBatch::default();
             let mut count = 0;
             while inbox.receive(&server).expect("received") > 0 {
                 for (from, bytes) in (0..16).filter_map(|at| inbox.get(at)) {
@@ -433,12 +433,12 @@ mod tests {
     fn one_who_cannot_be_reached_does_not_keep_answers_from_others() {
         let server = server("127.0.0.1:0");
         let client = UdpSocket::bind("127.0.0.1:0").expect("bound");
-        let mut outbox = Outbox::default();
+        let mut outbox = SendBatch::default();
         // Nobody can be reached at port 0.
         let nobody = SocketAddr::from(([127, 0, 0, 1], 0));
         for address in [nobody, client.local_addr().expect("bound")] {
             let local = None;
-            outbox.push(Correspondent { address, local }, b"hello");
+            outbox.push(UdpPeer { address, local }, b"hello");
         }
         assert!(outbox.send(&server).is_err());
         assert!(outbox.is_empty());
@@ -450,11 +450,11 @@ mod tests {
     fn many_answers_to_one_asker_leave_whole_and_in_order() {
         let server = server("127.0.0.1:0");
         let client = UdpSocket::bind("127.0.0.1:0").expect("bound");
-        let mut outbox = Outbox::default();
+        let mut outbox = SendBatch::default();
         let address = client.local_addr().expect("bound");
         let local = None;
         for at in 0..100_u8 {
-            outbox.push(Correspondent { address, local }, &[at; 100]);
+            outbox.push(UdpPeer { address, local }, &[at; 100]);
         }
         outbox.send(&server).expect("sent");
         for at in 0..100 {

@@ -8,14 +8,14 @@ use std::net::IpAddr;
 use wire::Cidr;
 
 use crate::arp;
-use crate::bridge::{BridgeError, need_bridge};
+use crate::bridge::{BridgeError, require_bridge};
 use crate::netlink::Netlink;
 
 /// Adds an address to the bridge and announces it; `false` if it was there already, also with
 /// another prefix length.
 pub fn expose(bridge: &str, cidr: Cidr) -> Result<bool, BridgeError> {
     let mut netlink = Netlink::open()?;
-    let link = need_bridge(&mut netlink, bridge)?;
+    let link = require_bridge(&mut netlink, bridge)?;
     let present = netlink.addresses(&link)?;
     let is_new = !present.iter().any(|p| p.address() == cidr.address());
     let added = is_new && netlink.add_address(&link, cidr)?;
@@ -28,7 +28,7 @@ pub fn expose(bridge: &str, cidr: Cidr) -> Result<bool, BridgeError> {
 /// Removes an address from the bridge, whatever its prefix length; `false` if it was not there.
 pub fn hide(bridge: &str, cidr: Cidr) -> Result<bool, BridgeError> {
     let mut netlink = Netlink::open()?;
-    let link = need_bridge(&mut netlink, bridge)?;
+    let link = require_bridge(&mut netlink, bridge)?;
     let present = netlink.addresses(&link)?;
     let Some(present) = present.into_iter().find(|p| p.address() == cidr.address()) else {
         return Ok(false);
@@ -39,6 +39,6 @@ pub fn hide(bridge: &str, cidr: Cidr) -> Result<bool, BridgeError> {
 /// The addresses the bridge has.
 pub fn exposed_addresses(bridge: &str) -> Result<Vec<Cidr>, BridgeError> {
     let mut netlink = Netlink::open()?;
-    let link = need_bridge(&mut netlink, bridge)?;
+    let link = require_bridge(&mut netlink, bridge)?;
     Ok(netlink.addresses(&link)?)
 }

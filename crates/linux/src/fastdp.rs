@@ -1,6 +1,7 @@
 //! The fast datapath of the kernel: a VXLAN device as a port of the bridge, and programs on it and on the TAP
 //! (`bpf/fastdp.c`) that forward by tables which are written here. `docs/internals/datapath.md` draws a frame's way.
 
+mod bypass;
 mod bypass_check;
 mod floods;
 mod hook;
@@ -8,7 +9,6 @@ mod learning;
 mod leftover;
 mod neighbours;
 mod object;
-mod shortcuts;
 mod sizes;
 mod values;
 
@@ -24,19 +24,19 @@ use wire::{Cidr, PeerName};
 
 use crate::inherited;
 use crate::netlink::{Link, LinkError, LinkKind, LinkProperty, Netlink};
+use bypass::BridgeBypass;
 use floods::Floods;
 use hook::Hook;
 use leftover::Leftover;
-pub use neighbours::Account;
+pub use neighbours::NeighbourStats;
 use neighbours::Neighbours;
 use object::{Table, failed, take, with_program};
-use shortcuts::Shortcuts;
 use values::{NO_SHORT_ID, ReversePath, Settings, key_of, number};
 
-pub use learning::{Answer, Arrival, News, Places};
+pub use learning::{BpfEvents, LearnedMac, MacMap, ProxyReply};
 pub use object::FastdpError;
 pub use sizes::MAC_TABLE_SIZES;
-pub use values::{Rest, Tables, Way};
+pub use values::{FloodRemainder, KernelNextHop, Tables};
 
 /// The programs, as `cargo xtask bpf` makes them of their source.
 static OBJECT: &[u8] = include_bytes_aligned!("../../../bpf/fastdp.o");
@@ -78,7 +78,7 @@ pub struct Setup<'a> {
     /// The number of MAC addresses to remember, within [`MAC_TABLE_SIZES`]; `None` for the default.
     pub mac_table_size: Option<u32>,
     /// If not all that a killed daemon forwarded is to go on: only what goes to and comes from these addresses.
-    pub goes_on_within: Option<Cidr>,
+    pub keep_only_range: Option<Cidr>,
 }
 
 /// The fast datapath of one host. Dropping it removes the device and with it the programs.
@@ -86,14 +86,14 @@ pub struct Fastdp {
     port: Link,
     tap: Link,
     hooks: Vec<Hook>,
-    _shortcuts: Shortcuts,
-    ways: Table<u64, Way>,
+    _shortcuts: BridgeBypass,
+    next_hops: Table<u64, KernelNextHop>,
     floods: Floods,
     reverse_paths: Table<u64, ReversePath>,
     attached: Table<[u8; 16], u8>,
     neighbours: Neighbours,
     short_ids: Array<MapData, u64>,
-    places: Places,
+    mac_map: MacMap,
     counters: PerCpuArray<MapData, u64>,
     our: Array<MapData, Settings>,
     settings: Settings,
@@ -108,7 +108,7 @@ impl Fastdp {
     /// Makes the port, in the network namespace of the calling thread, for packets to this UDP port, and has the programs
     /// run on it and on the TAP, which exists. Nothing is forwarded before [`Self::program`], unless a daemon of this name
     /// was killed: then its port is taken over, and all goes on as it was ([`Self::tables`]).
-    pub fn start(setup: &Setup<'_>) -> Result<(Self, News), FastdpError> {
+    pub fn start(setup: &Setup<'_>) -> Result<(Self, BpfEvents), FastdpError> {
         let is_there = Netlink::open()?.link(setup.port)?.is_some();
         let started = Self::start_on(setup);
         // What a killed daemon left may be less than it seems. It is gone now.
@@ -121,13 +121,13 @@ impl Fastdp {
         }
     }
 
-    fn start_on(setup: &Setup<'_>) -> Result<(Self, News), FastdpError> {
-        let (mut fastdp, news, is_taken_over) = Self::load(setup, take_port)?;
+    fn start_on(setup: &Setup<'_>) -> Result<(Self, BpfEvents), FastdpError> {
+        let (mut fastdp, events, is_taken_over) = Self::load(setup, take_port)?;
         let port = fastdp.port.index;
         fastdp.attach(|interface| is_taken_over && interface.index == port)?;
         // Now the UDP port is taken, if it is free.
         match Netlink::open()?.change(&fastdp.port, &[LinkProperty::Up(true)]) {
-            Ok(()) => Ok((fastdp, news)),
+            Ok(()) => Ok((fastdp, events)),
             Err(error) if error.errno() == Some(libc::EADDRINUSE) => {
                 Err(FastdpError::PortTaken(setup.udp_port))
             }
@@ -135,22 +135,22 @@ impl Fastdp {
         }
     }
 
-    /// Loads programs for the port and the TAP of a daemon that runs. Its own go on until [`Self::take_place`].
-    pub fn succeed(setup: &Setup<'_>) -> Result<(Self, News), FastdpError> {
+    /// Loads programs for the port and the TAP of a daemon that runs. Its own go on until [`Self::replace_programs`].
+    pub fn load_successor(setup: &Setup<'_>) -> Result<(Self, BpfEvents), FastdpError> {
         let find = |netlink: &mut _, setup: &Setup<'_>, ours| {
-            let (left, link) = find_port(netlink, setup, ours)?.ok_or(FastdpError::Unlike)?;
+            let (left, link) = find_port(netlink, setup, ours)?.ok_or(FastdpError::Incompatible)?;
             Ok((Some(left), link))
         };
-        Self::load(setup, find).map(|(fastdp, news, _)| (fastdp, news))
+        Self::load(setup, find).map(|(fastdp, events, _)| (fastdp, events))
     }
 
     /// Puts them into the place of those: no frame meets neither.
-    pub fn take_place(&mut self) -> Result<(), FastdpError> {
+    pub fn replace_programs(&mut self) -> Result<(), FastdpError> {
         self.attach(|_| true)
     }
 
     /// Programs that do not run yet; and whether they have the tables of others that do.
-    fn load(setup: &Setup<'_>, get_port: GetPort) -> Result<(Self, News, bool), FastdpError> {
+    fn load(setup: &Setup<'_>, get_port: GetPort) -> Result<(Self, BpfEvents, bool), FastdpError> {
         // Before Linux 5.11 tables count as locked memory.
         let all = Rlimit {
             current: None,
@@ -161,7 +161,7 @@ impl Fastdp {
             .load(OBJECT)
             .map_err(Box::new)?;
         let mut netlink = Netlink::open()?;
-        let tap = netlink.need_link(setup.tap)?;
+        let tap = netlink.require_link(setup.tap)?;
         let mut settings = settings(setup, &tap);
         let (left, link) = get_port(&mut netlink, setup, settings)?;
         settings.port = link.index;
@@ -169,7 +169,7 @@ impl Fastdp {
         let table = |error| failed("settings", error);
         let mut our = Array::try_from(take(&mut ebpf, "settings")).map_err(table)?;
         our.set(0, settings, 0).map_err(table)?;
-        let news = News::of(&mut ebpf)?;
+        let events = BpfEvents::of(&mut ebpf)?;
         let array = |ebpf: &mut Ebpf, name| {
             Array::try_from(take(ebpf, name)).map_err(|error| failed(name, error))
         };
@@ -177,15 +177,15 @@ impl Fastdp {
             port: link.clone(),
             tap,
             hooks: Vec::new(),
-            _shortcuts: Shortcuts::start(&mut ebpf, &link)?,
-            ways: Table::of(&mut ebpf, "ways")?,
+            _shortcuts: BridgeBypass::start(&mut ebpf, &link)?,
+            next_hops: Table::of(&mut ebpf, "ways")?,
             floods: Floods::of(&mut ebpf)?,
             reverse_paths: Table::of(&mut ebpf, "reverse_paths")?,
             attached: Table::of(&mut ebpf, "attached")?,
             neighbours: Neighbours::of(take(&mut ebpf, "neighbours"))
                 .map_err(|error| failed("neighbours", error))?,
             short_ids: array(&mut ebpf, "short_ids")?,
-            places: Places::of(&mut ebpf)?,
+            mac_map: MacMap::of(&mut ebpf)?,
             counters: PerCpuArray::try_from(take(&mut ebpf, "counters"))
                 .map_err(|error| failed("counters", error))?,
             our,
@@ -197,7 +197,7 @@ impl Fastdp {
         std::mem::forget(undo);
         let is_taken_over = left.is_some();
         if let Some(mut left) = left {
-            if let Some(range) = setup.goes_on_within {
+            if let Some(range) = setup.keep_only_range {
                 left.confine_to(range);
             }
             tracing::info!(
@@ -206,13 +206,13 @@ impl Fastdp {
             );
             fastdp.take_over(left)?;
         }
-        for (name, ..) in fastdp.places_of_programs() {
+        for (name, ..) in fastdp.attach_points() {
             with_program(&mut fastdp.programs, name, |program| program.load())?;
         }
-        Ok((fastdp, news, is_taken_over))
+        Ok((fastdp, events, is_taken_over))
     }
 
-    fn places_of_programs(&self) -> [(&'static str, Link, TcAttachType); 4] {
+    fn attach_points(&self) -> [(&'static str, Link, TcAttachType); 4] {
         [
             ("to_daemon", self.tap.clone(), TcAttachType::Egress),
             ("from_daemon", self.tap.clone(), TcAttachType::Ingress),
@@ -223,7 +223,7 @@ impl Fastdp {
 
     /// Has the programs run; on interfaces that have others of ours, in their place.
     fn attach(&mut self, has_others: impl Fn(&Link) -> bool) -> Result<(), FastdpError> {
-        for (name, interface, direction) in self.places_of_programs() {
+        for (name, interface, direction) in self.attach_points() {
             let hook = Hook::new(name, &interface, direction);
             with_program(&mut self.programs, name, |program| {
                 if has_others(&interface) {
@@ -244,7 +244,7 @@ impl Fastdp {
         if port.is_none_or(|port| port.index != self.port.index) {
             return Ok(false);
         }
-        if !netlink.need_link(&self.tap.name)?.up {
+        if !netlink.require_link(&self.tap.name)?.up {
             netlink.change(&self.tap, &[LinkProperty::Up(true)])?;
         }
         for hook in &self.hooks {
@@ -262,7 +262,7 @@ impl Fastdp {
     }
 
     /// What is wrong and only the operator can put right, as of the last [`Self::reconcile`].
-    pub fn trouble(&self) -> Option<String> {
+    pub fn health_problem(&self) -> Option<String> {
         // A processor has one tunnel key for all frames, and the next frame writes over it.
         let port = &self.port.name;
         self.is_shaped.then(|| {
@@ -276,7 +276,7 @@ impl Fastdp {
     /// Goes on with what a killed daemon had.
     fn take_over(&mut self, left: Leftover) -> Result<(), FastdpError> {
         self.program(left.tables)?;
-        self.places.add(left.places);
+        self.mac_map.add(left.macs);
         Ok(())
     }
 
@@ -287,15 +287,17 @@ impl Fastdp {
 
     /// Has the programs forward by these tables. If one is full the others are still written; the error names the first.
     pub fn program(&mut self, tables: Tables) -> Result<(), FastdpError> {
-        let by_number = |(peer, way): (&PeerName, &Way)| (number(peer.to_bytes()), *way);
-        let ways = self.ways.write(tables.ways.iter().map(by_number).collect());
-        let reverse_paths = tables.ways.keys().map(|origin| {
+        let by_number = |(peer, hop): (&PeerName, &KernelNextHop)| (number(peer.to_bytes()), *hop);
+        let hops = self
+            .next_hops
+            .write(tables.next_hops.iter().map(by_number).collect());
+        let reverse_paths = tables.next_hops.keys().map(|origin| {
             let parent = tables.parents.get(origin);
             let parent = parent.map_or(0, |parent| number(parent.to_bytes()));
             (number(origin.to_bytes()), [parent, 0, 0])
         });
         let reverse_paths = self.reverse_paths.write(reverse_paths.collect());
-        let own = tables.ways.get(&tables.us).map(|way| way.short_id);
+        let own = tables.next_hops.get(&tables.us).map(|hop| hop.short_id);
         let short_id = own.unwrap_or(NO_SHORT_ID);
         if self.settings.short_id != short_id {
             self.settings.short_id = short_id;
@@ -308,7 +310,7 @@ impl Fastdp {
         let done = self.neighbours.write(neighbours.collect());
         let neighbours = done.map_err(|error| failed("neighbours", error));
         let floods = self.floods.write(&tables.floods);
-        ways.and(reverse_paths).and(neighbours).and(floods)?;
+        hops.and(reverse_paths).and(neighbours).and(floods)?;
         self.written = tables;
         Ok(())
     }
@@ -351,13 +353,13 @@ impl Fastdp {
     }
 
     /// What went to this neighbour and came from it.
-    pub fn account_of(&self, ip: IpAddr) -> Account {
-        self.neighbours.account(&key_of(ip).1)
+    pub fn neighbour_stats(&self, ip: IpAddr) -> NeighbourStats {
+        self.neighbours.stats(&key_of(ip).1)
     }
 
     /// Where they have learned Ethernet addresses to be.
-    pub fn places(&self) -> Places {
-        self.places.clone()
+    pub fn mac_map(&self) -> MacMap {
+        self.mac_map.clone()
     }
 
     /// What the programs counted so far, by a name for each.
@@ -380,7 +382,7 @@ struct Undo<'a>(&'a Link);
 
 impl Drop for Undo<'_> {
     fn drop(&mut self) {
-        if inherited::is_borrowed() {
+        if inherited::is_handover_pending() {
             return;
         }
         let removed = Netlink::open().and_then(|mut netlink| netlink.delete_link(self.0));
@@ -418,7 +420,7 @@ fn take_port(
     }
     remove_leftover(setup.port)?;
     netlink.create_vxlan(setup.port, setup.udp_port)?;
-    Ok((None, netlink.need_link(setup.port)?))
+    Ok((None, netlink.require_link(setup.port)?))
 }
 
 /// That of another daemon with our name, if its programs are like ours.
@@ -448,7 +450,7 @@ pub fn remove_leftover(port: &str) -> Result<(), LinkError> {
 /// A TAP that takes frames of the programs: wide enough for what stands in front of them, and up.
 pub fn prepare_tap(tap: &str, mtu_bytes: u32, gso_max_bytes: u32) -> Result<(), LinkError> {
     let mut netlink = Netlink::open()?;
-    let link = netlink.need_link(tap)?;
+    let link = netlink.require_link(tap)?;
     netlink.change(
         &link,
         &[

@@ -1,7 +1,7 @@
 //! Sockets that this process was given instead of binding them: by the service manager (sd_listen_fds(3)), or by the daemon
 //! whose place it takes (docs/internals/upgrade.md). Whoever is about to bind one looks here first.
 //!
-//! Like descriptors themselves they are the whole process's, and so is the word that nothing [is ours yet](is_borrowed).
+//! Like descriptors themselves they are the whole process's, and so is the word that nothing [is ours yet](is_handover_pending).
 
 use std::io;
 use std::net::SocketAddr;
@@ -14,7 +14,7 @@ use rustix::io::{FdFlags, fcntl_setfd};
 use rustix::net::sockopt::socket_acceptconn;
 use socket2::{SockAddr, Socket, Type};
 
-use crate::parcel::{Contents, Parcel};
+use crate::fd_message::{FdMessage, FdMessageReader};
 
 /// Where those of the service manager begin.
 const FIRST_OF_MANAGER: RawFd = 3;
@@ -26,7 +26,7 @@ static STOCK: Mutex<Stock> = Mutex::new(Stock {
     of_manager: Vec::new(),
     taken: Vec::new(),
 });
-static IS_BORROWED: AtomicBool = AtomicBool::new(false);
+static IS_HANDOVER_PENDING: AtomicBool = AtomicBool::new(false);
 
 struct Stock {
     /// Those that nobody has taken yet.
@@ -38,7 +38,7 @@ struct Stock {
 }
 
 /// Takes those of the service manager, if it has any for us. To be called once, before anything is opened.
-pub fn take_from_manager() {
+pub fn take_from_systemd() {
     let number = |name| std::env::var(name).ok()?.parse::<RawFd>().ok();
     let is_for_us = number("LISTEN_PID") == Some(rustix::process::getpid().as_raw_pid());
     let count = number("LISTEN_FDS").filter(|_| is_for_us).unwrap_or(0);
@@ -65,7 +65,7 @@ pub fn take_from_manager() {
 
 /// Copies of all sockets at which this process waits for clients: those that listen, and for each of them that of datagrams
 /// on the same address, unless it is one of several.
-pub fn served() -> io::Result<Vec<Socket>> {
+pub fn listening_sockets() -> io::Result<Vec<Socket>> {
     let entries = std::fs::read_dir("/proc/self/fd")?.flatten();
     let numbers =
         Vec::from_iter(entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()));
@@ -92,41 +92,41 @@ pub fn served() -> io::Result<Vec<Socket>> {
 }
 
 /// Puts those into a parcel.
-pub fn hand_over<'d>(served: &'d [Socket], parcel: &mut Parcel<'d>) {
+pub fn hand_over<'d>(served: &'d [Socket], message: &mut FdMessage<'d>) {
     let text = |path: &PathBuf| path.to_string_lossy().into_owned();
     let of_manager = Vec::from_iter(stock().of_manager.iter().map(text));
-    parcel.record.put(&of_manager).put(&served.len());
-    served.iter().for_each(|socket| parcel.enclose(socket));
+    message.record.put(&of_manager).put(&served.len());
+    served.iter().for_each(|socket| message.push_fd(socket));
 }
 
-/// Takes them out. From now on all [is borrowed](is_borrowed).
-pub fn borrow(contents: &mut Contents<'_>) -> Option<()> {
-    IS_BORROWED.store(true, Ordering::Release);
-    let (of_manager, count): (Vec<String>, usize) = contents.record.take()?;
+/// Takes them out. From now on all [is borrowed](is_handover_pending).
+pub fn adopt_from_handover(reader: &mut FdMessageReader<'_>) -> Option<()> {
+    IS_HANDOVER_PENDING.store(true, Ordering::Release);
+    let (of_manager, count): (Vec<String>, usize) = reader.record.take()?;
     let mut stock = stock();
     stock
         .of_manager
         .extend(of_manager.into_iter().map(PathBuf::from));
     for _ in 0..count {
-        stock.sockets.push(contents.descriptor()?);
+        stock.sockets.push(reader.pop_fd()?);
     }
     Some(())
 }
 
 /// Whether another daemon still works with the files, devices and programs that we are to have. Then nothing of them is
 /// removed or put right, whatever becomes of us.
-pub fn is_borrowed() -> bool {
-    IS_BORROWED.load(Ordering::Acquire)
+pub fn is_handover_pending() -> bool {
+    IS_HANDOVER_PENDING.load(Ordering::Acquire)
 }
 
 /// It does not any more.
-pub fn take_possession() {
-    IS_BORROWED.store(false, Ordering::Release);
+pub fn complete_handover() {
+    IS_HANDOVER_PENDING.store(false, Ordering::Release);
 }
 
 /// Whether the file of a socket that we listen at is to go with it.
 pub fn is_ours_to_remove(path: &Path) -> bool {
-    !is_borrowed() && !stock().of_manager.iter().any(|theirs| theirs == path)
+    !is_handover_pending() && !stock().of_manager.iter().any(|theirs| theirs == path)
 }
 
 /// The one that listens at this file. It may block or not.
@@ -146,7 +146,7 @@ pub fn take_udp(wanted: SocketAddr) -> Option<Socket> {
 }
 
 /// Closes those that nobody wanted, and removes their files: clients would wait there.
-pub fn close_rest() {
+pub fn close_unused() {
     let rest = std::mem::take(&mut stock().sockets);
     for address in rest.iter().flat_map(Socket::local_addr) {
         let file = address.as_pathname().filter(|file| is_ours_to_remove(file));

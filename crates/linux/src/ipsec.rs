@@ -51,7 +51,7 @@ pub struct Ipsec {
 
 /// Associations and policies of one connection. Dropping it removes them, the policies last.
 #[derive(Debug, Default)]
-pub struct Seal(Vec<Object>);
+pub struct SecurityAssociations(Vec<Object>);
 
 /// Tries whether the kernel takes an association. No packet meets it.
 pub fn probe() -> Result<(), IpsecError> {
@@ -90,42 +90,49 @@ impl Ipsec {
     }
 
     /// Has the kernel seal between two hosts. Once for a key: sequence numbers would begin anew.
-    pub fn seal(
+    pub fn install(
         &self,
         inward: &Association<'_>,
         outward: &Association<'_>,
-    ) -> Result<Seal, IpsecError> {
-        let mut seal = Seal::default();
-        seal.0.push(inward.add()?);
-        seal.0.push(outward.add()?);
-        seal.0.push(inward.require(Direction::In, self.udp_port)?);
-        seal.0.push(outward.require(Direction::Out, self.udp_port)?);
-        Ok(seal)
+    ) -> Result<SecurityAssociations, IpsecError> {
+        let mut associations = SecurityAssociations::default();
+        associations.0.push(inward.add()?);
+        associations.0.push(outward.add()?);
+        associations
+            .0
+            .push(inward.add_policy(Direction::In, self.udp_port)?);
+        associations
+            .0
+            .push(outward.add_policy(Direction::Out, self.udp_port)?);
+        Ok(associations)
     }
 
     /// All that the daemon before us has made.
-    pub fn inherit(&self) -> Result<Seal, IpsecError> {
-        Ok(Seal(xfrm::objects()?))
+    pub fn inherit(&self) -> Result<SecurityAssociations, IpsecError> {
+        Ok(SecurityAssociations(xfrm::objects()?))
     }
 
     /// Takes the seal between two hosts out of that, if it is there whole. Its sequence numbers go on.
     pub fn find(
         &self,
-        all: &mut Seal,
+        all: &mut SecurityAssociations,
         inward: &Association<'_>,
         outward: &Association<'_>,
-    ) -> Option<Seal> {
+    ) -> Option<SecurityAssociations> {
         let [a, b] = inward.objects(Direction::In, self.udp_port);
         let [c, d] = outward.objects(Direction::Out, self.udp_port);
         let wanted = vec![a, c, b, d];
         wanted.iter().all(|object| all.0.contains(object)).then(|| {
             all.0.retain(|object| !wanted.contains(object));
-            Seal(wanted)
+            SecurityAssociations(wanted)
         })
     }
 
     /// Puts the table back if it is gone. Whether the kernel still has all of these.
-    pub fn reconcile<'s>(&self, seals: impl Iterator<Item = &'s Seal>) -> Result<bool, IpsecError> {
+    pub fn reconcile<'s>(
+        &self,
+        seals: impl Iterator<Item = &'s SecurityAssociations>,
+    ) -> Result<bool, IpsecError> {
         for (chain, ..) in CHAINS {
             if rules_in(GUARD, chain)? == 0 {
                 nft::load(&self.guard)?;
@@ -133,12 +140,12 @@ impl Ipsec {
         }
         let there = BTreeSet::from_iter(xfrm::objects()?);
         Ok(seals
-            .flat_map(|seal| &seal.0)
+            .flat_map(|associations| &associations.0)
             .all(|object| there.contains(object)))
     }
 }
 
-impl Drop for Seal {
+impl Drop for SecurityAssociations {
     fn drop(&mut self) {
         for error in self.0.iter().filter_map(|object| object.remove().err()) {
             tracing::warn!(%error, "cannot remove all IPsec state");
@@ -147,7 +154,7 @@ impl Drop for Seal {
 }
 
 /// Whether a daemon of ours seals here, or did when it was killed.
-pub fn is_there() -> bool {
+pub fn is_installed() -> bool {
     is_guarded() || xfrm::objects().is_ok_and(|objects| !objects.is_empty())
 }
 
@@ -161,7 +168,7 @@ fn is_guarded() -> bool {
 /// Removes all that any daemon of ours has made here. Nothing must be forwarded any more.
 pub fn remove_all() -> Result<(), IpsecError> {
     // Who has never sealed may not be able to ask, or allowed to.
-    if is_there() {
+    if is_installed() {
         xfrm::objects()?.iter().try_for_each(Object::remove)?;
         nft::remove_guard(GUARD)?;
     }

@@ -138,7 +138,7 @@ impl Program {
 }
 
 /// Removes Weave Net's chains and rules (`docs/protocol/cli-api.md` section 9), except the rules for these ports.
-pub fn remove_original(bridge: &str, kept_ports: &[&str]) -> Result<(), IptablesError> {
+pub fn remove_weave_rules(bridge: &str, kept_ports: &[&str]) -> Result<(), IptablesError> {
     let nftables = netlink::tables().unwrap_or_default();
     let mut listings = Vec::new();
     for table in ["filter", "nat", "mangle"] {
@@ -156,12 +156,12 @@ pub fn remove_original(bridge: &str, kept_ports: &[&str]) -> Result<(), Iptables
     // Weave Net does not mark its rules. Where it has left no chain, rules of the same form are the operator's.
     if listings
         .iter()
-        .all(|(.., listing)| original_chains(listing).is_empty())
+        .all(|(.., listing)| weave_chains(listing).is_empty())
     {
         return Ok(());
     }
     for (program, table, listing) in listings {
-        for (chain, rule) in original_rules(&listing, bridge) {
+        for (chain, rule) in weave_rules(&listing, bridge) {
             let is_kept = |w: &[String]| w[0] == "--dport" && kept_ports.contains(&w[1].as_str());
             if !rule.windows(2).any(is_kept) {
                 program.call(table, "-D", &chain, &rule)?;
@@ -169,7 +169,7 @@ pub fn remove_original(bridge: &str, kept_ports: &[&str]) -> Result<(), Iptables
         }
         // Chains may jump to each other: empty all before deleting any.
         for flag in ["-F", "-X"] {
-            for chain in original_chains(&listing) {
+            for chain in weave_chains(&listing) {
                 program.call(table, flag, &chain, &[])?;
             }
         }
@@ -196,7 +196,7 @@ type Rule = Vec<String>;
 
 /// The original's rules in chains that are not its own: jumps to its chains, and the exact forms of
 /// the others, so that a rule a user wrote for the same bridge stays.
-fn original_rules(listing: &str, bridge: &str) -> Vec<(String, Rule)> {
+fn weave_rules(listing: &str, bridge: &str) -> Vec<(String, Rule)> {
     let exact = [
         format!("-i docker0 -o {bridge} -j DROP"),
         format!("-i {bridge} -o {bridge} -j ACCEPT"),
@@ -207,7 +207,7 @@ fn original_rules(listing: &str, bridge: &str) -> Vec<(String, Rule)> {
         "-i docker0 -p udp -m udp --dport 53 -j ACCEPT".to_owned(),
         "-i docker0 -p tcp -m tcp --dport 53 -j ACCEPT".to_owned(),
     ];
-    let is_original = |rule: &Rule| {
+    let is_weave = |rule: &Rule| {
         let says = |flag: &str, value: &str| rule.windows(2).any(|w| w == [flag, value]);
         let jumps = |w: &[String]| w[0] == "-j" && w[1].starts_with("WEAVE");
         let closes_port = says("-i", "docker0")
@@ -224,11 +224,11 @@ fn original_rules(listing: &str, bridge: &str) -> Vec<(String, Rule)> {
     };
     let rules = listing.lines().filter_map(rule_of);
     rules
-        .filter(|(chain, rule)| !chain.starts_with("WEAVE") && is_original(rule))
+        .filter(|(chain, rule)| !chain.starts_with("WEAVE") && is_weave(rule))
         .collect()
 }
 
-fn original_chains(listing: &str) -> Vec<String> {
+fn weave_chains(listing: &str) -> Vec<String> {
     let named = |l: &str| {
         l.strip_prefix("-N ")
             .filter(|c| c.starts_with("WEAVE"))
@@ -283,7 +283,7 @@ fn run(program: String, arguments: &[&str], input: &str) -> Result<String, Iptab
         Ok(output) => Err(IptablesError::Refused {
             program,
             arguments: arguments.join(" "),
-            message: Vec::from_iter(program::complaint(&output).split_whitespace().take(64))
+            message: Vec::from_iter(program::failure_reason(&output).split_whitespace().take(64))
                 .join(" "),
         }),
         Err(source) => Err(IptablesError::Io { program, source }),
@@ -306,13 +306,13 @@ mod tests {
     #[test]
     fn the_originals_rules_are_found_and_others_left() {
         let listing = include_str!("../testdata/original_filter.txt");
-        let rules = original_rules(listing, "weave");
+        let rules = weave_rules(listing, "weave");
         assert_eq!(rules.len(), 8, "{rules:?}");
         assert!(
             rules
                 .iter()
                 .all(|(_, rule)| !rule.join(" ").contains("keep"))
         );
-        assert_eq!(original_chains(listing), ["WEAVE-CANARY", "WEAVE-EXPOSE"]);
+        assert_eq!(weave_chains(listing), ["WEAVE-CANARY", "WEAVE-EXPOSE"]);
     }
 }

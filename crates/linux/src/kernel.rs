@@ -9,13 +9,13 @@ use rustix::rand::GetRandomFlags;
 use wire::Cidr;
 
 use crate::attach::{self, AttachError};
-use crate::bridge::{self, BridgeConfig, BridgeError, need_bridge};
+use crate::bridge::{self, BridgeConfig, BridgeError, require_bridge};
 use crate::firewall::{Firewall, Services, Traffic};
 use crate::netlink::{
     Fingerprint, LinkError, LinkProperty, Netlink, check_name, generated_address,
 };
-use crate::nft::{self, Exposed, Guarded, HostRules, NftError};
-use crate::sandbox_reconcile::{Containers, MendError};
+use crate::nft::{self, BlockedPorts, Exposed, HostRules, NftError};
+use crate::sandbox_reconcile::{Containers, RepairError};
 use crate::{expose, sysctl};
 
 /// What the firewall has to know beside [`Desired`].
@@ -30,16 +30,16 @@ pub struct Ports {
     /// UDP ports likewise.
     pub udp: BTreeSet<u16>,
     /// Whether connections to published ports keep their client's address.
-    pub keeps_clients: bool,
+    pub preserves_client_ip: bool,
 }
 
 /// What the firewall has to know of others, and changes with them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Surroundings {
+pub struct FirewallInputs {
     /// Where peers listen.
     pub peers: BTreeSet<SocketAddr>,
     /// Where some of them are for sure: the way to those stays open.
-    pub sure: BTreeSet<IpAddr>,
+    pub confirmed_peers: BTreeSet<IpAddr>,
     /// Bridges of the container engine's networks that do not show it by their names.
     pub engine_bridges: BTreeSet<String>,
     /// The bridges that the engine has been asked about; `None` means all. Newer ones are guarded like the engine's.
@@ -52,7 +52,7 @@ pub struct Kernel {
     /// The exposed addresses that only serve as gateways, and admit no connection from other networks.
     pub gateways: BTreeSet<IpAddr>,
     ports: Ports,
-    surroundings: Surroundings,
+    inputs: FirewallInputs,
     /// Whether the firewall is that of the daemon before us, and better than ours until we know those.
     is_inherited: bool,
     /// The table as it was loaded, and its fingerprint.
@@ -74,7 +74,7 @@ pub struct Kernel {
 
 /// Why a change was not made.
 #[derive(Debug, thiserror::Error)]
-pub enum ChangeError {
+pub enum ApplyError {
     /// The bridge cannot be.
     #[error(transparent)]
     Bridge(#[from] BridgeError),
@@ -86,7 +86,7 @@ pub enum ChangeError {
     Attach(#[from] AttachError),
     /// A container did.
     #[error(transparent)]
-    Mend(#[from] MendError),
+    Repair(#[from] RepairError),
     /// Our table was not loaded.
     #[error(transparent)]
     Nft(#[from] NftError),
@@ -99,17 +99,17 @@ impl Kernel {
             bridge: String::new(),
             control_port: ports.control,
             docker_bridge: None,
-            guarded: Guarded::default(),
+            guarded: BlockedPorts::default(),
             exposed: Vec::new(),
             bridged: BTreeSet::new(),
-            keeps_clients: ports.keeps_clients,
+            preserves_client_ip: ports.preserves_client_ip,
             allocation_subnet: services.subnet,
         };
         Self {
             gateways: BTreeSet::new(),
             ports,
-            surroundings: Surroundings::default(),
-            is_inherited: crate::inherited::is_borrowed(),
+            inputs: FirewallInputs::default(),
+            is_inherited: crate::inherited::is_handover_pending(),
             loaded: None,
             allocated: None,
             rules,
@@ -123,24 +123,24 @@ impl Kernel {
     }
 
     /// Learns of others; `false` if it is known.
-    pub fn know(&mut self, surroundings: Surroundings) -> bool {
-        let is_news = std::mem::take(&mut self.is_inherited) || self.surroundings != surroundings;
-        self.surroundings = surroundings;
+    pub fn set_firewall_inputs(&mut self, inputs: FirewallInputs) -> bool {
+        let is_news = std::mem::take(&mut self.is_inherited) || self.inputs != inputs;
+        self.inputs = inputs;
         is_news
     }
 
     /// Returns what containers must not reach, and from which bridges. A bridge of the engine is left open if a peer or a
     /// default route is behind it, because peers may connect through it.
-    fn guarded(&self, netlink: &mut Netlink, own: &str, links: &[Link]) -> Guarded {
-        let Surroundings {
+    fn guarded(&self, netlink: &mut Netlink, own: &str, links: &[Link]) -> BlockedPorts {
+        let FirewallInputs {
             peers,
-            sure,
+            confirmed_peers: sure,
             engine_bridges,
             examined_bridges,
-        } = &self.surroundings;
+        } = &self.inputs;
         let ways: BTreeSet<u32> = sure
             .iter()
-            .filter_map(|peer| netlink.way_to(*peer).ok().flatten())
+            .filter_map(|peer| netlink.egress_to(*peer).ok().flatten())
             .collect();
         let (mut from, mut others) = (BTreeSet::from([own.to_owned()]), BTreeSet::new());
         for Link { name, index, .. } in links
@@ -162,7 +162,7 @@ impl Kernel {
                 from.insert(name.clone());
             }
         }
-        Guarded {
+        BlockedPorts {
             from,
             other_bridges: Some(others)
                 .filter(|all| all.iter().all(|name| check_name(name).is_ok())),
@@ -196,7 +196,7 @@ impl Kernel {
     }
 
     /// Looks at links and addresses, and at the firewall if it may have changed.
-    pub fn look(&mut self, desired: &Desired, firewall: bool) -> Result<Observed, LinkError> {
+    pub fn observe(&mut self, desired: &Desired, firewall: bool) -> Result<Observed, LinkError> {
         let mut netlink = Netlink::open()?;
         let mut changing = self.containers.changing();
         let links = crate::netlink::cached_links()?;
@@ -212,14 +212,14 @@ impl Kernel {
             docker_bridge: self.ports.docker_bridge.clone(),
             guarded: self.guarded(&mut netlink, bridge, &links),
             exposed: exposed(desired, &self.gateways),
-            keeps_clients: self.ports.keeps_clients,
+            preserves_client_ip: self.ports.preserves_client_ip,
             allocation_subnet: self.services.subnet,
             bridged: crate::bridge_link::subnets(&links, &addresses),
         };
         let is_news = self.rules != rules;
         self.rules = rules;
         if (firewall || is_news) && !self.is_inherited {
-            self.table = self.look_at_table();
+            self.table = self.observe_table();
         }
         let link = links.iter().find(|link| link.name == *bridge);
         let own = addresses.iter().filter(|(index, cidr)| {
@@ -230,7 +230,7 @@ impl Kernel {
         let is_self_addressed = addresses
             .iter()
             .any(|(index, cidr)| Some((*index, cidr.address())) == generated);
-        let (containers, lost) = self.containers.look(&mut netlink, &links);
+        let (containers, lost) = self.containers.observe(&mut netlink, &links);
         let observed = Observed {
             exposed,
             is_self_addressed,
@@ -248,7 +248,7 @@ impl Kernel {
         Ok(observed)
     }
 
-    fn look_at_table(&self) -> Rules {
+    fn observe_table(&self) -> Rules {
         match &self.loaded {
             Some((_, loaded)) if !matches!(nft::is_intact(loaded), Ok(true)) => Rules::Missing,
             Some((rules, _)) if *rules == self.rules => match self.update_allocated() {
@@ -290,7 +290,7 @@ impl Kernel {
     }
 
     /// Whether the bridge is still the one of that look, or still missing.
-    pub fn is_bridge_of(&self, desired: &Desired, observed: &Observed) -> bool {
+    pub fn is_same_bridge(&self, desired: &Desired, observed: &Observed) -> bool {
         let name = &desired.bridge.name;
         let seen = observed.links.iter().find(|link| link.name == *name);
         let now = Netlink::open().and_then(|mut netlink| netlink.link(name));
@@ -298,7 +298,7 @@ impl Kernel {
     }
 
     /// Makes one change. Repeating it does no harm.
-    pub fn apply(&mut self, desired: &Desired, change: &Change) -> Result<(), ChangeError> {
+    pub fn apply(&mut self, desired: &Desired, change: &Change) -> Result<(), ApplyError> {
         match change {
             Change::MakeBridge => make_bridge(desired)?,
             Change::SetLink { link, properties } => match set_link(link, properties) {
@@ -311,7 +311,7 @@ impl Kernel {
                 index,
                 addresses,
                 guard,
-            } => self.containers.mend(*index, addresses, *guard)?,
+            } => self.containers.repair(*index, addresses, *guard)?,
             Change::AddAddress(cidr) => {
                 expose::expose(&desired.bridge.name, *cidr)?;
             }
@@ -339,7 +339,7 @@ fn make_bridge(desired: &Desired) -> Result<(), BridgeError> {
         mtu_bytes: *mtu_bytes,
     })?;
     let mut netlink = Netlink::open()?;
-    let bridge = need_bridge(&mut netlink, name)?;
+    let bridge = require_bridge(&mut netlink, name)?;
     if *calls_iptables {
         netlink.set_calls_iptables(&bridge)?;
     }
@@ -371,7 +371,7 @@ fn set_link(link: &Link, properties: &[Property]) -> Result<(), LinkError> {
         netlink.set_hairpin(link, true)?;
     }
     if properties.contains(&Property::NoOwnAddress) {
-        bridge::unaddress(&mut netlink, link)?;
+        bridge::remove_link_local(&mut netlink, link)?;
     }
     if properties.contains(&Property::CallsIptables) {
         netlink.set_calls_iptables(link)?;

@@ -44,7 +44,7 @@ pub(crate) fn netns_cookie() -> Option<u64> {
 
 /// Whether the calling thread is in the machine's first network namespace, where some settings are
 /// that no other has.
-pub(crate) fn is_first() -> bool {
+pub(crate) fn is_initial_netns() -> bool {
     Path::new("/proc/sys/net/core/dev_weight").exists()
 }
 

@@ -14,7 +14,7 @@ use crate::netns::{Netns, namespaces};
 
 /// What identifies a namespace until it ends.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Watched {
+pub struct WatchedNetns {
     /// Its unique id.
     pub id: NamespaceId,
     /// The host's number for it.
@@ -23,7 +23,7 @@ pub struct Watched {
     pub path: String,
 }
 
-impl Watched {
+impl WatchedNetns {
     /// Starts to watch a namespace. Rejects the host's own.
     pub fn new(netns: Netns) -> Result<Self, AttachError> {
         let sandbox = Sandbox::enter(netns)?;

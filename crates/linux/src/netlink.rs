@@ -30,7 +30,7 @@ pub use nftables::Fingerprint;
 pub use route::Route;
 pub use socket::{LinkError, Netlink, PORTS_MAX, check_name};
 pub use static_route::StaticRoute;
-pub use watch::{News, Watch};
+pub use watch::{Notifications, Watch};
 
 pub(crate) use address::generated_address;
 pub(crate) use nftables::{rules_in, tables};

@@ -17,7 +17,7 @@ use rustix::process::{Pid, PidfdFlags, pidfd_open};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
 mod all;
-mod judged;
+mod safe_open;
 
 pub(crate) use all::namespaces;
 
@@ -34,15 +34,15 @@ pub struct Netns {
 /// How a namespace was found, for those who must not keep it: an open handle would hold it, and all
 /// interfaces in it, beyond the end of the container.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Way {
+pub struct NetnsLocator {
     identity: Identity,
     label: String,
     pid: Option<u32>,
 }
 
-impl Way {
+impl NetnsLocator {
     /// The namespace, if the way still leads there.
-    pub fn follow(&self) -> Option<Netns> {
+    pub fn reopen(&self) -> Option<Netns> {
         let found = match self.pid {
             Some(pid) => Netns::of_process(pid),
             None => Netns::open(&self.label),
@@ -154,19 +154,19 @@ impl Netns {
             return Err(NetnsError::Name(name.to_owned()));
         }
         let path = PathBuf::from(NETNS_DIR).join(name);
-        Self::of_file(judged::open(&path, name)?, name.to_owned())
+        Self::of_file(safe_open::open(&path, name)?, name.to_owned())
     }
 
     /// The namespace whose handle is at that path, or where its links lead.
     pub fn at(path: &Path) -> Result<Self, NetnsError> {
         let label = path.display().to_string();
-        Self::of_file(judged::open(path, &label)?, label)
+        Self::of_file(safe_open::open(path, &label)?, label)
     }
 
     /// The namespace of a descriptor that another process has passed, which knows it as `label`.
     pub fn of_descriptor(descriptor: BorrowedFd<'_>, label: &str) -> Result<Self, NetnsError> {
         // No `ioctl` may be sent to any other kind of file.
-        if !judged::is_handle(descriptor) {
+        if !safe_open::is_handle(descriptor) {
             return Err(NetnsError::NotNetns(label.to_owned()));
         }
         let copy = descriptor.try_clone_to_owned();
@@ -237,8 +237,8 @@ impl Netns {
     }
 
     /// How to find it again.
-    pub fn way(&self) -> Way {
-        Way {
+    pub fn locator(&self) -> NetnsLocator {
+        NetnsLocator {
             identity: self.identity,
             label: self.label.clone(),
             pid: self.pid,

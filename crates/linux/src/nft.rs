@@ -27,13 +27,13 @@ pub struct HostRules {
     /// Docker's own bridge, unless it is ours: its containers must not reach the container network through the host.
     pub docker_bridge: Option<String>,
     /// What containers must not reach, of this host and of peers.
-    pub guarded: Guarded,
+    pub guarded: BlockedPorts,
     /// The subnets the host is exposed to.
     pub exposed: Vec<Exposed>,
     /// The IPv4 subnets of the bridges that `attach-bridge` has connected.
     pub bridged: BTreeSet<Cidr>,
     /// Whether connections from other machines that were translated to a container's address keep their source address.
-    pub keeps_clients: bool,
+    pub preserves_client_ip: bool,
     /// The subnet that this host allocates addresses from. In it, `keeps_clients` applies only to the addresses that are
     /// allocated on this host: a container elsewhere would reply through its own host, which cannot undo the translation.
     pub allocation_subnet: Option<Cidr>,
@@ -41,7 +41,7 @@ pub struct HostRules {
 
 /// Ports that are for peers and for this host itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Guarded {
+pub struct BlockedPorts {
     /// Names of the interfaces that containers come by.
     pub from: BTreeSet<String>,
     /// The bridges that are known to have no containers. If given, every other bridge is guarded, even before Weft has seen it.
@@ -54,7 +54,7 @@ pub struct Guarded {
     pub peers: BTreeSet<SocketAddr>,
 }
 
-impl Guarded {
+impl BlockedPorts {
     /// Returns the matches for packets from containers: from the known bridges, and from any that is not ruled out.
     fn sources(&self) -> impl Iterator<Item = String> {
         let known = (!self.from.is_empty()).then(|| format!("iifname {}", names(&self.from)));
@@ -109,7 +109,7 @@ impl HostRules {
     }
 
     pub(crate) const fn has_allocated_set(&self) -> bool {
-        self.keeps_clients && self.allocation_subnet.is_some()
+        self.preserves_client_ip && self.allocation_subnet.is_some()
     }
 
     fn render_input(&self, text: &mut String) {
@@ -130,7 +130,7 @@ impl HostRules {
             ),
         );
         // Nor here: what is dropped is not looked up in any connection.
-        let Guarded { tcp, udp, .. } = &self.guarded;
+        let BlockedPorts { tcp, udp, .. } = &self.guarded;
         for (protocol, ports) in [("tcp", tcp), ("udp", udp)] {
             for from in self.guarded.sources().filter(|_| !ports.is_empty()) {
                 let ports = set(ports);
@@ -233,7 +233,7 @@ impl HostRules {
             "type nat hook postrouting priority 100; policy accept;",
         );
         // Random source ports keep parallel connections of several pods from colliding in conntrack.
-        let masquerade = if self.keeps_clients {
+        let masquerade = if self.preserves_client_ip {
             "masquerade fully-random"
         } else {
             "masquerade"
@@ -247,7 +247,7 @@ impl HostRules {
                 text,
                 format_args!("{family} saddr {subnet} {family} daddr {multicast} return"),
             );
-            if self.keeps_clients {
+            if self.preserves_client_ip {
                 self.render_kept_clients(text, family, subnet);
             }
             rule(
@@ -460,7 +460,7 @@ fn check(output: &Output) -> Result<(), NftError> {
     if output.status.success() {
         return Ok(());
     }
-    let complaint = program::complaint(output);
+    let complaint = program::failure_reason(output);
     let first = complaint.lines().next().unwrap_or_default();
     Err(NftError::Refused(first.trim().to_owned()))
 }
@@ -515,7 +515,7 @@ mod tests {
         }
     }
 
-    fn rules(guarded: Guarded, exposed: Vec<Exposed>) -> HostRules {
+    fn rules(guarded: BlockedPorts, exposed: Vec<Exposed>) -> HostRules {
         HostRules {
             bridge: "weave".to_owned(),
             control_port: 6784,
@@ -523,7 +523,7 @@ mod tests {
             guarded,
             exposed,
             bridged: BTreeSet::new(),
-            keeps_clients: false,
+            preserves_client_ip: false,
             allocation_subnet: None,
         }
     }
@@ -531,7 +531,7 @@ mod tests {
     #[test]
     fn host_rules_render_to_the_golden_text() {
         let peers = ["10.0.0.2:6783", "10.0.0.3:7000", "[fd01::2]:6783"];
-        let guarded = Guarded {
+        let guarded = BlockedPorts {
             from: ["weave", "docker0"].map(str::to_owned).into(),
             other_bridges: None,
             tcp: [6782, 6783, 6784].into(),
@@ -550,7 +550,7 @@ mod tests {
 
     #[test]
     fn without_peers_or_exposure_there_are_no_empty_sets() {
-        let text = rules(Guarded::default(), vec![exposed("10.2.1.5/24", false)]).render();
+        let text = rules(BlockedPorts::default(), vec![exposed("10.2.1.5/24", false)]).render();
         assert_eq!(text.matches(" drop").count(), 2, "{text}");
         assert!(text.contains("tcp dport 6784"));
     }

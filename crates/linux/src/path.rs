@@ -27,9 +27,9 @@ const DATA_SEGMENTS_IN: usize = 38;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TcpPath {
     /// The least round trip of the last five minutes.
-    pub least: Duration,
+    pub min_rtt: Duration,
     /// The average of the last few, with the time that acknowledgements were held back.
-    pub smoothed: Duration,
+    pub smoothed_rtt: Duration,
     /// The path MTU it believes in, bytes.
     pub mtu_bytes: usize,
 }
@@ -39,8 +39,8 @@ impl TcpPath {
     pub fn of(socket: impl AsFd) -> Option<Self> {
         let words = tcp_info(socket)?;
         (words[LEAST] != u32::MAX).then(|| Self {
-            least: Duration::from_micros(words[LEAST].into()),
-            smoothed: Duration::from_micros(words[SMOOTHED].into()),
+            min_rtt: Duration::from_micros(words[LEAST].into()),
+            smoothed_rtt: Duration::from_micros(words[SMOOTHED].into()),
             mtu_bytes: words[PATH_MTU] as usize,
         })
     }
@@ -48,7 +48,7 @@ impl TcpPath {
 
 /// What has come of the writes to a TCP connection. Times go by the kernel's ticks, of up to 10 ms.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct TcpAnswers {
+pub struct TcpAckState {
     /// Segments that were sent and are not acknowledged.
     pub unacknowledged: u32,
     /// Since data was sent last, or sent again.
@@ -59,7 +59,7 @@ pub struct TcpAnswers {
     pub bare_segments: u32,
 }
 
-impl TcpAnswers {
+impl TcpAckState {
     /// Those of a socket, also after its connection has ended.
     pub fn of(socket: impl AsFd) -> Option<Self> {
         let words = tcp_info(socket)?;
@@ -90,9 +90,9 @@ fn tcp_info(socket: impl AsFd) -> Option<[u32; DATA_SEGMENTS_IN + 1]> {
 
 /// Sends frames from an interface, and hears ARP replies and what is sent to one IPv4 address.
 #[derive(Debug)]
-pub struct Frames([Socket; 2]);
+pub struct FrameSockets([Socket; 2]);
 
-impl Frames {
+impl FrameSockets {
     /// On the interface with this index. Sockets for one protocol each are no capture: the interface does not become
     /// promiscuous, and nobody copies frames for them that are not the host's.
     pub fn open(index: u32, address: Ipv4Addr) -> io::Result<Self> {
@@ -120,11 +120,11 @@ impl Frames {
     }
 
     /// The beginning of the next frame, packets before ARP; `None` if there was none, which it waits so long at most to say.
-    pub fn receive(&self, patience: Duration) -> io::Result<Option<Vec<u8>>> {
+    pub fn receive(&self, timeout: Duration) -> io::Result<Option<Vec<u8>>> {
         use rustix::event::{PollFd, PollFlags, Timespec, poll};
-        let patience = Timespec::try_from(patience).map_err(io::Error::other)?;
+        let timeout = Timespec::try_from(timeout).map_err(io::Error::other)?;
         let mut wanted = self.0.each_ref().map(|of| PollFd::new(of, PollFlags::IN));
-        match poll(&mut wanted, Some(&patience)) {
+        match poll(&mut wanted, Some(&timeout)) {
             Ok(_) | Err(rustix::io::Errno::INTR) => {}
             Err(error) => return Err(error.into()),
         }

@@ -23,7 +23,7 @@ pub struct PeerNameSources {
     /// Named by the user.
     pub given: Option<MacAddr>,
     /// The name of an earlier run.
-    pub remembered: Option<Remembered>,
+    pub remembered: Option<StoredName>,
     /// Hardware address of the existing bridge.
     pub bridge: Option<MacAddr>,
     /// What identifies the machine.
@@ -38,10 +38,10 @@ pub struct PeerNameSources {
 
 /// A name as an earlier run left it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Remembered {
+pub struct StoredName {
     /// The name.
     pub name: MacAddr,
-    /// The [mark](MachineIdentity::mark) of the machine it was used on; absent if that had none.
+    /// The [mark](MachineIdentity::fingerprint) of the machine it was used on; absent if that had none.
     pub machine: Option<MacAddr>,
     /// The [fingerprint](node_fingerprint) of the Node that it was used on, if that was recorded.
     pub node: Option<MacAddr>,
@@ -49,7 +49,7 @@ pub struct Remembered {
 
 /// What came of the sources.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Choice {
+pub struct ChosenName {
     /// The name to take.
     pub name: MacAddr,
     /// Whether what is remembered is of another machine, whose peer this one is not.
@@ -83,7 +83,7 @@ pub enum PeerNameError {
 
 impl PeerNameSources {
     /// The name, by the first source that has one.
-    pub fn choose(&self) -> Result<Choice, PeerNameError> {
+    pub fn choose(&self) -> Result<ChosenName, PeerNameError> {
         let remembered = self.remembered.map(|remembered| remembered.name);
         let is_ours = self.remembered.is_some_and(|known| self.is_ours(known));
         let old_style = self.identity.old_style_name();
@@ -93,12 +93,12 @@ impl PeerNameSources {
             Some(name) => name,
             None if self.identity.is_absent() => MacAddr::local_unicast(self.random),
             None => {
-                let parts = self.identity.mark().into_iter().chain(self.node);
+                let parts = self.identity.fingerprint().into_iter().chain(self.node);
                 let mixed = parts.map(|it| it.0).reduce(xor);
                 MacAddr::local_unicast(xor(mixed.ok_or(PeerNameError::AllBlank)?, self.salt))
             }
         };
-        Ok(Choice {
+        Ok(ChosenName {
             name,
             is_copy: !is_ours && remembered.is_some_and(|remembered| remembered != name),
         })
@@ -106,8 +106,8 @@ impl PeerNameSources {
 
     /// Whether a name was used on this machine before. Only a machine that is known to be another one
     /// says no: the identity may be new (an installation was renewed) where the bridge is the old one.
-    fn is_ours(&self, remembered: Remembered) -> bool {
-        let marks = remembered.machine.zip(self.identity.mark());
+    fn is_ours(&self, remembered: StoredName) -> bool {
+        let marks = remembered.machine.zip(self.identity.fingerprint());
         let mut known = marks.into_iter().chain(remembered.node.zip(self.node));
         known.all(|(then, now)| then == now) || self.bridge == Some(remembered.name)
     }
@@ -164,7 +164,7 @@ impl MachineIdentity {
 
     /// What tells this machine from others without giving its identity away, and its name if there is
     /// no better one; `None` if it has no identity.
-    pub fn mark(&self) -> Option<MacAddr> {
+    pub fn fingerprint(&self) -> Option<MacAddr> {
         let parts = [&self.machine_id, &self.uuid].map(|p| p.as_deref().unwrap_or_default());
         hash(&parts.concat())
     }
@@ -277,7 +277,7 @@ mod tests {
         for (given, remembered, bridge, (name, is_copy)) in table {
             let sources = PeerNameSources {
                 given: given.map(mac),
-                remembered: remembered.map(|(name, machine)| Remembered {
+                remembered: remembered.map(|(name, machine)| StoredName {
                     name: mac(name),
                     machine: machine.map(mac),
                     node: None,
@@ -285,7 +285,7 @@ mod tests {
                 bridge: bridge.map(mac),
                 ..sources()
             };
-            let expected = Choice {
+            let expected = ChosenName {
                 name: mac(name),
                 is_copy,
             };
@@ -296,7 +296,7 @@ mod tests {
     #[test]
     fn machines_from_one_image_differ_by_their_nodes_and_existing_ones_keep_their_names() {
         let choose = |node, remembered_on: Option<Option<&str>>| {
-            let remembered = remembered_on.map(|node| Remembered {
+            let remembered = remembered_on.map(|node| StoredName {
                 name: mac(KNOWN),
                 machine: Some(mac(HERE)),
                 node: node.and_then(node_fingerprint),
@@ -322,7 +322,7 @@ mod tests {
         for machine in [None, Some(mac(ELSEWHERE))] {
             let name = mac(KNOWN);
             let sources = PeerNameSources {
-                remembered: Some(Remembered {
+                remembered: Some(StoredName {
                     name,
                     machine,
                     node: None,
@@ -332,7 +332,7 @@ mod tests {
                 ..sources()
             };
             let is_copy = false;
-            assert_eq!(sources.choose().unwrap(), Choice { name, is_copy });
+            assert_eq!(sources.choose().unwrap(), ChosenName { name, is_copy });
         }
     }
 

@@ -103,12 +103,12 @@ impl PolicyTables {
     fn transactions(&self) -> Option<usize> {
         let (mut seen, mut is_complete) = (std::collections::BTreeSet::new(), true);
         loop {
-            let news = self.watch.news().ok()?;
-            if news.is_empty() {
+            let changes = self.watch.drain().ok()?;
+            if changes.is_empty() {
                 return is_complete.then_some(seen.len());
             }
-            is_complete &= !news.anywhere;
-            seen.extend(news.policy_transactions);
+            is_complete &= !changes.overflowed;
+            seen.extend(changes.policy_transactions);
         }
     }
 }

@@ -13,7 +13,7 @@ use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
 use libc::{c_int, sockaddr_storage, socklen_t};
 use socket2::{SockAddr, Socket};
 
-use crate::control::{CONTROL_BYTES, Control, Correspondent, put, write_control};
+use crate::cmsg::{CONTROL_BYTES, CmsgBuffer, UdpPeer, put_cmsg, write_control};
 use crate::udp::{
     SEND_TIMEOUT, UDP_GRO, UdpError, bound, is_batch_refused, message, set, set_buffer,
     to_socket_addr,
@@ -35,15 +35,15 @@ pub struct Port {
 
 /// What one receive call gave.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Arrival {
+pub struct ReceivedBatch {
     /// Bytes in the buffer.
     pub bytes: usize,
     /// Length of each datagram in it but the last, which may be shorter.
     pub datagram_bytes: usize,
     /// Who sent them all, and to which address of ours.
-    pub from: Correspondent,
+    pub from: UdpPeer,
     /// What the way said about congestion: the two lowest bits of the traffic class.
-    pub congestion: u8,
+    pub ecn: u8,
 }
 
 impl Port {
@@ -88,7 +88,7 @@ impl Port {
     }
 
     /// Marks what is sent, for routing; 0 is no mark.
-    pub fn mark(&self, mark: u32) -> io::Result<()> {
+    pub fn set_mark(&self, mark: u32) -> io::Result<()> {
         let mut sockets = self.v4.iter().chain(&self.v6);
         sockets.try_for_each(|socket| socket.set_mark(mark))
     }
@@ -102,33 +102,33 @@ impl Port {
     /// Sends datagrams of `datagram_bytes` each (the last may be shorter); at most 64, and 65507 bytes in all.
     pub fn send(
         &self,
-        to: Correspondent,
-        congestion: u8,
+        to: UdpPeer,
+        ecn: u8,
         bytes: &[u8],
         datagram_bytes: usize,
     ) -> io::Result<()> {
         let socket = self.sender(to.address);
         let socket = socket.ok_or(io::ErrorKind::NetworkUnreachable)?;
-        let error = match transmit(socket, to, congestion, bytes, datagram_bytes) {
+        let error = match transmit(socket, to, ecn, bytes, datagram_bytes) {
             Ok(()) => return Ok(()),
             Err(error) => error,
         };
         if bytes.len() > datagram_bytes && is_batch_refused(&error) {
             // They are larger than the interface takes, or it cannot cut.
             let mut datagrams = bytes.chunks(datagram_bytes);
-            return datagrams.try_for_each(|one| self.send(to, congestion, one, datagram_bytes));
+            return datagrams.try_for_each(|one| self.send(to, ecn, one, datagram_bytes));
         }
         if to.local.is_some() && error.kind() != io::ErrorKind::WouldBlock {
             // That address may be gone.
-            let to = Correspondent { local: None, ..to };
-            return self.send(to, congestion, bytes, datagram_bytes);
+            let to = UdpPeer { local: None, ..to };
+            return self.send(to, ecn, bytes, datagram_bytes);
         }
         Err(error)
     }
 
     /// The share of its room that datagrams of this protocol take which have not left yet. Those for a neighbour that
     /// does not exist stay for seconds, and at 1 nothing is sent to anybody.
-    pub fn taken(&self, to: SocketAddr) -> f64 {
+    pub fn send_buffer_usage(&self, to: SocketAddr) -> f64 {
         let mut bytes: c_int = 0;
         if let Some(socket) = self.sender(to) {
             // SAFETY: the kernel writes one int, or fails and leaves it 0. `SIOCOUTQ` is another name of this request.
@@ -192,8 +192,8 @@ fn open(address: SocketAddr, is_shared: bool) -> io::Result<Socket> {
 
 fn transmit(
     socket: &Socket,
-    to: Correspondent,
-    congestion: u8,
+    to: UdpPeer,
+    ecn: u8,
     bytes: &[u8],
     datagram_bytes: usize,
 ) -> io::Result<()> {
@@ -207,14 +207,14 @@ fn transmit(
     message.msg_namelen = address.len();
     let cut = (bytes.len() > datagram_bytes).then(|| u16::try_from(datagram_bytes));
     let cut = cut.transpose().map_err(|_| io::ErrorKind::InvalidInput)?;
-    let mut control = Control([0; CONTROL_BYTES]);
+    let mut control = CmsgBuffer([0; CONTROL_BYTES]);
     let mut end = write_control(to.local, cut, &mut control);
-    if congestion != 0 {
+    if ecn != 0 {
         let (level, kind) = match to.address {
             SocketAddr::V4(_) => (libc::IPPROTO_IP, libc::IP_TOS),
             SocketAddr::V6(_) => (libc::IPPROTO_IPV6, libc::IPV6_TCLASS),
         };
-        end = put(&mut control, end, level, kind, c_int::from(congestion));
+        end = put_cmsg(&mut control, end, level, kind, c_int::from(ecn));
     }
     if end > 0 {
         message.msg_control = (&raw mut control).cast();
@@ -231,9 +231,9 @@ fn transmit(
 
 /// Receives a batch of datagrams of one sender. `WouldBlock`: none is waiting. Errors that earlier sends caused are
 /// reported here too and say nothing about the socket.
-pub fn receive(socket: BorrowedFd<'_>, buffer: &mut [u8]) -> io::Result<Arrival> {
+pub fn receive(socket: BorrowedFd<'_>, buffer: &mut [u8]) -> io::Result<ReceivedBatch> {
     let mut from = MaybeUninit::<sockaddr_storage>::zeroed();
-    let mut control = Control([0; CONTROL_BYTES]);
+    let mut control = CmsgBuffer([0; CONTROL_BYTES]);
     let mut part = libc::iovec {
         iov_base: buffer.as_mut_ptr().cast(),
         iov_len: buffer.len(),
@@ -249,25 +249,25 @@ pub fn receive(socket: BorrowedFd<'_>, buffer: &mut [u8]) -> io::Result<Arrival>
     // SAFETY: zeroed memory is a valid `sockaddr_storage`, and the kernel wrote a valid one.
     let from = unsafe { from.assume_init() };
     let address = to_socket_addr(&from).ok_or(io::ErrorKind::InvalidData)?;
-    let mut arrival = Arrival {
+    let mut batch = ReceivedBatch {
         bytes,
         datagram_bytes: bytes,
-        from: Correspondent {
+        from: UdpPeer {
             address,
             local: None,
         },
-        congestion: 0,
+        ecn: 0,
     };
     // SAFETY: `message` is as the kernel left it, and its control buffer is alive.
-    unsafe { read_control(&message, &mut arrival) };
-    Ok(arrival)
+    unsafe { read_control(&message, &mut batch) };
+    Ok(batch)
 }
 
 /// What the kernel told beside the bytes.
 ///
 /// # Safety
 /// `message` must be as `recvmsg` left it, its control buffer alive.
-unsafe fn read_control(message: &libc::msghdr, arrival: &mut Arrival) {
+unsafe fn read_control(message: &libc::msghdr, batch: &mut ReceivedBatch) {
     // SAFETY: the caller's promise; the macros stay within `msg_controllen`.
     let mut header: *const libc::cmsghdr = unsafe { libc::CMSG_FIRSTHDR(message) };
     while !header.is_null() {
@@ -279,20 +279,20 @@ unsafe fn read_control(message: &libc::msghdr, arrival: &mut Arrival) {
                 (libc::SOL_UDP, UDP_GRO) => {
                     let size = data.cast::<c_int>().read_unaligned();
                     let size = usize::try_from(size).ok().filter(|size| *size > 0);
-                    arrival.datagram_bytes = size.unwrap_or(arrival.bytes);
+                    batch.datagram_bytes = size.unwrap_or(batch.bytes);
                 }
                 (libc::IPPROTO_IP, libc::IP_PKTINFO) => {
                     let info = data.cast::<libc::in_pktinfo>().read_unaligned();
                     let ip = Ipv4Addr::from(info.ipi_addr.s_addr.to_ne_bytes());
-                    arrival.from.local = Some(IpAddr::from(ip));
+                    batch.from.local = Some(IpAddr::from(ip));
                 }
                 (libc::IPPROTO_IPV6, libc::IPV6_PKTINFO) => {
                     let info = data.cast::<libc::in6_pktinfo>().read_unaligned();
-                    arrival.from.local = Some(Ipv6Addr::from(info.ipi6_addr.s6_addr).into());
+                    batch.from.local = Some(Ipv6Addr::from(info.ipi6_addr.s6_addr).into());
                 }
-                (libc::IPPROTO_IP, libc::IP_TOS) => arrival.congestion = data.read() & 3,
+                (libc::IPPROTO_IP, libc::IP_TOS) => batch.ecn = data.read() & 3,
                 (libc::IPPROTO_IPV6, libc::IPV6_TCLASS) => {
-                    arrival.congestion = (data.cast::<c_int>().read_unaligned() & 3) as u8;
+                    batch.ecn = (data.cast::<c_int>().read_unaligned() & 3) as u8;
                 }
                 _ => {}
             }
@@ -305,33 +305,32 @@ unsafe fn read_control(message: &libc::msghdr, arrival: &mut Arrival) {
 mod tests {
     use super::*;
 
-    fn take(port: &Port) -> Option<(Vec<u8>, Arrival)> {
+    fn take(port: &Port) -> Option<(Vec<u8>, ReceivedBatch)> {
         let mut buffer = vec![0; 65_536];
         port.sockets(0).find_map(|socket| {
-            let arrival = receive(socket, &mut buffer).ok()?;
-            Some((buffer[..arrival.bytes].to_vec(), arrival))
+            let batch = receive(socket, &mut buffer).ok()?;
+            Some((buffer[..batch.bytes].to_vec(), batch))
         })
     }
 
     #[test]
     fn batches_arrive_with_the_address_they_came_to_and_what_the_way_said() {
         let [one, other] = [(); 2].map(|()| Port::bind(0, 1).expect("a free port"));
-        for (ip, congestion) in [("127.0.0.5", 2), ("::1", 1), ("127.0.0.1", 0)] {
+        for (ip, ecn) in [("127.0.0.5", 2), ("::1", 1), ("127.0.0.1", 0)] {
             let ip: IpAddr = ip.parse().expect("an address");
             if ip.is_ipv6() && !crate::udp::has_ipv6() {
                 continue;
             }
-            let to = |port: &Port| Correspondent {
+            let to = |port: &Port| UdpPeer {
                 address: SocketAddr::new(ip, port.number()),
                 local: Some(ip),
             };
             let bytes: Vec<u8> = (0..3500_u32).map(|at| (at % 251) as u8).collect();
-            one.send(to(&other), congestion, &bytes, 1000)
-                .expect("sent");
+            one.send(to(&other), ecn, &bytes, 1000).expect("sent");
             let mut got = Vec::new();
-            while let Some((piece, arrival)) = take(&other) {
-                assert!(arrival.datagram_bytes == 1000 || piece.len() <= 1000);
-                assert_eq!((arrival.from, arrival.congestion), (to(&one), congestion));
+            while let Some((piece, batch)) = take(&other) {
+                assert!(batch.datagram_bytes == 1000 || piece.len() <= 1000);
+                assert_eq!((batch.from, batch.ecn), (to(&one), ecn));
                 got.extend(piece);
             }
             assert_eq!(got, bytes);
@@ -353,8 +352,8 @@ mod tests {
         for thread in 0..4 {
             let socket = port.sockets(thread).next().expect("one for each");
             let mut heard = Vec::new();
-            while let Ok(arrival) = receive(socket, &mut buffer) {
-                heard.extend_from_slice(&buffer[..arrival.bytes]);
+            while let Ok(batch) = receive(socket, &mut buffer) {
+                heard.extend_from_slice(&buffer[..batch.bytes]);
             }
             assert!(heard.chunks(3).all(|one| one == [0, 1, 2]));
             busy += usize::from(!heard.is_empty());
@@ -367,7 +366,7 @@ mod tests {
     #[test]
     fn a_source_address_that_is_gone_keeps_nothing_from_being_sent() {
         let port = Port::bind(0, 1).expect("a free port");
-        let to = Correspondent {
+        let to = UdpPeer {
             address: SocketAddr::new(Ipv4Addr::LOCALHOST.into(), port.number()),
             local: Some("192.0.2.77".parse().expect("an address")),
         };

@@ -8,10 +8,10 @@ use std::os::fd::AsFd;
 
 use host::{IfaliasTag, Peer, Port, TableEvent};
 
-use crate::attach::is_ours;
+use crate::attach::is_container_port;
 use crate::attachments::Attachment;
 use crate::netlink::{Link, LinkError, LinkKind, Netlink, Watch, cached_links};
-use crate::netns::{Way, namespaces};
+use crate::netns::{NetnsLocator, namespaces};
 use crate::sandbox_reconcile::{CROWD, Containers};
 
 /// How many batches of notifications one poll reads before it treats every peer as changed.
@@ -36,7 +36,7 @@ struct Seen {
     /// Whether its peer may have changed since it was read.
     is_stale: bool,
     /// The process or name by which its namespace was last found.
-    holder: Option<Way>,
+    holder: Option<NetnsLocator>,
 }
 
 /// Which of the peers that may have changed a poll reads.
@@ -73,7 +73,7 @@ impl PortMonitor {
         let bridge = links.iter().find(is_bridge).map(|link| link.index);
         self.has_bridge = bridge.is_some();
         let (mut events, mut present) = (Vec::new(), BTreeSet::new());
-        for link in links.into_iter().filter(is_ours) {
+        for link in links.into_iter().filter(is_container_port) {
             present.insert(link.index);
             let seen = self.ports.get(&link.index);
             if seen.is_none_or(|seen| seen.link != link || seen.is_due(reading)) {
@@ -161,8 +161,12 @@ impl PortMonitor {
                 None => false,
                 Some(peer) if port.tag.is_managed() => netlink.has_netns(peer.netns_id)?,
                 Some(peer) => {
-                    let known = seen.holder.take().filter(Way::is_valid);
-                    let attached_by = || self.containers.way_to(*index).filter(Way::is_valid);
+                    let known = seen.holder.take().filter(NetnsLocator::is_valid);
+                    let attached_by = || {
+                        self.containers
+                            .locator_of(*index)
+                            .filter(NetnsLocator::is_valid)
+                    };
                     seen.holder = known.or_else(attached_by);
                     if seen.holder.is_none() {
                         let all = holders.get_or_insert_with(|| find_holders(&mut netlink));
@@ -191,12 +195,12 @@ impl Seen {
 fn changed_namespaces(watch: &Watch) -> Option<BTreeSet<i32>> {
     let (mut changed, mut is_complete) = (BTreeSet::new(), true);
     for _ in 0..BATCHES_MAX {
-        let news = watch.news().ok()?;
-        if news.is_empty() {
+        let notifications = watch.drain().ok()?;
+        if notifications.is_empty() {
             return is_complete.then_some(changed);
         }
-        is_complete &= !news.anywhere;
-        changed.extend(news.elsewhere);
+        is_complete &= !notifications.overflowed;
+        changed.extend(notifications.other_netns_ids);
     }
     None
 }
@@ -215,9 +219,9 @@ fn read_peer(netlink: &mut Netlink, port: &Link) -> Result<Option<Peer>, LinkErr
 }
 
 /// Returns a process or a name for each namespace that has one, by its id. Opens the namespaces without entering them.
-fn find_holders(netlink: &mut Netlink) -> BTreeMap<i32, Way> {
+fn find_holders(netlink: &mut Netlink) -> BTreeMap<i32, NetnsLocator> {
     let all = namespaces().into_iter();
-    all.filter_map(|(_, netns)| Some((netlink.netns_id(netns.as_fd()).ok()??, netns.way())))
+    all.filter_map(|(_, netns)| Some((netlink.netns_id(netns.as_fd()).ok()??, netns.locator())))
         .collect()
 }
 

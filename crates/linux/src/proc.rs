@@ -36,7 +36,7 @@ pub fn scrub_argument(secret: &str) -> io::Result<bool> {
 
 /// Keeps the memory of this process out of core dumps, and from everybody but root. Programs it starts leave no
 /// core dumps either.
-pub fn hide_memory() -> io::Result<()> {
+pub fn disable_core_dumps() -> io::Result<()> {
     let nothing = Rlimit {
         current: Some(0),
         maximum: Some(0),
@@ -50,7 +50,7 @@ pub fn hide_memory() -> io::Result<()> {
 /// Has names looked up in `/etc/hosts` and by DNS alone, which are part of the C library. One that is linked statically would
 /// load the modules that `nsswitch.conf` names, and those are made for another. To be called before there are threads.
 #[cfg(target_env = "gnu")]
-pub fn load_no_resolvers() {
+pub fn disable_nss_modules() {
     // SAFETY: it is declared as in nss.h.
     unsafe extern "C" {
         fn __nss_configure_lookup(
@@ -89,7 +89,7 @@ pub fn detach_from_terminal() -> io::Result<()> {
 
 /// Lets go of what this process was given to write to, so that who waits for its end waits no more. Each write to standard
 /// error becomes a line in the log of the system, if there is one and it keeps up.
-pub fn let_go_of_output() -> io::Result<()> {
+pub fn redirect_output_to_syslog() -> io::Result<()> {
     let null = OpenOptions::new().write(true).open("/dev/null")?;
     let log = UnixDatagram::unbound()?;
     log.set_nonblocking(true)?;
@@ -112,7 +112,7 @@ pub fn set_output(output: &dyn AsRawFd, errors: &dyn AsRawFd) -> io::Result<()> 
 
 /// From now on SIGINT and SIGTERM make a descriptor readable instead of ending the process. To be called before other
 /// threads are started.
-pub fn ending_signals() -> io::Result<OwnedFd> {
+pub fn termination_signalfd() -> io::Result<OwnedFd> {
     // SAFETY: an all-zero set is valid memory for the calls that fill it; each takes it for its length only. The
     // descriptor is new and nobody else's.
     unsafe {

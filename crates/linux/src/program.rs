@@ -26,7 +26,7 @@ pub(crate) fn output(name: &str, arguments: &[&str], input: &str) -> io::Result<
 }
 
 /// Returns why a program failed: the signal that killed it, or else its error output, or else its exit status.
-pub(crate) fn complaint(output: &Output) -> String {
+pub(crate) fn failure_reason(output: &Output) -> String {
     let said = String::from_utf8_lossy(&output.stderr);
     if output.status.signal().is_some() {
         format!("killed by {}", output.status)
@@ -101,7 +101,7 @@ mod tests {
             ("echo no such table >&2; exit 1", "no such table"),
             ("exit 3", "exit status: 3"),
         ] {
-            let why = complaint(&shell(script, LIMIT).expect("it runs"));
+            let why = failure_reason(&shell(script, LIMIT).expect("it runs"));
             assert!(why.contains(expected), "{why}");
         }
     }

@@ -9,7 +9,7 @@ use crate::iptables::{self, IptablesError};
 use crate::netlink::{LinkError, Netlink};
 use crate::netns::run_in;
 use crate::nft::{self, NftError};
-use crate::sandbox_reconcile::unguard;
+use crate::sandbox_reconcile::unguard_multicast;
 use crate::weave::{self, WeaveError};
 use crate::wireguard::{self, WireguardError};
 
@@ -48,7 +48,9 @@ pub fn reset(bridge: &str, own_links: &[&str]) -> Vec<ResetError> {
     let mut note = |error: ResetError| errors.push(error);
     // Interfaces inside containers go with their host ends; the rules beside them do not.
     for attachment in find_attachments(bridge).unwrap_or_default() {
-        let inside = run_in(&attachment.netns, || unguard(&attachment.interface));
+        let inside = run_in(&attachment.netns, || {
+            unguard_multicast(&attachment.interface)
+        });
         if let Err(error) = inside {
             tracing::debug!(%error, "container gone before its rules were removed");
         }
@@ -73,7 +75,7 @@ pub fn reset(bridge: &str, own_links: &[&str]) -> Vec<ResetError> {
     }
     crate::policy_tables::remove().unwrap_or_else(|error| note(error.into()));
     firewall::remove_rules().unwrap_or_else(|error| note(error.into()));
-    iptables::remove_original(bridge, &[]).unwrap_or_else(|error| note(error.into()));
+    iptables::remove_weave_rules(bridge, &[]).unwrap_or_else(|error| note(error.into()));
     errors
 }
 
@@ -82,7 +84,7 @@ fn remove_links(bridge: &str, own_links: &[&str]) -> Result<Vec<WeaveError>, Lin
     let mut failed = Vec::new();
     for link in netlink.links()? {
         let name = link.name.as_str();
-        let is_ours = name == bridge || own_links.contains(&name) || is_of_original(name);
+        let is_ours = name == bridge || own_links.contains(&name) || is_weave_link_name(name);
         if is_ours && let Err(error) = weave::remove_link(&mut netlink, &link) {
             failed.push(error);
         }
@@ -91,7 +93,7 @@ fn remove_links(bridge: &str, own_links: &[&str]) -> Result<Vec<WeaveError>, Lin
 }
 
 /// Names only Weft and the original give (`docs/protocol/cli-api.md` section 10); veth pairs of both included.
-fn is_of_original(name: &str) -> bool {
+fn is_weave_link_name(name: &str) -> bool {
     const EXACT: [&str; 2] = ["datapath", "vxlan-6784"];
     const PREFIXES: [&str; 3] = ["vethwe", "vethwl", "vethwg"];
     EXACT.contains(&name) || PREFIXES.iter().any(|p| name.starts_with(p))
@@ -110,10 +112,10 @@ mod tests {
             "vethwebl1",
             "datapath",
         ] {
-            assert!(is_of_original(name), "{name}");
+            assert!(is_weave_link_name(name), "{name}");
         }
         for name in ["veth0", "eth0", "docker0", "vxlan0", "vethabc", "weave1"] {
-            assert!(!is_of_original(name), "{name}");
+            assert!(!is_weave_link_name(name), "{name}");
         }
     }
 }

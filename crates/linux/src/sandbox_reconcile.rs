@@ -7,14 +7,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use host::{EndpointId, IfaliasTag, Inside, Kept, NamespaceId, Rules};
+use host::{DesiredInterface, EndpointId, IfaliasTag, Inside, NamespaceId, Rules};
 use wire::Cidr;
 use wire::ethernet::MacAddr;
 
 use crate::attach_config::{AttachConfig, PORT_PREFIX};
 use crate::namespace_id::{namespace_id, netns_cookie};
 use crate::netlink::{Link, LinkError, Netlink};
-use crate::netns::{Netns, Way, namespaces, run_in};
+use crate::netns::{Netns, NetnsLocator, namespaces, run_in};
 use crate::nft::{self, NftError};
 
 /// The maximum number of subnets whose multicast one container may receive.
@@ -51,7 +51,7 @@ impl Drop for Changing {
 /// One attached container. Only the thread that holds its lock may change its namespace.
 #[derive(Clone, Debug)]
 pub(crate) struct Container {
-    given: Arc<Mutex<Given>>,
+    desired: Arc<Mutex<DesiredSandbox>>,
     /// The namespace id and the interface's initial name there.
     place: (NamespaceId, String),
     /// The name of the host end.
@@ -70,15 +70,15 @@ pub(crate) struct Container {
 
 /// The desired state of a container.
 #[derive(Debug)]
-pub(crate) struct Given {
-    way: Way,
+pub(crate) struct DesiredSandbox {
+    locator: NetnsLocator,
     /// The interface's configuration, including the assigned addresses and multicast route.
     config: AttachConfig,
     /// See [`Inside::is_adopted`].
     is_adopted: bool,
 }
 
-impl Given {
+impl DesiredSandbox {
     pub(crate) fn add(&mut self, addresses: &[Cidr]) {
         for cidr in addresses {
             if !self.has(cidr) {
@@ -117,8 +117,8 @@ impl Given {
     }
 
     fn has(&self, cidr: &Cidr) -> bool {
-        let mut given = self.config.addresses.iter();
-        given.any(|given| given.address() == cidr.address())
+        let mut desired = self.config.addresses.iter();
+        desired.any(|desired| desired.address() == cidr.address())
     }
 }
 
@@ -128,8 +128,8 @@ impl Container {
         self.changes += 1;
     }
 
-    pub(crate) fn lock(&self) -> MutexGuard<'_, Given> {
-        self.given.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(crate) fn lock(&self) -> MutexGuard<'_, DesiredSandbox> {
+        self.desired.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns whether Weft manages the interface. Docker Engine manages those of its own networks.
@@ -138,8 +138,8 @@ impl Container {
     }
 
     /// Returns the container's namespace, if its identity can be verified.
-    pub(crate) fn netns(&self, given: &mut Given) -> Result<Netns, Absence> {
-        let netns = follow(&mut given.way).ok_or(Absence::Ended)?;
+    pub(crate) fn netns(&self, desired: &mut DesiredSandbox) -> Result<Netns, Absence> {
+        let netns = follow(&mut desired.locator).ok_or(Absence::Ended)?;
         match self.is_in(&netns) {
             Some(true) => Ok(netns),
             Some(false) => Err(Absence::Ended),
@@ -168,10 +168,10 @@ impl Container {
             // The link was created after the scan.
             return Ok(Absence::Unclear);
         }
-        let Ok(mut given) = self.given.try_lock() else {
+        let Ok(mut desired) = self.desired.try_lock() else {
             return Ok(Absence::Unclear);
         };
-        let is_kept = self.is_ours() && !given.addresses().is_empty();
+        let is_kept = self.is_ours() && !desired.addresses().is_empty();
         let netns_id = self.netns_id.filter(|_| is_kept);
         let lives = netns_id.map(|id| host.has_netns(id)).transpose()?;
         if lives != Some(true) {
@@ -179,7 +179,7 @@ impl Container {
         }
         // The nsid may have been reused.
         Ok(self
-            .netns(&mut given)
+            .netns(&mut desired)
             .map_or_else(|why| why, |_| Absence::Lost))
     }
 }
@@ -221,8 +221,8 @@ impl Containers {
     ) -> Container {
         let mut known = self.lock();
         let container = known.entry(port.index).or_insert_with(|| Container {
-            given: Arc::new(Mutex::new(Given {
-                way: netns.way(),
+            desired: Arc::new(Mutex::new(DesiredSandbox {
+                locator: netns.locator(),
                 config: AttachConfig {
                     addresses: Vec::new(),
                     multicast_route: false,
@@ -266,10 +266,10 @@ impl Containers {
     /// addresses that were assigned to it.
     pub fn adopt(&self, port: &Link, netns: &Netns, id: NamespaceId, config: &AttachConfig) {
         let container = self.of(port, netns, id, config);
-        let mut given = container.lock();
-        given.add(&config.addresses);
-        given.note_route(config.multicast_route);
-        given.is_adopted = true;
+        let mut desired = container.lock();
+        desired.add(&config.addresses);
+        desired.note_route(config.multicast_route);
+        desired.is_adopted = true;
     }
 
     /// Removes one address, or all, from an owner's desired state. Its interfaces are not changed.
@@ -287,12 +287,12 @@ impl Containers {
 
     /// Opens the namespace behind a host end, if the container is known and its namespace can be found.
     pub fn netns_behind(&self, port: &Link) -> Option<Netns> {
-        follow(&mut self.at(port.index)?.lock().way)
+        follow(&mut self.at(port.index)?.lock().locator)
     }
 
     /// Returns how the namespace behind a host end was last opened, unless its container is being changed.
-    pub(crate) fn way_to(&self, index: u32) -> Option<Way> {
-        Some(self.at(index)?.given.try_lock().ok()?.way.clone())
+    pub(crate) fn locator_of(&self, index: u32) -> Option<NetnsLocator> {
+        Some(self.at(index)?.desired.try_lock().ok()?.locator.clone())
     }
 
     /// Returns the owner ids of all known containers.
@@ -310,25 +310,25 @@ impl Containers {
     }
 
     /// Returns the desired state of each container, by the index of its host end.
-    pub fn given(&self) -> BTreeMap<u32, Kept> {
+    pub fn desired(&self) -> BTreeMap<u32, DesiredInterface> {
         let known = self.lock().clone();
-        let given = known.into_iter();
+        let desired = known.into_iter();
         // A container that is being changed is left for a later scan.
-        let given = given.filter_map(|(index, container)| {
-            let given = container.given.try_lock().ok()?;
-            let kept = Kept {
+        let desired = desired.filter_map(|(index, container)| {
+            let desired = container.desired.try_lock().ok()?;
+            let kept = DesiredInterface {
                 label: container.label.clone(),
-                addresses: given.config.addresses.clone(),
-                is_without_hairpin: !given.config.hairpin
+                addresses: desired.config.addresses.clone(),
+                is_without_hairpin: !desired.config.hairpin
                     && container.label.as_ref().is_some_and(IfaliasTag::is_managed),
             };
             Some((index, kept))
         });
-        given.collect()
+        desired.collect()
     }
 
     /// Handles a change in the namespace with this nsid. Returns whether a container needs to be inspected again.
-    pub fn hear(&self, netns_id: i32) -> bool {
+    pub fn invalidate(&self, netns_id: i32) -> bool {
         let mut is_known = false;
         for container in self.lock().values_mut() {
             if container.netns_id == Some(netns_id) && !container.is_crowded {
@@ -340,13 +340,13 @@ impl Containers {
     }
 
     /// Invalidates the cached state of every container.
-    pub fn hear_all(&self) {
+    pub fn invalidate_all(&self) {
         self.lock().values_mut().for_each(Container::note_change);
     }
 
     /// Returns the state inside each container that could be inspected, and the interfaces that were deleted. `links`
     /// are the host's links. Containers whose link is gone because they exited are forgotten.
-    pub(crate) fn look(
+    pub(crate) fn observe(
         &self,
         host: &mut Netlink,
         links: &[Link],
@@ -366,8 +366,8 @@ impl Containers {
                 continue;
             };
             if container.seen.is_none()
-                && let Ok(mut given) = container.given.try_lock()
-                && let Some((inside, is_crowded)) = look_into(&mut given, port)
+                && let Ok(mut desired) = container.desired.try_lock()
+                && let Some((inside, is_crowded)) = observe_inside(&mut desired, port)
             {
                 (container.seen, container.is_crowded) = (Some(inside), is_crowded);
             }
@@ -394,43 +394,43 @@ impl Containers {
     }
 
     /// Restores the missing configuration that a container should still have.
-    pub(crate) fn mend(
+    pub(crate) fn repair(
         &self,
         index: u32,
         lost: &[Cidr],
         is_unguarded: bool,
-    ) -> Result<(), MendError> {
+    ) -> Result<(), RepairError> {
         let Some(container) = self.lock().get(&index).cloned() else {
             return Ok(());
         };
-        let mut given = container.lock();
+        let mut desired = container.lock();
         let port = Netlink::open()?.link_by_index(index)?;
         // A container that is gone needs no repair.
-        let Some((netns, port)) = follow(&mut given.way).zip(port) else {
+        let Some((netns, port)) = follow(&mut desired.locator).zip(port) else {
             return Ok(());
         };
-        let work = || -> Result<(), MendError> {
+        let work = || -> Result<(), RepairError> {
             let mut inner = Netlink::open()?;
             let Some(link) = far_end(&mut inner, &port)? else {
                 return Ok(());
             };
-            for cidr in lost.iter().filter(|cidr| given.has(cidr)) {
+            for cidr in lost.iter().filter(|cidr| desired.has(cidr)) {
                 inner.add_address(&link, *cidr)?;
             }
             // The route disappeared with the addresses. It cannot exist while the interface is down.
-            if given.config.multicast_route && link.up {
+            if desired.config.multicast_route && link.up {
                 inner.add_route(&link, Cidr::MULTICAST_V4, None)?;
             }
             if !lost.is_empty() && link.up {
-                inner.add_static_routes(&link, given.addresses(), &given.config.routes)?;
+                inner.add_static_routes(&link, desired.addresses(), &desired.config.routes)?;
             }
             if is_unguarded {
-                load_guard(&link, &given.config.addresses, &[])?;
+                load_guard(&link, &desired.config.addresses, &[])?;
             }
             Ok(())
         };
         let done = run_in(&netns, work).unwrap_or(Ok(()));
-        drop(given);
+        drop(desired);
         if let Some(container) = self.lock().get_mut(&index) {
             container.note_change();
         }
@@ -444,7 +444,7 @@ impl Containers {
 
 /// Why a container's configuration could not be restored.
 #[derive(Debug, thiserror::Error)]
-pub enum MendError {
+pub enum RepairError {
     /// Configuring the interface failed.
     #[error(transparent)]
     Link(#[from] LinkError),
@@ -454,13 +454,13 @@ pub enum MendError {
 }
 
 /// Opens the namespace. If the process or name that led to it is gone, finds another and updates `way`.
-fn follow(way: &mut Way) -> Option<Netns> {
-    let is_meant = |netns: &Netns| netns.identity() == way.identity();
-    let found = way.follow().or_else(|| {
+fn follow(locator: &mut NetnsLocator) -> Option<Netns> {
+    let is_meant = |netns: &Netns| netns.identity() == locator.identity();
+    let found = locator.reopen().or_else(|| {
         let mut all = namespaces().into_iter().map(|(_, netns)| netns);
         all.find(is_meant)
     })?;
-    *way = found.way();
+    *locator = found.locator();
     Some(found)
 }
 
@@ -472,8 +472,8 @@ fn far_end(inner: &mut Netlink, port: &Link) -> Result<Option<Link>, LinkError> 
 }
 
 /// Returns the state inside a container, and whether it has too many addresses to be inspected often.
-fn look_into(given: &mut Given, port: &Link) -> Option<(Inside, bool)> {
-    let (is_routed, is_adopted) = (given.config.multicast_route, given.is_adopted);
+fn observe_inside(desired: &mut DesiredSandbox, port: &Link) -> Option<(Inside, bool)> {
+    let (is_routed, is_adopted) = (desired.config.multicast_route, desired.is_adopted);
     let look = || {
         let mut inner = Netlink::open().ok()?;
         let link = far_end(&mut inner, port).ok()??;
@@ -505,20 +505,20 @@ fn look_into(given: &mut Given, port: &Link) -> Option<(Inside, bool)> {
         };
         Some((inside, is_crowded))
     };
-    let seen = run_in(&follow(&mut given.way)?, look).ok()??;
-    given.is_adopted &= seen.0.guard != Rules::InPlace;
+    let seen = run_in(&follow(&mut desired.locator)?, look).ok()??;
+    desired.is_adopted &= seen.0.guard != Rules::InPlace;
     Some(seen)
 }
 
 /// Restricts the interface to multicast from its own subnets: first those of `given`, then those of `present`. Without
 /// these rules subnets receive each other's multicast, which is no reason to reject a container.
-pub(crate) fn guard(link: &Link, given: &[Cidr], present: &[Cidr]) {
-    warn_unless(load_guard(link, given, present), &link.name);
+pub(crate) fn guard_multicast(link: &Link, desired: &[Cidr], present: &[Cidr]) {
+    warn_unless(load_guard(link, desired, present), &link.name);
 }
 
-fn load_guard(link: &Link, given: &[Cidr], present: &[Cidr]) -> Result<(), NftError> {
+fn load_guard(link: &Link, desired: &[Cidr], present: &[Cidr]) -> Result<(), NftError> {
     let mut subnets = BTreeSet::new();
-    for cidr in given.iter().chain(present) {
+    for cidr in desired.iter().chain(present) {
         if subnets.len() >= SUBNETS_MAX {
             break;
         }
@@ -529,7 +529,7 @@ fn load_guard(link: &Link, given: &[Cidr], present: &[Cidr]) -> Result<(), NftEr
     nft::load(&rules).or_else(|_| nft::load(&(nft::remove_multicast_guard(&link.name) + &rules)))
 }
 
-pub(crate) fn unguard(interface: &str) {
+pub(crate) fn unguard_multicast(interface: &str) {
     warn_unless(
         nft::load(&nft::remove_multicast_guard(interface)),
         interface,
@@ -586,7 +586,7 @@ mod tests {
         let (containers, port) = one(7, 3);
         assert_eq!(containers.owners(), [EndpointId::parse("web")].into());
         assert!(containers.has_owner("web") && !containers.has_owner("another"));
-        let kept = |containers: &Containers| containers.given()[&port.index].addresses.len();
+        let kept = |containers: &Containers| containers.desired()[&port.index].addresses.len();
         containers.release("another", None);
         assert_eq!(kept(&containers), 2);
         containers.release("web", Some([10, 32, 0, 1].into()));
@@ -594,17 +594,17 @@ mod tests {
         containers.release("web", None);
         assert_eq!(kept(&containers), 0);
         containers.forget(port.index);
-        assert!(containers.given().is_empty() && containers.at(port.index).is_none());
+        assert!(containers.desired().is_empty() && containers.at(port.index).is_none());
     }
 
     #[test]
     fn changes_matter_in_namespaces_of_containers_alone() {
         let (containers, _) = one(7, 3);
-        assert!(containers.hear(3) && !containers.hear(4));
+        assert!(containers.invalidate(3) && !containers.invalidate(4));
         if let Some(container) = containers.lock().get_mut(&7) {
             container.is_crowded = true;
         }
-        assert!(!containers.hear(3), "it would keep us busy");
+        assert!(!containers.invalidate(3), "it would keep us busy");
     }
 
     #[test]

@@ -40,7 +40,7 @@ pub fn is_stopped(service: &str) -> io::Result<bool> {
 fn systemctl(arguments: &[&str]) -> io::Result<String> {
     let output = program::output("systemctl", arguments, "")?;
     if !output.status.success() {
-        return Err(io::Error::other(program::complaint(&output)));
+        return Err(io::Error::other(program::failure_reason(&output)));
     }
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }

@@ -11,9 +11,9 @@ use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, RawFd};
 use libc::{c_int, c_short, c_uint, c_ulong};
 use socket2::{Domain, Socket, Type};
 
+use crate::fd_message::{FdMessage, FdMessageReader};
 use crate::netlink::check_name;
 use crate::netns::{Netns, run_in};
-use crate::parcel::{Contents, Parcel};
 use crate::steering;
 
 const DEVICE: &std::ffi::CStr = c"/dev/net/tun";
@@ -63,7 +63,7 @@ struct NumberRequest {
 impl Layer {
     const fn flag(self) -> c_int {
         match self {
-            Self::Frames | Self::FramesBehind(_) => libc::IFF_TAP,
+            Self::Frames | Self::PrefixedFrames(_) => libc::IFF_TAP,
             Self::Packets => libc::IFF_TUN,
         }
     }
@@ -100,7 +100,7 @@ fn advice(error: &io::Error) -> &'static str {
 
 /// How many queues an interface gets whose every queue has two threads, one for each way: one for each core this process
 /// may use, up to [`QUEUES_MAX`], unless somebody knows better. One core has one thread, and that serves one queue.
-pub fn queues(told: Option<usize>) -> usize {
+pub fn queue_count(told: Option<usize>) -> usize {
     match std::thread::available_parallelism().map_or(1, usize::from) {
         1 => 1,
         cores => told.unwrap_or_else(|| cores.min(QUEUES_MAX)),
@@ -113,7 +113,7 @@ pub enum Layer {
     /// Frames of Ethernet: a TAP.
     Frames,
     /// The same with so many bytes in front of each that is read.
-    FramesBehind(u8),
+    PrefixedFrames(u8),
     /// Packets of IP: a TUN.
     Packets,
 }
@@ -136,7 +136,7 @@ impl Tap {
     pub fn create_queues(name: &str, layer: Layer, count: usize) -> Result<Vec<Self>, TapError> {
         let frame_at = match layer {
             Layer::Frames => Some(0),
-            Layer::FramesBehind(bytes) => Some(bytes),
+            Layer::PrefixedFrames(bytes) => Some(bytes),
             Layer::Packets => None,
         };
         let steering = (count > 1).then(|| steering::load(frame_at));
@@ -212,16 +212,16 @@ impl Tap {
     }
 
     /// Puts it into a parcel. The link lasts as long as either process has it.
-    pub fn hand_over<'d>(&'d self, parcel: &mut Parcel<'d>) {
-        parcel.record.put(&self.takes_udp);
-        parcel.enclose(&self.file);
+    pub fn hand_over<'d>(&'d self, message: &mut FdMessage<'d>) {
+        message.record.put(&self.takes_udp);
+        message.push_fd(&self.file);
     }
 
     /// Takes it out.
-    pub fn resume(contents: &mut Contents<'_>) -> Option<Self> {
+    pub fn resume(reader: &mut FdMessageReader<'_>) -> Option<Self> {
         Some(Self {
-            takes_udp: contents.record.take()?,
-            file: contents.descriptor()?,
+            takes_udp: reader.record.take()?,
+            file: reader.pop_fd()?,
         })
     }
 

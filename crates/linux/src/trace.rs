@@ -41,7 +41,7 @@ pub enum Probe {
 
 /// A probe, or a reply to one, on an interface.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Seen {
+pub struct RecordedProbe {
     /// The index of the interface.
     pub interface: u32,
     /// Its kind.
@@ -77,7 +77,7 @@ impl Recorder {
     }
 
     /// Returns what was recorded.
-    pub fn collect(&self) -> Vec<Seen> {
+    pub fn collect(&self) -> Vec<RecordedProbe> {
         let next = || {
             let mut frame = [0_u8; HEAD_BYTES];
             // SAFETY: both types have the same layout, and the kernel writes only initialised bytes.
@@ -96,7 +96,12 @@ impl Recorder {
     }
 }
 
-fn classify(frame: &[u8; 42], interface: u32, ends: [Ipv4Addr; 2], token: u16) -> Option<Seen> {
+fn classify(
+    frame: &[u8; 42],
+    interface: u32,
+    ends: [Ipv4Addr; 2],
+    token: u16,
+) -> Option<RecordedProbe> {
     let half = |at: usize| u16::from_be_bytes([frame[at], frame[at + 1]]);
     let ip = |at: usize| Ipv4Addr::new(frame[at], frame[at + 1], frame[at + 2], frame[at + 3]);
     let (probe, from) = match (half(12), frame[23]) {
@@ -110,7 +115,7 @@ fn classify(frame: &[u8; 42], interface: u32, ends: [Ipv4Addr; 2], token: u16) -
         _ => return None,
     };
     let to_mac = MacAddr(*frame.first_chunk()?);
-    ends.contains(&from).then_some(Seen {
+    ends.contains(&from).then_some(RecordedProbe {
         interface,
         probe,
         from,

@@ -11,7 +11,7 @@ use crate::tap::{Layer, Tap};
 
 /// A feature that does not work.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Missing {
+pub struct MissingFeature {
     /// What it is.
     pub feature: &'static str,
     /// Whether Weft cannot run without it.
@@ -21,7 +21,7 @@ pub struct Missing {
 }
 
 /// Tries bridges, veth pairs, TAP devices, nftables and, if asked, the fast datapath.
-pub fn run(with_fastdp: bool) -> io::Result<Vec<Missing>> {
+pub fn run(with_fastdp: bool) -> io::Result<Vec<MissingFeature>> {
     let trials = move || {
         // SAFETY: only the network namespace of this thread changes, and the thread ends with the trials.
         if unsafe { libc::unshare(libc::CLONE_NEWNET) } != 0 {
@@ -57,7 +57,7 @@ pub fn run(with_fastdp: bool) -> io::Result<Vec<Missing>> {
         let all = all.chain([("the fast datapath", false, fastdp)]);
         Ok(all
             .filter_map(|(feature, is_needed, error)| {
-                Some(Missing {
+                Some(MissingFeature {
                     feature,
                     is_needed,
                     error: error?,
@@ -79,7 +79,7 @@ fn try_fastdp() -> Option<String> {
         us: PeerName::from_u64(1),
         has_arp_answers: true,
         mac_table_size: None,
-        goes_on_within: None,
+        keep_only_range: None,
     };
     failure(
         prepare_tap("tap", 1500, crate::bridge::GSO_MAX_BYTES)

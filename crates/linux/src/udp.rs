@@ -3,7 +3,7 @@
 //! heeds the path MTU the kernel knows, one always sets it and heeds the interface's MTU alone, one
 //! never sets it. One more is for paths that drop long packets: nobody merges what it sends.
 //!
-//! All sockets of a [`UdpPair`] are bound to the same address. A small socket filter hands everything
+//! All sockets of a [`UdpSocketGroup`] are bound to the same address. A small socket filter hands everything
 //! received to the first, so the others only send; where several threads receive there is one first for
 //! each, and all of one sender goes to the same. Receive offload comes before the filter: the kernel
 //! merges if a socket it picks by the hash of both addresses wants it, so every one of them asks.
@@ -20,7 +20,7 @@ use std::time::Duration;
 use libc::{c_int, c_void, cmsghdr, msghdr, sockaddr_storage, socklen_t};
 use socket2::{Domain, Protocol, SockAddr, Socket, Type};
 
-use crate::control::{CONTROL_BYTES, Control, Correspondent, UDP_SEGMENT, put, write_control};
+use crate::cmsg::{CONTROL_BYTES, CmsgBuffer, UDP_SEGMENT, UdpPeer, put_cmsg, write_control};
 
 /// Largest result of one receive call, bytes.
 pub const RECEIVE_BYTES: usize = 65_536;
@@ -89,7 +89,7 @@ impl Fragmentation {
 
 /// Sockets on one address; see the module.
 #[derive(Debug)]
-pub struct UdpPair {
+pub struct UdpSocketGroup {
     /// One for each thread that receives.
     df: Vec<Socket>,
     /// Sends in place of the first of them; see [`unwatched`].
@@ -104,7 +104,7 @@ pub struct UdpPair {
     takes_batches: bool,
 }
 
-impl UdpPair {
+impl UdpSocketGroup {
     /// Binds all in the namespace of the calling thread, for so many threads that receive.
     pub fn bind(address: SocketAddr, threads: usize) -> Result<Self, UdpError> {
         Self::try_bind(address, threads).map_err(|source| UdpError { address, source })
@@ -192,7 +192,7 @@ impl UdpPair {
     pub fn send(
         &self,
         fragmentation: Fragmentation,
-        peer: Correspondent,
+        peer: UdpPeer,
         bytes: &[u8],
         datagram_bytes: usize,
     ) -> io::Result<()> {
@@ -210,7 +210,7 @@ impl UdpPair {
         &self,
         local: Option<IpAddr>,
         fragmentation: Fragmentation,
-        peer: Correspondent,
+        peer: UdpPeer,
         bytes: &[u8],
         datagram_bytes: usize,
     ) -> io::Result<()> {
@@ -241,13 +241,13 @@ impl UdpPair {
         }
         let cut = is_batch.then(|| u16::try_from(datagram_bytes)).transpose();
         let cut = cut.map_err(|_| io::ErrorKind::InvalidInput)?;
-        let mut control = Control([0; CONTROL_BYTES]);
+        let mut control = CmsgBuffer([0; CONTROL_BYTES]);
         let mut end = write_control(local, cut, &mut control);
         if is_unlike {
             let count = self.unmerged_sent.fetch_add(1, Relaxed);
             let limit = HOP_LIMITS.start + count % (HOP_LIMITS.end - HOP_LIMITS.start);
             let (level, kind) = (libc::IPPROTO_IPV6, libc::IPV6_HOPLIMIT);
-            end = put(&mut control, end, level, kind, c_int::from(limit));
+            end = put_cmsg(&mut control, end, level, kind, c_int::from(limit));
         }
         message.msg_controllen = end as _;
         message.msg_control = (&raw mut control).cast();
@@ -263,7 +263,7 @@ impl UdpPair {
     }
 
     /// What the kernel holds to be the path MTU towards an address, IP header included, bytes.
-    pub fn path_mtu(&self, peer: Correspondent) -> io::Result<usize> {
+    pub fn path_mtu(&self, peer: UdpPeer) -> io::Result<usize> {
         let to = peer.address;
         let socket = Socket::new(Domain::for_address(to), Type::DGRAM, None)?;
         if !self.local.ip().is_unspecified() {
@@ -296,7 +296,7 @@ impl UdpPair {
     }
 }
 
-/// Receives a batch of datagrams of one sender from the socket of a [`UdpPair`].
+/// Receives a batch of datagrams of one sender from the socket of a [`UdpSocketGroup`].
 /// `WouldBlock`: none is waiting. Errors that earlier sends caused are reported here too and say
 /// nothing about the socket.
 pub fn receive(socket: BorrowedFd<'_>, buffer: &mut [u8]) -> io::Result<Received> {

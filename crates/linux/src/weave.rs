@@ -173,7 +173,7 @@ impl Switch {
 
     /// Applies the saved MAC address, MTU and addresses to the switch's interface and sets it up.
     fn dress(&self, netlink: &mut Netlink) -> Result<Link, LinkError> {
-        let link = netlink.need_link(&self.name)?;
+        let link = netlink.require_link(&self.name)?;
         for change in [
             LinkProperty::Mac(self.mac),
             LinkProperty::Mtu(self.mtu_bytes),
@@ -205,13 +205,13 @@ pub fn port_of_container(id: &str) -> String {
 
 /// Returns whether the kernel supports Open vSwitch.
 pub fn can_have_datapaths() -> bool {
-    openvswitch::is_known()
+    openvswitch::is_supported()
 }
 
 /// Removes Weave Net's security associations, policies and firewall rules, except the rules that allow DNS queries from
 /// containers. Its forwarding must already have stopped.
 pub fn remove_protections(bridge: &str) -> Result<(), WeaveError> {
-    match xfrm::of_original() {
+    match xfrm::weave_objects() {
         Ok(objects) => objects
             .iter()
             .try_for_each(xfrm::Object::remove)
@@ -219,7 +219,7 @@ pub fn remove_protections(bridge: &str) -> Result<(), WeaveError> {
         Err(error) if error.raw_os_error() == Some(libc::EPROTONOSUPPORT) => {}
         Err(error) => return Err(WeaveError::Ipsec(error)),
     }
-    Ok(iptables::remove_original(bridge, &["53"])?)
+    Ok(iptables::remove_weave_rules(bridge, &["53"])?)
 }
 
 /// Removes Weft's firewall rules, so that only Weave Net's apply.

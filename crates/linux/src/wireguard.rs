@@ -12,10 +12,10 @@ use std::sync::{Mutex, PoisonError};
 use wire::Cidr;
 
 use crate::netlink::wireguard::Family;
-pub use crate::netlink::wireguard::{PeerChange, PeerFacts, PrivateKey};
+pub use crate::netlink::wireguard::{PeerStatus, PeerUpdate, PrivateKey};
 use crate::netlink::{Link, LinkError, LinkKind, LinkProperty, Netlink, Watch, rules_in};
 use crate::nft::{self, NftError};
-use crate::udp::UdpPair;
+use crate::udp::UdpSocketGroup;
 
 /// Name of the interface, one per network namespace.
 pub const NAME: &str = "weft-wg";
@@ -78,20 +78,20 @@ pub struct Interface {
 }
 
 /// Whether the kernel has it.
-pub fn is_offered() -> bool {
+pub fn is_supported() -> bool {
     Family::find().is_ok()
 }
 
 impl Interface {
     /// Makes it, without peers; also sockets that send into it and nowhere else. After an error nothing of it is left.
-    pub fn create(setup: Setup, key: PrivateKey) -> Result<(Self, UdpPair), WireguardError> {
+    pub fn create(setup: Setup, key: PrivateKey) -> Result<(Self, UdpSocketGroup), WireguardError> {
         remove_all()?;
         let create = || {
             let (mut netlink, family) = (Netlink::open()?, Family::find()?);
             // Before the guard shuts anybody out.
-            look_for_overlap(&mut netlink, setup.range, None)?;
+            check_overlap(&mut netlink, setup.range, None)?;
             netlink.create_wireguard(NAME)?;
-            Self::complete(setup, key, family, netlink.need_link(NAME)?)
+            Self::complete(setup, key, family, netlink.require_link(NAME)?)
         };
         create().inspect_err(|_| {
             if let Err(error) = remove_all() {
@@ -101,13 +101,16 @@ impl Interface {
     }
 
     /// The one that a killed daemon had in the same place, with its key, peers and sessions.
-    pub fn adopt(setup: Setup) -> Result<Option<(Self, UdpPair)>, WireguardError> {
+    pub fn adopt(setup: Setup) -> Result<Option<(Self, UdpSocketGroup)>, WireguardError> {
         let mut netlink = Netlink::open()?;
         let Some(link) = ours(&mut netlink)? else {
             return Ok(None);
         };
-        let (family, is_same_range) = (Family::find()?, netlink.fences()? == [setup.range]);
-        let key = family.key_on(link.index, setup.port)?;
+        let (family, is_same_range) = (
+            Family::find()?,
+            netlink.unreachable_routes()? == [setup.range],
+        );
+        let key = family.private_key_if_on_port(link.index, setup.port)?;
         let key = key.filter(|_| is_same_range);
         key.map(|key| Self::complete(setup, key, family, link))
             .transpose()
@@ -118,7 +121,7 @@ impl Interface {
         private_key: PrivateKey,
         family: Family,
         link: Link,
-    ) -> Result<(Self, UdpPair), WireguardError> {
+    ) -> Result<(Self, UdpSocketGroup), WireguardError> {
         let interface = Self {
             setup,
             private_key,
@@ -127,7 +130,7 @@ impl Interface {
             address: Mutex::new(None),
             routes: Watch::routes()?,
         };
-        look_for_overlap(
+        check_overlap(
             &mut Netlink::open()?,
             setup.range,
             Some(interface.link.index),
@@ -136,7 +139,7 @@ impl Interface {
         nft::load(&guard(&setup))?;
         interface.reconcile()?;
         let any = SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), 0);
-        let mut sockets = UdpPair::bind(any, 1).map_err(|error| error.source)?;
+        let mut sockets = UdpSocketGroup::bind(any, 1).map_err(|error| error.source)?;
         sockets.confine_to(interface.link.index)?;
         Ok((interface, sockets))
     }
@@ -157,12 +160,12 @@ impl Interface {
         if !CHAINS.into_iter().all(has_rules) {
             nft::load(&guard(setup))?;
         }
-        netlink.add_fence(setup.range)?;
+        netlink.add_unreachable_route(setup.range)?;
         let Some(link) = netlink.link_by_index(self.link.index)? else {
             return Ok(false);
         };
         self.family
-            .set_own(link.index, &self.private_key, setup.port)?;
+            .set_key_and_port(link.index, &self.private_key, setup.port)?;
         let mtu_bytes = MTU_BYTES as u32;
         if !link.up || link.mtu_bytes != mtu_bytes {
             netlink.change(
@@ -177,9 +180,9 @@ impl Interface {
             .routes
             .may_have_new_route(|route| is_in_the_way(route, setup.range))
         {
-            look_for_overlap(&mut netlink, setup.range, Some(link.index))?;
+            check_overlap(&mut netlink, setup.range, Some(link.index))?;
         }
-        let way = netlink.way_to(setup.range.address())?;
+        let way = netlink.egress_to(setup.range.address())?;
         let own = netlink.addresses(&link)?;
         let is_own = own.iter().any(|own| own.address() == setup.range.address());
         if way != Some(link.index) && !is_own {
@@ -213,12 +216,12 @@ impl Interface {
     }
 
     /// Changes its peers, in order.
-    pub fn change(&self, changes: &[PeerChange<'_>]) -> Result<(), WireguardError> {
+    pub fn change(&self, changes: &[PeerUpdate<'_>]) -> Result<(), WireguardError> {
         Ok(self.family.change(self.link.index, changes)?)
     }
 
     /// Its peers.
-    pub fn peers(&self) -> Result<Vec<PeerFacts>, WireguardError> {
+    pub fn peers(&self) -> Result<Vec<PeerStatus>, WireguardError> {
         Ok(self.family.peers(self.link.index)?)
     }
 }
@@ -234,7 +237,7 @@ impl WireguardError {
 }
 
 /// Among the routes that do not leave by this interface.
-fn look_for_overlap(
+fn check_overlap(
     netlink: &mut Netlink,
     range: Cidr,
     ours: Option<u32>,
@@ -278,7 +281,7 @@ fn has_rules(chain: &str) -> bool {
 }
 
 /// Whether a daemon of ours has the interface here, or had when it was killed.
-pub fn is_there() -> bool {
+pub fn exists() -> bool {
     Netlink::open().is_ok_and(|mut netlink| matches!(ours(&mut netlink), Ok(Some(_))))
 }
 
@@ -294,8 +297,8 @@ pub fn remove_all() -> Result<(), WireguardError> {
     if let Some(link) = ours(&mut netlink)? {
         netlink.delete_link(&link)?;
     }
-    for fence in netlink.fences()? {
-        netlink.delete_fence(fence)?;
+    for fence in netlink.unreachable_routes()? {
+        netlink.delete_unreachable_route(fence)?;
     }
     if CHAINS.into_iter().any(has_rules) {
         nft::remove_guard(GUARD)?;

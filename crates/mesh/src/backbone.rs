@@ -10,30 +10,30 @@ use wire::digest::mix;
 
 /// Up to so many members keep a full mesh.
 pub(crate) const FULL_MESH_MAX: usize = 64;
-const CIRCLES: usize = 4;
+const RING_COUNT: usize = 4;
 /// How many later peers on a circle are tried in place of a successor that cannot be reached.
 const SUBSTITUTES_MAX: usize = 4;
 /// A member whose circles give it fewer links than this turns to the peers nearby, and tries so many of them.
 const LINKS_MIN: usize = 4;
 const NEARBY_MAX: usize = 16;
 
-fn position(circle: usize, name: PeerName) -> u64 {
-    mix(name.to_u64() | (circle as u64 + 1) << 48)
+fn position(ring: usize, name: PeerName) -> u64 {
+    mix(name.to_u64() | (ring as u64 + 1) << 48)
 }
 
 /// Returns how far apart two peers are on the circle where they are closest.
 fn distance(one: PeerName, other: PeerName) -> u64 {
-    let on = |circle| {
-        position(circle, one)
-            .wrapping_sub(position(circle, other))
+    let on = |ring| {
+        position(ring, one)
+            .wrapping_sub(position(ring, other))
             .cast_signed()
             .unsigned_abs()
     };
-    (0..CIRCLES).map(on).fold(u64::MAX, u64::min)
+    (0..RING_COUNT).map(on).fold(u64::MAX, u64::min)
 }
 
 /// What one member knows about the others.
-pub(crate) trait View {
+pub(crate) trait MemberView {
     /// Whether it has wanted a link to this peer for a while, in vain.
     fn has_failed(&self, peer: PeerName) -> bool;
     /// Whether somebody has dialled this peer, which is therefore probably not behind NAT.
@@ -43,24 +43,24 @@ pub(crate) trait View {
 }
 
 /// The members in their order on each circle.
-pub(crate) struct Circles([Vec<(u64, PeerName)>; CIRCLES]);
+pub(crate) struct HashRings([Vec<(u64, PeerName)>; RING_COUNT]);
 
-impl Circles {
+impl HashRings {
     pub(crate) fn new(members: &[PeerName]) -> Self {
-        Self(std::array::from_fn(|circle| {
+        Self(std::array::from_fn(|ring| {
             let mut order =
-                Vec::from_iter(members.iter().map(|name| (position(circle, *name), *name)));
+                Vec::from_iter(members.iter().map(|name| (position(ring, *name), *name)));
             order.sort_unstable_by_key(|(position, _)| *position);
             order
         }))
     }
 
     /// Returns the peers that a member wants links to. Those that have failed stay wanted, so that they are tried again.
-    pub(crate) fn wanted(&self, us: PeerName, view: &impl View) -> BTreeSet<PeerName> {
+    pub(crate) fn wanted(&self, us: PeerName, view: &impl MemberView) -> BTreeSet<PeerName> {
         let mut wanted = BTreeSet::new();
-        for (circle, order) in self.0.iter().enumerate() {
+        for (ring, order) in self.0.iter().enumerate() {
             let (before, after) =
-                order.split_at(order.partition_point(|(at, _)| *at < position(circle, us)));
+                order.split_at(order.partition_point(|(at, _)| *at < position(ring, us)));
             let mut others = after
                 .iter()
                 .chain(before)
@@ -94,7 +94,7 @@ impl Circles {
 }
 
 /// Returns our neighbours, and then theirs. These are probably at our own site, which may have few of all members.
-fn nearby(us: PeerName, view: &impl View) -> Vec<PeerName> {
+fn nearby(us: PeerName, view: &impl MemberView) -> Vec<PeerName> {
     let own = BTreeSet::from_iter(view.neighbours(us));
     let theirs = BTreeSet::from_iter(own.iter().flat_map(|peer| view.neighbours(*peer)));
     let all = own.union(&theirs).filter(|peer| **peer != us);
@@ -114,13 +114,13 @@ fn nearby(us: PeerName, view: &impl View) -> Vec<PeerName> {
 ///
 /// Its links are kept even if neither end wants them, so any number of members can give up other links at the same time without
 /// splitting the network. Where a circle is complete, it consists of wanted links only.
-pub(crate) struct Forest {
+pub(crate) struct SpanningForest {
     /// A union-find structure.
     parents: Vec<usize>,
     links: Vec<(usize, usize)>,
 }
 
-impl Forest {
+impl SpanningForest {
     /// `links` are pairs of indexes into `names`, which ascend. Each has the lower index first.
     pub(crate) fn new(names: &[PeerName], links: impl Iterator<Item = (usize, usize)>) -> Self {
         let mut links = Vec::from_iter(

@@ -9,7 +9,7 @@ use wire::handshake::VersionRange;
 use wire::{Cidr, PeerName};
 use zeroize::Zeroizing;
 
-use crate::maker::ATTEMPTS_MAX;
+use crate::dial_scheduler::ATTEMPTS_MAX;
 
 /// Settings of a mesh.
 pub struct MeshConfig {
@@ -20,7 +20,7 @@ pub struct MeshConfig {
     /// Passphrase; `None` means links in clear.
     pub password: Option<Credentials>,
     /// The other passphrase during a change. Only dials use it, after the primary has failed.
-    pub secondary: Option<Secondary>,
+    pub secondary: Option<SecondaryPassphrase>,
     /// The [`Password::id`] of the links in a handover from a release that does not record it for each.
     pub former_passphrase: Option<String>,
     /// Our TCP port; completes peers given without a port.
@@ -123,19 +123,19 @@ impl MeshConfig {
 
 /// A gossip channel that Wefts speak differently among themselves.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Dialect {
+pub struct ExtendedChannel {
     /// The channel as originals know it.
-    pub common: &'static str,
+    pub weave_name: &'static str,
     /// The one in its place; begins with `weft-`.
-    pub weft: &'static str,
+    pub weft_name: &'static str,
     /// The capability word of those who understand it; we announce it too
     /// ([`MeshConfig::weft_capabilities`]).
-    pub word: &'static str,
+    pub capability: &'static str,
 }
 
 /// The secondary passphrase.
 #[derive(Clone, Debug)]
-pub struct Secondary {
+pub struct SecondaryPassphrase {
     /// The passphrase.
     pub credentials: Credentials,
     /// Whether it was this host's primary before, and so is the old one.

@@ -35,9 +35,9 @@ pub enum Cause {
     /// Only the other host has one.
     NoPassphraseHere,
     /// This host has reached its connection limit.
-    FullHere,
+    LocalConnLimit,
     /// The other host has.
-    FullThere,
+    RemoteConnLimit,
     /// The path to the address leads through Weft's own network.
     InsideOverlay,
     /// The TCP connection was refused.
@@ -56,9 +56,9 @@ impl Cause {
         } else if error == HandshakeError::EncryptionOffered.to_string() {
             Some(Self::NoPassphraseHere)
         } else if error.starts_with(FULL_HERE) {
-            Some(Self::FullHere)
+            Some(Self::LocalConnLimit)
         } else if error.starts_with(FULL_THERE) {
-            Some(Self::FullThere)
+            Some(Self::RemoteConnLimit)
         } else if error.ends_with(INSIDE_OVERLAY) {
             Some(Self::InsideOverlay)
         } else if error.ends_with(": connect: connection refused") {

@@ -60,7 +60,7 @@ impl Channels {
     }
 
     /// Notes that a link is to get the state. Whether its owner must be asked now.
-    pub(crate) fn want_state(&mut self, link: LinkId, topic: Topic) -> bool {
+    pub(crate) fn request_state(&mut self, link: LinkId, topic: Topic) -> bool {
         let Some(owned) = self.owned.get_mut(topic.channel()) else {
             return false;
         };
@@ -70,7 +70,7 @@ impl Channels {
     }
 
     /// Everybody who is to get the state that was provided.
-    pub(crate) fn take_wanted(&mut self, channel: &str) -> BTreeSet<(LinkId, Topic)> {
+    pub(crate) fn take_state_requests(&mut self, channel: &str) -> BTreeSet<(LinkId, Topic)> {
         self.owned
             .get_mut(channel)
             .map(|owned| std::mem::take(&mut owned.wanted))

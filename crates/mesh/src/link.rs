@@ -17,10 +17,10 @@ use wire::handshake::Features;
 use wire::identity::Age;
 use wire::message::{Message, MessageError};
 
-use crate::maker::{Ending, Welcome};
+use crate::dial_scheduler::{CloseReason, ExpectedPeer};
 use crate::peers::peer_label;
-use differences::Differences;
-use handshake::{Handshake, Introduction};
+use differences::RingDiffState;
+use handshake::{Handshake, HandshakeOutcome};
 use listing::Listing;
 use outbox::Outbox;
 use session::{Session, SessionError};
@@ -33,7 +33,7 @@ pub(crate) const PROOF_DEADLINE: Duration = Duration::from_secs(5);
 pub(crate) const READ_DEADLINE: Duration = Duration::from_secs(60);
 /// Within this of the death of a peer that had no time to say so, all who are in reach of each other
 /// know: its links have ended by then, and the news of that had time to travel.
-pub const DEATH_KNOWN_MAX: Duration = READ_DEADLINE.saturating_add(Duration::from_secs(5));
+pub const FAILURE_DETECTION_MAX: Duration = READ_DEADLINE.saturating_add(Duration::from_secs(5));
 /// How often we send a heartbeat, whatever else we send.
 pub(crate) const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(30);
 /// A live link is never silent for longer: everybody sends a heartbeat whatever else is sent.
@@ -47,7 +47,7 @@ const WEFT_CHANNELS: &str = "weft-";
 pub(crate) const DELTA: &str = "delta";
 
 /// Whether a channel is one that originals never see.
-pub(crate) fn is_for_wefts(channel: &str) -> bool {
+pub(crate) fn is_weft_channel(channel: &str) -> bool {
     channel.starts_with(WEFT_CHANNELS)
 }
 
@@ -55,7 +55,7 @@ pub(crate) fn is_for_wefts(channel: &str) -> bool {
 pub(crate) struct Link {
     pub(crate) local: SocketAddr,
     pub(crate) remote: SocketAddr,
-    pub(crate) welcome: Welcome,
+    pub(crate) expected: ExpectedPeer,
     /// The id of the passphrase that authenticates it.
     pub(crate) passphrase: Option<Arc<str>>,
     pub(crate) phase: Phase,
@@ -65,13 +65,13 @@ pub(crate) struct Link {
     /// Bytes given to the shell since it last said all was written.
     pub(crate) unflushed_bytes: usize,
     /// Why it ends at its deadline whatever comes; only what it is told is waited for.
-    pub(crate) farewell: Option<Farewell>,
+    pub(crate) rejection: Option<PendingRejection>,
 }
 
 /// How a link that was refused will end.
-pub(crate) struct Farewell {
+pub(crate) struct PendingRejection {
     pub(crate) error: String,
-    pub(crate) ending: Ending,
+    pub(crate) reason: CloseReason,
 }
 
 /// How far a link has come.
@@ -79,7 +79,7 @@ pub(crate) enum Phase {
     /// The introduction is under way.
     Handshake(Box<Handshake>),
     /// The remote is known.
-    Introduced(Box<Introduced>),
+    ReadyLink(Box<ReadyLink>),
 }
 
 /// What the check of a link's peer name means for its messages.
@@ -94,11 +94,11 @@ pub(crate) enum Admission {
 }
 
 /// A link after its introduction.
-pub(crate) struct Introduced {
+pub(crate) struct ReadyLink {
     pub(crate) session: Session,
     pub(crate) version: u8,
     pub(crate) features: Arc<Features>,
-    pub(crate) is_sealed: bool,
+    pub(crate) is_encrypted: bool,
     /// Of tunnels, until they are given it: what they renew must not stay here.
     pub(crate) key: Option<Arc<SessionKey>>,
     /// XOR of both connection ids.
@@ -110,7 +110,7 @@ pub(crate) struct Introduced {
     /// Whether overlay control has an index (tag 7), or is of compatibility mode (tags 1 to 3).
     pub(crate) uses_control_index: bool,
     /// Whether it is one of the connections that we keep.
-    pub(crate) added: bool,
+    pub(crate) is_connection: bool,
     pub(crate) admission: Admission,
     /// The age that we announced.
     pub(crate) our_age: Option<Age>,
@@ -125,26 +125,26 @@ pub(crate) struct Introduced {
     /// Where the peer's sleeve datagrams come from.
     pub(crate) udp_address: Option<SocketAddr>,
     /// The peer's UDP port, if the link is a simultaneous open.
-    pub(crate) punched: Option<u16>,
+    pub(crate) punched_port: Option<u16>,
     /// The peer's connection limit, if it has said that it closes the link for it.
     pub(crate) reached_limit: Option<u32>,
-    pub(crate) differences: Differences,
+    pub(crate) differences: RingDiffState,
 }
 
-impl Introduced {
+impl ReadyLink {
     /// A link whose introduction is over.
-    pub(crate) fn new(introduction: Introduction, now: Instant) -> Self {
-        let Introduction {
+    pub(crate) fn new(outcome: HandshakeOutcome, now: Instant) -> Self {
+        let HandshakeOutcome {
             version,
             features,
             our_features,
             session,
             key,
-        } = introduction;
+        } = outcome;
         Self {
             session,
             version,
-            is_sealed: key.is_some(),
+            is_encrypted: key.is_some(),
             key,
             uid: our_features.conn_id ^ features.conn_id,
             // Version 1 cannot say so, whatever we think of them.
@@ -154,16 +154,16 @@ impl Introduced {
             listing: Listing::initial(&our_features, &features),
             is_established: false,
             features: Arc::new(features),
-            added: false,
+            is_connection: false,
             admission: Admission::Open,
             our_age: Age::announced(&our_features),
             received: 0,
             heartbeat_at: now + HEARTBEAT_INTERVAL,
             blocked_at: None,
             udp_address: None,
-            punched: None,
+            punched_port: None,
             reached_limit: None,
-            differences: Differences::default(),
+            differences: RingDiffState::default(),
         }
     }
 
@@ -174,7 +174,7 @@ impl Introduced {
 
     /// Whether the other end's name came as the password's holder said it, where there is a password: in version 1
     /// it does not, and whoever is on the way can change it.
-    pub(crate) const fn is_name_proved(&self) -> bool {
+    pub(crate) const fn is_name_authentic(&self) -> bool {
         self.version > 1
     }
 
@@ -186,7 +186,7 @@ impl Introduced {
 
     /// Whether the data plane of this connection is encrypted.
     pub(crate) fn encrypts_data(&self) -> bool {
-        self.is_sealed && !self.mutually_trusted
+        self.is_encrypted && !self.mutually_trusted
     }
 }
 
@@ -223,52 +223,52 @@ impl Link {
     /// A link at the start of its introduction.
     pub(crate) fn new(
         addresses: (SocketAddr, SocketAddr),
-        welcome: Welcome,
+        expected: ExpectedPeer,
         handshake: Handshake,
         now: Instant,
     ) -> Self {
         Self {
             local: addresses.0,
             remote: addresses.1,
-            welcome,
+            expected,
             passphrase: handshake.passphrase(),
             phase: Phase::Handshake(Box::new(handshake)),
             deadline: now + HEADER_DEADLINE,
             outbox: Outbox::default(),
             unflushed_bytes: 0,
-            farewell: None,
+            rejection: None,
         }
     }
 
     /// What is known once the introduction is over.
-    pub(crate) fn introduced(&self) -> Option<&Introduced> {
+    pub(crate) fn ready(&self) -> Option<&ReadyLink> {
         match &self.phase {
-            Phase::Introduced(introduced) => Some(introduced),
+            Phase::ReadyLink(ready) => Some(ready),
             Phase::Handshake(_) => None,
         }
     }
 
     /// The same, to be changed.
-    pub(crate) fn introduced_mut(&mut self) -> Option<&mut Introduced> {
+    pub(crate) fn ready_mut(&mut self) -> Option<&mut ReadyLink> {
         match &mut self.phase {
-            Phase::Introduced(introduced) => Some(introduced),
+            Phase::ReadyLink(ready) => Some(ready),
             Phase::Handshake(_) => None,
         }
     }
 
     /// The next message; `None` until more bytes come. Each one moves the deadline.
     pub(crate) fn next_message(&mut self, now: Instant) -> Result<Option<Received>, SessionError> {
-        let Phase::Introduced(introduced) = &mut self.phase else {
+        let Phase::ReadyLink(ready) = &mut self.phase else {
             return Ok(None);
         };
-        if introduced.admission == Admission::Held {
+        if ready.admission == Admission::Held {
             return Ok(None);
         }
-        let Some(bytes) = introduced.session.next_message()? else {
+        let Some(bytes) = ready.session.next_message()? else {
             return Ok(None);
         };
-        introduced.received += 1;
-        if self.farewell.is_none() {
+        ready.received += 1;
+        if self.rejection.is_none() {
             self.deadline = now + READ_DEADLINE;
         }
         Ok(Some(Received::decode(bytes)))
@@ -276,7 +276,7 @@ impl Link {
 
     /// When it has missed its deadline or needs a heartbeat, whichever comes first.
     pub(crate) fn due(&self) -> Instant {
-        let heartbeat = self.introduced().map(|introduced| introduced.heartbeat_at);
+        let heartbeat = self.ready().map(|ready| ready.heartbeat_at);
         heartbeat.map_or(self.deadline, |at| at.min(self.deadline))
     }
 
@@ -286,32 +286,32 @@ impl Link {
     }
 
     /// Whether the last message came before the overlay's path ceased to work: both ways to the other end are silent.
-    pub(crate) fn is_deserted(&self, now: Instant) -> bool {
-        let blocked_at = self.introduced().and_then(|link| link.blocked_at);
+    pub(crate) fn is_silent_since_blocked(&self, now: Instant) -> bool {
+        let blocked_at = self.ready().and_then(|link| link.blocked_at);
         blocked_at.is_some_and(|at| self.silence(now) > now.saturating_duration_since(at))
     }
 
     /// Whether the other end is probably gone, although the link has not reached its deadline.
     pub(crate) fn seems_dead(&self, now: Instant) -> bool {
-        self.silence(now) > SILENCE_MAX || self.is_deserted(now)
+        self.silence(now) > SILENCE_MAX || self.is_silent_since_blocked(now)
     }
 
     /// How log lines name it.
     pub(crate) fn label(&self) -> String {
-        match self.introduced() {
+        match self.ready() {
             None => format!("->[{}]", self.remote),
-            Some(introduced) => {
-                let peer = peer_label(introduced.remote(), &introduced.features.nickname);
+            Some(ready) => {
+                let peer = peer_label(ready.remote(), &ready.features.nickname);
                 format!("->[{}|{peer}]", self.remote)
             }
         }
     }
 
     /// Why it ended, given what the reader said: during the header the text tells how much came.
-    pub(crate) fn end_text(&self, error: &str) -> String {
+    pub(crate) fn close_error_text(&self, error: &str) -> String {
         match &self.phase {
-            Phase::Handshake(handshake) => handshake.cut_short(error),
-            Phase::Introduced(_) => error.to_owned(),
+            Phase::Handshake(handshake) => handshake.close_error_text(error),
+            Phase::ReadyLink(_) => error.to_owned(),
         }
     }
 

@@ -13,10 +13,10 @@
 //! What one of them has to tell another comes back as a value, and `Mesh` passes it on.
 
 mod admission;
-mod change;
-mod clones;
+mod delta_gossip;
 mod dials;
-mod duplicates;
+mod duplicate_links;
+mod duplicate_peers;
 mod footprint;
 mod gossiping;
 mod handover;
@@ -24,13 +24,13 @@ mod introductions;
 mod limit;
 mod links;
 mod listing;
-mod news;
+mod name_claim;
 mod operator;
 mod outputs;
+mod passphrase_rotation;
 mod ring;
-mod roll_call;
-mod seniority;
 mod snapshot;
+mod stale_link_probe;
 mod table;
 mod timers;
 mod topology;
@@ -43,22 +43,22 @@ use rand::{RngExt, SeedableRng};
 use wire::message::{Message, MessageError, OverlayControl};
 use wire::{LinkId, PeerName};
 
+use crate::dial_scheduler::{CloseReason, DialScheduler};
 use crate::keys::{KeySource, LinkSeed};
 use crate::link::Received;
-use crate::maker::{Ending, Maker};
 use crate::peers::{PeerTable, SHORT_IDS};
-use crate::{Credentials, Dialect, MeshConfig, MeshOutput, Secondary};
-use change::{Change, ChangeState};
-use clones::Clones;
+use crate::{Credentials, ExtendedChannel, MeshConfig, MeshOutput, SecondaryPassphrase};
 use dials::Dials;
-use duplicates::Superseded;
+use duplicate_links::Superseded;
+use duplicate_peers::DuplicateDetector;
 use gossiping::{Gossip, GossipState, Malformed};
-use links::{Links, Progress};
+use links::{LinkProgress, Links};
+use name_claim::NameClaim;
 use outputs::Outputs;
-use roll_call::RollCall;
-use seniority::Seniority;
+use passphrase_rotation::{Rotation, RotationState};
+use stale_link_probe::StaleLinkProbe;
 use table::LinkTable;
-use timers::{Duty, Timers};
+use timers::{TimerKind, Timers};
 use topology::Topology;
 
 pub use gossiping::{GossipContent, UnicastError};
@@ -75,14 +75,14 @@ pub struct Mesh {
     keys: KeySource,
     topology: Topology,
     table: LinkTable,
-    roll_call: RollCall,
+    stale_probe: StaleLinkProbe,
     dials: Dials,
     superseded: Superseded,
     /// Others with our name.
-    clones: Clones,
-    seniority: Seniority,
+    duplicates: DuplicateDetector,
+    claim: NameClaim,
     gossip: GossipState,
-    change: ChangeState,
+    rotation: RotationState,
     outputs: Outputs,
 }
 
@@ -106,22 +106,22 @@ impl Mesh {
         let keys = KeySource::seeded_by(&mut first);
         let mut rng = StdRng::from_rng(&mut first);
         let peers = PeerTable::new(config.name, &config.nickname, uid, short_id);
-        let mut maker = Maker::new(config.port, config.discovery, config.attempts_max);
-        maker.recall(&config.former_neighbours, now);
+        let mut scheduler = DialScheduler::new(config.port, config.discovery, config.attempts_max);
+        scheduler.dial_once(&config.former_neighbours, now);
         let mut topology = Topology::new(peers, &mut rng);
         topology.is_short_id_unchecked = config.announce_weft && config.short_id.is_none();
         Self {
-            dials: Dials::new(maker, now),
-            change: ChangeState::new(config.secondary.is_some(), now),
+            dials: Dials::new(scheduler, now),
+            rotation: RotationState::new(config.secondary.is_some(), now),
             config,
             topology,
             rng,
             keys,
             table: LinkTable::default(),
-            roll_call: RollCall::default(),
+            stale_probe: StaleLinkProbe::default(),
             superseded: Superseded::default(),
-            clones: Clones::default(),
-            seniority: Seniority::new(now),
+            duplicates: DuplicateDetector::default(),
+            claim: NameClaim::new(now),
             gossip: GossipState::new(now),
             outputs: Outputs::default(),
         }
@@ -139,9 +139,9 @@ impl Mesh {
 
     /// Time passed.
     pub fn handle_timeout(&mut self, now: Instant) {
-        for duty in Duty::ALL {
-            if self.timers().is_due(duty, now) {
-                self.perform(duty, now);
+        for timer in TimerKind::ALL {
+            if self.timers().is_due(timer, now) {
+                self.perform(timer, now);
             }
         }
         self.settle(now);
@@ -186,22 +186,22 @@ impl Mesh {
         self.settle(now);
     }
 
-    fn follow_progress(&mut self, link: LinkId, progress: Progress, now: Instant) {
+    fn follow_progress(&mut self, link: LinkId, progress: LinkProgress, now: Instant) {
         match progress {
-            Progress::Awaited => {}
-            Progress::Messages => self.receive_all(link, now),
-            Progress::Joined { is_news } => {
-                self.gossip().welcome(link, is_news);
-                self.change.note_links(now);
+            LinkProgress::Pending => {}
+            LinkProgress::Messages => self.receive_all(link, now),
+            LinkProgress::Joined { is_news } => {
+                self.gossip().sync_new_link(link, is_news);
+                self.rotation.note_links(now);
                 self.topology.contest_short_id(now, &mut self.rng);
                 self.receive_all(link, now);
             }
-            Progress::Visiting => {
-                self.gossip().tell_of_all(link);
+            LinkProgress::RejectedAtLimit => {
+                self.gossip().send_full_topology(link);
                 self.receive_all(link, now);
             }
-            Progress::Parting => {
-                self.gossip().tell_of_itself(link);
+            LinkProgress::Rejected => {
+                self.gossip().send_remote_entry(link);
                 self.receive_all(link, now);
             }
         }
@@ -216,20 +216,20 @@ impl Mesh {
 
     /// A link ended: end of file (`EOF`) or an error.
     pub fn handle_link_closed(&mut self, link: LinkId, error: &str, now: Instant) {
-        self.links().closed(link, error, Ending::Ordinary, now);
+        self.links().closed(link, error, CloseReason::Ordinary, now);
         self.settle(now);
     }
 
     /// A link ended as the answer to a write: its other end had given it up, or is out of step with ours. We may have been
     /// away, so its peer is dialled at once, whoever had dialled, and all other links are written to.
     pub fn handle_link_stale(&mut self, link: LinkId, error: &str, now: Instant) {
-        let Some(connection) = self.table.find_introduced(link).filter(|it| it.added) else {
+        let Some(connection) = self.table.find_ready(link).filter(|it| it.is_connection) else {
             return self.handle_link_closed(link, error, now);
         };
-        let ending = Ending::Stale(connection.remote());
-        self.links().closed(link, error, ending, now);
-        self.roll_call
-            .call_all(&mut self.table, now, &mut self.outputs);
+        let reason = CloseReason::Stale(connection.remote());
+        self.links().closed(link, error, reason, now);
+        self.stale_probe
+            .probe_all(&mut self.table, now, &mut self.outputs);
         self.settle(now);
     }
 
@@ -245,7 +245,7 @@ impl Mesh {
 
     /// The overlay, or the owner of a gossip channel, gives a connection up: its link is closed.
     pub fn connection_failed(&mut self, link: LinkId, error: &str, now: Instant) {
-        self.links().end(link, error, Ending::Ordinary, now);
+        self.links().end(link, error, CloseReason::Ordinary, now);
         self.settle(now);
     }
 
@@ -254,7 +254,7 @@ impl Mesh {
     pub fn set_passphrases(
         &mut self,
         primary: Credentials,
-        secondary: Option<Secondary>,
+        secondary: Option<SecondaryPassphrase>,
         now: Instant,
     ) -> Vec<PeerName> {
         assert!(
@@ -263,7 +263,7 @@ impl Mesh {
         );
         (self.config.password, self.config.secondary) = (Some(primary), secondary);
         let outdated = self.links().end_outdated(now);
-        self.change().start_epoch(now);
+        self.rotation().start_epoch(now);
         self.settle(now);
         outdated.into_iter().map(|(_, peer)| peer).collect()
     }
@@ -282,15 +282,15 @@ impl Mesh {
 
     /// Notes where the sleeve datagrams of a connection come from, for introductions.
     pub fn note_udp_address(&mut self, link: LinkId, address: Option<SocketAddr>) {
-        if let Some(introduced) = self.table.get_mut(link).and_then(|it| it.introduced_mut()) {
-            introduced.udp_address = address;
+        if let Some(ready) = self.table.get_mut(link).and_then(|it| it.ready_mut()) {
+            ready.udp_address = address;
         }
     }
 
     /// Returns whether a link is a connection whose tunnels work.
     pub fn is_established(&self, link: LinkId) -> bool {
-        let introduced = self.table.find_introduced(link);
-        introduced.is_some_and(|it| it.is_established)
+        let ready = self.table.find_ready(link);
+        ready.is_some_and(|it| it.is_established)
     }
 
     /// How log lines name a link: `->[10.0.0.1:6783|02:00:00:00:0a:01(alpha)]`. Empty for a link
@@ -301,12 +301,12 @@ impl Mesh {
 
     /// Sends a control message of a connection's overlay.
     pub fn send_overlay_control(&mut self, link: LinkId, control: OverlayControl) {
-        let Some(introduced) = self.table.find_introduced(link) else {
+        let Some(ready) = self.table.find_ready(link) else {
             return;
         };
         assert_eq!(
             control.index.is_some(),
-            introduced.uses_control_index,
+            ready.uses_control_index,
             "compatibility mode knows no index"
         );
         let message = Message::Overlay(control);
@@ -321,16 +321,16 @@ impl Mesh {
 
     /// Declares that we own a channel in two forms, as [`Self::register_channel`] does of each. What is
     /// gossiped on either reaches only the neighbours it is for.
-    pub fn register_dialect(&mut self, dialect: Dialect) {
-        self.register_channel(dialect.common);
-        self.register_channel(dialect.weft);
-        self.table.add_dialect(dialect);
+    pub fn register_extended_channel(&mut self, extended: ExtendedChannel) {
+        self.register_channel(extended.weave_name);
+        self.register_channel(extended.weft_name);
+        self.table.add_extended_channel(extended);
     }
 
     /// How many neighbours may get gossip of a channel.
-    pub fn listeners(&self, channel: &str) -> usize {
+    pub fn recipient_count(&self, channel: &str) -> usize {
         let connections = self.table.listed();
-        let hear = connections.filter(|(_, id)| self.table.may_hear(*id, channel));
+        let hear = connections.filter(|(_, id)| self.table.may_receive(*id, channel));
         hear.count()
     }
 
@@ -392,8 +392,8 @@ impl Mesh {
             topology: &mut self.topology,
             table: &mut self.table,
             dials: &mut self.dials,
-            clones: &mut self.clones,
-            seniority: &mut self.seniority,
+            duplicates: &mut self.duplicates,
+            claim: &mut self.claim,
             superseded: &mut self.superseded,
             keys: &mut self.keys,
             rng: &mut self.rng,
@@ -412,10 +412,10 @@ impl Mesh {
         }
     }
 
-    fn change(&mut self) -> Change<'_> {
-        Change {
+    fn rotation(&mut self) -> Rotation<'_> {
+        Rotation {
             config: &self.config,
-            state: &mut self.change,
+            state: &mut self.rotation,
             peers: &self.topology.peers,
             links: &mut self.table,
             keys: &mut self.keys,
@@ -426,42 +426,42 @@ impl Mesh {
     fn timers(&self) -> Timers<'_> {
         Timers {
             links: &self.table,
-            roll_call: &self.roll_call,
+            stale_probe: &self.stale_probe,
             dials: &self.dials,
-            clones: &self.clones,
-            seniority: &self.seniority,
+            duplicates: &self.duplicates,
+            claim: &self.claim,
             topology: &self.topology,
             gossip: &self.gossip,
-            change: &self.change,
+            rotation: &self.rotation,
         }
     }
 
     /// Does what is due.
-    fn perform(&mut self, duty: Duty, now: Instant) {
+    fn perform(&mut self, timer: TimerKind, now: Instant) {
         let (rng, outputs) = (&mut self.rng, &mut self.outputs);
-        match duty {
-            Duty::Links => self.links().tend(now),
-            Duty::RollCall => self.roll_call.call_next(&mut self.table, now, outputs),
-            Duty::Dials => self.links().make_room(now),
-            Duty::Clone => self.clones.forget(self.config.name),
+        match timer {
+            TimerKind::Links => self.links().tend(now),
+            TimerKind::StaleProbe => self.stale_probe.probe_next(&mut self.table, now, outputs),
+            TimerKind::Dials => self.links().make_room(now),
+            TimerKind::DuplicatePeer => self.duplicates.forget(self.config.name),
             // Checks and the pause end in `settle`.
-            Duty::Seniority => self.seniority.expire_copy(now),
-            Duty::Routes => self.calculate_routes(now),
-            Duty::Collection => self.topology.collect_as_due(now, rng, outputs),
-            Duty::ShortId => self.topology.contest_short_id(now, rng),
-            Duty::Announcement => self.gossip().announce(),
-            Duty::News => self.gossip().tend_news(now),
-            Duty::Gossip => self.gossip().spread_everything(now),
-            Duty::Review => self.review(now),
-            Duty::Targets => self.dials.look_again(),
-            Duty::Searches => self.links().search(now),
-            Duty::Change => self.change().tend(now),
+            TimerKind::NameClaim => self.claim.expire_copy(now),
+            TimerKind::Routes => self.calculate_routes(now),
+            TimerKind::Collection => self.topology.collect_as_due(now, rng, outputs),
+            TimerKind::ShortId => self.topology.contest_short_id(now, rng),
+            TimerKind::Announcement => self.gossip().announce(),
+            TimerKind::Deltas => self.gossip().tend_deltas(now),
+            TimerKind::Gossip => self.gossip().gossip_full_state(now),
+            TimerKind::Review => self.review(now),
+            TimerKind::Targets => self.dials.request_scan(),
+            TimerKind::Searches => self.links().search(now),
+            TimerKind::Rotation => self.rotation().tend(now),
         }
     }
 
     fn set_established(&mut self, link: LinkId, established: bool, now: Instant) {
         if self.links().set_established(link, established, now) {
-            self.gossip().tell_of_us(link);
+            self.gossip().send_own_entry(link);
         }
         self.settle(now);
     }
@@ -474,7 +474,7 @@ impl Mesh {
 
     fn review(&mut self, now: Instant) {
         for (link, is_news) in self.links().review(now) {
-            self.gossip().welcome(link, is_news);
+            self.gossip().sync_new_link(link, is_news);
         }
     }
 
@@ -497,7 +497,7 @@ impl Mesh {
                 Ok(None) => return,
                 Err(error) => error.to_string(),
             };
-            self.links().end(id, &error, Ending::Ordinary, now);
+            self.links().end(id, &error, CloseReason::Ordinary, now);
         }
     }
 
@@ -506,7 +506,7 @@ impl Mesh {
         let Some(Received { message, raw, .. }) = self.gossip().expand(id, received, now) else {
             return Ok(());
         };
-        if let Some(remote) = self.table.parting(id) {
+        if let Some(remote) = self.table.rejected_peer(id) {
             return match message {
                 Ok(message) => self.gossip().receive_last(id, remote, message, now),
                 Err(_) => Ok(()),
@@ -527,7 +527,7 @@ impl Mesh {
                 payload,
                 ..
             }) if channel == wire::passphrase::CHANNEL => {
-                self.change().receive(id, source, &payload, now);
+                self.rotation().receive(id, source, &payload, now);
             }
             Ok(Message::GossipUnicast {
                 channel, payload, ..
@@ -571,19 +571,19 @@ impl Mesh {
             let mut links = self
                 .table
                 .iter()
-                .filter(|(_, link)| link.farewell.is_none());
-            links.any(|(id, link)| id.is_outbound() || link.introduced().is_some())
+                .filter(|(_, link)| link.rejection.is_none());
+            links.any(|(id, link)| id.is_outbound() || link.ready().is_some())
         };
-        self.seniority.update_pause(has_reached_peer, now);
-        self.links().judge_rivals(now);
-        self.roll_call.follow(&self.table, now);
-        self.change.follow(&self.table, now);
+        self.claim.update_pause(has_reached_peer, now);
+        self.links().check_newer_own_entry(now);
+        self.stale_probe.follow(&self.table, now);
+        self.rotation.follow(&self.table, now);
         if self.dials.take_stale() {
             self.links().dial(now);
         }
         if std::mem::take(&mut self.topology.has_new_claim) {
             for (_, link) in Vec::from_iter(self.table.listed()) {
-                self.gossip().tell_of_us(link);
+                self.gossip().send_own_entry(link);
             }
         }
         if self.topology.peers.short_ids().take_changed() {

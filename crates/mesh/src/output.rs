@@ -29,7 +29,7 @@ pub struct Connection {
     /// What the other end announced.
     pub features: Features,
     /// The UDP port of the other end, if the link is a simultaneous open through NAT. Both ends must then send first.
-    pub punched: Option<u16>,
+    pub punched_port: Option<u16>,
 }
 
 /// What the shell (through `Node`) must do or know, in this order.

@@ -11,8 +11,8 @@
 //! `mesh`.
 
 mod address;
+mod conflicts;
 mod delta;
-mod doubts;
 mod entry;
 mod exchange;
 mod graph;
@@ -22,12 +22,12 @@ mod payloads;
 mod shortid;
 mod table;
 
-pub(crate) use doubts::Teller;
+pub(crate) use conflicts::GossipSource;
 pub(crate) use entry::{Adjacency, NICKNAME_BYTES_MAX, Peer, peer_label, truncated};
-pub(crate) use exchange::Applied;
-pub(crate) use graph::{Graph, Rows};
-pub(crate) use history::{Base, Changes};
-pub(crate) use merge::Merged;
-pub(crate) use payloads::{EncodedLately, MergedLately, Novelty};
+pub(crate) use exchange::DeltaResult;
+pub(crate) use graph::{AdjacencyLists, Graph};
+pub(crate) use history::{ChangedEntries, EntryVersion};
+pub(crate) use merge::MergeResult;
+pub(crate) use payloads::{CacheLookup, EncodeCache, MergeCache};
 pub(crate) use shortid::SHORT_IDS;
-pub(crate) use table::{ADJACENCIES_MAX, PEERS_MAX, PeerTable, Rival};
+pub(crate) use table::{ADJACENCIES_MAX, NewerOwnEntry, PEERS_MAX, PeerTable};

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use wire::PeerName;
 
-use crate::peers::{Graph, Rows};
+use crate::peers::{AdjacencyLists, Graph};
 
 /// The routes of frames, as the topology was when they were calculated.
 #[derive(Debug)]
@@ -23,7 +23,7 @@ pub(crate) struct Routes {
 impl Routes {
     pub(crate) fn calculate(graph: Arc<Graph>) -> Self {
         let edges = graph.working();
-        let neighbours = Vec::from_iter(edges.of(graph.us));
+        let neighbours = Vec::from_iter(edges.neighbours_of(graph.us));
         let floods = neighbours
             .chunks(64)
             .map(|group| (group.to_vec(), floods(edges, graph.us, group)));
@@ -73,11 +73,11 @@ impl Routes {
 /// Returns, by origin, the lowest-named of our neighbours that are on a shortest path to it.
 ///
 /// The queue begins with our neighbours in ascending order, so within each level it stays ordered by the first hop.
-fn parents(edges: &Rows, us: usize) -> Vec<Option<usize>> {
+fn parents(edges: &AdjacencyLists, us: usize) -> Vec<Option<usize>> {
     let mut parents = vec![None; edges.len()];
     let mut queue = VecDeque::from([us]);
     while let Some(finder) = queue.pop_front() {
-        for found in edges.of(finder) {
+        for found in edges.neighbours_of(finder) {
             if found != us && parents[found].is_none() {
                 parents[found] = parents[finder].or(Some(found));
                 queue.push_back(found);
@@ -102,7 +102,7 @@ struct Paths {
 /// A peer gets a flood from the lowest-named of its neighbours that are on a shortest path to the origin. One search, outwards
 /// from all our neighbours at once, therefore settles all origins. It passes each peer at most three times, because these
 /// neighbours are at most two hops apart.
-fn floods(edges: &Rows, us: usize, neighbours: &[usize]) -> Vec<u64> {
+fn floods(edges: &AdjacencyLists, us: usize, neighbours: &[usize]) -> Vec<u64> {
     let (mut reached, mut copies) = (vec![0_u64; edges.len()], vec![0; edges.len()]);
     let mut arriving = vec![Paths::default(); edges.len()];
     let mut level = Vec::new();
@@ -120,7 +120,7 @@ fn floods(edges: &Rows, us: usize, neighbours: &[usize]) -> Vec<u64> {
     while !level.is_empty() {
         let mut found = Vec::new();
         for (from, paths) in level.drain(..) {
-            for to in edges.of(from) {
+            for to in edges.neighbours_of(from) {
                 let (new, next) = (paths.any & !reached[to], &mut arriving[to]);
                 if new != 0 && next.any == 0 {
                     found.push(to);
@@ -149,7 +149,7 @@ fn floods(edges: &Rows, us: usize, neighbours: &[usize]) -> Vec<u64> {
 /// Returns the next hop to each destination, over paths on which only the peers that `may_relay` are relays.
 pub(crate) fn next_hops(
     graph: &Graph,
-    edges: &Rows,
+    edges: &AdjacencyLists,
     may_relay: impl Fn(usize) -> bool,
 ) -> BTreeMap<PeerName, PeerName> {
     let mut hops = vec![None; graph.names.len()];

@@ -28,10 +28,10 @@ const TRIED_MEMORY: Duration = Duration::from_hours(24);
 
 /// All searches.
 #[derive(Debug)]
-pub(crate) struct Searches {
+pub(crate) struct PathSearches {
     /// This host's addresses. Without any, nothing is searched.
     pub(crate) addresses: Vec<IpAddr>,
-    by_peer: BTreeMap<PeerName, Search>,
+    by_peer: BTreeMap<PeerName, PathSearch>,
     /// No search is due before this.
     due: Option<Instant>,
     budget: TokenBucket,
@@ -39,7 +39,7 @@ pub(crate) struct Searches {
 
 /// The search for one peer.
 #[derive(Debug, Clone)]
-pub(crate) struct Search {
+pub(crate) struct PathSearch {
     due: Instant,
     /// The attempts so far, whichever peer began them.
     pub(crate) attempts: u32,
@@ -55,7 +55,7 @@ pub(crate) struct Search {
     pub(crate) reason: RelayReason,
 }
 
-impl Searches {
+impl PathSearches {
     pub(crate) fn new(now: Instant) -> Self {
         Self {
             addresses: Vec::new(),
@@ -66,7 +66,7 @@ impl Searches {
     }
 
     /// Keeps a search for exactly these peers, to which we have no established connection.
-    pub(crate) fn follow(
+    pub(crate) fn set_peers(
         &mut self,
         us: PeerName,
         peers: impl Iterator<Item = PeerName>,
@@ -74,7 +74,7 @@ impl Searches {
     ) {
         let mut before = std::mem::take(&mut self.by_peer);
         let search = |peer| {
-            let new = || Search::new(now + FIRST_WAIT + stagger(us, peer));
+            let new = || PathSearch::new(now + FIRST_WAIT + stagger(us, peer));
             (peer, before.remove(&peer).unwrap_or_else(new))
         };
         self.by_peer = peers.map(search).collect();
@@ -85,10 +85,10 @@ impl Searches {
     pub(crate) fn begin(&mut self, us: PeerName, peer: PeerName, now: Instant) {
         self.by_peer
             .entry(peer)
-            .or_insert_with(|| Search::new(now + FIRST_WAIT + stagger(us, peer)));
+            .or_insert_with(|| PathSearch::new(now + FIRST_WAIT + stagger(us, peer)));
     }
 
-    pub(crate) fn get_mut(&mut self, peer: PeerName) -> Option<&mut Search> {
+    pub(crate) fn get_mut(&mut self, peer: PeerName) -> Option<&mut PathSearch> {
         self.by_peer.get_mut(&peer)
     }
 
@@ -119,7 +119,7 @@ impl Searches {
     /// A peer has begun an attempt. Returns whether to take part; that counts as an attempt of ours.
     pub(crate) fn admit_offer(&mut self, us: PeerName, peer: PeerName, now: Instant) -> bool {
         let search = self.by_peer.get_mut(&peer);
-        let is_rested = |search: &&mut Search| {
+        let is_rested = |search: &&mut PathSearch| {
             search
                 .followed_at
                 .is_none_or(|at| now >= at + OFFER_INTERVAL_MIN)
@@ -151,7 +151,7 @@ impl Searches {
     }
 
     /// Somebody other than `peer` has answered at this address.
-    pub(crate) fn note_wrong(&mut self, peer: PeerName, ip: IpAddr) {
+    pub(crate) fn note_wrong_peer(&mut self, peer: PeerName, ip: IpAddr) {
         if let Some(is_wrong) = self.get_mut(peer).and_then(|it| it.tried.get_mut(&ip)) {
             *is_wrong = true;
         }
@@ -172,7 +172,7 @@ impl Searches {
     }
 }
 
-impl Search {
+impl PathSearch {
     fn new(due: Instant) -> Self {
         Self {
             due,
@@ -224,7 +224,7 @@ mod tests {
     #[test]
     fn both_simultaneous_opens_of_crossing_offers_are_recognised() {
         let (now, peer) = (crate::testing::base(), PeerName::from_u64(2));
-        let mut searches = Searches::new(now);
+        let mut searches = PathSearches::new(now);
         searches.begin(PeerName::from_u64(1), peer, now);
         let remotes = [20_001, 20_002].map(|port| SocketAddr::from(([192, 0, 2, 2], port)));
         for remote in remotes {

@@ -10,10 +10,10 @@ use std::time::{Duration, Instant};
 use wire::PeerName;
 
 use crate::TokenBucket;
-use crate::backbone::{Circles, FULL_MESH_MAX, View};
+use crate::backbone::{FULL_MESH_MAX, HashRings, MemberView};
 use crate::peers::PeerTable;
 use growth::Growth;
-pub(crate) use healing::{Healing, Situation};
+pub(crate) use healing::{NetworkState, PartitionRepair};
 
 /// The most links that are not listed in our entry. They do not count towards the connection limit.
 pub(crate) const UNLISTED_MAX: usize = 1024;
@@ -51,7 +51,7 @@ enum Mode {
 
 /// The wishes of this peer.
 #[derive(Debug)]
-pub(crate) struct Sparse {
+pub(crate) struct SparseState {
     mode: Mode,
     growth: Growth,
     /// Our neighbours in the backbone.
@@ -64,7 +64,7 @@ pub(crate) struct Sparse {
     pub(crate) sought: BTreeMap<PeerName, Instant>,
     /// Those whose turn to be dialled has come.
     pub(crate) dialled: Vec<PeerName>,
-    pub(crate) healing: Healing,
+    pub(crate) healing: PartitionRepair,
     own_budget: TokenBucket,
     invitation_budget: TokenBucket,
     reviewed_at: Instant,
@@ -74,7 +74,7 @@ pub(crate) struct Sparse {
 /// Our connections, each with whether it is established.
 pub(crate) type Connected = BTreeMap<PeerName, bool>;
 
-impl Sparse {
+impl SparseState {
     pub(crate) fn new(now: Instant) -> Self {
         Self {
             mode: Mode::Small,
@@ -84,7 +84,7 @@ impl Sparse {
             invitations: BTreeMap::new(),
             sought: BTreeMap::new(),
             dialled: Vec::new(),
-            healing: Healing::default(),
+            healing: PartitionRepair::default(),
             own_budget: TokenBucket::with_rate(BURST, DIAL_INTERVAL, now),
             invitation_budget: TokenBucket::with_rate(BURST, DIAL_INTERVAL, now),
             reviewed_at: now,
@@ -119,7 +119,7 @@ impl Sparse {
     }
 
     /// Returns whether a time has come, and asks for a review at that time if not.
-    pub(crate) fn has_come(&mut self, at: Instant, now: Instant) -> bool {
+    pub(crate) fn check_deadline(&mut self, at: Instant, now: Instant) -> bool {
         if at > now {
             self.review_by(at);
         }
@@ -151,7 +151,7 @@ impl Sparse {
     }
 
     /// Begins a review: forgets what has expired, and decides the mode. Without `members` this peer does not take part.
-    pub(crate) fn follow_size(&mut self, peers: &PeerTable, members: Option<usize>, now: Instant) {
+    pub(crate) fn update_mode(&mut self, peers: &PeerTable, members: Option<usize>, now: Instant) {
         (self.reviewed_at, self.due) = (now, None);
         self.traffic
             .retain(|peer, at| now < *at + IDLE_TIMEOUT && peers.get(*peer).is_some());
@@ -206,7 +206,7 @@ impl Sparse {
             .iter()
             .filter(|(peer, since)| lacks_link(peer) && **since + patience(peer) <= now);
         let failed = failed.map(|(peer, _)| *peer).collect();
-        self.backbone = Circles::new(members).wanted(peers.us(), &TableView { peers, failed });
+        self.backbone = HashRings::new(members).wanted(peers.us(), &TableView { peers, failed });
 
         let asking = self.backbone.iter().chain(self.invitations.keys());
         let mut wanted = BTreeSet::from_iter(asking.copied().filter(lacks_link));
@@ -223,9 +223,12 @@ impl Sparse {
         for peer in wanted {
             let since = before.get(&peer).copied().unwrap_or(now);
             self.sought.insert(peer, since);
-            self.has_come(since + patience(&peer), now);
+            self.check_deadline(since + patience(&peer), now);
             // Nobody knows of a newcomer yet, so it dials at once.
-            if peers.us() < peer || connected.len() <= 1 || self.has_come(since + STAGGER, now) {
+            if peers.us() < peer
+                || connected.len() <= 1
+                || self.check_deadline(since + STAGGER, now)
+            {
                 self.dialled.push(peer);
             }
         }
@@ -244,7 +247,7 @@ struct TableView<'a> {
     failed: BTreeSet<PeerName>,
 }
 
-impl View for TableView<'_> {
+impl MemberView for TableView<'_> {
     fn has_failed(&self, peer: PeerName) -> bool {
         self.failed.contains(&peer)
     }

@@ -21,15 +21,15 @@ pub struct MeshStatus {
     /// Lowest and highest protocol version we accept.
     pub protocol_versions: (u8, u8),
     /// Whether there are other peers, and we are linked to each by version 3.
-    pub all_speak_3: bool,
+    pub all_use_version_3: bool,
     /// Whether a password is set.
     pub encryption: bool,
     /// Whether the process that handed over to this one had another primary passphrase.
-    pub is_replaced: bool,
+    pub is_primary_replaced: bool,
     /// If this peer has a secondary passphrase, whether that was its primary before.
     pub is_swapped: Option<bool>,
     /// How far a change of the passphrase has got, while any peer has a secondary one.
-    pub passphrase_change: Option<crate::progress::Progress>,
+    pub passphrase_change: Option<crate::rotation_progress::RotationProgress>,
     /// Whether discovery is on.
     pub discovery: bool,
     /// Whether this peer keeps only backbone connections and those that its traffic needs.
@@ -198,9 +198,9 @@ pub struct MeshCounts {
     /// those that only others tell of, none with another port is here: who lies would choose what containers lose.
     pub addresses: BTreeSet<SocketAddr>,
     /// Where peers are for sure, or the operator says so.
-    pub sure: BTreeSet<IpAddr>,
+    pub confirmed_ips: BTreeSet<IpAddr>,
     /// Where we dial peers, be it only because others tell of them.
-    pub told: BTreeSet<IpAddr>,
+    pub target_ips: BTreeSet<IpAddr>,
 }
 
 /// What a mesh keeps, counted. `_max` counts are those of the link with the most.
@@ -273,7 +273,7 @@ impl Footprint {
     }
 
     /// The first count beyond its limit: name, count and limit.
-    pub fn excess(&self, limits: &Self) -> Option<(&'static str, usize, usize)> {
+    pub fn first_limit_exceeded(&self, limits: &Self) -> Option<(&'static str, usize, usize)> {
         let counts = self.counts().into_iter().zip(limits.counts());
         let mut pairs = counts.map(|((what, count), (_, limit))| (what, count, limit));
         pairs.find(|(_, count, limit)| count > limit)

@@ -151,12 +151,12 @@ impl Entropy {
     /// Out of a secret seed, which may have other uses.
     pub fn new(seed: &[u8; KEY_BYTES]) -> Self {
         let mut entropy = Self([0; KEY_BYTES]);
-        entropy.stir(seed);
+        entropy.reseed(seed);
         entropy
     }
 
     /// Mixes in fresh bytes of the system.
-    pub fn stir(&mut self, fresh: &[u8; KEY_BYTES]) {
+    pub fn reseed(&mut self, fresh: &[u8; KEY_BYTES]) {
         let both = Salt::new(HKDF_SHA512, &self.0).extract(fresh);
         expand(&both, &[PROTOCOL, b"stirred"], &mut self.0);
     }
@@ -231,7 +231,7 @@ mod tests {
         let drawn = one.draw::<32>();
         assert_eq!(drawn, copy.draw());
         assert_ne!(one.0, *drawn);
-        one.stir(&[9; 32]);
+        one.reseed(&[9; 32]);
         let next = copy.draw();
         assert!(drawn != next && one.draw() != next);
     }

@@ -4,13 +4,13 @@
 use std::hint::black_box;
 
 use criterion::{Criterion, criterion_group, criterion_main};
-use names::answer::Answerer;
+use names::answer::Responder;
 use names::zone::Zone;
-use names::{Change, Hostname, Live, Lookup, Transport};
+use names::{AddressRecord, Hostname, Lookup, Transport, ZoneChange};
 
-fn live(number: u32) -> Live {
+fn live(number: u32) -> AddressRecord {
     let name = format!("container-{number}.sub{}.weave.local.", number % 7);
-    Live {
+    AddressRecord {
         hostname: Hostname::parse(&name).expect("a name"),
         address: (0x0a20_0000 + number).into(),
     }
@@ -19,8 +19,8 @@ fn live(number: u32) -> Live {
 fn answers(criterion: &mut Criterion) {
     for count in [1_000, 100_000] {
         let mut zone = Zone::new(Hostname::parse("weave.local.").expect("a name"));
-        (0..count).for_each(|number| zone.apply(Change::Appeared(live(number))));
-        let mut answerer = Answerer::new(1, [7; 32]);
+        (0..count).for_each(|number| zone.apply(ZoneChange::Added(live(number))));
+        let mut answerer = Responder::new(1, [7; 32]);
         let questions: Vec<Lookup> = (0..count)
             .map(|number| Lookup::new(&live(number.wrapping_mul(7919) % count).hostname, 1))
             .collect();
@@ -42,8 +42,8 @@ fn answers(criterion: &mut Criterion) {
         let change = live(count);
         criterion.bench_function(&format!("change among {count}"), |bench| {
             bench.iter(|| {
-                zone.apply(Change::Appeared(change.clone()));
-                zone.apply(Change::Vanished(change.clone()));
+                zone.apply(ZoneChange::Added(change.clone()));
+                zone.apply(ZoneChange::Removed(change.clone()));
             });
         });
     }

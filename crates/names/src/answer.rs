@@ -10,10 +10,10 @@ use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 
 use crate::Hostname;
-use crate::key::{Key, Labels};
+use crate::key::{Labels, NameKey};
 use crate::message::{
-    DATAGRAM_BYTES_MAX, Flaw, Kind, Outcome, Query, Reply, Transport, ZoneName, write_failure,
-    write_flaw,
+    DATAGRAM_BYTES_MAX, Query, QueryError, QueryType, Reply, ResponseCode, Transport, ZoneName,
+    write_failure, write_query_error,
 };
 use crate::zone::{Found, Zone, is_octet, reverse_address};
 
@@ -22,19 +22,19 @@ const ADDRESS_BYTES: usize = 16;
 
 /// Answers questions. It keeps what it writes in, so that an answer costs no allocation.
 #[derive(Debug)]
-pub struct Answerer {
+pub struct Responder {
     ttl_secs: u32,
-    chance: StdRng,
+    rng: StdRng,
     reply: Vec<u8>,
     shuffled: Vec<Ipv4Addr>,
-    reverse: Key,
+    reverse: NameKey,
     reverse_zone: ZoneName,
     root: ZoneName,
 }
 
 /// What becomes of a question.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Answer<'a> {
+pub enum Action<'a> {
     /// This is the reply.
     Reply(&'a [u8]),
     /// Others have to know. The asker is to get a reply of so many bytes at most.
@@ -63,32 +63,32 @@ enum Subject<'a> {
     Elsewhere,
 }
 
-impl Answerer {
+impl Responder {
     /// Answers may be remembered for so long; the seed decides their order.
     pub fn new(ttl_secs: u32, seed: [u8; 32]) -> Self {
         let reverse = "in-addr.arpa.";
         let reverse_zone = Hostname::parse(reverse).expect("it is one");
         Self {
             ttl_secs,
-            chance: StdRng::from_seed(seed),
+            rng: StdRng::from_seed(seed),
             reply: Vec::new(),
             shuffled: Vec::new(),
-            reverse: Key::of_text(reverse),
+            reverse: NameKey::from_text(reverse),
             reverse_zone: ZoneName::at(&reverse_zone),
             root: ZoneName::root(),
         }
     }
 
     /// Answers a message that came in this way.
-    pub fn answer(&mut self, zone: &Zone, message: &[u8], transport: Transport) -> Answer<'_> {
+    pub fn answer(&mut self, zone: &Zone, message: &[u8], transport: Transport) -> Action<'_> {
         let query = match Query::read(message) {
             Ok(query) => query,
-            Err(flaw) => return self.refuse(message, flaw),
+            Err(error) => return self.refuse(message, error),
         };
-        let kind = query.kind();
-        if kind == Kind::Transfer {
-            write_failure(message, Outcome::Refused, "", &mut self.reply);
-            return Answer::Reply(&self.reply);
+        let kind = query.query_type();
+        if kind == QueryType::Transfer {
+            write_failure(message, ResponseCode::Refused, "", &mut self.reply);
+            return Action::Reply(&self.reply);
         }
         let limit = match transport {
             Transport::Datagram => query.limit(transport).min(DATAGRAM_BYTES_MAX),
@@ -100,46 +100,50 @@ impl Answerer {
             // `com` is a domain to whoever asks for this.
             Subject::Name { below, is_whole } => {
                 let is_known = || !matches!(zone.find(below), Found::Nothing);
-                is_whole || kind != Kind::Delegation || is_known()
+                is_whole || kind != QueryType::Delegation || is_known()
             }
             Subject::Address(address) => zone.name_of(address).is_some(),
-            Subject::NoAddress => kind == Kind::Ptr,
+            Subject::NoAddress => kind == QueryType::Ptr,
             Subject::Elsewhere => false,
         };
         if !is_ours {
-            return Answer::Forward { limit };
+            return Action::Forward { limit };
         }
         let reply = Reply::begin(&query, self.ttl_secs, limit, &mut self.reply);
         match subject {
             Subject::Name { below, is_whole } => {
-                let own = if is_whole { zone.own() } else { &self.root };
+                let own = if is_whole {
+                    zone.soa_name()
+                } else {
+                    &self.root
+                };
                 match (zone.find(below), kind) {
-                    (Found::Addresses(addresses), Kind::A) => {
+                    (Found::Addresses(addresses), QueryType::A) => {
                         let most = limit / ADDRESS_BYTES + 1;
-                        let chosen = shuffle(addresses, most, &mut self.shuffled, &mut self.chance);
+                        let chosen = shuffle(addresses, most, &mut self.shuffled, &mut self.rng);
                         reply.finish_with_addresses(chosen);
                     }
-                    (Found::Nothing, _) => reply.finish_empty(Outcome::NoSuchName, own),
-                    (_, Kind::Soa) if below.is_empty() => reply.finish_with_zone(own),
-                    (_, _) => reply.finish_empty(Outcome::Done, own),
+                    (Found::Nothing, _) => reply.finish_empty(ResponseCode::NxDomain, own),
+                    (_, QueryType::Soa) if below.is_empty() => reply.finish_with_soa(own),
+                    (_, _) => reply.finish_empty(ResponseCode::NoError, own),
                 }
             }
             Subject::Address(address) => match zone.name_of(address) {
-                Some(name) if kind == Kind::Ptr => reply.finish_with_name(name),
-                Some(_) | None => reply.finish_empty(Outcome::Done, &self.reverse_zone),
+                Some(name) if kind == QueryType::Ptr => reply.finish_with_ptr(name),
+                Some(_) | None => reply.finish_empty(ResponseCode::NoError, &self.reverse_zone),
             },
             Subject::NoAddress | Subject::Elsewhere => {
-                reply.finish_empty(Outcome::NoSuchName, &self.reverse_zone);
+                reply.finish_empty(ResponseCode::NxDomain, &self.reverse_zone);
             }
         }
-        Answer::Reply(&self.reply)
+        Action::Reply(&self.reply)
     }
 
-    fn refuse(&mut self, message: &[u8], flaw: Flaw) -> Answer<'_> {
-        if write_flaw(message, flaw, &mut self.reply) {
-            Answer::Reply(&self.reply)
+    fn refuse(&mut self, message: &[u8], error: QueryError) -> Action<'_> {
+        if write_query_error(message, error, &mut self.reply) {
+            Action::Reply(&self.reply)
         } else {
-            Answer::Ignore
+            Action::Ignore
         }
     }
 
@@ -173,14 +177,14 @@ fn shuffle<'a>(
     addresses: &'a [Ipv4Addr],
     most: usize,
     shuffled: &'a mut Vec<Ipv4Addr>,
-    chance: &mut StdRng,
+    rng: &mut StdRng,
 ) -> &'a [Ipv4Addr] {
     if addresses.len() < 2 {
         return addresses;
     }
     shuffled.clear();
     shuffled.extend_from_slice(addresses);
-    shuffled.partial_shuffle(chance, most).0
+    shuffled.partial_shuffle(rng, most).0
 }
 
 #[cfg(test)]

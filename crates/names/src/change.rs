@@ -7,7 +7,7 @@ use crate::Hostname;
 /// A name that lives, with one address of it. Several containers may have the same one: then it is told
 /// once for each.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Live {
+pub struct AddressRecord {
     /// The name.
     pub hostname: Hostname,
     /// Its address.
@@ -16,9 +16,9 @@ pub struct Live {
 
 /// A change of what lives.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Change {
+pub enum ZoneChange {
     /// It came.
-    Appeared(Live),
+    Added(AddressRecord),
     /// One that had come went.
-    Vanished(Live),
+    Removed(AddressRecord),
 }

@@ -15,7 +15,7 @@ pub(crate) const WINDOW_SECS: u64 = 900;
 
 /// The clock of another peer is far from ours.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Skew {
+pub struct ClockSkew {
     /// Which.
     pub peer: PeerName,
     /// Unix seconds there.
@@ -29,17 +29,17 @@ pub(crate) struct Clock {
     /// What the time of day was at some instant.
     known: (Instant, i64),
     /// How far the clocks of originals next to us are ahead of ours, seconds.
-    originals: BTreeMap<PeerName, i64>,
+    weave_offsets: BTreeMap<PeerName, i64>,
     /// Neighbours whose clocks agree with ours.
     agreeing: BTreeSet<PeerName>,
-    skewed: BTreeMap<PeerName, Skew>,
+    skewed: BTreeMap<PeerName, ClockSkew>,
 }
 
 impl Clock {
     pub(crate) fn new(unix_time: Duration, now: Instant) -> Self {
         Self {
             known: (now, whole_secs(unix_time)),
-            originals: BTreeMap::new(),
+            weave_offsets: BTreeMap::new(),
             agreeing: BTreeSet::new(),
             skewed: BTreeMap::new(),
         }
@@ -49,7 +49,7 @@ impl Clock {
     pub(crate) fn set(&mut self, unix_time: Duration, now: Instant) {
         let step = whole_secs(unix_time).saturating_sub(self.unix(now));
         self.known = (now, whole_secs(unix_time));
-        for ahead in self.originals.values_mut() {
+        for ahead in self.weave_offsets.values_mut() {
             *ahead = ahead.saturating_sub(step);
         }
     }
@@ -61,8 +61,8 @@ impl Clock {
     }
 
     /// Unix seconds as originals next to us have them; ours if any of them agrees, or there is none.
-    pub(crate) fn common(&self, now: Instant) -> i64 {
-        let mut ahead: Vec<i64> = self.originals.values().copied().collect();
+    pub(crate) fn weave_time(&self, now: Instant) -> i64 {
+        let mut ahead: Vec<i64> = self.weave_offsets.values().copied().collect();
         ahead.sort_unstable();
         let agrees = |ahead: &i64| ahead.unsigned_abs() <= WINDOW_SECS / 2;
         let correction = match ahead.get(ahead.len() / 2) {
@@ -73,24 +73,24 @@ impl Clock {
     }
 
     /// Whether we know the time of any original next to us.
-    pub(crate) fn knows_originals(&self) -> bool {
-        !self.originals.is_empty()
+    pub(crate) fn knows_weave_time(&self) -> bool {
+        !self.weave_offsets.is_empty()
     }
 
     /// Whether everybody who told us the time has another one.
-    pub(crate) fn is_alone(&self) -> bool {
+    pub(crate) fn disagrees_with_all(&self) -> bool {
         self.agreeing.is_empty() && !self.skewed.is_empty()
     }
 
     /// An original next to us tells its time.
-    pub(crate) fn hear_original(&mut self, peer: PeerName, theirs: i64, now: Instant) {
+    pub(crate) fn observe_weave_clock(&mut self, peer: PeerName, theirs: i64, now: Instant) {
         let ahead = theirs.saturating_sub(self.unix(now));
-        self.originals.insert(peer, ahead);
-        self.hear(peer, theirs, now);
+        self.weave_offsets.insert(peer, ahead);
+        self.observe_clock(peer, theirs, now);
     }
 
     /// Any neighbour tells its time. Says so once if it is far from ours.
-    pub(crate) fn hear(&mut self, peer: PeerName, theirs: i64, now: Instant) {
+    pub(crate) fn observe_clock(&mut self, peer: PeerName, theirs: i64, now: Instant) {
         let ours = self.unix(now);
         let ahead = theirs.saturating_sub(ours);
         if ahead.unsigned_abs() <= WINDOW_SECS {
@@ -101,7 +101,7 @@ impl Clock {
             return;
         }
         self.agreeing.remove(&peer);
-        let skew = Skew { peer, theirs, ours };
+        let skew = ClockSkew { peer, theirs, ours };
         if self.skewed.insert(peer, skew).is_none() {
             let (secs, limit) = (ahead.unsigned_abs(), WINDOW_SECS);
             warn!(
@@ -115,13 +115,13 @@ impl Clock {
 
     /// Forgets the clocks of peers that are gone.
     pub(crate) fn retain(&mut self, is_here: impl Fn(PeerName) -> bool) {
-        self.originals.retain(|peer, _| is_here(*peer));
+        self.weave_offsets.retain(|peer, _| is_here(*peer));
         self.agreeing.retain(|peer| is_here(*peer));
         self.skewed.retain(|peer, _| is_here(*peer));
     }
 
     /// Clocks that are far from ours.
-    pub(crate) fn skews(&self) -> Vec<Skew> {
+    pub(crate) fn skews(&self) -> Vec<ClockSkew> {
         self.skewed.values().copied().collect()
     }
 }
@@ -150,36 +150,36 @@ mod tests {
     #[test]
     fn originals_are_told_our_time_while_any_of_them_accepts_it() {
         let (mut clock, now) = clock();
-        clock.hear(peer(3), NOON - DAY, now);
-        assert_eq!(clock.common(now), NOON);
-        clock.hear_original(peer(1), NOON + DAY, now);
-        assert_eq!(clock.common(now), NOON + DAY);
-        clock.hear_original(peer(2), NOON - 100, now);
-        assert_eq!(clock.common(now), NOON);
+        clock.observe_clock(peer(3), NOON - DAY, now);
+        assert_eq!(clock.weave_time(now), NOON);
+        clock.observe_weave_clock(peer(1), NOON + DAY, now);
+        assert_eq!(clock.weave_time(now), NOON + DAY);
+        clock.observe_weave_clock(peer(2), NOON - 100, now);
+        assert_eq!(clock.weave_time(now), NOON);
         let later = now + Duration::from_secs(5);
         assert_eq!(
-            (clock.common(later), clock.unix(later)),
+            (clock.weave_time(later), clock.unix(later)),
             (NOON + 5, NOON + 5)
         );
         clock.retain(|name| name == peer(1));
-        assert_eq!(clock.common(now), NOON + DAY);
+        assert_eq!(clock.weave_time(now), NOON + DAY);
     }
 
     #[test]
     fn a_skew_is_reported_with_both_clocks_until_one_is_set() {
         let (mut clock, now) = clock();
-        clock.hear(peer(1), NOON + 900, now);
+        clock.observe_clock(peer(1), NOON + 900, now);
         assert_eq!(clock.skews(), []);
-        clock.hear(peer(1), NOON + 901, now);
-        let skew = Skew {
+        clock.observe_clock(peer(1), NOON + 901, now);
+        let skew = ClockSkew {
             peer: peer(1),
             theirs: NOON + 901,
             ours: NOON,
         };
         assert_eq!(clock.skews(), [skew]);
         clock.set(Duration::from_secs(NOON as u64 + 901), now);
-        assert_eq!(clock.common(now), NOON + 901);
-        clock.hear(peer(1), NOON + 901, now);
+        assert_eq!(clock.weave_time(now), NOON + 901);
+        clock.observe_clock(peer(1), NOON + 901, now);
         assert_eq!(clock.skews(), []);
     }
 
@@ -187,8 +187,8 @@ mod tests {
     fn no_time_is_too_strange_to_be_heard() {
         let (mut clock, now) = clock();
         for strange in [i64::MIN, i64::MAX, 0, -1] {
-            clock.hear_original(peer(1), strange, now);
-            assert!(clock.common(now) > 0);
+            clock.observe_weave_clock(peer(1), strange, now);
+            assert!(clock.weave_time(now) > 0);
             assert_eq!(clock.skews().len(), 1);
         }
     }

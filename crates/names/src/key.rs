@@ -6,15 +6,15 @@ const BYTES_MAX: usize = 254;
 /// A name as its labels from the root down, in lower case, each behind its length. So what is below a name
 /// begins with that name, and stands right behind it in order.
 #[derive(Clone, Debug)]
-pub(crate) struct Key {
+pub(crate) struct NameKey {
     bytes: [u8; BYTES_MAX],
     /// Where the name begins.
     start: usize,
 }
 
-impl Key {
+impl NameKey {
     /// Of the labels in their usual order. What is longer than a name can be is cut.
-    pub(crate) fn of_labels<'a>(labels: impl Iterator<Item = &'a [u8]>) -> Self {
+    pub(crate) fn from_labels<'a>(labels: impl Iterator<Item = &'a [u8]>) -> Self {
         let mut bytes = [0; BYTES_MAX];
         let mut start = BYTES_MAX;
         for label in labels {
@@ -22,18 +22,18 @@ impl Key {
                 break;
             };
             bytes[at] = label.len() as u8;
-            let place = &mut bytes[at + 1..start];
-            place.copy_from_slice(label);
-            place.make_ascii_lowercase();
+            let slot = &mut bytes[at + 1..start];
+            slot.copy_from_slice(label);
+            slot.make_ascii_lowercase();
             start = at;
         }
         Self { bytes, start }
     }
 
     /// Of a name as text.
-    pub(crate) fn of_text(name: &str) -> Self {
+    pub(crate) fn from_text(name: &str) -> Self {
         let labels = name.split('.').filter(|label| !label.is_empty());
-        Self::of_labels(labels.map(str::as_bytes))
+        Self::from_labels(labels.map(str::as_bytes))
     }
 
     /// The name.
@@ -62,21 +62,21 @@ mod tests {
 
     #[test]
     fn what_is_below_a_name_begins_with_it() {
-        let zone = Key::of_text("Weave.Local.");
+        let zone = NameKey::from_text("Weave.Local.");
         assert_eq!(zone.as_bytes(), b"\x05local\x05weave");
-        let below = Key::of_text("a.b.weave.local");
+        let below = NameKey::from_text("a.b.weave.local");
         assert_eq!(
             below.as_bytes().strip_prefix(zone.as_bytes()),
             Some(&b"\x01b\x01a"[..])
         );
-        let beside = Key::of_text("aweave.local.");
+        let beside = NameKey::from_text("aweave.local.");
         assert!(!beside.as_bytes().starts_with(zone.as_bytes()));
-        assert_eq!(Key::of_text(".").as_bytes(), b"");
+        assert_eq!(NameKey::from_text(".").as_bytes(), b"");
     }
 
     #[test]
     fn labels_come_from_the_root_down() {
-        let key = Key::of_text("1.0.32.10.in-addr.arpa.");
+        let key = NameKey::from_text("1.0.32.10.in-addr.arpa.");
         let labels: Vec<&[u8]> = Labels(key.as_bytes()).collect();
         assert_eq!(labels, [&b"arpa"[..], b"in-addr", b"10", b"32", b"0", b"1"]);
     }
@@ -84,6 +84,6 @@ mod tests {
     #[test]
     fn the_longest_name_fits() {
         let text = "a.".repeat(127);
-        assert_eq!(Key::of_text(&text).as_bytes().len(), 254);
+        assert_eq!(NameKey::from_text(&text).as_bytes().len(), 254);
     }
 }

@@ -1,7 +1,7 @@
 //! Names of containers: the table all peers share, and DNS answers out of it (docs/protocol/dns.md). Performs no
 //! I/O.
 //!
-//! The [`Registry`] decides which names live and tells it as [`Change`]s; whoever answers questions keeps
+//! The [`Registry`] decides which names live and tells it as [`ZoneChange`]s; whoever answers questions keeps
 //! its own view of them and never asks the registry.
 
 #![forbid(unsafe_code)]
@@ -12,24 +12,24 @@ mod clock;
 mod hostname;
 mod key;
 mod message;
+mod origin_table;
 mod output;
 mod registry;
 mod request;
 pub mod resolv;
-mod shelf;
 mod snapshot;
 pub mod upstream;
 pub mod zone;
 
-pub use change::{Change, Live};
-pub use clock::Skew;
+pub use change::{AddressRecord, ZoneChange};
+pub use clock::ClockSkew;
 pub use hostname::{BadHostname, Hostname};
 pub use message::{Lookup, LookupError, Transport};
 pub use output::{CAPABILITY, CHANNEL, NamesOutput, WEFT_CHANNEL};
 pub use registry::{
-    ENTRIES_MAX, MeshView, NamesConfig, PEER_ENTRIES_MAX, Registry, UNSEEN_MAX, for_wefts,
+    ENTRIES_MAX, MeshView, NamesConfig, PEER_ENTRIES_MAX, Registry, UNSEEN_MAX, encode_for_weft,
 };
-pub use request::{Add, Refusal, Remove, Retain, Suspend};
+pub use request::{Add, AddError, Remove, Retain, Suspend};
 pub use snapshot::{Entry, NamesCounts, NamesSnapshot};
 
 #[cfg(test)]

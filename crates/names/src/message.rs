@@ -14,21 +14,21 @@ use domain::base::{Message, MessageBuilder, ParsedName, Question, StaticCompress
 use domain::rdata::{A, Ptr, Soa};
 
 use crate::Hostname;
-use crate::key::Key;
-pub(crate) use lookup::text_question;
+use crate::key::NameKey;
+pub(crate) use lookup::txt_query;
 pub use lookup::{Lookup, LookupError};
-pub(crate) use relay::{Content, content, is_answer, relay};
+pub(crate) use relay::{ResponseKind, classify, is_response_to, relay};
 
 /// Header of a message, bytes.
 pub(crate) const HEADER_BYTES: usize = 12;
 /// What every asker can take in a datagram, bytes (RFC 1035, 4.2.1).
-pub(crate) const PLAIN_BYTES: usize = 512;
+pub(crate) const NO_EDNS_BYTES_MAX: usize = 512;
 /// Largest datagram we answer with, and say that we take, bytes: larger ones are cut to pieces on the way, and a
 /// lost piece costs the whole answer.
 pub(crate) const DATAGRAM_BYTES_MAX: usize = 4096;
 /// Largest question we say that we take in a datagram, bytes: room for the longest name many times over, and never
 /// in pieces.
-pub(crate) const QUESTION_BYTES_MAX: u16 = 1232;
+pub(crate) const QUERY_BYTES_MAX: u16 = 1232;
 /// Largest message there is, bytes: on a stream its length stands in front in two bytes.
 pub(crate) const MESSAGE_BYTES_MAX: usize = 65_535;
 /// An OPT record without options, bytes.
@@ -49,7 +49,7 @@ pub enum Transport {
 
 /// What an extension record of a question says (RFC 6891).
 #[derive(Clone, Copy, Debug)]
-struct Extension {
+struct Edns {
     datagram_bytes: usize,
     version: u8,
     dnssec_ok: bool,
@@ -57,7 +57,7 @@ struct Extension {
 
 /// The type that is asked for, as far as it makes a difference.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub(crate) enum QueryType {
     /// An address.
     A,
     /// The name of an address.
@@ -76,46 +76,46 @@ pub(crate) enum Kind {
 pub(crate) struct Query<'a> {
     message: &'a Message<[u8]>,
     question: Question<ParsedName<&'a [u8]>>,
-    extension: Option<Extension>,
+    edns: Option<Edns>,
 }
 
 /// Why a message is no question we answer; most get a reply that says so.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Flaw {
+pub(crate) enum QueryError {
     /// It is a reply, or too short for anything. A reply to it could go round for ever.
-    NoQuestion,
+    NotAQuery,
     /// It cannot be read.
     Malformed,
     /// It asks for something else than an answer.
     Unsupported,
     /// It speaks a later version of the extensions.
-    TooNew,
+    BadEdnsVersion,
 }
 
 /// What is said to a question, beside addresses and names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Outcome {
+pub(crate) enum ResponseCode {
     /// It is answered, perhaps by nothing.
-    Done,
+    NoError,
     /// There is no such name.
-    NoSuchName,
+    NxDomain,
     /// The message was not understood.
     Malformed,
     /// We failed.
-    Failed,
+    ServFail,
     /// We do not do that.
     Unsupported,
     /// We do not do that for anybody.
     Refused,
 }
 
-impl Outcome {
+impl ResponseCode {
     const fn code(self) -> Rcode {
         match self {
-            Self::Done => Rcode::NOERROR,
-            Self::NoSuchName => Rcode::NXDOMAIN,
+            Self::NoError => Rcode::NOERROR,
+            Self::NxDomain => Rcode::NXDOMAIN,
             Self::Malformed => Rcode::FORMERR,
-            Self::Failed => Rcode::SERVFAIL,
+            Self::ServFail => Rcode::SERVFAIL,
             Self::Unsupported => Rcode::NOTIMP,
             Self::Refused => Rcode::REFUSED,
         }
@@ -124,19 +124,19 @@ impl Outcome {
 
 impl<'a> Query<'a> {
     /// Reads a message of whoever may send us one.
-    pub(crate) fn read(bytes: &'a [u8]) -> Result<Self, Flaw> {
-        let message = Message::from_slice(bytes).map_err(|_| Flaw::NoQuestion)?;
+    pub(crate) fn read(bytes: &'a [u8]) -> Result<Self, QueryError> {
+        let message = Message::from_slice(bytes).map_err(|_| QueryError::NotAQuery)?;
         if message.header().qr() {
-            return Err(Flaw::NoQuestion);
+            return Err(QueryError::NotAQuery);
         }
         if message.header().opcode() != Opcode::QUERY {
-            return Err(Flaw::Unsupported);
+            return Err(QueryError::Unsupported);
         }
-        let question = message.sole_question().map_err(|_| Flaw::Malformed)?;
-        let extension = if message.header_counts().arcount() == 0 {
+        let question = message.sole_question().map_err(|_| QueryError::Malformed)?;
+        let edns = if message.header_counts().arcount() == 0 {
             None
         } else {
-            message.opt().map(|opt| Extension {
+            message.opt().map(|opt| Edns {
                 datagram_bytes: usize::from(opt.udp_payload_size()),
                 version: opt.version(),
                 dnssec_ok: opt.dnssec_ok(),
@@ -145,38 +145,38 @@ impl<'a> Query<'a> {
         let query = Self {
             message,
             question,
-            extension,
+            edns,
         };
-        match extension {
-            Some(Extension { version: 1.., .. }) => Err(Flaw::TooNew),
+        match edns {
+            Some(Edns { version: 1.., .. }) => Err(QueryError::BadEdnsVersion),
             Some(_) | None => Ok(query),
         }
     }
 
     /// The name that is asked about.
-    pub(crate) fn key(&self) -> Key {
-        Key::of_labels(labels(self.question.qname()))
+    pub(crate) fn key(&self) -> NameKey {
+        NameKey::from_labels(labels(self.question.qname()))
     }
 
     /// What is asked for.
-    pub(crate) fn kind(&self) -> Kind {
+    pub(crate) fn query_type(&self) -> QueryType {
         match self.question.qtype() {
-            Rtype::A => Kind::A,
-            Rtype::PTR => Kind::Ptr,
-            Rtype::SOA => Kind::Soa,
-            Rtype::NS | Rtype::DS | Rtype::DNSKEY => Kind::Delegation,
-            Rtype::AXFR | Rtype::IXFR => Kind::Transfer,
-            _ => Kind::Other,
+            Rtype::A => QueryType::A,
+            Rtype::PTR => QueryType::Ptr,
+            Rtype::SOA => QueryType::Soa,
+            Rtype::NS | Rtype::DS | Rtype::DNSKEY => QueryType::Delegation,
+            Rtype::AXFR | Rtype::IXFR => QueryType::Transfer,
+            _ => QueryType::Other,
         }
     }
 
     /// The most the asker can take, bytes.
     pub(crate) fn limit(&self, transport: Transport) -> usize {
-        match (transport, self.extension) {
+        match (transport, self.edns) {
             (Transport::Stream, _) => MESSAGE_BYTES_MAX,
-            (Transport::Datagram, None) => PLAIN_BYTES,
+            (Transport::Datagram, None) => NO_EDNS_BYTES_MAX,
             // Less than everybody can take is not meant (RFC 6891, 6.2.3).
-            (Transport::Datagram, Some(extension)) => extension.datagram_bytes.max(PLAIN_BYTES),
+            (Transport::Datagram, Some(edns)) => edns.datagram_bytes.max(NO_EDNS_BYTES_MAX),
         }
     }
 }
@@ -231,7 +231,7 @@ impl<'q, 't> Reply<'q, 't> {
     }
 
     /// Ends one with the name of the address.
-    pub(crate) fn finish_with_name(mut self, name: &Hostname) {
+    pub(crate) fn finish_with_ptr(mut self, name: &Hostname) {
         let owner = self.query.question.qname();
         let name = Ptr::new(wire_name(name));
         let is_whole = self.answers.push((owner, self.ttl, name)).is_ok();
@@ -239,7 +239,7 @@ impl<'q, 't> Reply<'q, 't> {
     }
 
     /// Ends one with the record that tells of a zone.
-    pub(crate) fn finish_with_zone(mut self, zone: &ZoneName) {
+    pub(crate) fn finish_with_soa(mut self, zone: &ZoneName) {
         let is_whole = self.answers.push(zone.record(self.ttl)).is_ok();
         self.finish(is_whole);
     }
@@ -247,11 +247,11 @@ impl<'q, 't> Reply<'q, 't> {
     fn finish(mut self, is_whole: bool) {
         self.answers.header_mut().set_tc(!is_whole);
         let additional = self.answers.additional();
-        end(self.query.extension, additional, self.limit, "");
+        end(self.query.edns, additional, self.limit, "");
     }
 
     /// Ends one without an answer: how long that may be remembered is told by the zone (RFC 2308).
-    pub(crate) fn finish_empty(self, outcome: Outcome, zone: &ZoneName) {
+    pub(crate) fn finish_empty(self, outcome: ResponseCode, zone: &ZoneName) {
         let Self {
             query,
             answers,
@@ -261,10 +261,10 @@ impl<'q, 't> Reply<'q, 't> {
         let mut authority: AuthorityBuilder<Target<'_>> = answers.authority();
         let header = authority.header_mut();
         header.set_rcode(outcome.code());
-        header.set_aa(outcome == Outcome::Done);
+        header.set_aa(outcome == ResponseCode::NoError);
         // Without room for it the answer is as true.
         let _ = authority.push(zone.record(ttl));
-        end(query.extension, authority.additional(), limit, "");
+        end(query.edns, authority.additional(), limit, "");
     }
 }
 
@@ -304,7 +304,12 @@ fn wire_name(name: &Hostname) -> Name<Vec<u8>> {
 }
 
 /// Writes a reply without an answer, and with a reason if the asker understands one.
-pub(crate) fn write_failure(message: &[u8], outcome: Outcome, reason: &str, bytes: &mut Vec<u8>) {
+pub(crate) fn write_failure(
+    message: &[u8],
+    outcome: ResponseCode,
+    reason: &str,
+    bytes: &mut Vec<u8>,
+) {
     let Ok(message) = Message::from_slice(message) else {
         bytes.clear();
         return;
@@ -313,20 +318,20 @@ pub(crate) fn write_failure(message: &[u8], outcome: Outcome, reason: &str, byte
     let mut additional = answers.additional();
     additional.header_mut().set_rcode(outcome.code());
     additional.header_mut().set_ra(true);
-    let extension = Query::read(message.as_slice())
+    let edns = Query::read(message.as_slice())
         .ok()
-        .and_then(|query| query.extension);
-    end(extension, additional, PLAIN_BYTES, reason);
+        .and_then(|query| query.edns);
+    end(edns, additional, NO_EDNS_BYTES_MAX, reason);
 }
 
 /// Writes the reply to a message that is no question we answer; `false` if it must not have one.
-pub(crate) fn write_flaw(message: &[u8], flaw: Flaw, bytes: &mut Vec<u8>) -> bool {
+pub(crate) fn write_query_error(message: &[u8], error: QueryError, bytes: &mut Vec<u8>) -> bool {
     bytes.clear();
-    let outcome = match flaw {
-        Flaw::NoQuestion => return false,
-        Flaw::Malformed => Outcome::Malformed,
-        Flaw::Unsupported => Outcome::Unsupported,
-        Flaw::TooNew => Outcome::Done,
+    let outcome = match error {
+        QueryError::NotAQuery => return false,
+        QueryError::Malformed => ResponseCode::Malformed,
+        QueryError::Unsupported => ResponseCode::Unsupported,
+        QueryError::BadEdnsVersion => ResponseCode::NoError,
     };
     let Ok(message) = Message::from_slice(message) else {
         return false;
@@ -340,10 +345,10 @@ pub(crate) fn write_flaw(message: &[u8], flaw: Flaw, bytes: &mut Vec<u8>) -> boo
     header.set_rd(asked.rd());
     header.set_ra(true);
     header.set_rcode(outcome.code());
-    if flaw == Flaw::TooNew {
+    if error == QueryError::BadEdnsVersion {
         // Room for it there is: the message has nothing else.
         let _ = reply.additional().opt(|opt| {
-            opt.set_udp_payload_size(QUESTION_BYTES_MAX);
+            opt.set_udp_payload_size(QUERY_BYTES_MAX);
             opt.set_rcode(OptRcode::BADVERS);
             Ok(())
         });
@@ -362,19 +367,19 @@ const fn exclusive(limit: usize) -> usize {
 
 /// Adds our extension record if the question had one, and the reason of a failure if that fits.
 fn end(
-    extension: Option<Extension>,
+    edns: Option<Edns>,
     mut additional: AdditionalBuilder<Target<'_>>,
     limit: usize,
     reason: &str,
 ) {
-    let Some(extension) = extension else {
+    let Some(edns) = edns else {
         return;
     };
     additional.set_push_limit(exclusive(limit));
     let reason = reason.get(..REASON_BYTES_MAX).unwrap_or(reason);
     let _ = additional.opt(|opt| {
-        opt.set_udp_payload_size(QUESTION_BYTES_MAX);
-        opt.set_dnssec_ok(extension.dnssec_ok);
+        opt.set_udp_payload_size(QUERY_BYTES_MAX);
+        opt.set_dnssec_ok(edns.dnssec_ok);
         if reason.is_empty() {
             return Ok(());
         }

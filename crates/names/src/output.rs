@@ -3,7 +3,7 @@
 use wire::PeerName;
 use wire::nameserver::Entry;
 
-use crate::{Add, Change};
+use crate::{Add, ZoneChange};
 
 /// The gossip channel of names (docs/protocol/dns.md 3).
 pub const CHANNEL: &str = "nameserver";
@@ -16,9 +16,9 @@ pub const CAPABILITY: &str = "names";
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum NamesOutput {
     /// Names came or went: whoever answers questions wants to know.
-    Changed(Vec<Change>),
+    Changed(Vec<ZoneChange>),
     /// Remember a name that somebody gave, or forget it.
-    Given {
+    Persist {
         /// The name.
         name: Add,
         /// Whether it lives.
@@ -34,16 +34,16 @@ pub enum NamesOutput {
         entries: Vec<Entry>,
     },
     /// Send to some neighbours, but not the one it came from, on [`CHANNEL`] alone.
-    Spread {
+    GossipToWeave {
         /// Who told us.
         except: Option<PeerName>,
         /// What is told.
         entries: Vec<Entry>,
     },
     /// Have some neighbours get the state of [`WEFT_CHANNEL`], a digest.
-    Compare,
+    GossipDigest,
     /// Send to one neighbour on [`WEFT_CHANNEL`]; a failure need not be reported.
-    Tell {
+    Unicast {
         /// Whom.
         to: PeerName,
         /// As [`Registry::handle_weft`](crate::Registry::handle_weft) takes it.
@@ -51,5 +51,5 @@ pub enum NamesOutput {
     },
     /// The state of [`CHANNEL`] that was asked for by
     /// [`Registry::handle_state_wanted`](crate::Registry::handle_state_wanted).
-    State(Vec<u8>),
+    WeaveState(Vec<u8>),
 }

@@ -1,6 +1,6 @@
 //! The registry itself: what we registered, and what others did.
 //!
-//! Each peer's entries lie on a shelf of their own ([`Shelf`]). Only their peer changes them; whoever
+//! Each peer's entries lie on a shelf of their own ([`OriginTable`]). Only their peer changes them; whoever
 //! hears of them merges. Shelves of peers that cannot be reached are hidden: their names do not live and
 //! nobody is told of them, but for a while they are kept, so that a peer that was only cut off has its
 //! names back with the link, and they cost nothing.
@@ -10,7 +10,7 @@
 mod compare;
 mod gossip;
 mod handover;
-mod runs;
+mod restarts;
 mod suspend;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -23,13 +23,13 @@ use wire::PeerName;
 use wire::nameserver;
 
 use crate::clock::Clock;
-use crate::shelf::{Key, Secs, Shelf, Told};
+use crate::origin_table::{EntryKey, OriginTable, Revision, Secs};
 use crate::{
-    Add, Change, Hostname, NamesCounts, NamesOutput, NamesSnapshot, Refusal, Remove, Retain,
+    Add, AddError, Hostname, NamesCounts, NamesOutput, NamesSnapshot, Remove, Retain, ZoneChange,
 };
-use compare::Comparing;
+use compare::AntiEntropy;
 
-pub use compare::for_wefts;
+pub use compare::encode_for_weft;
 
 /// Most names of one peer.
 pub const PEER_ENTRIES_MAX: usize = 1 << 17;
@@ -38,7 +38,7 @@ pub const ENTRIES_MAX: usize = 1 << 18;
 /// Most entries heard of peers nobody has seen yet.
 pub const UNSEEN_MAX: usize = 1 << 15;
 /// Most shelves.
-const SHELVES_MAX: usize = 4096;
+const TABLES_MAX: usize = 4096;
 /// Longest id of a container, bytes; those of Docker have 64.
 const CONTAINER_BYTES_MAX: usize = 255;
 /// How long the names of a peer that cannot be reached are kept for its return.
@@ -50,10 +50,10 @@ const SWEEP_EVERY: Duration = Duration::from_secs(60);
 const REMIND_AFTER: Duration = Duration::from_millis(1500);
 
 /// How long the first original next to us may take to tell us its time before we tell it ours.
-const PATIENCE: Duration = Duration::from_secs(1);
+const CLOCK_WAIT: Duration = Duration::from_secs(1);
 /// How long all of them may be silent before we tell them ours though every other neighbour contradicts it:
 /// they gossip every 30 s, so these have nothing to do with names, and nor has anybody behind them.
-const LONG_PATIENCE: Duration = Duration::from_secs(75);
+const LONG_CLOCK_WAIT: Duration = Duration::from_secs(75);
 
 /// What a registry is told at start.
 #[derive(Debug, Clone)]
@@ -70,25 +70,25 @@ pub struct MeshView {
     /// Everybody it reaches, with the number of its incarnation; 0 if only the name is known.
     pub peers: BTreeMap<PeerName, u64>,
     /// Neighbours that understand [`WEFT_CHANNEL`](crate::WEFT_CHANNEL).
-    pub wefts: usize,
+    pub weft_neighbours: usize,
     /// Neighbours that do not.
-    pub originals: usize,
+    pub weave_neighbours: usize,
     /// Whether each peer has only a few neighbours in a large network.
     pub is_sparse: bool,
     /// Neighbours with which a comparison is narrowed down by buckets first.
     pub bucket_neighbours: BTreeSet<PeerName>,
     /// Neighbours that are told from which incarnation of its origin each entry is.
-    pub run_neighbours: BTreeSet<PeerName>,
+    pub incarnation_neighbours: BTreeSet<PeerName>,
     /// Whether another machine has our name: then we contradict nobody.
-    pub has_namesake: bool,
+    pub has_duplicate_peer: bool,
 }
 
 /// What is pending because of restarts.
 #[derive(Debug, Default)]
-struct Runs {
+struct Restarts {
     /// For each restarted peer, until when its old names are served, and those that have not been heard of again. They
     /// are on no shelf, so no other peer is told of them.
-    lingering: BTreeMap<PeerName, (Instant, BTreeSet<Given>)>,
+    lingering: BTreeMap<PeerName, (Instant, BTreeSet<Registration>)>,
     /// The origins of entries that were ignored. Tables are compared again when the mesh has news of one.
     ignored: BTreeSet<PeerName>,
 }
@@ -106,44 +106,44 @@ pub struct Registry {
     clock: Clock,
     mesh: MeshView,
     /// Invariant: ours is among them and not hidden.
-    shelves: BTreeMap<PeerName, Held>,
+    tables: BTreeMap<PeerName, OriginState>,
     /// Entries on all shelves.
     entries: usize,
     /// Entries heard of peers while they could not be reached, which perhaps do not exist.
     unseen: usize,
     /// Version of what we register anew: above all we forgot.
-    floor: u64,
+    version_floor: u64,
     /// Where the table ended that originals were told last, if it was not all.
-    told_until: usize,
-    comparing: Comparing,
-    runs: Runs,
+    state_offset: usize,
+    comparing: AntiEntropy,
+    restarts: Restarts,
     due: Due,
-    owed: Owed,
+    deferred: Deferred,
     /// Our own entries that changed since others were told.
-    untold: Vec<nameserver::Entry>,
-    changes: Vec<Change>,
+    unsent: Vec<nameserver::Entry>,
+    changes: Vec<ZoneChange>,
     /// Our own that somebody gave.
-    given: BTreeSet<Given>,
+    manual: BTreeSet<Registration>,
     /// The names of each suspended container. They are not live on our shelf, so peers do not know them.
-    suspended: BTreeMap<Arc<str>, BTreeSet<Given>>,
+    suspended: BTreeMap<Arc<str>, BTreeSet<Registration>>,
     outputs: VecDeque<NamesOutput>,
     /// Whether it was logged lately that there is no more room.
     logged_full: bool,
 }
 
 /// A name that somebody gave to an address of a container.
-type Given = (Hostname, Arc<str>, Ipv4Addr);
+type Registration = (Hostname, Arc<str>, Ipv4Addr);
 
 /// What we hold of a peer.
 #[derive(Debug, Default)]
-struct Held {
-    shelf: Shelf,
+struct OriginState {
+    table: OriginTable,
     /// Its incarnation when it was last seen; 0 if it never was.
     incarnation: u64,
     /// Since when it cannot be reached.
     hidden_since: Option<Secs>,
     /// What was heard of it since then: it is back before we know, and may have been started anew.
-    early: BTreeMap<Key, Told>,
+    early: BTreeMap<EntryKey, Revision>,
     /// Entries heard of since then, those of `early` included.
     unseen: usize,
 }
@@ -155,14 +155,14 @@ struct Due {
     /// Others are reminded of the names of these.
     reminders: BTreeMap<Instant, BTreeSet<PeerName>>,
     /// Originals are told our time without our knowing theirs, unless all others contradict it.
-    hush: Option<Instant>,
+    clock_wait: Option<Instant>,
     /// Even then.
-    doubt: Option<Instant>,
+    long_clock_wait: Option<Instant>,
 }
 
 /// What originals are to be told as soon as we know how to date it.
 #[derive(Debug, Default)]
-struct Owed {
+struct Deferred {
     /// The state of the channel was asked for.
     state: bool,
     /// News were held back.
@@ -179,18 +179,18 @@ impl Registry {
             start: now,
             clock: Clock::new(unix_time, now),
             mesh: MeshView::default(),
-            shelves: BTreeMap::from([(us, Held::default())]),
+            tables: BTreeMap::from([(us, OriginState::default())]),
             entries: 0,
             unseen: 0,
-            floor: 0,
-            told_until: 0,
-            comparing: Comparing::default(),
-            runs: Runs::default(),
+            version_floor: 0,
+            state_offset: 0,
+            comparing: AntiEntropy::default(),
+            restarts: Restarts::default(),
             due: Due::default(),
-            owed: Owed::default(),
-            untold: Vec::new(),
+            deferred: Deferred::default(),
+            unsent: Vec::new(),
             changes: Vec::new(),
-            given: BTreeSet::new(),
+            manual: BTreeSet::new(),
             suspended: BTreeMap::new(),
             outputs: VecDeque::new(),
             logged_full: false,
@@ -202,52 +202,52 @@ impl Registry {
     /// # Errors
     ///
     /// When it is not registered.
-    pub fn add(&mut self, add: Add, now: Instant) -> Result<(), Refusal> {
+    pub fn add(&mut self, add: Add, now: Instant) -> Result<(), AddError> {
         let Add {
             hostname,
             container,
             address,
-            is_given,
+            is_manual,
         } = add;
         if !hostname.is_within(&self.domain) {
             let domain = self.domain.clone();
-            self.say(format_args!(
+            self.log(format_args!(
                 "Ignoring registration {hostname} {address} {container} (not a subdomain of {domain})"
             ));
-            return Err(Refusal::OutsideDomain { hostname, domain });
+            return Err(AddError::OutsideDomain { hostname, domain });
         }
         if container.len() > CONTAINER_BYTES_MAX {
             let limit = CONTAINER_BYTES_MAX;
-            return Err(Refusal::LongContainer { limit });
+            return Err(AddError::LongContainer { limit });
         }
-        let key = Key {
+        let key = EntryKey {
             hostname,
             container: container.into(),
             address,
         };
-        if self.add_suspended(&key)? || self.shelves[&self.us].shelf.has(&key) {
-            self.remember(&key, is_given);
+        if self.add_suspended(&key)? || self.tables[&self.us].table.has(&key) {
+            self.remember(&key, is_manual);
             return Ok(());
         }
-        let own = &self.shelves[&self.us].shelf;
+        let own = &self.tables[&self.us].table;
         // Whoever spelled it first did so for ever: originals take two spellings ill.
         let revived = own.get(&key).map(|state| (key.clone(), state));
         let revived = revived.or_else(|| own.spellings(&key).next().map(|(k, s)| (k.clone(), s)));
         let (key, version) = match revived {
-            Some((key, dead)) => (key, dead.told.version + 1),
+            Some((key, dead)) => (key, dead.revision.version + 1),
             None if own.live_count() >= PEER_ENTRIES_MAX => {
                 let limit = PEER_ENTRIES_MAX;
-                return Err(Refusal::Full { limit });
+                return Err(AddError::Full { limit });
             }
-            None => (key, self.floor),
+            None => (key, self.version_floor),
         };
-        self.say(format_args!(
+        self.log(format_args!(
             "adding entry for {}: {} -> {address}",
             key.container, key.hostname
         ));
-        self.remember(&key, is_given);
+        self.remember(&key, is_manual);
         let tombstone = 0;
-        self.change_own(key, Told { version, tombstone }, now);
+        self.change_own(key, Revision { version, tombstone }, now);
         self.finish(now);
         Ok(())
     }
@@ -259,7 +259,7 @@ impl Registry {
             container,
             address,
         } = which;
-        let is_meant = |key: &Key| {
+        let is_meant = |key: &EntryKey| {
             hostname.as_ref().is_none_or(|name| *name == key.hostname)
                 && container.as_deref().is_none_or(|id| *id == *key.container)
                 && address.is_none_or(|address| address == key.address)
@@ -267,7 +267,7 @@ impl Registry {
         let count = self.delete_suspended(is_meant) + self.delete_own(is_meant, now).len();
         if count > 0 {
             let shown = |text: Option<String>| text.unwrap_or_else(|| "*".to_owned());
-            self.say(format_args!(
+            self.log(format_args!(
                 "tombstoning hostname={}, container={}, ip={}",
                 shown(hostname.as_ref().map(ToString::to_string)),
                 shown(container.clone()),
@@ -280,15 +280,19 @@ impl Registry {
 
     /// Deletes the outdated names of a container's address.
     pub fn retain(&mut self, which: &Retain, now: Instant) {
-        let live = self.shelves[&self.us].shelf.live().map(|(key, _)| of(key));
+        let live = self.tables[&self.us]
+            .table
+            .live()
+            .map(|(key, _)| registration(key));
         let suspended = self.suspended.get(&*which.container).into_iter().flatten();
-        let is_outdated = |name: &Given| {
+        let is_outdated = |name: &Registration| {
             let (hostname, container, address) = name;
             (&**container, *address) == (&*which.container, which.address)
                 && !which.hostnames.contains(hostname)
-                && !self.given.contains(name)
+                && !self.manual.contains(name)
         };
-        let outdated: Vec<Given> = live.chain(suspended.cloned()).filter(is_outdated).collect();
+        let outdated: Vec<Registration> =
+            live.chain(suspended.cloned()).filter(is_outdated).collect();
         for (hostname, container, address) in outdated {
             let remove = Remove {
                 hostname: Some(hostname),
@@ -304,10 +308,10 @@ impl Registry {
         self.delete_suspended(|key| *key.container == *container);
         self.suspended.remove(container);
         for key in self.delete_own(|key| *key.container == *container, now) {
-            let Key {
+            let EntryKey {
                 hostname, address, ..
             } = key;
-            self.say(format_args!(
+            self.log(format_args!(
                 "container {container} died; tombstoning entry {hostname} -> {address}"
             ));
         }
@@ -321,10 +325,10 @@ impl Registry {
 
     /// The mesh knows others than before.
     pub fn handle_mesh(&mut self, mesh: MeshView, now: Instant) {
-        let has_new_original = mesh.originals > self.mesh.originals;
-        if has_new_original && !self.clock.knows_originals() {
-            self.due.hush = Some(now + PATIENCE);
-            self.due.doubt = Some(now + LONG_PATIENCE);
+        let has_new_weave_peer = mesh.weave_neighbours > self.mesh.weave_neighbours;
+        if has_new_weave_peer && !self.clock.knows_weave_time() {
+            self.due.clock_wait = Some(now + CLOCK_WAIT);
+            self.due.long_clock_wait = Some(now + LONG_CLOCK_WAIT);
         }
         let before = std::mem::replace(&mut self.mesh, mesh).peers;
         self.follow_restarts(&before, now);
@@ -346,12 +350,12 @@ impl Registry {
     /// Names of peers that can be reached live, those of others are hidden.
     fn show_and_hide(&mut self, now: Instant) {
         let (secs, us) = (self.secs(now), self.us);
-        for (name, held) in self.shelves.iter_mut().filter(|(name, _)| **name != us) {
+        for (name, held) in self.tables.iter_mut().filter(|(name, _)| **name != us) {
             let incarnation = self.mesh.peers.get(name).copied().unwrap_or_default();
             match held.hidden_since {
                 None if incarnation == 0 => {
-                    let names = held.shelf.names();
-                    self.changes.extend(names.map(Change::Vanished));
+                    let names = held.table.names();
+                    self.changes.extend(names.map(ZoneChange::Removed));
                     held.hidden_since = Some(secs);
                     info!("[nameserver {us}] peer {name} gone");
                 }
@@ -359,18 +363,18 @@ impl Registry {
                     held.hidden_since = None;
                     // Whoever was started anew tells anew what is alive.
                     if held.incarnation != 0 && held.incarnation != incarnation {
-                        self.entries -= held.shelf.len();
-                        held.shelf.forget_until(since);
-                        self.entries += held.shelf.len();
+                        self.entries -= held.table.len();
+                        held.table.forget_until(since);
+                        self.entries += held.table.len();
                     }
-                    self.entries -= held.shelf.len();
+                    self.entries -= held.table.len();
                     self.unseen -= std::mem::take(&mut held.unseen);
-                    for (key, told) in std::mem::take(&mut held.early) {
-                        held.shelf.merge(key, told, secs);
+                    for (key, revision) in std::mem::take(&mut held.early) {
+                        held.table.merge(key, revision, secs);
                     }
-                    self.entries += held.shelf.len();
-                    let names = held.shelf.names();
-                    self.changes.extend(names.map(Change::Appeared));
+                    self.entries += held.table.len();
+                    let names = held.table.names();
+                    self.changes.extend(names.map(ZoneChange::Added));
                 }
                 None | Some(_) => {}
             }
@@ -389,11 +393,11 @@ impl Registry {
         if is_due(self.due.reminders.keys().next().copied()) {
             self.remind(now);
         }
-        if is_due(self.due.hush) {
-            self.due.hush = None;
+        if is_due(self.due.clock_wait) {
+            self.due.clock_wait = None;
         }
-        if is_due(self.due.doubt) {
-            self.due.doubt = None;
+        if is_due(self.due.long_clock_wait) {
+            self.due.long_clock_wait = None;
         }
         self.end_lingering(now);
         self.tend_comparing(now);
@@ -406,10 +410,14 @@ impl Registry {
         let all = [
             self.due.sweep,
             reminder,
-            self.due.hush,
-            self.due.doubt,
+            self.due.clock_wait,
+            self.due.long_clock_wait,
             self.comparing.due(),
-            self.runs.lingering.values().map(|(until, _)| *until).min(),
+            self.restarts
+                .lingering
+                .values()
+                .map(|(until, _)| *until)
+                .min(),
         ];
         all.into_iter().flatten().min()
     }
@@ -424,10 +432,10 @@ impl Registry {
 
     /// What there is to see.
     pub fn snapshot(&self) -> NamesSnapshot {
-        let shelves = self.seen().map(|(name, shelf)| (name, shelf.share()));
+        let tables = self.seen().map(|(name, table)| (name, table.share()));
         NamesSnapshot {
             domain: self.domain.clone(),
-            shelves: shelves.collect(),
+            tables: tables.collect(),
             skews: self.clock.skews(),
         }
     }
@@ -435,8 +443,8 @@ impl Registry {
     /// Counts for metrics.
     pub fn counts(&self) -> NamesCounts {
         NamesCounts {
-            own: self.shelves[&self.us].shelf.live_count(),
-            live: self.seen().map(|(_, shelf)| shelf.live_count()).sum(),
+            own: self.tables[&self.us].table.live_count(),
+            live: self.seen().map(|(_, table)| table.live_count()).sum(),
         }
     }
 
@@ -447,23 +455,23 @@ impl Registry {
 
     /// Panics if the books do not say the same as the entries.
     pub fn assert_invariants(&self) {
-        let own = &self.shelves[&self.us];
+        let own = &self.tables[&self.us];
         assert!(own.hidden_since.is_none(), "our own names are never hidden");
-        let sum: usize = self.shelves.values().map(|held| held.shelf.len()).sum();
+        let sum: usize = self.tables.values().map(|held| held.table.len()).sum();
         assert_eq!(sum, self.entries, "each entry is counted once");
-        let unseen: usize = self.shelves.values().map(|held| held.unseen).sum();
+        let unseen: usize = self.tables.values().map(|held| held.unseen).sum();
         assert_eq!(unseen, self.unseen, "so is each of those nobody has seen");
-        for held in self.shelves.values() {
-            held.shelf.assert_sums();
+        for held in self.tables.values() {
+            held.table.assert_sums();
         }
-        assert!(self.untold.is_empty(), "all we changed is on its way");
+        assert!(self.unsent.is_empty(), "all we changed is on its way");
     }
 
     /// The shelves of everybody who can be reached.
-    fn seen(&self) -> impl Iterator<Item = (PeerName, &Shelf)> {
-        let seen = self.shelves.iter();
+    fn seen(&self) -> impl Iterator<Item = (PeerName, &OriginTable)> {
+        let seen = self.tables.iter();
         let seen = seen.filter(|(_, held)| held.hidden_since.is_none());
-        seen.map(|(name, held)| (*name, &held.shelf))
+        seen.map(|(name, held)| (*name, &held.table))
     }
 
     fn secs(&self, now: Instant) -> Secs {
@@ -472,17 +480,17 @@ impl Registry {
     }
 
     /// Deletes those of our own that live and are meant.
-    fn delete_own(&mut self, is_meant: impl Fn(&Key) -> bool, now: Instant) -> Vec<Key> {
-        let own = self.shelves[&self.us].shelf.live();
+    fn delete_own(&mut self, is_meant: impl Fn(&EntryKey) -> bool, now: Instant) -> Vec<EntryKey> {
+        let own = self.tables[&self.us].table.live();
         let meant = own.filter(|(key, _)| is_meant(key));
         let meant: Vec<_> = meant
-            .map(|(key, state)| (key.clone(), state.told.version + 1))
+            .map(|(key, state)| (key.clone(), state.revision.version + 1))
             .collect();
         let tombstone = self.clock.unix(now).max(1);
         for (key, version) in &meant {
             self.change_own(
                 key.clone(),
-                Told {
+                Revision {
                     version: *version,
                     tombstone,
                 },
@@ -493,47 +501,48 @@ impl Registry {
     }
 
     /// Changes an entry of ours and has others told.
-    fn change_own(&mut self, key: Key, told: Told, now: Instant) {
-        self.untold.push(to_wire(self.us, &key, told));
-        self.put(self.us, key.clone(), told, now);
-        let is_dead = !self.shelves[&self.us].shelf.has(&key);
+    fn change_own(&mut self, key: EntryKey, revision: Revision, now: Instant) {
+        self.unsent.push(to_wire(self.us, &key, revision));
+        self.put(self.us, key.clone(), revision, now);
+        let is_dead = !self.tables[&self.us].table.has(&key);
         let suspended = self.suspended.get(&key.container);
-        let is_suspended = suspended.is_some_and(|names| names.contains(&of(&key)));
-        if is_dead && !is_suspended && self.given.remove(&of(&key)) {
-            self.tell_given(key, false);
+        let is_suspended = suspended.is_some_and(|names| names.contains(&registration(&key)));
+        if is_dead && !is_suspended && self.manual.remove(&registration(&key)) {
+            self.persist(key, false);
         }
     }
 
     /// Has a name remembered that somebody gave. It stays given when it is registered by itself as well.
-    fn remember(&mut self, key: &Key, is_given: bool) {
-        if is_given && self.given.insert(of(key)) {
-            self.tell_given(key.clone(), true);
+    fn remember(&mut self, key: &EntryKey, is_manual: bool) {
+        if is_manual && self.manual.insert(registration(key)) {
+            self.persist(key.clone(), true);
         }
     }
 
-    fn tell_given(&mut self, key: Key, is_live: bool) {
+    fn persist(&mut self, key: EntryKey, is_live: bool) {
         let name = Add {
             hostname: key.hostname,
             container: key.container.to_string(),
             address: key.address,
-            is_given: true,
+            is_manual: true,
         };
-        self.outputs.push_back(NamesOutput::Given { name, is_live });
+        self.outputs
+            .push_back(NamesOutput::Persist { name, is_live });
     }
 
     /// Sets an entry of a shelf that is not hidden.
-    fn put(&mut self, origin: PeerName, key: Key, told: Told, now: Instant) {
+    fn put(&mut self, origin: PeerName, key: EntryKey, revision: Revision, now: Instant) {
         let secs = self.secs(now);
-        let held = self.shelves.entry(origin).or_default();
-        let before = held.shelf.len();
-        self.changes.extend(held.shelf.put(key, told, secs));
-        self.entries += held.shelf.len() - before;
+        let held = self.tables.entry(origin).or_default();
+        let before = held.table.len();
+        self.changes.extend(held.table.put(key, revision, secs));
+        self.entries += held.table.len() - before;
     }
 
     /// What follows every call from outside.
     fn finish(&mut self, now: Instant) {
-        self.speak_up(now);
-        let mut untold = std::mem::take(&mut self.untold).into_iter();
+        self.send_deferred(now);
+        let mut untold = std::mem::take(&mut self.unsent).into_iter();
         loop {
             let entries: Vec<_> = untold.by_ref().take(gossip::BATCH).collect();
             if entries.is_empty() {
@@ -543,10 +552,11 @@ impl Registry {
             self.outputs
                 .push_back(NamesOutput::Broadcast { origin, entries });
         }
-        let mut shelves = self.shelves.values();
-        let is_passing =
-            |held: &Held| held.hidden_since.is_some() || held.shelf.live_count() < held.shelf.len();
-        if self.due.sweep.is_none() && shelves.any(is_passing) {
+        let mut tables = self.tables.values();
+        let is_passing = |held: &OriginState| {
+            held.hidden_since.is_some() || held.table.live_count() < held.table.len()
+        };
+        if self.due.sweep.is_none() && tables.any(is_passing) {
             self.due.sweep = Some(now + SWEEP_EVERY);
         }
     }
@@ -555,15 +565,15 @@ impl Registry {
     fn sweep(&mut self, now: Instant) {
         self.due.sweep = None;
         let (secs, us) = (self.secs(now), self.us);
-        for (name, held) in &mut self.shelves {
-            if let Some(version) = held.shelf.age(secs)
+        for (name, held) in &mut self.tables {
+            if let Some(version) = held.table.expire_tombstones(secs)
                 && *name == us
             {
-                self.floor = self.floor.max(version + 1);
+                self.version_floor = self.version_floor.max(version + 1);
             }
         }
         let kept_secs = KEPT_FOR.as_secs();
-        self.shelves.retain(|_, held| {
+        self.tables.retain(|_, held| {
             let hidden = held.hidden_since.map(|since| secs.saturating_sub(since));
             hidden.is_none_or(|hidden| u64::from(hidden) < kept_secs)
         });
@@ -574,23 +584,23 @@ impl Registry {
     /// Forgets deletions nobody is told of any more, as names that live need the room.
     fn make_room(&mut self) {
         let us = self.us;
-        for (_, held) in self.shelves.iter_mut().filter(|(name, _)| **name != us) {
-            held.shelf.forget_silent();
+        for (_, held) in self.tables.iter_mut().filter(|(name, _)| **name != us) {
+            held.table.forget_expired();
         }
         self.count();
     }
 
     fn entries_of_others(&self) -> usize {
-        self.entries - self.shelves[&self.us].shelf.len()
+        self.entries - self.tables[&self.us].table.len()
     }
 
     fn count(&mut self) {
-        self.entries = self.shelves.values().map(|held| held.shelf.len()).sum();
-        self.unseen = self.shelves.values().map(|held| held.unseen).sum();
+        self.entries = self.tables.values().map(|held| held.table.len()).sum();
+        self.unseen = self.tables.values().map(|held| held.unseen).sum();
     }
 
     /// Logs in the words of the original.
-    fn say(&self, text: impl std::fmt::Display) {
+    fn log(&self, text: impl std::fmt::Display) {
         info!("[nameserver {}] {text}", self.us);
     }
 
@@ -598,16 +608,16 @@ impl Registry {
     /// and it is logged if that does not help.
     fn has_room(&mut self, origin: PeerName) -> bool {
         let is_free = |registry: &Self| {
-            let held = registry.shelves.get(&origin);
+            let held = registry.tables.get(&origin);
             let is_unseen = match held {
                 Some(held) => held.hidden_since.is_some(),
                 None => registry.mesh.peers.get(&origin).is_none_or(|of| *of == 0),
             };
             let has_place = match held {
                 // What others say was ours is dead at once.
-                Some(held) if origin == registry.us => held.shelf.len() < PEER_ENTRIES_MAX,
-                Some(held) => held.shelf.live_count() < PEER_ENTRIES_MAX,
-                None => registry.shelves.len() < SHELVES_MAX,
+                Some(held) if origin == registry.us => held.table.len() < PEER_ENTRIES_MAX,
+                Some(held) => held.table.live_count() < PEER_ENTRIES_MAX,
+                None => registry.tables.len() < TABLES_MAX,
             };
             let is_crowded = is_unseen && registry.unseen >= UNSEEN_MAX;
             has_place && !is_crowded && registry.entries_of_others() < ENTRIES_MAX
@@ -630,7 +640,7 @@ impl Registry {
 }
 
 /// What an entry is known by, whatever the spelling.
-fn of(key: &Key) -> Given {
+fn registration(key: &EntryKey) -> Registration {
     (
         key.hostname.clone(),
         Arc::clone(&key.container),
@@ -639,33 +649,33 @@ fn of(key: &Key) -> Given {
 }
 
 /// An entry as others are told.
-fn to_wire(origin: PeerName, key: &Key, told: Told) -> nameserver::Entry {
+fn to_wire(origin: PeerName, key: &EntryKey, revision: Revision) -> nameserver::Entry {
     nameserver::Entry {
         container: key.container.to_string(),
         origin,
         address: key.address,
         hostname: key.hostname.to_string(),
-        version: i64::try_from(told.version).unwrap_or(i64::MAX),
-        tombstone: told.tombstone,
+        version: i64::try_from(revision.version).unwrap_or(i64::MAX),
+        tombstone: revision.tombstone,
     }
 }
 
 /// An entry as others tell it; `None` if it makes no sense.
-fn from_wire(entry: &nameserver::Entry) -> Option<(Key, Told)> {
+fn from_wire(entry: &nameserver::Entry) -> Option<(EntryKey, Revision)> {
     let version = u64::try_from(entry.version).ok();
     let makes_sense = entry.tombstone >= 0
         && !entry.origin.is_unknown()
         && entry.container.len() <= CONTAINER_BYTES_MAX;
-    let told = Told {
+    let revision = Revision {
         version: version.filter(|version| makes_sense && *version <= gossip::VERSION_MAX)?,
         tombstone: entry.tombstone,
     };
     // Put right, it would be another entry to whoever told it.
     let hostname = Hostname::parse(&entry.hostname).ok();
-    let key = Key {
+    let key = EntryKey {
         hostname: hostname.filter(|name| name.as_str() == entry.hostname)?,
         container: Arc::from(entry.container.as_str()),
         address: entry.address,
     };
-    Some((key, told))
+    Some((key, revision))
 }

@@ -15,7 +15,7 @@ pub struct Add {
     pub address: Ipv4Addr,
     /// Whether somebody gave it this name: nobody else knows of it, so it is to be remembered. A container's own
     /// is found again.
-    pub is_given: bool,
+    pub is_manual: bool,
 }
 
 /// Deletes those of our own entries that have all of this; without any, all of them.
@@ -51,7 +51,7 @@ pub struct Suspend {
 
 /// Why a name was not registered.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Refusal {
+pub enum AddError {
     /// There is no registry.
     #[error("DNS is disabled (--no-dns)")]
     Disabled,

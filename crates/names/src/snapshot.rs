@@ -6,8 +6,8 @@ use std::sync::Arc;
 use wire::PeerName;
 
 use crate::Hostname;
-use crate::clock::Skew;
-use crate::shelf::Entries;
+use crate::clock::ClockSkew;
+use crate::origin_table::Entries;
 
 /// One entry of the table all peers share.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -30,8 +30,8 @@ pub struct Entry {
 #[derive(Debug, Clone)]
 pub struct NamesSnapshot {
     pub(crate) domain: Hostname,
-    pub(crate) shelves: Vec<(PeerName, Arc<Entries>)>,
-    pub(crate) skews: Vec<Skew>,
+    pub(crate) tables: Vec<(PeerName, Arc<Entries>)>,
+    pub(crate) skews: Vec<ClockSkew>,
 }
 
 /// Counts for metrics.
@@ -50,23 +50,23 @@ impl NamesSnapshot {
     }
 
     /// Peers whose clock is more than 900 s from ours.
-    pub fn skews(&self) -> &[Skew] {
+    pub fn skews(&self) -> &[ClockSkew] {
         &self.skews
     }
 
     /// All entries of peers that can be reached, deleted ones included, in the order of the table: by
     /// name in lower case, origin, container and address.
     pub fn entries(&self) -> Vec<Entry> {
-        let shelves = self.shelves.iter();
-        let all = shelves.flat_map(|(origin, entries)| {
-            let told = entries.iter().filter(|(_, state)| !state.is_silent);
+        let tables = self.tables.iter();
+        let all = tables.flat_map(|(origin, entries)| {
+            let told = entries.iter().filter(|(_, state)| !state.is_expired);
             told.map(|(key, state)| Entry {
                 hostname: key.hostname.clone(),
                 origin: *origin,
                 container: Arc::clone(&key.container),
                 address: key.address,
-                version: state.told.version,
-                tombstone: state.told.tombstone,
+                version: state.revision.version,
+                tombstone: state.revision.tombstone,
             })
         });
         let mut all: Vec<Entry> = all.collect();

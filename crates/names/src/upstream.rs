@@ -27,7 +27,9 @@ use std::time::{Duration, Instant};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 
-use crate::message::{self, Content, MESSAGE_BYTES_MAX, Outcome, Transport, write_failure};
+use crate::message::{
+    self, MESSAGE_BYTES_MAX, ResponseCode, ResponseKind, Transport, write_failure,
+};
 pub use ports::PortId;
 use ports::{Ports, Purpose};
 use servers::Servers;
@@ -38,7 +40,7 @@ pub const WAITING_MAX: usize = 20_480;
 /// Most exchanges on streams at once.
 const EXCHANGES_MAX: usize = 256;
 /// How long a server may take before the next is asked too. Answers from afar take a third of it.
-const HELP_AFTER: Duration = Duration::from_secs(1);
+const HEDGE_AFTER: Duration = Duration::from_secs(1);
 /// Most that careful servers send in a datagram, bytes: to who takes no more, the whole answer is of no use.
 const USUAL_BYTES_MAX: usize = 1232;
 /// How exact times are: all that wait are looked at so often.
@@ -46,7 +48,7 @@ const SWEEP_EVERY: Duration = Duration::from_millis(50);
 
 /// Who waits for an answer.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Asker<R> {
+pub struct DnsClient<R> {
     /// Where the question came from; nobody gets all places from one address.
     pub address: IpAddr,
     /// How it came.
@@ -84,7 +86,7 @@ pub enum Output<R> {
         port: PortId,
     },
     /// Ask on a stream, which ends with the answer.
-    Exchange {
+    TcpExchange {
         /// What it is called.
         exchange: ExchangeId,
         /// The server.
@@ -100,7 +102,7 @@ pub enum Output<R> {
         message: Vec<u8>,
     },
     /// An operator would want to know.
-    Notice {
+    ConditionChanged {
         /// The server.
         server: SocketAddr,
         /// How it is from now on.
@@ -111,13 +113,13 @@ pub enum Output<R> {
 /// One asker and the number it gave its question.
 #[derive(Debug)]
 struct Waiting<R> {
-    asker: Asker<R>,
+    client: DnsClient<R>,
     id: [u8; 2],
 }
 
 /// A question under way.
 #[derive(Debug)]
-struct Question<R> {
+struct PendingQuery<R> {
     /// As it was asked, with zero for its number.
     message: Arc<[u8]>,
     transport: Transport,
@@ -131,12 +133,12 @@ struct Question<R> {
     /// The first refusal.
     refusal: Option<Vec<u8>>,
     asked_at: Instant,
-    help_at: Instant,
+    hedge_at: Instant,
 }
 
 /// A place among the questions, and which of those that had it one after the other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Place {
+struct QuerySlot {
     index: usize,
     generation: u64,
 }
@@ -144,16 +146,16 @@ struct Place {
 /// Asks other resolvers.
 #[derive(Debug)]
 pub struct Upstream<R> {
-    patience: Duration,
-    chance: StdRng,
+    timeout: Duration,
+    rng: StdRng,
     servers: Servers,
     ports: Ports,
-    exchanges: BTreeMap<ExchangeId, (Place, SocketAddr)>,
+    exchanges: BTreeMap<ExchangeId, (QuerySlot, SocketAddr)>,
     next_exchange: u64,
-    questions: Vec<(u64, Option<Question<R>>)>,
+    questions: Vec<(u64, Option<PendingQuery<R>>)>,
     free: Vec<usize>,
     /// Questions that came in datagrams.
-    same: HashMap<Arc<[u8]>, Place>,
+    same: HashMap<Arc<[u8]>, QuerySlot>,
     /// How many wait at each address, and in all.
     held: BTreeMap<IpAddr, usize>,
     held_count: usize,
@@ -164,10 +166,10 @@ pub struct Upstream<R> {
 impl<R: Clone + PartialEq> Upstream<R> {
     /// Without servers. `patience`: after which time an asker is told that nobody answered; its resolver
     /// usually waits as long, so it hears a little earlier.
-    pub fn new(patience: Duration, seed: [u8; 32]) -> Self {
+    pub fn new(timeout: Duration, seed: [u8; 32]) -> Self {
         Self {
-            patience: patience * 9 / 10,
-            chance: StdRng::from_seed(seed),
+            timeout: timeout * 9 / 10,
+            rng: StdRng::from_seed(seed),
             servers: Servers::default(),
             ports: Ports::default(),
             exchanges: BTreeMap::new(),
@@ -200,16 +202,16 @@ impl<R: Clone + PartialEq> Upstream<R> {
 
     /// Somebody wants to know what is not in the zone. The message is one that the zone's answerer
     /// forwards.
-    pub fn handle_question(&mut self, asker: Asker<R>, message: &[u8], now: Instant) {
+    pub fn handle_query(&mut self, client: DnsClient<R>, message: &[u8], now: Instant) {
         let Some((id, _)) = message.split_first_chunk::<2>() else {
             return;
         };
         if let Some(server) = self.servers.take_probe(message) {
-            self.notice(server, Condition::LeadsBack);
-            return self.fail(Waiting { asker, id: *id }, message, "");
+            self.notice(server, Condition::ForwardingLoop);
+            return self.fail(Waiting { client, id: *id }, message, "");
         }
         self.look_for_loops(now);
-        let waiting = Waiting { asker, id: *id };
+        let waiting = Waiting { client, id: *id };
         if let Some(reason) = self.servers.obstacle() {
             return self.fail(waiting, message, reason);
         }
@@ -217,72 +219,73 @@ impl<R: Clone + PartialEq> Upstream<R> {
         if let Some(bytes) = Arc::get_mut(&mut message) {
             bytes[..2].fill(0);
         }
-        let is_shared = waiting.asker.transport == Transport::Datagram;
+        let is_shared = waiting.client.transport == Transport::Datagram;
         let same = self.same.get(&message).filter(|_| is_shared).copied();
-        if let Some(question) = same.and_then(|place| self.question(place)) {
+        if let Some(question) = same.and_then(|slot| self.question(slot)) {
             // An asker who lost patience gets one answer.
             let is_again = |known: &Waiting<R>| {
-                known.id == waiting.id && known.asker.reply_to == waiting.asker.reply_to
+                known.id == waiting.id && known.client.reply_to == waiting.client.reply_to
             };
             if question.waiting.iter().any(is_again) {
                 return;
             }
         }
-        if !self.hold(waiting.asker.address) {
+        if !self.hold(waiting.client.address) {
             let reason = "too many questions wait for other resolvers";
             return self.fail(waiting, &message, reason);
         }
-        if let Some(question) = same.and_then(|place| self.question(place)) {
+        if let Some(question) = same.and_then(|slot| self.question(slot)) {
             question.waiting.push(waiting);
             return;
         }
-        let place = self.put(Question {
+        let slot = self.put(PendingQuery {
             message: Arc::clone(&message),
-            transport: waiting.asker.transport,
+            transport: waiting.client.transport,
             waiting: vec![waiting],
             asked: Vec::new(),
             open: 0,
             part: None,
             refusal: None,
             asked_at: now,
-            help_at: now + self.help_after(),
+            hedge_at: now + self.hedge_after(),
         });
         if is_shared {
-            self.same.insert(message, place);
+            self.same.insert(message, slot);
         }
         self.sweep_at.get_or_insert(now + SWEEP_EVERY);
-        self.ask_next(place, now);
-        let asked = self.questions[place.index].1.as_ref();
+        self.ask_next(slot, now);
+        let asked = self.questions[slot.index].1.as_ref();
         let asked = asked.map_or(&[][..], |question| &question.asked);
         if let Some(silent) = self.servers.take_trial(asked, now) {
-            self.ask(place, silent, now);
+            self.ask(slot, silent, now);
         }
     }
 
     /// A datagram came from the server of this port.
-    pub fn handle_answer(&mut self, port: PortId, message: &[u8], now: Instant) {
+    pub fn handle_response(&mut self, port: PortId, message: &[u8], now: Instant) {
         let Some(id) = message.first_chunk().copied().map(u16::from_be_bytes) else {
             return;
         };
         let Some((server, purpose)) = self.ports.find(port, id) else {
             return;
         };
-        if let Purpose::Question(place) = purpose {
-            let question = self.question(place);
-            if !question.is_none_or(|question| message::is_answer(message, &question.message)) {
+        if let Purpose::Query(slot) = purpose {
+            let question = self.question(slot);
+            if !question.is_none_or(|question| message::is_response_to(message, &question.message))
+            {
                 return;
             }
         }
         self.ports.release(port, id);
         self.hear_from(server);
         match purpose {
-            Purpose::Question(place) => {
+            Purpose::Query(slot) => {
                 self.servers.note_use(server);
-                self.take_answer(place, server, message, now);
+                self.take_answer(slot, server, message, now);
             }
             Purpose::Probe => {
                 if self.servers.note_probe_answer(server) {
-                    self.notice(server, Condition::Answers);
+                    self.notice(server, Condition::Responsive);
                 }
             }
         }
@@ -296,30 +299,30 @@ impl<R: Clone + PartialEq> Upstream<R> {
         self.outputs.push_back(Output::Close { port });
         self.miss(server, now);
         for purpose in purposes {
-            if let Purpose::Question(place) = purpose {
-                self.close_attempt(place);
-                self.go_on(place, now);
+            if let Purpose::Query(slot) = purpose {
+                self.close_attempt(slot);
+                self.go_on(slot, now);
             }
         }
     }
 
     /// An exchange ended, with an answer or without.
     pub fn handle_exchange(&mut self, exchange: ExchangeId, answer: Option<&[u8]>, now: Instant) {
-        let Some((place, server)) = self.exchanges.remove(&exchange) else {
+        let Some((slot, server)) = self.exchanges.remove(&exchange) else {
             return;
         };
-        let Some(question) = self.question(place) else {
+        let Some(question) = self.question(slot) else {
             return;
         };
-        match answer.filter(|answer| message::is_answer(answer, &question.message)) {
+        match answer.filter(|answer| message::is_response_to(answer, &question.message)) {
             Some(answer) => {
                 self.hear_from(server);
                 self.servers.note_use(server);
-                self.take_answer(place, server, answer, now);
+                self.take_answer(slot, server, answer, now);
             }
             None => {
-                self.close_attempt(place);
-                self.go_on(place, now);
+                self.close_attempt(slot);
+                self.go_on(slot, now);
             }
         }
     }
@@ -331,33 +334,33 @@ impl<R: Clone + PartialEq> Upstream<R> {
         }
         for index in 0..self.questions.len() {
             let generation = self.questions[index].0;
-            let place = Place { index, generation };
-            let (patience, help_after) = (self.patience, self.help_after());
-            let Some(question) = self.question(place) else {
+            let slot = QuerySlot { index, generation };
+            let (timeout, help_after) = (self.timeout, self.hedge_after());
+            let Some(question) = self.question(slot) else {
                 continue;
             };
-            if now >= question.asked_at + patience {
-                self.give_up(place);
-            } else if now >= question.help_at
+            if now >= question.asked_at + timeout {
+                self.give_up(slot);
+            } else if now >= question.hedge_at
                 && let Some(part) = question.part.take()
             {
                 // Streams to that server may be blocked. Who wants the rest can ask on one.
-                self.reply(place, &part);
-            } else if now >= question.help_at {
+                self.reply(slot, &part);
+            } else if now >= question.hedge_at {
                 // Three times as long as before: 1 s, 3 s.
-                question.help_at = now + 2 * help_after;
+                question.hedge_at = now + 2 * help_after;
                 let silent = question.asked.last().copied();
                 if let Some(server) = silent {
                     self.doubt(server, now);
                 }
-                self.ask_next(place, now);
+                self.ask_next(slot, now);
             }
         }
-        let doubted_before = now.checked_sub(self.help_after());
+        let doubted_before = now.checked_sub(self.hedge_after());
         while let Some(server) = doubted_before.and_then(|at| self.servers.doubted_before(at)) {
             self.miss(server, now);
         }
-        self.ports.sweep(now, self.patience, &mut self.outputs);
+        self.ports.sweep(now, self.timeout, &mut self.outputs);
         self.look_for_loops(now);
         let is_idle = self.held_count == 0 && self.ports.is_empty();
         self.sweep_at = (!is_idle).then_some(now + SWEEP_EVERY);
@@ -373,38 +376,36 @@ impl<R: Clone + PartialEq> Upstream<R> {
         self.outputs.pop_front()
     }
 
-    fn help_after(&self) -> Duration {
-        HELP_AFTER.min(self.patience / 4)
+    fn hedge_after(&self) -> Duration {
+        HEDGE_AFTER.min(self.timeout / 4)
     }
 
-    fn question(&mut self, place: Place) -> Option<&mut Question<R>> {
-        let (generation, question) = self.questions.get_mut(place.index)?;
-        question
-            .as_mut()
-            .filter(|_| *generation == place.generation)
+    fn question(&mut self, slot: QuerySlot) -> Option<&mut PendingQuery<R>> {
+        let (generation, question) = self.questions.get_mut(slot.index)?;
+        question.as_mut().filter(|_| *generation == slot.generation)
     }
 
-    fn put(&mut self, question: Question<R>) -> Place {
+    fn put(&mut self, question: PendingQuery<R>) -> QuerySlot {
         let index = self.free.pop().unwrap_or_else(|| {
             self.questions.push((0, None));
             self.questions.len() - 1
         });
-        let (generation, place) = &mut self.questions[index];
+        let (generation, slot) = &mut self.questions[index];
         *generation += 1;
-        *place = Some(question);
+        *slot = Some(question);
         let generation = *generation;
-        Place { index, generation }
+        QuerySlot { index, generation }
     }
 
-    fn take(&mut self, place: Place) -> Option<Question<R>> {
-        self.question(place)?;
-        let question = self.questions[place.index].1.take()?;
-        self.free.push(place.index);
+    fn take(&mut self, slot: QuerySlot) -> Option<PendingQuery<R>> {
+        self.question(slot)?;
+        let question = self.questions[slot.index].1.take()?;
+        self.free.push(slot.index);
         if question.transport == Transport::Datagram {
             self.same.remove(&question.message);
         }
         for waiting in &question.waiting {
-            self.let_go(waiting.asker.address);
+            self.let_go(waiting.client.address);
         }
         Some(question)
     }
@@ -433,51 +434,51 @@ impl<R: Clone + PartialEq> Upstream<R> {
     }
 
     /// Asks the next server, or the first again when all were asked.
-    fn ask_next(&mut self, place: Place, now: Instant) {
-        let question = self.questions[place.index].1.as_ref();
+    fn ask_next(&mut self, slot: QuerySlot, now: Instant) {
+        let question = self.questions[slot.index].1.as_ref();
         let asked = question.map_or(&[][..], |question| &question.asked);
         if let Some(server) = self.servers.choose(asked) {
-            self.ask(place, server, now);
+            self.ask(slot, server, now);
         }
     }
 
-    fn ask(&mut self, place: Place, server: SocketAddr, now: Instant) {
-        let Some(question) = self.question(place) else {
+    fn ask(&mut self, slot: QuerySlot, server: SocketAddr, now: Instant) {
+        let Some(question) = self.question(slot) else {
             return;
         };
         question.asked.push(server);
         question.open += 1;
         let (transport, message) = (question.transport, question.message.to_vec());
         match transport {
-            Transport::Datagram => self.send(server, message, Purpose::Question(place), now),
-            Transport::Stream => self.exchange(place, server, message),
+            Transport::Datagram => self.send(server, message, Purpose::Query(slot), now),
+            Transport::Stream => self.exchange(slot, server, message),
         }
     }
 
     fn send(&mut self, server: SocketAddr, mut message: Vec<u8>, purpose: Purpose, now: Instant) {
         let (port, id) = self
             .ports
-            .take(server, purpose, now, &mut self.chance, &mut self.outputs);
+            .take(server, purpose, now, &mut self.rng, &mut self.outputs);
         message[..2].copy_from_slice(&id.to_be_bytes());
         self.outputs.push_back(Output::Send { port, message });
         self.sweep_at.get_or_insert(now + SWEEP_EVERY);
     }
 
     /// A stream is nobody else's, so its number has nothing to hide.
-    fn exchange(&mut self, place: Place, server: SocketAddr, message: Vec<u8>) {
+    fn exchange(&mut self, slot: QuerySlot, server: SocketAddr, message: Vec<u8>) {
         let exchange = ExchangeId(self.next_exchange);
         self.next_exchange += 1;
-        self.exchanges.insert(exchange, (place, server));
-        self.outputs.push_back(Output::Exchange {
+        self.exchanges.insert(exchange, (slot, server));
+        self.outputs.push_back(Output::TcpExchange {
             exchange,
             server,
             message,
         });
     }
 
-    fn take_answer(&mut self, place: Place, server: SocketAddr, answer: &[u8], now: Instant) {
+    fn take_answer(&mut self, slot: QuerySlot, server: SocketAddr, answer: &[u8], now: Instant) {
         let is_full = self.exchanges.len() >= EXCHANGES_MAX;
-        let Some(question) = self.question(place) else {
+        let Some(question) = self.question(slot) else {
             return;
         };
         question.open = question.open.saturating_sub(1);
@@ -485,50 +486,50 @@ impl<R: Clone + PartialEq> Upstream<R> {
         let can_take_more = question
             .waiting
             .iter()
-            .any(|waiting| waiting.asker.limit > USUAL_BYTES_MAX);
-        match message::content(answer) {
-            Content::CutOff if can_take_more && !is_stream && !is_full => {
+            .any(|waiting| waiting.client.limit > USUAL_BYTES_MAX);
+        match message::classify(answer) {
+            ResponseKind::Truncated if can_take_more && !is_stream && !is_full => {
                 question.part = Some(answer.to_vec());
                 question.open += 1;
                 let message = question.message.to_vec();
-                self.exchange(place, server, message);
+                self.exchange(slot, server, message);
             }
-            Content::Refusal => {
+            ResponseKind::Refusal => {
                 question.refusal.get_or_insert_with(|| answer.to_vec());
-                self.go_on(place, now);
+                self.go_on(slot, now);
             }
-            Content::Answer | Content::CutOff => self.reply(place, answer),
+            ResponseKind::Answer | ResponseKind::Truncated => self.reply(slot, answer),
         }
     }
 
-    fn close_attempt(&mut self, place: Place) {
-        if let Some(question) = self.question(place) {
+    fn close_attempt(&mut self, slot: QuerySlot) {
+        if let Some(question) = self.question(slot) {
             question.open = question.open.saturating_sub(1);
         }
     }
 
     /// After a server said no: the next one, if others were not asked yet, else the end if nobody can
     /// answer any more.
-    fn go_on(&mut self, place: Place, now: Instant) {
-        let Some(question) = self.question(place) else {
+    fn go_on(&mut self, slot: QuerySlot, now: Instant) {
+        let Some(question) = self.question(slot) else {
             return;
         };
         let (open, asked) = (question.open, question.asked.clone());
         match self.servers.choose(&asked) {
-            Some(server) if !asked.contains(&server) => self.ask(place, server, now),
-            Some(_) | None if open == 0 => self.give_up(place),
+            Some(server) if !asked.contains(&server) => self.ask(slot, server, now),
+            Some(_) | None if open == 0 => self.give_up(slot),
             Some(_) | None => {}
         }
     }
 
-    fn give_up(&mut self, place: Place) {
-        let Some(question) = self.question(place) else {
+    fn give_up(&mut self, slot: QuerySlot) {
+        let Some(question) = self.question(slot) else {
             return;
         };
         if let Some(answer) = question.part.take().or_else(|| question.refusal.take()) {
-            return self.reply(place, &answer);
+            return self.reply(slot, &answer);
         }
-        let Some(question) = self.take(place) else {
+        let Some(question) = self.take(slot) else {
             return;
         };
         for waiting in question.waiting {
@@ -536,30 +537,30 @@ impl<R: Clone + PartialEq> Upstream<R> {
         }
     }
 
-    fn reply(&mut self, place: Place, answer: &[u8]) {
-        let Some(question) = self.take(place) else {
+    fn reply(&mut self, slot: QuerySlot, answer: &[u8]) {
+        let Some(question) = self.take(slot) else {
             return;
         };
-        for Waiting { asker, id } in question.waiting {
-            let message = message::relay(answer, id, asker.limit.min(MESSAGE_BYTES_MAX));
-            let to = asker.reply_to;
+        for Waiting { client, id } in question.waiting {
+            let message = message::relay(answer, id, client.limit.min(MESSAGE_BYTES_MAX));
+            let to = client.reply_to;
             self.outputs.push_back(Output::Reply { to, message });
         }
     }
 
     fn fail(&mut self, waiting: Waiting<R>, question: &[u8], reason: &str) {
         let mut message = Vec::new();
-        write_failure(question, Outcome::Failed, reason, &mut message);
+        write_failure(question, ResponseCode::ServFail, reason, &mut message);
         if let Some(id) = message.first_chunk_mut() {
             *id = waiting.id;
-            let to = waiting.asker.reply_to;
+            let to = waiting.client.reply_to;
             self.outputs.push_back(Output::Reply { to, message });
         }
     }
 
     fn hear_from(&mut self, server: SocketAddr) {
         if self.servers.note_answer(server) {
-            self.notice(server, Condition::Answers);
+            self.notice(server, Condition::Responsive);
         }
     }
 
@@ -569,30 +570,29 @@ impl<R: Clone + PartialEq> Upstream<R> {
         if self.servers.note_miss(server) {
             return self.miss(server, now);
         }
-        if let Some(message) = self.servers.doubt(server, now, &mut self.chance) {
+        if let Some(message) = self.servers.doubt(server, now, &mut self.rng) {
             self.send(server, message, Purpose::Probe, now);
         }
     }
 
     fn miss(&mut self, server: SocketAddr, now: Instant) {
         if self.servers.note_silence(server, now) {
-            self.notice(server, Condition::Silent);
+            self.notice(server, Condition::Unresponsive);
         }
     }
 
     fn notice(&mut self, server: SocketAddr, condition: Condition) {
-        let notice = Output::Notice { server, condition };
+        let notice = Output::ConditionChanged { server, condition };
         self.outputs.push_back(notice);
     }
 
     /// Asks servers for names nobody else knows, where that is due: one that comes back to us was passed on by a
     /// server that asks us.
     fn look_for_loops(&mut self, now: Instant) {
-        while let Some((server, message, is_well)) =
-            self.servers.take_due_probe(now, &mut self.chance)
+        while let Some((server, message, is_well)) = self.servers.take_due_probe(now, &mut self.rng)
         {
             if is_well {
-                self.notice(server, Condition::Answers);
+                self.notice(server, Condition::Responsive);
             }
             self.send(server, message, Purpose::Probe, now);
         }

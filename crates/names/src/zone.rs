@@ -10,23 +10,23 @@ use std::net::Ipv4Addr;
 use std::ops::Bound;
 use std::sync::Arc;
 
-use crate::key::{Key, Labels};
+use crate::key::{Labels, NameKey};
 use crate::message::ZoneName;
-use crate::{Change, Hostname, Live};
+use crate::{AddressRecord, Hostname, ZoneChange};
 
 /// The names of one domain, and the names of addresses.
 #[derive(Debug)]
 pub struct Zone {
     domain: Hostname,
     domain_key: Box<[u8]>,
-    own: ZoneName,
+    soa_name: ZoneName,
     /// Addresses by name below the domain; one that several containers have is there as often.
     addresses: HashMap<Arc<[u8]>, Vec<Ipv4Addr>>,
     /// The same names in order.
     order: BTreeSet<Arc<[u8]>>,
     /// How often an address has a name. Names of other domains are here too.
     names: BTreeMap<(Ipv4Addr, Option<Hostname>), u32>,
-    live: usize,
+    record_count: usize,
 }
 
 /// What there is at a name of the domain.
@@ -43,15 +43,15 @@ pub(crate) enum Found<'a> {
 impl Zone {
     /// An empty one.
     pub fn new(domain: Hostname) -> Self {
-        let domain_key = Key::of_text(domain.folded()).as_bytes().into();
+        let domain_key = NameKey::from_text(domain.folded()).as_bytes().into();
         Self {
-            own: ZoneName::at(&domain),
+            soa_name: ZoneName::at(&domain),
             domain,
             domain_key,
             addresses: HashMap::new(),
             order: BTreeSet::new(),
             names: BTreeMap::new(),
-            live: 0,
+            record_count: 0,
         }
     }
 
@@ -61,22 +61,22 @@ impl Zone {
     }
 
     /// Addresses of names that live, each as often as somebody has it.
-    pub const fn live(&self) -> usize {
-        self.live
+    pub const fn record_count(&self) -> usize {
+        self.record_count
     }
 
     /// Follows a change of what lives. What vanishes without having appeared changes nothing.
-    pub fn apply(&mut self, change: Change) {
+    pub fn apply(&mut self, change: ZoneChange) {
         match change {
-            Change::Appeared(live) => self.add(live),
-            Change::Vanished(live) => self.remove(live),
+            ZoneChange::Added(live) => self.add(live),
+            ZoneChange::Removed(live) => self.remove(live),
         }
     }
 
-    fn add(&mut self, live: Live) {
-        let Live { hostname, address } = live;
-        self.live += 1;
-        let key = Key::of_text(hostname.folded());
+    fn add(&mut self, live: AddressRecord) {
+        let AddressRecord { hostname, address } = live;
+        self.record_count += 1;
+        let key = NameKey::from_text(hostname.folded());
         *self.names.entry((address, Some(hostname))).or_insert(0) += 1;
         let Some(below) = self.below_domain(key.as_bytes()) else {
             return;
@@ -90,14 +90,14 @@ impl Zone {
         self.addresses.insert(below, vec![address]);
     }
 
-    fn remove(&mut self, live: Live) {
-        let Live { hostname, address } = live;
-        let key = Key::of_text(hostname.folded());
+    fn remove(&mut self, live: AddressRecord) {
+        let AddressRecord { hostname, address } = live;
+        let key = NameKey::from_text(hostname.folded());
         let named = (address, Some(hostname));
         let Some(count) = self.names.get_mut(&named) else {
             return;
         };
-        self.live -= 1;
+        self.record_count -= 1;
         *count -= 1;
         if *count == 0 {
             self.names.remove(&named);
@@ -144,8 +144,8 @@ impl Zone {
     }
 
     /// How the domain is named in its own record.
-    pub(crate) const fn own(&self) -> &ZoneName {
-        &self.own
+    pub(crate) const fn soa_name(&self) -> &ZoneName {
+        &self.soa_name
     }
 }
 

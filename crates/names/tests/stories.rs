@@ -6,13 +6,13 @@ use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 
 use names::{
-    Add, Change, ENTRIES_MAX, Hostname, MeshView, NamesConfig, NamesOutput, Refusal, Registry,
-    Remove, UNSEEN_MAX,
+    Add, AddError, ENTRIES_MAX, Hostname, MeshView, NamesConfig, NamesOutput, Registry, Remove,
+    UNSEEN_MAX, ZoneChange,
 };
 use serde_json::Value as Json;
 use wire::PeerName;
 use wire::message::{Delivery, Message};
-use wire::names::{Digest, Marks, NamesNews};
+use wire::names::{Digest, EntryDigests, NamesMessage};
 use wire::nameserver::{self, Entry};
 
 const NOON: i64 = 1_795_291_300;
@@ -52,7 +52,7 @@ impl Story {
             now,
             view: MeshView {
                 peers: BTreeMap::from([(peer(1), 1), (peer(2), 1), (peer(3), 1)]),
-                originals: 1,
+                weave_neighbours: 1,
                 ..MeshView::default()
             },
             told: Vec::new(),
@@ -86,22 +86,22 @@ impl Story {
                 NamesOutput::Changed(changes) => {
                     self.told
                         .extend(changes.into_iter().map(|change| match change {
-                            Change::Appeared(live) => {
+                            ZoneChange::Added(live) => {
                                 format!("+{} {}", live.hostname, live.address)
                             }
-                            Change::Vanished(live) => {
+                            ZoneChange::Removed(live) => {
                                 format!("-{} {}", live.hostname, live.address)
                             }
                         }));
                 }
                 NamesOutput::Broadcast { entries, .. } => self.broadcast.extend(entries),
-                NamesOutput::Spread { entries, .. } => self.spread.extend(entries),
-                NamesOutput::Given { name, is_live } => {
+                NamesOutput::GossipToWeave { entries, .. } => self.spread.extend(entries),
+                NamesOutput::Persist { name, is_live } => {
                     let sign = if is_live { '+' } else { '-' };
                     self.given.push(format!("{sign}{}", name.hostname));
                 }
-                NamesOutput::State(_) => self.states += 1,
-                NamesOutput::Compare | NamesOutput::Tell { .. } => {}
+                NamesOutput::WeaveState(_) => self.states += 1,
+                NamesOutput::GossipDigest | NamesOutput::Unicast { .. } => {}
             }
         }
         self.registry.assert_invariants();
@@ -112,18 +112,18 @@ impl Story {
             hostname: Hostname::parse(hostname).unwrap(),
             container: container.to_owned(),
             address: Ipv4Addr::new(10, 32, 0, 1),
-            is_given: true,
+            is_manual: true,
         };
         self.registry.add(add, self.now).unwrap();
         self.listen();
     }
 
-    fn add(&mut self, hostname: &str, container: &str, last: u8) -> Result<(), Refusal> {
+    fn add(&mut self, hostname: &str, container: &str, last: u8) -> Result<(), AddError> {
         let add = Add {
             hostname: Hostname::parse(hostname).unwrap(),
             container: container.to_owned(),
             address: Ipv4Addr::new(10, 32, 0, last),
-            is_given: false,
+            is_manual: false,
         };
         let added = self.registry.add(add, self.now);
         self.listen();
@@ -214,7 +214,7 @@ fn what_originals_told_each_other_is_understood_and_told_on_in_the_same_words() 
     ];
     assert_eq!(story.take_told(), expected);
     story.registry.handle_state_wanted(story.now);
-    let Some(NamesOutput::State(state)) = story.registry.poll_output() else {
+    let Some(NamesOutput::WeaveState(state)) = story.registry.poll_output() else {
         panic!("no state");
     };
     let ours = nameserver::decode(&state).unwrap().entries;
@@ -303,7 +303,7 @@ fn a_name_is_one_however_it_is_spelled_and_keeps_its_first_spelling() {
 fn a_name_outside_the_domain_is_not_registered() {
     let mut story = Story::begin();
     let refused = story.add("web.example.com", "a", 1);
-    assert!(matches!(refused, Err(Refusal::OutsideDomain { .. })));
+    assert!(matches!(refused, Err(AddError::OutsideDomain { .. })));
     assert!(story.told.is_empty() && story.broadcast.is_empty());
 }
 
@@ -332,7 +332,7 @@ fn what_an_earlier_run_of_ours_left_is_put_right() {
 #[test]
 fn another_machine_of_our_name_is_not_contradicted() {
     let mut story = Story::begin();
-    story.view.has_namesake = true;
+    story.view.has_duplicate_peer = true;
     story.look_around();
     story.hear(vec![entry(1, "theirs.weave.local.", 0, 0)]);
     assert!(story.broadcast.is_empty() && story.told.is_empty());
@@ -399,17 +399,19 @@ fn who_names_one_shelf_a_million_times_gets_it_once() {
     for last in 0..100 {
         story.add("web.weave.local", "c1", last).unwrap();
     }
-    let marks = || Marks {
+    let marks = || EntryDigests {
         origin: peer(1),
-        marks: Vec::new(),
+        digests: Vec::new(),
     };
-    let payload = NamesNews::Have(vec![marks(); 1_000_000]).encode();
+    let payload = NamesMessage::Have(vec![marks(); 1_000_000]).encode();
     let delivery = Delivery::Unicast(peer(2));
-    story.registry.handle_weft(delivery, &payload, story.now);
+    story
+        .registry
+        .handle_weft_gossip(delivery, &payload, story.now);
     let mut told = 0;
     while let Some(output) = story.registry.poll_output() {
-        if let NamesOutput::Tell { payload, .. } = output
-            && let Ok(NamesNews::Entries(entries)) = NamesNews::decode(&payload)
+        if let NamesOutput::Unicast { payload, .. } = output
+            && let Ok(NamesMessage::Entries(entries)) = NamesMessage::decode(&payload)
         {
             told += entries.len();
         }
@@ -422,14 +424,19 @@ fn who_names_one_shelf_a_million_times_gets_it_once() {
 fn who_registers_anew_what_is_known_as_deleted_hears_so_at_once() {
     let mut story = Story::begin();
     story.hear(vec![entry(3, "web.weave.local.", 4, NOON)]);
-    let payload = NamesNews::Entries(vec![entry(3, "web.weave.local.", 0, 0)]).encode();
+    let payload = NamesMessage::Entries(vec![entry(3, "web.weave.local.", 0, 0)]).encode();
     let delivery = Delivery::Broadcast(peer(3));
-    story.registry.handle_weft(delivery, &payload, story.now);
-    let Some(NamesOutput::Tell { to, payload }) = story.registry.poll_output() else {
+    story
+        .registry
+        .handle_weft_gossip(delivery, &payload, story.now);
+    let Some(NamesOutput::Unicast { to, payload }) = story.registry.poll_output() else {
         panic!("nobody is told");
     };
-    let expected = NamesNews::Entries(vec![entry(3, "web.weave.local.", 4, NOON)]);
-    assert_eq!((to, NamesNews::decode(&payload)), (peer(3), Ok(expected)));
+    let expected = NamesMessage::Entries(vec![entry(3, "web.weave.local.", 4, NOON)]);
+    assert_eq!(
+        (to, NamesMessage::decode(&payload)),
+        (peer(3), Ok(expected))
+    );
 }
 
 #[test]
@@ -450,7 +457,7 @@ fn a_clock_that_is_far_off_is_reported_and_nothing_else() {
 /// A story in which a Weft whose clock is a day behind is the only one who told us the time.
 fn alone_with_our_clock() -> Story {
     let mut story = Story::begin();
-    let digest = NamesNews::Digest(Digest {
+    let digest = NamesMessage::Digest(Digest {
         hash: 1,
         clock: NOON - 86_400,
         neighbours: 1,
@@ -459,7 +466,7 @@ fn alone_with_our_clock() -> Story {
     let delivery = Delivery::Neighbour(peer(3));
     story
         .registry
-        .handle_weft(delivery, &digest.encode(), story.now);
+        .handle_weft_gossip(delivery, &digest.encode(), story.now);
     story.add("web.weave.local", "c1", 1).unwrap();
     story.registry.handle_state_wanted(story.now);
     story.listen();
@@ -503,9 +510,11 @@ fn what_makes_no_sense_is_ignored_and_what_is_too_much_is_not_kept() {
     // Peers nobody knows.
     for batch in 0..10 {
         let strangers = (0..1000).map(|n| entry(1000 * (batch + 1) + n, "web.weave.local.", 0, 0));
-        let payload = NamesNews::Entries(strangers.collect()).encode();
+        let payload = NamesMessage::Entries(strangers.collect()).encode();
         let delivery = Delivery::Unicast(peer(2));
-        story.registry.handle_weft(delivery, &payload, story.now);
+        story
+            .registry
+            .handle_weft_gossip(delivery, &payload, story.now);
         story.listen();
     }
     assert!(story.registry.footprint() <= 4096 && story.told.is_empty());

@@ -7,7 +7,7 @@ use ipam::{ContainerEvent, Ipam, IpamOutput, Refusal, Request, Ticket};
 use mesh::{GossipContent, Mesh, MeshOutput};
 use tracing::debug;
 use wire::message::Delivery;
-use wire::{Namesake, PeerName};
+use wire::{DuplicatePeer, PeerName};
 
 use crate::channels::AllocationChannel;
 use crate::command::{Reply, RequestId};
@@ -31,7 +31,7 @@ pub(crate) struct Allocation {
     /// Whether the number of addresses to dial may be.
     targets_stale: bool,
     /// What it was told about another machine with our name.
-    namesake: Option<Namesake>,
+    namesake: Option<DuplicatePeer>,
     /// Whether it was told to wait for a peer to accept our name.
     is_paused: bool,
     /// Whether it has rows in the turn. Its other outputs and its state wait for the result of that write.
@@ -85,7 +85,7 @@ impl Allocation {
     }
 
     /// Requests beyond their limit.
-    pub(crate) fn excess(&self) -> Option<(&'static str, usize, usize)> {
+    pub(crate) fn first_limit_exceeded(&self) -> Option<(&'static str, usize, usize)> {
         let count = self.waiting.len();
         (count > WAITING_MAX).then_some(("waiting requests", count, WAITING_MAX))
     }
@@ -168,7 +168,7 @@ impl Allocation {
                 is_news = true;
             }
         }
-        let namesake = mesh.namesake();
+        let namesake = mesh.duplicate_peer();
         if namesake != self.namesake.as_ref() {
             self.namesake = namesake.cloned();
             self.ipam.handle_namesake(self.namesake.clone(), now);

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use ipam::{ContainerEvent, Outcome, Refusal};
-use mesh::{Credentials, DirectPeer, Secondary};
+use mesh::{Credentials, DirectPeer, SecondaryPassphrase};
 use wire::{LinkId, PeerName};
 
 /// Correlates a command with its reply.
@@ -89,7 +89,7 @@ pub struct SetPassphrases {
     /// The primary.
     pub primary: Credentials,
     /// The secondary.
-    pub secondary: Option<Secondary>,
+    pub secondary: Option<SecondaryPassphrase>,
 }
 
 /// Any command.
@@ -146,7 +146,7 @@ pub enum Reply {
     /// Reply to [`Addresses`].
     Ipam(Outcome),
     /// How many names were registered or deleted.
-    Names(Result<usize, names::Refusal>),
+    Names(Result<usize, names::AddError>),
 }
 
 impl Reply {
@@ -300,7 +300,7 @@ impl Ask for SetPassphrases {
 }
 
 impl Ask for Register {
-    type Reply = Result<(), names::Refusal>;
+    type Reply = Result<(), names::AddError>;
 
     fn command(self) -> Command {
         Command::Register(self.0)
@@ -312,7 +312,7 @@ impl Ask for Register {
 }
 
 impl Ask for names::Add {
-    type Reply = Result<(), names::Refusal>;
+    type Reply = Result<(), names::AddError>;
 
     fn command(self) -> Command {
         Command::AddName(self)
@@ -328,7 +328,7 @@ impl Ask for names::Add {
 
 /// The reply is how many there were.
 impl Ask for names::Remove {
-    type Reply = Result<usize, names::Refusal>;
+    type Reply = Result<usize, names::AddError>;
 
     fn command(self) -> Command {
         Command::RemoveNames(self)

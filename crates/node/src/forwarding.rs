@@ -7,7 +7,7 @@ use std::sync::Arc;
 use mesh::Mesh;
 use overlay::Overlay;
 use overlay::kind::Probe;
-use overlay::mac::{MacCorrection, Sighting};
+use overlay::mac::{MacCorrection, MacSighting};
 use overlay::table::{ForwardingTable, Routes};
 use wire::PeerName;
 
@@ -69,7 +69,7 @@ impl Forwarding {
     }
 
     /// The data plane learned these, perhaps by a table older than the newest.
-    pub(crate) fn check_sightings(&mut self, sightings: &[Sighting]) {
+    pub(crate) fn check_sightings(&mut self, sightings: &[MacSighting]) {
         let peers = sightings.iter().map(|sighting| sighting.peer);
         self.gone
             .extend(peers.filter(|peer| !self.routes.knows(*peer)));

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use mesh::LinkSeed;
 use overlay::kind::TunnelEvent;
-use overlay::mac::Sighting;
+use overlay::mac::MacSighting;
 use wire::{LinkId, PeerName};
 
 use crate::command::{Command, RequestId};
@@ -70,7 +70,7 @@ pub enum Input {
     /// News from the data plane about a tunnel.
     Tunnel(TunnelEvent),
     /// The data plane learned where addresses are.
-    Learned(Vec<Sighting>),
+    Learned(Vec<MacSighting>),
     /// Containers of this host have sent unicast IP frames to these peers.
     SentTo(Vec<PeerName>),
     /// A request of the operator; answered by `Output::Reply` with the same id.

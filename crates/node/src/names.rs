@@ -2,10 +2,10 @@
 
 use std::time::{Duration, Instant};
 
-use mesh::{Dialect, GossipContent, Mesh, MeshOutput};
+use mesh::{ExtendedChannel, GossipContent, Mesh, MeshOutput};
 use names::{
-    Add, CAPABILITY, CHANNEL, Change, MeshView, NamesConfig, NamesOutput, Refusal, Registry,
-    Remove, Retain, Suspend, WEFT_CHANNEL, for_wefts,
+    Add, AddError, CAPABILITY, CHANNEL, MeshView, NamesConfig, NamesOutput, Registry, Remove,
+    Retain, Suspend, WEFT_CHANNEL, ZoneChange, encode_for_weft,
 };
 use tracing::debug;
 use wire::handover::Reader;
@@ -26,10 +26,10 @@ pub(crate) struct Names {
 impl Names {
     /// Registers the gossip channels of names with the mesh.
     pub(crate) fn new(config: NamesConfig, mesh: &mut Mesh, now: Instant) -> Self {
-        mesh.register_dialect(Dialect {
-            common: CHANNEL,
-            weft: WEFT_CHANNEL,
-            word: CAPABILITY,
+        mesh.register_extended_channel(ExtendedChannel {
+            weave_name: CHANNEL,
+            weft_name: WEFT_CHANNEL,
+            capability: CAPABILITY,
         });
         Self {
             registry: Registry::new(mesh.name(), config, now),
@@ -42,7 +42,7 @@ impl Names {
         &self.registry
     }
 
-    pub(crate) fn resume(&mut self, from: Reader<'_>, now: Instant) -> Option<Vec<Change>> {
+    pub(crate) fn resume(&mut self, from: Reader<'_>, now: Instant) -> Option<Vec<ZoneChange>> {
         self.registry.resume(from, now)
     }
 
@@ -65,7 +65,7 @@ impl Names {
         self.registry.handle_container_gone(ident, now);
     }
 
-    pub(crate) fn add(&mut self, add: Add, now: Instant) -> Result<usize, Refusal> {
+    pub(crate) fn add(&mut self, add: Add, now: Instant) -> Result<usize, AddError> {
         self.registry.add(add, now).map(|()| 1)
     }
 
@@ -111,12 +111,12 @@ impl Names {
                 .reachable_peers()
                 .map(|(peer, uid, _)| (peer, uid))
                 .collect(),
-            wefts: mesh.listeners(WEFT_CHANNEL),
-            originals: mesh.listeners(CHANNEL),
+            weft_neighbours: mesh.recipient_count(WEFT_CHANNEL),
+            weave_neighbours: mesh.recipient_count(CHANNEL),
             is_sparse: mesh.is_sparse(),
             bucket_neighbours: mesh.bucket_neighbours(),
-            run_neighbours: mesh.neighbours_with(wire::names::RUNS_CAPABILITY),
-            has_namesake: mesh.namesake().is_some(),
+            incarnation_neighbours: mesh.neighbours_with(wire::names::RUNS_CAPABILITY),
+            has_duplicate_peer: mesh.duplicate_peer().is_some(),
         };
         let is_news = known != self.known;
         if is_news {
@@ -136,7 +136,7 @@ impl Names {
     ) {
         match channel {
             NamesChannel::Common => self.registry.handle_gossip(delivery, payload, now),
-            NamesChannel::Weft => self.registry.handle_weft(delivery, payload, now),
+            NamesChannel::Weft => self.registry.handle_weft_gossip(delivery, payload, now),
         }
     }
 
@@ -160,33 +160,33 @@ impl Names {
         match output {
             NamesOutput::Changed(changes) => turn.push(Output::Names(changes)),
             NamesOutput::Broadcast { origin, entries } => {
-                if self.known.originals > 0
-                    && let Some(payload) = self.registry.for_originals(entries.clone(), now)
+                if self.known.weave_neighbours > 0
+                    && let Some(payload) = self.registry.encode_for_weave(entries.clone(), now)
                 {
                     let content = GossipContent::Payload(payload);
                     mesh.gossip_broadcast(CHANNEL, origin, content, now);
                 }
-                if self.known.wefts > 0 {
-                    let content = GossipContent::Payload(for_wefts(entries));
+                if self.known.weft_neighbours > 0 {
+                    let content = GossipContent::Payload(encode_for_weft(entries));
                     mesh.gossip_broadcast(WEFT_CHANNEL, origin, content, now);
                 }
             }
-            NamesOutput::Given { name, is_live } => turn.keep(Record::Name { name, is_live }),
-            NamesOutput::Spread { except, entries } => {
-                if let Some(payload) = self.registry.for_originals(entries, now) {
+            NamesOutput::Persist { name, is_live } => turn.keep(Record::Name { name, is_live }),
+            NamesOutput::GossipToWeave { except, entries } => {
+                if let Some(payload) = self.registry.encode_for_weave(entries, now) {
                     let content = GossipContent::Payload(payload);
                     mesh.gossip_neighbour_subset(CHANNEL, except, content, now);
                 }
             }
-            NamesOutput::Compare => {
+            NamesOutput::GossipDigest => {
                 mesh.gossip_neighbour_subset(WEFT_CHANNEL, None, GossipContent::State, now);
             }
-            NamesOutput::Tell { to, payload } => {
+            NamesOutput::Unicast { to, payload } => {
                 if let Err(error) = mesh.gossip_unicast(WEFT_CHANNEL, to, payload, now) {
                     debug!(%to, %error, "message about names not sent");
                 }
             }
-            NamesOutput::State(state) => mesh.provide_channel_state(CHANNEL, Some(state), now),
+            NamesOutput::WeaveState(state) => mesh.provide_channel_state(CHANNEL, Some(state), now),
         }
         true
     }

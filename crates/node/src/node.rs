@@ -14,8 +14,8 @@ use mesh::{LinkSeed, Mesh, MeshConfig, MeshOutput};
 use names::{CAPABILITY, ENTRIES_MAX, NamesConfig, PEER_ENTRIES_MAX, Registry};
 use overlay::capabilities::{Capabilities, Capability};
 use overlay::kind::Kind;
-use overlay::offer::Offer;
-use overlay::{Keying, Overlay, renewal};
+use overlay::offer::PathOffer;
+use overlay::{Overlay, RenewalSettings, renewal};
 use tracing::debug;
 use wire::PeerName;
 use wire::message::Delivery;
@@ -54,7 +54,7 @@ pub struct Config {
     /// What we offer to do where the other end offers it too, if we are announced as a Weft at all.
     pub capabilities: Capabilities,
     /// What other Wefts are told of our encrypted paths, if there is a choice.
-    pub offer: Option<Offer>,
+    pub offer: Option<PathOffer>,
     /// How often the keys of connections between Wefts are renewed, at least; up to [`renewal::INTERVAL_MAX`].
     pub renewal_interval: Duration,
     /// Address allocation, as the shell restored it. Without, what others say about addresses is
@@ -150,9 +150,9 @@ impl Node {
         mesh_config.weft_capabilities.extend(of_names);
         mesh_config
             .weft_capabilities
-            .extend(offer.iter().map(Offer::word));
+            .extend(offer.iter().map(PathOffer::word));
         let (us, stored_short_id) = (mesh_config.name, mesh_config.stored_short_id);
-        let keying = Keying::new(us, renewal_interval, &seed);
+        let keying = RenewalSettings::new(us, renewal_interval, &seed);
         let tunnels = Tunnels::new(
             kinds,
             (capabilities, offer),
@@ -230,8 +230,8 @@ impl Node {
 
     /// Fresh bytes of the system, now and then: with them, who has read our memory cannot tell the keys of later renewals.
     /// Nothing comes of it.
-    pub fn stir(&mut self, fresh: &LinkSeed) {
-        self.tunnels.overlay().stir(&fresh.0);
+    pub fn reseed(&mut self, fresh: &LinkSeed) {
+        self.tunnels.overlay().reseed(&fresh.0);
     }
 
     /// Does what is due.
@@ -314,7 +314,7 @@ impl Node {
             tunnels: self.tunnels.status(),
             ipam: self.ipam().map(Ipam::snapshot),
             names: self.names().map(Registry::snapshot),
-            namesake: self.mesh.namesake().cloned(),
+            namesake: self.mesh.duplicate_peer().cloned(),
             has_refused_copy: self.mesh.has_refused_copy(),
         }
     }
@@ -331,10 +331,10 @@ impl Node {
             wrong_passphrases: mesh.wrong_passphrases,
             ipam: self.ipam().map(Ipam::counts),
             names: self.names().map(Registry::counts),
-            has_clone: self.mesh.namesake().is_some() || self.mesh.has_refused_copy(),
+            has_clone: self.mesh.duplicate_peer().is_some() || self.mesh.has_refused_copy(),
             addresses: mesh.addresses,
-            sure: mesh.sure,
-            told: mesh.told,
+            sure: mesh.confirmed_ips,
+            told: mesh.target_ips,
         }
     }
 
@@ -349,11 +349,18 @@ impl Node {
     }
 
     /// The first count of what is kept that is beyond its limit: name, count and limit. Never any.
-    pub fn excess(&self) -> Option<(&'static str, usize, usize)> {
-        let excess = self.mesh.footprint().excess(&self.mesh.footprint_limits());
+    pub fn first_limit_exceeded(&self) -> Option<(&'static str, usize, usize)> {
+        let excess = self
+            .mesh
+            .footprint()
+            .first_limit_exceeded(&self.mesh.footprint_limits());
         let (tunnels, connections) = (self.tunnels.len(), self.mesh.footprint().connections);
         let of_tunnels = || (tunnels > connections).then_some(("tunnels", tunnels, connections));
-        let of_requests = || self.allocation.as_ref().and_then(Allocation::excess);
+        let of_requests = || {
+            self.allocation
+                .as_ref()
+                .and_then(Allocation::first_limit_exceeded)
+        };
         let names = self.names().map_or(0, Registry::footprint);
         let of_names = || (names > NAMES_MAX).then_some(("names", names, NAMES_MAX));
         excess
@@ -386,7 +393,7 @@ impl Node {
                 Some(Reply::Forgotten { unknown })
             }
             Command::Readdress(peers) => {
-                self.mesh.readdress(peers, now);
+                self.mesh.update_addresses(peers, now);
                 Some(Reply::Done)
             }
             Command::SetAddresses(addresses) => {
@@ -419,7 +426,7 @@ impl Node {
             Command::SetPassphrases(it) => Some(self.set_passphrases(it, now)),
             Command::Register(add) if !self.holds(&add) => Some(Reply::Names(Ok(0))),
             Command::AddName(add) | Command::Register(add) => {
-                let names = self.names.as_mut().ok_or(names::Refusal::Disabled);
+                let names = self.names.as_mut().ok_or(names::AddError::Disabled);
                 Some(Reply::Names(names.and_then(|names| names.add(add, now))))
             }
             Command::RetainNames(which) => {
@@ -435,7 +442,7 @@ impl Node {
                 Some(Reply::Done)
             }
             Command::RemoveNames(which) => {
-                let names = self.names.as_mut().ok_or(names::Refusal::Disabled);
+                let names = self.names.as_mut().ok_or(names::AddError::Disabled);
                 Some(Reply::Names(names.map(|names| names.remove(&which, now))))
             }
         };

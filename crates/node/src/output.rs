@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use ipam::rows::RowWrite;
-use names::Change;
+use names::ZoneChange;
 use overlay::kind::Probe;
 use overlay::mac::MacCorrection;
 use overlay::table::ForwardingTable;
@@ -58,7 +58,7 @@ pub enum Output {
     /// Have the data plane send a special frame, after the `Program` queued before it.
     Probe(Probe),
     /// Names came or went: whoever answers questions wants to know.
-    Names(Vec<Change>),
+    Names(Vec<ZoneChange>),
     /// A diagnostic query, or the reply to one, has come from this peer.
     Query(PeerName, Vec<u8>),
     /// Answer a command.

@@ -14,7 +14,7 @@ use mesh::status::{MeshStatus, TargetCounts};
 use names::{NamesCounts, NamesSnapshot};
 use overlay::TunnelStatus;
 use overlay::table::Routes;
-use wire::{LinkId, Namesake, PeerName};
+use wire::{DuplicatePeer, LinkId, PeerName};
 
 use crate::status::NodeStatus;
 
@@ -27,7 +27,7 @@ pub struct NodeSnapshot {
     pub(crate) tunnels: Vec<TunnelStatus>,
     pub(crate) ipam: Option<IpamSnapshot>,
     pub(crate) names: Option<NamesSnapshot>,
-    pub(crate) namesake: Option<Namesake>,
+    pub(crate) namesake: Option<DuplicatePeer>,
     pub(crate) has_refused_copy: bool,
 }
 

@@ -4,7 +4,7 @@ use ipam::status::IpamStatus;
 use mesh::status::MeshStatus;
 use names::NamesSnapshot;
 use overlay::TunnelStatus;
-use wire::Namesake;
+use wire::DuplicatePeer;
 
 /// A copy of a node's state for status and report.
 #[derive(Debug, Clone, Default)]
@@ -18,7 +18,7 @@ pub struct NodeStatus {
     /// Names, if this peer takes part in them.
     pub names: Option<NamesSnapshot>,
     /// Another live machine with our name, while there is one.
-    pub namesake: Option<Namesake>,
+    pub namesake: Option<DuplicatePeer>,
     /// Whether a machine with our name has recently been refused because we had the name first.
     pub has_refused_copy: bool,
 }

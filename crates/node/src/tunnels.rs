@@ -6,9 +6,9 @@ use std::time::Instant;
 use mesh::{Connection, Mesh, MeshConfig};
 use overlay::capabilities::Capabilities;
 use overlay::kind::{Kind, TunnelEvent};
-use overlay::offer::Offer;
-use overlay::tunnel::Local;
-use overlay::{ConnectionParams, Keying, Overlay, OverlayOutput, TunnelStatus};
+use overlay::offer::PathOffer;
+use overlay::tunnel::LocalConfig;
+use overlay::{ConnectionParams, Overlay, OverlayOutput, RenewalSettings, TunnelStatus};
 use wire::handover::{Reader, Writer};
 use wire::message::OverlayControl;
 use wire::{Cidr, LinkId, PeerName};
@@ -38,13 +38,13 @@ impl Tunnels {
     /// announces it.
     pub(crate) fn new(
         kinds: Vec<Kind>,
-        (capabilities, offer): (Capabilities, Option<Offer>),
+        (capabilities, offer): (Capabilities, Option<PathOffer>),
         mtu_bytes: usize,
         has_ipsec: bool,
-        keying: Keying,
+        keying: RenewalSettings,
         mesh: &MeshConfig,
     ) -> Self {
-        let local = Local {
+        let local = LocalConfig {
             port: mesh.port,
             mtu_bytes,
         };
@@ -54,7 +54,7 @@ impl Tunnels {
             Capabilities::default()
         };
         Self {
-            overlay: Overlay::new(kinds, announced, local, keying).offering(offer),
+            overlay: Overlay::new(kinds, announced, local, keying).with_offer(offer),
             held: Vec::new(),
             due: None,
             is_touched: true,
@@ -107,7 +107,7 @@ impl Tunnels {
 
     /// Somebody wants to know whether one works now.
     pub(crate) fn test(&mut self, link: LinkId, now: Instant) {
-        self.touch().test(link, now);
+        self.touch().probe_now(link, now);
     }
 
     /// Somebody wants fresh keys.
@@ -141,7 +141,7 @@ impl Tunnels {
 
     /// Whether all could be handed over now.
     pub(crate) fn are_at_rest(&self) -> bool {
-        self.overlay.is_at_rest()
+        self.overlay.can_hand_over()
     }
 
     /// Those of a connection, for the process that goes on with it.
@@ -156,7 +156,7 @@ impl Tunnels {
         mut from: Reader<'_>,
         now: Instant,
     ) -> Option<()> {
-        connection.data_key = Overlay::handed_key(&mut from);
+        connection.data_key = Overlay::read_handover_key(&mut from);
         let params = self
             .is_protected(&connection)
             .then(|| self.params(connection))?;
@@ -172,7 +172,10 @@ impl Tunnels {
     fn params(&self, connection: Connection) -> ConnectionParams {
         let weft = connection.features.weft.as_ref();
         let words = weft.map_or(&[][..], |weft| &weft.capabilities);
-        let (capabilities, offer) = (Capabilities::of_words(words), Offer::of_words(words));
+        let (capabilities, offer) = (
+            Capabilities::from_words(words),
+            PathOffer::from_words(words),
+        );
         // Wefts that make no offer have none, and nothing guards the way to a trusted subnet against clear text.
         let is_for_ipsec = (weft.is_none() || offer.is_some()) && !self.trusts(&connection);
         ConnectionParams {
@@ -188,7 +191,7 @@ impl Tunnels {
             capabilities,
             offer,
             overlays: connection.features.overlays,
-            punched: connection.punched,
+            punched: connection.punched_port,
         }
     }
 

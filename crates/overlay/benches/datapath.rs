@@ -10,8 +10,8 @@ use std::hint::black_box;
 use std::time::{Duration, Instant};
 
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
-use overlay::frame::path::Limits;
 use overlay::frame::segment::VnetHeader;
+use overlay::frame::send_mode::Limits;
 use overlay::protection::Protection;
 use support::{BEHIND_MAX, Buffers, Host, ip_frame, name, super_frame};
 use wire::ethernet::MacAddr;
@@ -56,9 +56,9 @@ fn now() -> Instant {
 fn super_frames(criterion: &mut Criterion) {
     for kind in ["plain", "encrypted"] {
         let mut hosts = [1, 2, 3].map(|n| {
-            Host::new(n, |_, lane| {
+            Host::new(n, |_, params| {
                 if kind == "plain" {
-                    lane.protection = Protection::Clear;
+                    params.protection = Protection::Clear;
                 }
             })
         });

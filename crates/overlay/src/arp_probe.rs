@@ -24,13 +24,13 @@ use wire::ethernet::{
 /// The maximum duration of a whole probe run.
 pub const TIME_MAX: Duration = Duration::from_secs(3);
 /// The retransmission interval of a request.
-const PATIENCE: Duration = Duration::from_secs(1);
+const RETRANSMIT_INTERVAL: Duration = Duration::from_secs(1);
 /// The minimum IPv4 MTU in bytes. An ICMP error that reports less is ignored.
 const MTU_MIN_BYTES: usize = 68;
 /// The maximum MTU of a TAP in bytes. A bridge silently drops larger packets before any tunnel can report an error.
 const MTU_MAX_BYTES: usize = 65_521;
 /// The source of our packets, to which ICMP errors return: the IPv4 dummy address (RFC 7600).
-pub const NOBODY: Ipv4Addr = Ipv4Addr::new(192, 0, 0, 8);
+pub const DUMMY_SOURCE: Ipv4Addr = Ipv4Addr::new(192, 0, 0, 8);
 /// The EtherType, then the ARP header for Ethernet and IPv4 without the last byte of the operation (RFC 826).
 const ARP: [u8; 9] = [8, 6, 0, 1, 8, 0, 6, 4, 0];
 const REQUEST: u8 = 1;
@@ -40,7 +40,7 @@ const ARP_BYTES: usize = 28;
 
 /// The result of a probe run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Found {
+pub struct ArpProbeResult {
     /// The MAC address of the owner.
     pub mac: MacAddr,
     /// The shortest round-trip time of its replies.
@@ -119,7 +119,7 @@ impl ArpProbe {
 
     /// Returns when to call [`Self::handle_timeout`], or `None` once the run has finished.
     pub fn poll_timeout(&self) -> Option<Instant> {
-        (self.step != Step::Done).then(|| self.end.min(self.asked_at + PATIENCE))
+        (self.step != Step::Done).then(|| self.end.min(self.asked_at + RETRANSMIT_INTERVAL))
     }
 
     /// Returns the next frame to send.
@@ -128,8 +128,8 @@ impl ArpProbe {
     }
 
     /// Returns the result so far, or `None` if there has been no reply.
-    pub fn found(&self) -> Option<Found> {
-        self.owner.map(|(mac, round_trip)| Found {
+    pub fn result(&self) -> Option<ArpProbeResult> {
+        self.owner.map(|(mac, round_trip)| ArpProbeResult {
             mac,
             round_trip,
             mtu_bytes: self.mtu_bytes,
@@ -175,7 +175,7 @@ impl ArpProbe {
             .unwrap_or(u16::MAX)
             .to_be_bytes();
         let start = [0x45, 0, high, low, 0, 0, 0x40, 0, 64, protocol::ICMP, 0, 0];
-        let mut header = [&start[..], &NOBODY.octets(), &self.address.octets()].concat();
+        let mut header = [&start[..], &DUMMY_SOURCE.octets(), &self.address.octets()].concat();
         let check = checksum(&header);
         header[10..12].copy_from_slice(&check.to_be_bytes());
         // The checksum of an all-zero message.
@@ -199,7 +199,7 @@ impl ArpProbe {
     /// Returns the MTU in a "fragmentation needed" error for our packet, if it is valid and below the current estimate.
     fn read_complaint(&self, frame: &[u8]) -> Option<usize> {
         let packet = EthernetView::new(frame)?.ipv4()?;
-        let is_ours = packet.protocol() == protocol::ICMP && packet.destination() == NOBODY;
+        let is_ours = packet.protocol() == protocol::ICMP && packet.destination() == DUMMY_SOURCE;
         let ([3, 4, _, _, _, _, high, low], quoted) = packet.payload().split_first_chunk()? else {
             return None;
         };
@@ -221,7 +221,7 @@ mod tests {
 
     #[test]
     fn the_narrowest_tunnel_on_the_way_is_the_mtu() {
-        let found = Found {
+        let found = ArpProbeResult {
             mac: OWNER,
             round_trip: DELAY,
             mtu_bytes: 914,
@@ -254,7 +254,7 @@ mod tests {
             }
             assert!(frame.len() == 42 || probe.read_complaint(&frame).is_none());
         }
-        assert_eq!((probe.found(), probe.mtu_bytes), (None, 1376));
+        assert_eq!((probe.result(), probe.mtu_bytes), (None, 1376));
     }
 
     #[expect(clippy::disallowed_methods, reason = "base of virtual time")]
@@ -263,7 +263,7 @@ mod tests {
     }
 
     /// Returns the result and duration of a run through tunnels with these MTUs, to an owner that accepts `owner_bytes`.
-    fn probe(tunnels: &[usize], owner_bytes: usize) -> (Option<Found>, Duration) {
+    fn probe(tunnels: &[usize], owner_bytes: usize) -> (Option<ArpProbeResult>, Duration) {
         let start = base();
         let mut now = start;
         let mut probe = ArpProbe::new(ADDRESS, US, 1376, now);
@@ -285,7 +285,7 @@ mod tests {
             }
             probe.handle_timeout(now);
         }
-        (probe.found(), now - start)
+        (probe.result(), now - start)
     }
 
     fn answer() -> Vec<u8> {
@@ -294,7 +294,7 @@ mod tests {
     }
 
     fn complaint(frame: &[u8], mtu_bytes: usize) -> Vec<u8> {
-        let mut out = [0; icmp::ANSWER_BYTES_MAX];
+        let mut out = [0; icmp::ERROR_BYTES_MAX];
         let bytes = icmp::too_big(frame, mtu_bytes, &mut out).unwrap();
         out[..bytes].to_vec()
     }

@@ -49,7 +49,7 @@ pub struct Capabilities(BTreeSet<Capability>);
 
 impl Capabilities {
     /// Those among the words of a `Weft` feature.
-    pub fn of_words(words: &[String]) -> Self {
+    pub fn from_words(words: &[String]) -> Self {
         let is_announced = |of: &Capability| words.iter().any(|word| word == of.word());
         Capability::ALL.into_iter().filter(is_announced).collect()
     }
@@ -100,8 +100,8 @@ mod tests {
     }
 
     fn agreed(ours: &str, theirs: &str) -> Cipher {
-        let ours = Capabilities::of_words(&words(ours));
-        ours.common(&Capabilities::of_words(&words(theirs)))
+        let ours = Capabilities::from_words(&words(ours));
+        ours.common(&Capabilities::from_words(&words(theirs)))
             .cipher()
     }
 
@@ -116,8 +116,8 @@ mod tests {
     #[test]
     fn what_is_announced_is_read_back_and_foreign_words_are_not() {
         let all: Capabilities = Capability::ALL.into_iter().collect();
-        assert_eq!(Capabilities::of_words(&all.words()), all);
+        assert_eq!(Capabilities::from_words(&all.words()), all);
         let foreign = words("delta unheard-of");
-        assert_eq!(Capabilities::of_words(&foreign), Capabilities::default());
+        assert_eq!(Capabilities::from_words(&foreign), Capabilities::default());
     }
 }

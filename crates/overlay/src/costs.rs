@@ -11,17 +11,17 @@ use ::wireguard::allowed_ips::Prefix;
 use ::wireguard::device::Device;
 use ::wireguard::inbound::Inbound;
 use ::wireguard::keys::PrivateKey;
-use ::wireguard::lane::Endpoint;
 use ::wireguard::output::{Now, Output};
 use ::wireguard::settings::{PeerSettings, Settings};
+use ::wireguard::shared_peer::Endpoint;
 use nacl::SessionKey;
 use wire::PeerName;
 
-use crate::frame::framing::{Framing, Placed};
-use crate::frame::ways::Envelope;
+use crate::frame::fib::Envelope;
+use crate::frame::framing::{Framing, WrittenFrame};
 use crate::protection::{Cipher, Protection};
 use crate::sleeve::framing::{SleeveFraming, SleeveTunnel};
-use crate::wireguard::framing::{Sealer, WireguardFraming, WireguardTunnel};
+use crate::wireguard::framing::{Encryptor, WireguardFraming, WireguardTunnel};
 
 /// A frame at the usual MTU.
 const FRAME_BYTES: usize = 1390;
@@ -37,12 +37,12 @@ const FROM: Endpoint = Endpoint {
     local: None,
 };
 const NOW: Now = Now {
-    up: Duration::ZERO,
+    uptime: Duration::ZERO,
     unix: Duration::ZERO,
 };
 
 /// Sends one packet by sleeve with this cipher each time it is called.
-pub fn by_sleeve(cipher: Cipher) -> impl FnMut() {
+pub fn sleeve_workload(cipher: Cipher) -> impl FnMut() {
     let protection = Protection::Sealed(Arc::new(SessionKey::from_bytes([1; 32])), cipher);
     let [near, far] = [true, false].map(|outbound| SleeveTunnel::keyed(&protection, outbound));
     let framing = SleeveFraming {
@@ -57,7 +57,7 @@ pub fn by_sleeve(cipher: Cipher) -> impl FnMut() {
 }
 
 /// The same by our WireGuard engine.
-pub fn by_wireguard() -> impl FnMut() {
+pub fn wireguard_workload() -> impl FnMut() {
     let keys = [1, 2].map(|byte| PrivateKey::from_bytes(&[byte; 32]).public());
     let mut devices = [1, 2].map(|byte| {
         let mut peer = PeerSettings::of(keys[usize::from(2 - byte)]);
@@ -73,17 +73,17 @@ pub fn by_wireguard() -> impl FnMut() {
         device.apply(settings, NOW);
         device
     });
-    devices[0].shake(keys[1], NOW);
+    devices[0].initiate_handshake(keys[1], NOW);
     for (from, to) in [(0, 1), (1, 0)] {
         if let Some(Output::Send { message, .. }) = devices[from].poll_output() {
             devices[to].handle_datagram(FROM, &message, false, NOW);
         }
     }
     let tunnel = WireguardTunnel {
-        sealer: Sealer::Engine(devices[0].lane(&keys[1]).expect("it is a peer")),
+        sealer: Encryptor::Engine(devices[0].shared_peer(&keys[1]).expect("it is a peer")),
         ends: [(ENVELOPE.origin, 1), (ENVELOPE.destination, 2)],
-        here: *PLACE.ip(),
-        there: PLACE,
+        local_ip: *PLACE.ip(),
+        remote: PLACE,
         endpoint: FROM.address,
         room_bytes: DATAGRAM_BYTES,
     };
@@ -92,7 +92,7 @@ pub fn by_wireguard() -> impl FnMut() {
     inbound.begin(&table);
     move || {
         let datagram = seal(&framing, &tunnel, &mut buffer);
-        let packet = inbound.open(&table, FROM, datagram, NOW.up, &mut |_| true);
+        let packet = inbound.open(&table, FROM, datagram, NOW.uptime, &mut |_| true);
         let packet = packet.ok().flatten().expect("what was sealed opens");
         black_box(framing.frame(&tunnel, &datagram[packet]).is_ok());
     }
@@ -106,7 +106,7 @@ fn seal<'b, F: Framing>(framing: &F, tunnel: &F::Tunnel, buffer: &'b mut [u8]) -
         &mut buffer[..layout.head_bytes + body_bytes + F::tail_bytes(tunnel, body_bytes)];
     let (head, rest) = datagram[layout.head_bytes..].split_at_mut(layout.frame_head_bytes);
     let (bytes, cut) = (&rest[..FRAME_BYTES], None);
-    framing.write_frame_head(tunnel, ENVELOPE, head, Placed { bytes, cut });
+    framing.write_frame_head(tunnel, ENVELOPE, head, WrittenFrame { bytes, cut });
     assert!(
         framing.seal(tunnel, true, datagram),
         "it has a key and numbers"
@@ -121,9 +121,9 @@ mod tests {
     #[test]
     fn each_trial_opens_what_it_seals_again_and_again() {
         let mut trials: [&mut dyn FnMut(); 3] = [
-            &mut by_wireguard(),
-            &mut by_sleeve(Cipher::AesGcm),
-            &mut by_sleeve(Cipher::Secretbox),
+            &mut wireguard_workload(),
+            &mut sleeve_workload(Cipher::AesGcm),
+            &mut sleeve_workload(Cipher::Secretbox),
         ];
         for _ in 0..100 {
             trials.iter_mut().for_each(|trial| trial());

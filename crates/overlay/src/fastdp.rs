@@ -15,7 +15,7 @@
 //! Between Weft peers, an idle tunnel's heartbeats are small, apart from one every five minutes.
 //!
 //! A Weft answers every heartbeat, an original the first. Whether the path to an original still works the
-//! switch sees by its other tunnels ([`Fastdp::is_blind`]).
+//! switch sees by its other tunnels ([`Fastdp::lacks_acks`]).
 
 use std::collections::VecDeque;
 use std::net::{IpAddr, SocketAddr};
@@ -31,8 +31,8 @@ use wire::fastdp::{Announcement, esp_overhead_bytes, overhead_bytes};
 use wire::handover::{Reader, Writer};
 
 use crate::capabilities::Capability;
+use crate::liveness::{RttTimer, TunnelLiveness};
 use crate::protection::{Cipher, Protection};
-use crate::pulse::{Pulse, Stopwatch};
 use crate::starvation::{LATE, RECOVERY};
 use crate::ticks::FULL_PROBE_INTERVAL;
 use crate::tunnel::{Direction, Signal, TunnelConfig, TunnelOutput, Unusable};
@@ -69,7 +69,7 @@ pub const fn port(router_port: u16) -> u16 {
 
 /// What the two security associations of a lane are made of, besides the session key and the names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Esp {
+pub struct EspParams {
     /// Of packets to us.
     pub ours: Announcement,
     /// Of packets to the neighbour.
@@ -78,11 +78,11 @@ pub struct Esp {
 
 /// How to reach one neighbour.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct FastdpLane {
+pub struct FastdpParams {
     /// In clear, or sealed by IPsec.
     pub protection: Protection,
     /// What it is sealed by, once both ends have said. Invariant: a sealed lane carries nothing before, and this never changes.
-    pub esp: Option<Esp>,
+    pub esp: Option<EspParams>,
     /// Where packets go; the port is that of all.
     pub remote_address: SocketAddr,
     /// The address of ours it knows us by, of the same family.
@@ -93,7 +93,7 @@ pub struct FastdpLane {
     pub has_checksums: bool,
 }
 
-impl FastdpLane {
+impl FastdpParams {
     /// Bytes from an overlay IP packet to the underlay one.
     pub const fn overhead_bytes(&self) -> usize {
         let sealing = match self.protection {
@@ -140,7 +140,7 @@ pub enum FastdpEvent {
 
 impl FastdpEvent {
     /// What it has a word for.
-    pub const fn of(signal: Signal, from: SocketAddr) -> Option<Self> {
+    pub const fn from_signal(signal: Signal, from: SocketAddr) -> Option<Self> {
         match signal {
             Signal::Heartbeat { connection_uid } => Some(Self::Heard {
                 from,
@@ -179,7 +179,7 @@ pub struct Fastdp {
     unanswered: u32,
     /// Until when heartbeats may be small, because a full-size one was answered and no frames were sent since.
     small_until: Option<Instant>,
-    stopwatch: Stopwatch,
+    stopwatch: RttTimer,
     outputs: VecDeque<TunnelOutput<FastdpProbe>>,
 }
 
@@ -222,7 +222,7 @@ impl Fastdp {
             is_busy: false,
             unanswered: 0,
             small_until: None,
-            stopwatch: Stopwatch::default(),
+            stopwatch: RttTimer::default(),
             outputs: VecDeque::new(),
             config,
         })
@@ -312,7 +312,7 @@ impl Fastdp {
 
     /// Frames are sent to the peer: whether they get through is asked more often.
     pub fn handle_busy(&mut self, now: Instant) {
-        self.is_busy = !self.is_blind();
+        self.is_busy = !self.lacks_acks();
         self.small_until = None;
         if self.established && self.is_busy && self.unanswered == 0 {
             let soon = now + BUSY_HEARTBEAT;
@@ -348,25 +348,25 @@ impl Fastdp {
     }
 
     /// Somebody wants to know whether it works now: a heartbeat leaves out of turn.
-    pub fn test(&mut self, now: Instant) {
+    pub fn probe_now(&mut self, now: Instant) {
         if self.heartbeat_at.is_some() {
             self.probe(now);
         }
     }
 
     /// What is known of the far end's life.
-    pub fn pulse(&self) -> Pulse {
-        self.stopwatch.pulse
+    pub fn liveness(&self) -> TunnelLiveness {
+        self.stopwatch.liveness
     }
 
     /// Length of an IP packet with a frame of full size, bytes.
     pub fn packet_bytes(&self) -> usize {
-        let lane = self.lane();
-        lane.mtu_bytes + lane.overhead_bytes()
+        let params = self.params();
+        params.mtu_bytes + params.overhead_bytes()
     }
 
     /// Whether the far end does not say, after the first time, that it hears us.
-    pub fn is_blind(&self) -> bool {
+    pub fn lacks_acks(&self) -> bool {
         !self.config.capabilities.contains(Capability::Fastdp)
     }
 
@@ -377,7 +377,7 @@ impl Fastdp {
             self.outputs.push_back(TunnelOutput::OnHold);
         }
         if self.heartbeat_at.is_some_and(|at| at <= now) {
-            if !self.is_blind() && self.unanswered >= UNANSWERED_MAX {
+            if !self.lacks_acks() && self.unanswered >= UNANSWERED_MAX {
                 self.say_lost();
             }
             self.send_heartbeat(now);
@@ -397,19 +397,19 @@ impl Fastdp {
     }
 
     /// What the data plane needs to know.
-    pub fn lane(&self) -> FastdpLane {
+    pub fn params(&self) -> FastdpParams {
         let local_ip = self.config.local_ip.map(|ip| ip.to_canonical());
         let key = self.config.protection.key().cloned();
         let both = self.ours.zip(self.theirs);
-        FastdpLane {
+        FastdpParams {
             protection: key.map_or(Protection::Clear, |key| {
                 Protection::Sealed(key, Cipher::AesGcm)
             }),
-            esp: both.map(|(ours, theirs)| Esp { ours, theirs }),
+            esp: both.map(|(ours, theirs)| EspParams { ours, theirs }),
             remote_address: SocketAddr::new(self.remote, port(self.config.local.port)),
             local_ip: local_ip.filter(|ip| ip.is_ipv4() == self.remote.is_ipv4()),
             mtu_bytes: self.config.local.mtu_bytes,
-            has_checksums: !self.is_blind(),
+            has_checksums: !self.lacks_acks(),
         }
     }
 
@@ -419,7 +419,7 @@ impl Fastdp {
     }
 
     fn handle_answer(&mut self, now: Instant) {
-        let quiet = self.config.quiet.filter(|_| !self.is_blind());
+        let quiet = self.config.quiet.filter(|_| !self.lacks_acks());
         // Answers come in order, and do not say which heartbeat they are for.
         if !self.stopwatch.handle_small_answer(now) {
             self.stopwatch.handle_answer(self.packet_bytes(), now);
@@ -460,8 +460,8 @@ impl Fastdp {
             self.remote = from;
             self.outputs.push_back(TunnelOutput::Changed);
         }
-        self.stopwatch.pulse.heard_at = Some(now);
-        if !self.heard || !self.is_blind() {
+        self.stopwatch.liveness.heard_at = Some(now);
+        if !self.heard || !self.lacks_acks() {
             self.heard = true;
             let body = Vec::new();
             self.outputs.push_back(TunnelOutput::Control {
@@ -473,14 +473,14 @@ impl Fastdp {
         if self.hold_at.replace(now + HEARTBEAT_TIMEOUT).is_none() {
             self.outputs.push_back(TunnelOutput::Released);
         }
-        if self.is_blind() {
+        if self.lacks_acks() {
             self.outputs.push_back(TunnelOutput::Heard);
         }
     }
 
     /// Says that it works, if that is news: frames have to get through both ways.
     fn say_established(&mut self) {
-        let is_answered = self.is_blind() || self.unanswered < UNANSWERED_MAX;
+        let is_answered = self.lacks_acks() || self.unanswered < UNANSWERED_MAX;
         let works = self.heard && self.was_acknowledged && is_answered;
         if works && !self.established {
             self.established = true;
@@ -503,7 +503,7 @@ impl Fastdp {
             wait
         } else if !self.established {
             RETRY_HEARTBEAT
-        } else if self.is_blind() {
+        } else if self.lacks_acks() {
             SLOW_HEARTBEAT
         } else {
             ANSWER_WAIT
@@ -522,7 +522,7 @@ impl Fastdp {
     }
 
     fn probe(&mut self, now: Instant) {
-        if !self.is_blind() {
+        if !self.lacks_acks() {
             self.stopwatch.handle_test(self.packet_bytes(), now);
         }
         self.send_probe(self.config.local.mtu_bytes);
@@ -540,7 +540,7 @@ impl Fastdp {
 mod tests {
     use super::*;
     use crate::capabilities::Capabilities;
-    use crate::tunnel::Local;
+    use crate::tunnel::LocalConfig;
 
     const UID: u64 = 7;
 
@@ -559,11 +559,11 @@ mod tests {
             uid: UID,
             protection: Protection::Clear,
             ipsec_as: None,
-            terms: None,
+            paths: None,
             punched: None,
             tcp_seed: None,
             quiet: None,
-            local: Local {
+            local: LocalConfig {
                 port: 6783,
                 mtu_bytes: 1376,
             },
@@ -678,7 +678,7 @@ mod tests {
         talk.is_busy = true;
         talk.run_for(Duration::from_secs(600));
         assert_eq!(talk.said, [TunnelOutput::Established]);
-        assert!(talk.near.is_blind());
+        assert!(talk.near.lacks_acks());
     }
 
     #[test]
@@ -696,7 +696,7 @@ mod tests {
         near.handle_control(1, &[1; 63], now);
         near.handle_control(1, &[0; 64], now);
         near.handle_control(TAG_HEARD, &[], now);
-        assert_eq!((near.poll_output(), near.lane().esp), (None, None));
+        assert_eq!((near.poll_output(), near.params().esp), (None, None));
 
         let theirs = Announcement {
             nonce: [9; 32],
@@ -705,8 +705,8 @@ mod tests {
         near.handle_control(1, &theirs.encode(), now);
         assert_eq!(near.poll_output(), Some(TunnelOutput::Changed));
         assert!(matches!(near.poll_output(), Some(TunnelOutput::Probe(_))));
-        let lane = near.lane();
-        assert_eq!(lane.esp, Some(Esp { ours, theirs }));
+        let params = near.params();
+        assert_eq!(params.esp, Some(EspParams { ours, theirs }));
         assert_eq!(near.packet_bytes(), 1460);
 
         near.handle_control(1, &body, now);
@@ -718,7 +718,7 @@ mod tests {
             },
             now,
         );
-        assert_eq!((near.poll_output(), near.lane()), (None, lane));
+        assert_eq!((near.poll_output(), near.params()), (None, params));
     }
 
     #[test]

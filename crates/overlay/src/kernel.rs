@@ -8,7 +8,7 @@ use std::net::IpAddr;
 
 use wire::PeerName;
 
-use crate::kind::{Kind, Lane};
+use crate::kind::{Kind, TunnelParams};
 use crate::table::{ForwardingTable, Neighbour};
 
 /// Copies of one flood that the programs make; of larger ones the threads make all.
@@ -16,7 +16,7 @@ pub const COPIES_MAX: usize = 1024;
 
 /// A next hop that VXLAN reaches.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Vxlan {
+pub struct VxlanEndpoint {
     /// Where packets go.
     pub to: IpAddr,
     /// The address of ours that they are expected from.
@@ -27,27 +27,27 @@ pub struct Vxlan {
 
 /// How frames for a peer leave.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Way {
+pub enum KernelNextHop {
     /// They do not: there is no route, or no tunnel that works.
-    Closed,
+    Unreachable,
     /// The threads send them.
-    Threads,
+    Userspace,
     /// The kernel does.
-    Kernel(Vxlan),
+    Kernel(VxlanEndpoint),
 }
 
 /// A peer, as the programs know it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Known {
+pub struct KernelPeer {
     /// By which it is named in packets (docs/protocol/mesh.md 9).
     pub short_id: Option<u16>,
     /// How it is reached.
-    pub way: Way,
+    pub next_hop: KernelNextHop,
 }
 
 /// What the threads do about a flood after the kernel has done its part.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Rest {
+pub enum FloodRemainder {
     /// Nothing.
     Nothing,
     /// They send copies to the neighbours that they carry.
@@ -60,9 +60,9 @@ pub enum Rest {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Flood {
     /// Those that the kernel makes: short id of the neighbour, and where to.
-    pub copies: Vec<(u16, Vxlan)>,
+    pub copies: Vec<(u16, VxlanEndpoint)>,
     /// The others.
-    pub rest: Rest,
+    pub remainder: FloodRemainder,
 }
 
 /// What the programs forward by.
@@ -71,7 +71,7 @@ pub struct KernelTable {
     /// Our own name.
     pub us: PeerName,
     /// All peers, ourselves included.
-    pub peers: BTreeMap<PeerName, Known>,
+    pub peers: BTreeMap<PeerName, KernelPeer>,
     /// Who has each short id.
     pub short_ids: BTreeMap<u16, PeerName>,
     /// By origin, if anybody gets a copy.
@@ -90,17 +90,31 @@ impl KernelTable {
         let inside = |neighbour: &Neighbour| inside(&short_ids, table.us, neighbour);
         let way_by = |hop: &PeerName| {
             let neighbour = table.neighbours.get(hop);
-            neighbour.map_or(Way::Closed, |neighbour| way(neighbour, inside(neighbour)))
+            neighbour.map_or(KernelNextHop::Unreachable, |neighbour| {
+                next_hop_to(neighbour, inside(neighbour))
+            })
         };
         let all = routes.peers.iter().chain(table.neighbours.keys());
         let all = all.chain(short_ids.keys()).chain([&table.us]);
         let known = |peer: &PeerName| {
             let short_id = short_ids.get(peer).copied();
-            let way = match routes.unicast.get(peer).map_or(Way::Closed, way_by) {
-                Way::Kernel(_) if short_id.is_none() => Way::Threads,
-                way @ (Way::Closed | Way::Threads | Way::Kernel(_)) => way,
+            let way = match routes
+                .unicast
+                .get(peer)
+                .map_or(KernelNextHop::Unreachable, way_by)
+            {
+                KernelNextHop::Kernel(_) if short_id.is_none() => KernelNextHop::Userspace,
+                way @ (KernelNextHop::Unreachable
+                | KernelNextHop::Userspace
+                | KernelNextHop::Kernel(_)) => way,
             };
-            (*peer, Known { short_id, way })
+            (
+                *peer,
+                KernelPeer {
+                    short_id,
+                    next_hop: way,
+                },
+            )
         };
         let peers = all.map(known).collect();
         let floods = routes.broadcast.iter().map(|(origin, hops)| {
@@ -110,11 +124,11 @@ impl KernelTable {
         // Of several neighbours behind one NAT address, the last wins. It must be the one that sends VXLAN.
         let mut neighbours = Vec::from_iter(&table.neighbours);
         neighbours.sort_by_key(|(_, neighbour)| neighbour.chosen == Some(Kind::Fastdp));
-        let lanes = neighbours.into_iter().flat_map(|(peer, neighbour)| {
+        let tunnels = neighbours.into_iter().flat_map(|(peer, neighbour)| {
             let outside = neighbour
-                .lanes
+                .tunnels
                 .fastdp()
-                .map(|lane| lane.remote_address.ip());
+                .map(|params| params.remote_address.ip());
             let addresses = outside
                 .into_iter()
                 .chain(inside(neighbour).map(|way| way.to));
@@ -126,24 +140,26 @@ impl KernelTable {
             short_ids: routes.short_ids.clone(),
             floods: floods.collect(),
             parents: routes.parents.clone(),
-            neighbours: lanes.collect(),
+            neighbours: tunnels.collect(),
         }
     }
 }
 
 /// How a neighbour itself is reached.
-fn way(neighbour: &Neighbour, inside: Option<Vxlan>) -> Way {
-    match neighbour.carrier().map(|lane| &**lane) {
-        None => Way::Closed,
-        Some(Lane::Fastdp(lane)) => Way::Kernel(Vxlan {
-            to: lane.remote_address.ip(),
-            from: lane.local_ip,
-            has_checksums: lane.has_checksums,
+fn next_hop_to(neighbour: &Neighbour, inside: Option<VxlanEndpoint>) -> KernelNextHop {
+    match neighbour.active_tunnel().map(|params| &**params) {
+        None => KernelNextHop::Unreachable,
+        Some(TunnelParams::Fastdp(params)) => KernelNextHop::Kernel(VxlanEndpoint {
+            to: params.remote_address.ip(),
+            from: params.local_ip,
+            has_checksums: params.has_checksums,
         }),
-        Some(Lane::Wireguard(lane)) if lane.is_for_programs => {
-            inside.map_or(Way::Threads, Way::Kernel)
+        Some(TunnelParams::Wireguard(params)) if params.uses_ebpf => {
+            inside.map_or(KernelNextHop::Userspace, KernelNextHop::Kernel)
         }
-        Some(Lane::Sleeve(_) | Lane::Wireguard(_) | Lane::Tcp(_)) => Way::Threads,
+        Some(TunnelParams::Sleeve(_) | TunnelParams::Wireguard(_) | TunnelParams::Tcp(_)) => {
+            KernelNextHop::Userspace
+        }
     }
 }
 
@@ -152,10 +168,10 @@ fn inside(
     short_ids: &BTreeMap<PeerName, u16>,
     us: PeerName,
     neighbour: &Neighbour,
-) -> Option<Vxlan> {
-    let pairing = neighbour.lanes.wireguard()?.pairing;
+) -> Option<VxlanEndpoint> {
+    let pairing = neighbour.tunnels.wireguard()?.pairing;
     let address = |peer| Some(pairing.range.address(*short_ids.get(peer)?).into());
-    let way = Vxlan {
+    let way = VxlanEndpoint {
         to: address(&neighbour.remote)?,
         from: Some(address(&us)?),
         has_checksums: true,
@@ -163,21 +179,29 @@ fn inside(
     pairing.is_kernel.then_some(way)
 }
 
-fn flood<'i>(is_numbered: bool, hops: impl Iterator<Item = (Option<&'i u16>, Way)>) -> Flood {
+fn flood<'i>(
+    is_numbered: bool,
+    hops: impl Iterator<Item = (Option<&'i u16>, KernelNextHop)>,
+) -> Flood {
     let mut copies = Vec::new();
-    let mut rest = Rest::Nothing;
+    let mut rest = FloodRemainder::Nothing;
     for (short_id, way) in hops {
         match (way, short_id) {
-            (Way::Closed, _) => {}
-            (Way::Kernel(vxlan), Some(&short_id)) => copies.push((short_id, vxlan)),
-            (Way::Kernel(_), None) | (Way::Threads, _) => rest = Rest::Some,
+            (KernelNextHop::Unreachable, _) => {}
+            (KernelNextHop::Kernel(vxlan), Some(&short_id)) => copies.push((short_id, vxlan)),
+            (KernelNextHop::Kernel(_), None) | (KernelNextHop::Userspace, _) => {
+                rest = FloodRemainder::Some
+            }
         }
     }
     if !copies.is_empty() && (!is_numbered || copies.len() > COPIES_MAX) {
         copies.clear();
-        rest = Rest::All;
+        rest = FloodRemainder::All;
     }
-    Flood { copies, rest }
+    Flood {
+        copies,
+        remainder: rest,
+    }
 }
 
 #[cfg(test)]
@@ -188,11 +212,11 @@ mod tests {
 
     use super::*;
     use crate::capabilities::Capabilities;
-    use crate::fastdp::FastdpLane;
+    use crate::fastdp::FastdpParams;
     use crate::protection::Protection;
     use crate::routes::Routes;
     use crate::sleeve::Sleeve;
-    use crate::tunnel::{Local, TunnelConfig};
+    use crate::tunnel::{LocalConfig, TunnelConfig};
 
     fn peer(n: u64) -> PeerName {
         PeerName::from_u64(n)
@@ -211,17 +235,17 @@ mod tests {
             uid: n,
             protection: Protection::Clear,
             ipsec_as: None,
-            terms: None,
+            paths: None,
             punched: None,
             tcp_seed: None,
             quiet: None,
-            local: Local {
+            local: LocalConfig {
                 port: 6783,
                 mtu_bytes: 1376,
             },
             capabilities: Capabilities::default(),
         };
-        let fastdp = Lane::Fastdp(FastdpLane {
+        let fastdp = TunnelParams::Fastdp(FastdpParams {
             esp: None,
             protection: Protection::Clear,
             remote_address: (ip(n), 6784).into(),
@@ -229,12 +253,12 @@ mod tests {
             mtu_bytes: 1376,
             has_checksums: true,
         });
-        let sleeve = Lane::Sleeve(Sleeve::new(config).lane());
+        let sleeve = TunnelParams::Sleeve(Sleeve::new(config).params());
         let neighbour = Neighbour {
             link: LinkId::outbound(n),
             serial: n,
             remote: peer(n),
-            lanes: [fastdp, sleeve].into_iter().collect(),
+            tunnels: [fastdp, sleeve].into_iter().collect(),
             chosen: Some(chosen),
         };
         (peer(n), Arc::new(neighbour))
@@ -258,8 +282,8 @@ mod tests {
         }
     }
 
-    const fn vxlan(to: IpAddr) -> Vxlan {
-        Vxlan {
+    const fn vxlan(to: IpAddr) -> VxlanEndpoint {
+        VxlanEndpoint {
             to,
             from: None,
             has_checksums: true,
@@ -269,14 +293,14 @@ mod tests {
     #[test]
     fn the_kernel_serves_whom_it_can_name_and_the_threads_the_others() {
         let kernel = KernelTable::new(&table());
-        let ways: Vec<Way> = kernel.peers.values().map(|known| known.way).collect();
-        let by_kernel = Way::Kernel(vxlan(ip(2)));
+        let ways: Vec<KernelNextHop> = kernel.peers.values().map(|known| known.next_hop).collect();
+        let by_kernel = KernelNextHop::Kernel(vxlan(ip(2)));
         let expected = [
-            Way::Closed,
+            KernelNextHop::Unreachable,
             by_kernel,
-            Way::Threads,
-            Way::Threads,
-            Way::Threads,
+            KernelNextHop::Userspace,
+            KernelNextHop::Userspace,
+            KernelNextHop::Userspace,
         ];
         assert_eq!(ways, expected);
         assert_eq!(
@@ -289,7 +313,7 @@ mod tests {
     fn an_address_that_two_neighbours_share_belongs_to_the_one_on_the_fast_datapath() {
         let mut table = table();
         let behind_same_nat = Neighbour {
-            lanes: table.neighbours[&peer(2)].lanes.clone(),
+            tunnels: table.neighbours[&peer(2)].tunnels.clone(),
             ..(*table.neighbours[&peer(3)]).clone()
         };
         table.neighbours.insert(peer(3), Arc::new(behind_same_nat));
@@ -305,12 +329,15 @@ mod tests {
         let kernel = KernelTable::new(&table);
         let ours = Flood {
             copies: vec![(2, vxlan(ip(2)))],
-            rest: Rest::Some,
+            remainder: FloodRemainder::Some,
         };
         assert_eq!(kernel.floods[&peer(1)], ours);
         // Its origin has no short id, so no packet can name it.
         let theirs = &kernel.floods[&peer(5)];
-        assert_eq!((theirs.copies.len(), theirs.rest), (0, Rest::All));
+        assert_eq!(
+            (theirs.copies.len(), theirs.remainder),
+            (0, FloodRemainder::All)
+        );
 
         let routes = Arc::make_mut(&mut table.routes);
         for n in 10..10 + COPIES_MAX as u64 {
@@ -319,6 +346,9 @@ mod tests {
             routes.broadcast.entry(peer(1)).or_default().push(peer(n));
         }
         let many = &KernelTable::new(&table).floods[&peer(1)];
-        assert_eq!((many.copies.len(), many.rest), (0, Rest::All));
+        assert_eq!(
+            (many.copies.len(), many.remainder),
+            (0, FloodRemainder::All)
+        );
     }
 }

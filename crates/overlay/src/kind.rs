@@ -8,13 +8,13 @@ use std::sync::Arc;
 use wire::LinkId;
 use wire::sleeve::UNDERLAY_IPV4_BYTES;
 
-use crate::fastdp::{self, FastdpEvent, FastdpLane, FastdpProbe};
+use crate::fastdp::{self, FastdpEvent, FastdpParams, FastdpProbe};
 use crate::protection::{Cipher, Protection};
-use crate::sleeve::lane::{SleeveEvent, SleeveLane, SleeveProbe};
+use crate::sleeve::params::{SleeveEvent, SleeveParams, SleeveProbe};
 use crate::sleeve::pmtu;
 use crate::tcp::TcpEvent;
 use crate::tunnel::Signal;
-use crate::wireguard::{self, WireguardLane};
+use crate::wireguard::{self, WireguardParams};
 
 /// Kinds of tunnel, by the names announced in the handshake. The order is that of preference; new
 /// ones come before `fastdp` (docs/protocol/fastdp.md 1.1).
@@ -57,7 +57,7 @@ impl Kind {
 
     /// Whether its tunnels find the path's MTU by themselves. The others
     /// take what they are given.
-    pub const fn searches_path(self) -> bool {
+    pub const fn discovers_mtu(self) -> bool {
         match self {
             Self::Fastdp | Self::Tcp => false,
             Self::Wireguard | Self::Sleeve => true,
@@ -67,18 +67,18 @@ impl Kind {
 
 /// What the data plane needs to know to reach a neighbour by one kind of tunnel.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Lane {
+pub enum TunnelParams {
     /// Of sleeve.
-    Sleeve(SleeveLane),
+    Sleeve(SleeveParams),
     /// Of the fast datapath.
-    Fastdp(FastdpLane),
+    Fastdp(FastdpParams),
     /// Of WireGuard.
-    Wireguard(WireguardLane),
+    Wireguard(WireguardParams),
     /// Of the TCP tunnel.
-    Tcp(SleeveLane),
+    Tcp(SleeveParams),
 }
 
-impl Lane {
+impl TunnelParams {
     /// Its kind.
     pub const fn kind(&self) -> Kind {
         match self {
@@ -92,40 +92,42 @@ impl Lane {
     /// Where its datagrams go, once known.
     pub const fn remote_address(&self) -> Option<SocketAddr> {
         match self {
-            Self::Sleeve(lane)
-            | Self::Tcp(lane)
-            | Self::Wireguard(WireguardLane { path: lane, .. }) => lane.remote_address,
-            Self::Fastdp(lane) => Some(lane.remote_address),
+            Self::Sleeve(params)
+            | Self::Tcp(params)
+            | Self::Wireguard(WireguardParams { path: params, .. }) => params.remote_address,
+            Self::Fastdp(params) => Some(params.remote_address),
         }
     }
 
     /// Largest overlay IP packet, bytes (frame length minus 14).
     pub const fn mtu_bytes(&self) -> usize {
         match self {
-            Self::Sleeve(lane)
-            | Self::Tcp(lane)
-            | Self::Wireguard(WireguardLane { path: lane, .. }) => lane.mtu_bytes,
-            Self::Fastdp(lane) => lane.mtu_bytes,
+            Self::Sleeve(params)
+            | Self::Tcp(params)
+            | Self::Wireguard(WireguardParams { path: params, .. }) => params.mtu_bytes,
+            Self::Fastdp(params) => params.mtu_bytes,
         }
     }
 
     /// Largest UDP payload of a datagram that must not be fragmented, bytes.
     pub const fn max_payload_bytes(&self) -> usize {
         match self {
-            Self::Sleeve(lane)
-            | Self::Tcp(lane)
-            | Self::Wireguard(WireguardLane { path: lane, .. }) => lane.max_payload_bytes,
-            Self::Fastdp(lane) => lane.mtu_bytes + lane.overhead_bytes() - UNDERLAY_IPV4_BYTES,
+            Self::Sleeve(params)
+            | Self::Tcp(params)
+            | Self::Wireguard(WireguardParams { path: params, .. }) => params.max_payload_bytes,
+            Self::Fastdp(params) => {
+                params.mtu_bytes + params.overhead_bytes() - UNDERLAY_IPV4_BYTES
+            }
         }
     }
 
     /// Bytes from an overlay IP packet to the underlay one that takes it to this address.
     pub fn overhead_bytes(&self, remote: IpAddr) -> usize {
         match self {
-            Self::Sleeve(lane) | Self::Tcp(lane) => {
-                pmtu::overhead_bytes(remote, lane.protection.cipher().is_some())
+            Self::Sleeve(params) | Self::Tcp(params) => {
+                pmtu::overhead_bytes(remote, params.protection.cipher().is_some())
             }
-            Self::Fastdp(lane) => lane.overhead_bytes(),
+            Self::Fastdp(params) => params.overhead_bytes(),
             Self::Wireguard(_) => wireguard::overhead_bytes(remote),
         }
     }
@@ -133,10 +135,10 @@ impl Lane {
     /// How its datagrams are sealed.
     pub const fn protection(&self) -> &Protection {
         match self {
-            Self::Sleeve(lane)
-            | Self::Tcp(lane)
-            | Self::Wireguard(WireguardLane { path: lane, .. }) => &lane.protection,
-            Self::Fastdp(lane) => &lane.protection,
+            Self::Sleeve(params)
+            | Self::Tcp(params)
+            | Self::Wireguard(WireguardParams { path: params, .. }) => &params.protection,
+            Self::Fastdp(params) => &params.protection,
         }
     }
 
@@ -151,16 +153,16 @@ impl Lane {
     }
 
     /// Whether datagrams are sealed.
-    pub const fn is_sealed(&self) -> bool {
+    pub const fn is_encrypted(&self) -> bool {
         self.protection().cipher().is_some()
     }
 
     /// Whether datagrams that the network fragments were seen to arrive.
     pub const fn may_be_fragmented(&self) -> bool {
         match self {
-            Self::Sleeve(lane)
-            | Self::Tcp(lane)
-            | Self::Wireguard(WireguardLane { path: lane, .. }) => lane.stack_frag,
+            Self::Sleeve(params)
+            | Self::Tcp(params)
+            | Self::Wireguard(WireguardParams { path: params, .. }) => params.stack_frag,
             Self::Fastdp(_) => false,
         }
     }
@@ -168,25 +170,25 @@ impl Lane {
     /// Whether datagrams may leave in batches.
     pub const fn takes_batches(&self) -> bool {
         match self {
-            Self::Sleeve(lane)
-            | Self::Tcp(lane)
-            | Self::Wireguard(WireguardLane { path: lane, .. }) => lane.batches,
+            Self::Sleeve(params)
+            | Self::Tcp(params)
+            | Self::Wireguard(WireguardParams { path: params, .. }) => params.batches,
             Self::Fastdp(_) => true,
         }
     }
 
     /// The lane if it is that of the TCP tunnel.
-    pub const fn tcp(&self) -> Option<&SleeveLane> {
+    pub const fn tcp(&self) -> Option<&SleeveParams> {
         match self {
-            Self::Tcp(lane) => Some(lane),
+            Self::Tcp(params) => Some(params),
             Self::Sleeve(_) | Self::Fastdp(_) | Self::Wireguard(_) => None,
         }
     }
 
     /// The lane if it is one of sleeve.
-    pub const fn sleeve(&self) -> Option<&SleeveLane> {
+    pub const fn sleeve(&self) -> Option<&SleeveParams> {
         match self {
-            Self::Sleeve(lane) => Some(lane),
+            Self::Sleeve(params) => Some(params),
             Self::Fastdp(_) | Self::Wireguard(_) | Self::Tcp(_) => None,
         }
     }
@@ -194,18 +196,18 @@ impl Lane {
 
 /// The lanes to one neighbour, at most one per kind. Snapshots share what did not change.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Lanes([Option<Arc<Lane>>; Kind::Tcp as usize + 1]);
+pub struct NeighbourTunnels([Option<Arc<TunnelParams>>; Kind::Tcp as usize + 1]);
 
-impl Lanes {
+impl NeighbourTunnels {
     /// The lane of a kind.
-    pub fn get(&self, kind: Kind) -> Option<&Arc<Lane>> {
+    pub fn get(&self, kind: Kind) -> Option<&Arc<TunnelParams>> {
         self.0[kind as usize].as_ref()
     }
 
     /// Sets the lane of its kind.
-    pub fn insert(&mut self, lane: Lane) {
-        let slot = &mut self.0[lane.kind() as usize];
-        *slot = Some(Arc::new(lane));
+    pub fn insert(&mut self, params: TunnelParams) {
+        let slot = &mut self.0[params.kind() as usize];
+        *slot = Some(Arc::new(params));
     }
 
     /// Takes the lane of a kind away.
@@ -214,36 +216,36 @@ impl Lanes {
     }
 
     /// All lanes there are, in the order of their kinds.
-    pub fn iter(&self) -> impl Iterator<Item = &Arc<Lane>> {
+    pub fn iter(&self) -> impl Iterator<Item = &Arc<TunnelParams>> {
         self.0.iter().flatten()
     }
 
     /// The lane of the fast datapath.
-    pub fn fastdp(&self) -> Option<&FastdpLane> {
+    pub fn fastdp(&self) -> Option<&FastdpParams> {
         match &**self.get(Kind::Fastdp)? {
-            Lane::Fastdp(lane) => Some(lane),
-            Lane::Sleeve(_) | Lane::Wireguard(_) | Lane::Tcp(_) => None,
+            TunnelParams::Fastdp(params) => Some(params),
+            TunnelParams::Sleeve(_) | TunnelParams::Wireguard(_) | TunnelParams::Tcp(_) => None,
         }
     }
 
     /// The lane of WireGuard.
-    pub fn wireguard(&self) -> Option<&WireguardLane> {
+    pub fn wireguard(&self) -> Option<&WireguardParams> {
         match &**self.get(Kind::Wireguard)? {
-            Lane::Wireguard(lane) => Some(lane),
-            Lane::Sleeve(_) | Lane::Fastdp(_) | Lane::Tcp(_) => None,
+            TunnelParams::Wireguard(params) => Some(params),
+            TunnelParams::Sleeve(_) | TunnelParams::Fastdp(_) | TunnelParams::Tcp(_) => None,
         }
     }
 
     /// The lane of sleeve.
-    pub fn sleeve(&self) -> Option<&SleeveLane> {
+    pub fn sleeve(&self) -> Option<&SleeveParams> {
         self.get(Kind::Sleeve)?.sleeve()
     }
 }
 
-impl FromIterator<Lane> for Lanes {
-    fn from_iter<I: IntoIterator<Item = Lane>>(lanes: I) -> Self {
+impl FromIterator<TunnelParams> for NeighbourTunnels {
+    fn from_iter<I: IntoIterator<Item = TunnelParams>>(tunnels: I) -> Self {
         let mut all = Self::default();
-        lanes.into_iter().for_each(|lane| all.insert(lane));
+        tunnels.into_iter().for_each(|params| all.insert(params));
         all
     }
 }
@@ -255,12 +257,12 @@ pub struct Probe {
     /// Over whose lane.
     pub link: LinkId,
     /// What to send, and so over which lane.
-    pub probe: LaneProbe,
+    pub probe: ProbeKind,
 }
 
 /// What is sent, by kind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum LaneProbe {
+pub enum ProbeKind {
     /// Of sleeve.
     Sleeve(SleeveProbe),
     /// Of the fast datapath.
@@ -271,7 +273,7 @@ pub enum LaneProbe {
     Tcp(SleeveProbe),
 }
 
-impl LaneProbe {
+impl ProbeKind {
     /// The kind of its lane.
     pub const fn kind(self) -> Kind {
         match self {
@@ -288,19 +290,19 @@ impl LaneProbe {
     }
 
     /// What the far end's data plane reports when it arrives from this address.
-    pub const fn heard(self, from: SocketAddr) -> LaneEvent {
+    pub const fn arrival_event(self, from: SocketAddr) -> TunnelEventKind {
         match self {
-            Self::Sleeve(probe) => LaneEvent::Sleeve(SleeveEvent::Special {
+            Self::Sleeve(probe) => TunnelEventKind::Sleeve(SleeveEvent::Special {
                 from,
                 kind: probe.arrives_as(),
             }),
-            Self::Wireguard(probe) => LaneEvent::Wireguard(SleeveEvent::Special {
+            Self::Wireguard(probe) => TunnelEventKind::Wireguard(SleeveEvent::Special {
                 from,
                 kind: probe.arrives_as(),
             }),
-            Self::Tcp(probe) => LaneEvent::Tcp(TcpEvent::Probe(probe.frame_bytes())),
+            Self::Tcp(probe) => TunnelEventKind::Tcp(TcpEvent::Probe(probe.frame_bytes())),
             Self::Fastdp(FastdpProbe { connection_uid, .. }) => {
-                LaneEvent::Fastdp(FastdpEvent::Heard {
+                TunnelEventKind::Fastdp(FastdpEvent::Heard {
                     from,
                     connection_uid,
                 })
@@ -359,12 +361,12 @@ pub struct TunnelEvent {
     /// Whose lane.
     pub link: LinkId,
     /// What happened, and so on which lane.
-    pub event: LaneEvent,
+    pub event: TunnelEventKind,
 }
 
 /// What happened, by kind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum LaneEvent {
+pub enum TunnelEventKind {
     /// Of sleeve.
     Sleeve(SleeveEvent),
     /// Of the fast datapath.
@@ -375,17 +377,17 @@ pub enum LaneEvent {
     Tcp(TcpEvent),
 }
 
-impl LaneEvent {
+impl TunnelEventKind {
     /// What a lane of this kind reports of a signal; `None` if it has no word for it. What arrives
     /// comes from this address.
-    pub const fn of(kind: Kind, signal: Signal, from: SocketAddr) -> Option<Self> {
+    pub const fn from_signal(kind: Kind, signal: Signal, from: SocketAddr) -> Option<Self> {
         match kind {
-            Kind::Fastdp => match FastdpEvent::of(signal, from) {
+            Kind::Fastdp => match FastdpEvent::from_signal(signal, from) {
                 Some(event) => Some(Self::Fastdp(event)),
                 None => None,
             },
-            Kind::Wireguard => Some(Self::Wireguard(SleeveEvent::of(signal, from))),
-            Kind::Sleeve => Some(Self::Sleeve(SleeveEvent::of(signal, from))),
+            Kind::Wireguard => Some(Self::Wireguard(SleeveEvent::from_signal(signal, from))),
+            Kind::Sleeve => Some(Self::Sleeve(SleeveEvent::from_signal(signal, from))),
             Kind::Tcp => None,
         }
     }
@@ -419,21 +421,21 @@ impl LaneEvent {
 impl SleeveProbe {
     /// The probe for the lane of this link.
     pub const fn on(self, link: LinkId) -> Probe {
-        LaneProbe::Sleeve(self).on(link)
+        ProbeKind::Sleeve(self).on(link)
     }
 }
 
 impl SleeveEvent {
     /// The event of the lane of this link.
     pub const fn on(self, link: LinkId) -> TunnelEvent {
-        LaneEvent::Sleeve(self).on(link)
+        TunnelEventKind::Sleeve(self).on(link)
     }
 }
 
 impl FastdpEvent {
     /// The event of the lane of this link.
     pub const fn on(self, link: LinkId) -> TunnelEvent {
-        LaneEvent::Fastdp(self).on(link)
+        TunnelEventKind::Fastdp(self).on(link)
     }
 }
 
@@ -450,9 +452,9 @@ mod tests {
 
     #[test]
     fn each_lane_is_found_by_its_kind() {
-        let lanes = Kind::ALL.iter().enumerate();
-        assert!(lanes.into_iter().all(|(n, kind)| *kind as usize == n));
-        let fastdp = Lane::Fastdp(FastdpLane {
+        let tunnels = Kind::ALL.iter().enumerate();
+        assert!(tunnels.into_iter().all(|(n, kind)| *kind as usize == n));
+        let fastdp = TunnelParams::Fastdp(FastdpParams {
             esp: None,
             protection: Protection::Clear,
             remote_address: "192.0.2.2:6784".parse().unwrap(),
@@ -460,10 +462,13 @@ mod tests {
             mtu_bytes: 1376,
             has_checksums: false,
         });
-        let lanes = Lanes::from_iter([fastdp.clone()]);
-        assert_eq!(lanes.get(Kind::Fastdp).map(|lane| &**lane), Some(&fastdp));
-        assert_eq!(lanes.get(Kind::Sleeve), None);
-        assert!(lanes.sleeve().is_none());
+        let tunnels = NeighbourTunnels::from_iter([fastdp.clone()]);
+        assert_eq!(
+            tunnels.get(Kind::Fastdp).map(|params| &**params),
+            Some(&fastdp)
+        );
+        assert_eq!(tunnels.get(Kind::Sleeve), None);
+        assert!(tunnels.sleeve().is_none());
     }
 
     #[test]
@@ -474,18 +479,21 @@ mod tests {
             path_mtu_bytes: 1400,
         };
         for kind in [Kind::Fastdp, Kind::Sleeve, Kind::Wireguard] {
-            let event = LaneEvent::of(kind, heard, from).unwrap();
+            let event = TunnelEventKind::from_signal(kind, heard, from).unwrap();
             assert_eq!(event.kind(), kind);
         }
-        let probe = LaneProbe::Fastdp(FastdpProbe {
+        let probe = ProbeKind::Fastdp(FastdpProbe {
             connection_uid: 7,
             mtu_bytes: 1376,
         });
         assert_eq!(
-            LaneEvent::of(Kind::Fastdp, heard, from),
-            Some(probe.heard(from))
+            TunnelEventKind::from_signal(Kind::Fastdp, heard, from),
+            Some(probe.arrival_event(from))
         );
-        assert!(LaneEvent::of(Kind::Sleeve, too_big, from).is_some());
-        assert_eq!(LaneEvent::of(Kind::Fastdp, too_big, from), None);
+        assert!(TunnelEventKind::from_signal(Kind::Sleeve, too_big, from).is_some());
+        assert_eq!(
+            TunnelEventKind::from_signal(Kind::Fastdp, too_big, from),
+            None
+        );
     }
 }

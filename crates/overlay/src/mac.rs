@@ -1,7 +1,7 @@
 //! Which peer each Ethernet address was last seen at (docs/protocol/sleeve.md 9).
 //!
 //! The table belongs to the data plane: forwarders learn into it at once. The control plane hears of
-//! what was learned in batches ([`Sighting`]) and says what is wrong ([`MacCorrection`]); it never
+//! what was learned in batches ([`MacSighting`]) and says what is wrong ([`MacCorrection`]); it never
 //! hands over a table of its own.
 //!
 //! Time is coarse monotonic milliseconds handed in by the caller. Bounded: when full, the entry that was
@@ -59,7 +59,7 @@ pub enum Learned {
 
 /// An address was seen at a peer for the first time, or after it was at another.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Sighting {
+pub struct MacSighting {
     /// The address.
     pub mac: MacAddr,
     /// Where it is.
@@ -85,7 +85,7 @@ pub struct MacEntry {
 }
 
 #[derive(Clone, Copy)]
-struct Place {
+struct MacRecord {
     peer: PeerName,
     seen_millis: u64,
     /// When it came there from another peer.
@@ -96,7 +96,7 @@ struct Place {
     claimed_millis: Option<u64>,
 }
 
-impl Place {
+impl MacRecord {
     /// Whether an announcement elsewhere tells that it has moved, and is no echo. Who pretends to be it cannot have it
     /// move to and fro with each frame.
     fn heeds_announcement(&self, now_millis: u64) -> bool {
@@ -115,7 +115,7 @@ fn is_within(millis: u64, at_millis: Option<u64>, now_millis: u64) -> bool {
 /// Invariant: `by_age` holds exactly the (time, address) pairs of `places`.
 #[derive(Default)]
 pub struct MacTable {
-    places: HashMap<MacAddr, Place>,
+    records: HashMap<MacAddr, MacRecord>,
     by_age: BTreeSet<(u64, MacAddr)>,
 }
 
@@ -127,35 +127,35 @@ impl MacTable {
 
     /// Number of addresses known.
     pub fn len(&self) -> usize {
-        self.places.len()
+        self.records.len()
     }
 
     /// Whether nothing is known.
     pub fn is_empty(&self) -> bool {
-        self.places.is_empty()
+        self.records.is_empty()
     }
 
     /// Where an address was last seen.
     pub fn lookup(&self, mac: MacAddr) -> Option<PeerName> {
-        self.places.get(&mac).map(|place| place.peer)
+        self.records.get(&mac).map(|record| record.peer)
     }
 
     /// Whether `learn` with these arguments would change nothing; lets callers avoid write access.
     pub fn is_current(&self, mac: MacAddr, peer: PeerName, now_millis: u64) -> bool {
         mac.is_group()
-            || self.places.get(&mac).is_some_and(|place| {
-                place.peer == peer
-                    && place.claimed_millis.is_none()
-                    && now_millis.saturating_sub(place.seen_millis) < REFRESH_MILLIS
+            || self.records.get(&mac).is_some_and(|record| {
+                record.peer == peer
+                    && record.claimed_millis.is_none()
+                    && now_millis.saturating_sub(record.seen_millis) < REFRESH_MILLIS
             })
     }
 
     /// Whether `claim` with these arguments would change anything.
     pub fn is_claim_due(&self, mac: MacAddr, is_announced: bool, now_millis: u64) -> bool {
-        let place = self.places.get(&mac);
-        place.is_some_and(|place| match place.claimed_millis {
-            _ if is_announced && place.heeds_announcement(now_millis) => true,
-            None => now_millis.saturating_sub(place.seen_millis) >= CLAIM_PAUSE_MILLIS,
+        let record = self.records.get(&mac);
+        record.is_some_and(|record| match record.claimed_millis {
+            _ if is_announced && record.heeds_announcement(now_millis) => true,
+            None => now_millis.saturating_sub(record.seen_millis) >= CLAIM_PAUSE_MILLIS,
             Some(since) => now_millis.saturating_sub(since) >= CLAIM_MILLIS,
         })
     }
@@ -172,13 +172,13 @@ impl MacTable {
         if !self.is_claim_due(mac, is_announced, now_millis) {
             return None;
         }
-        let place = self.places.get_mut(&mac)?;
-        let is_news = is_announced && place.heeds_announcement(now_millis);
-        if place.claimed_millis.is_none() && !is_news {
-            place.claimed_millis = Some(now_millis);
+        let record = self.records.get_mut(&mac)?;
+        let is_news = is_announced && record.heeds_announcement(now_millis);
+        if record.claimed_millis.is_none() && !is_news {
+            record.claimed_millis = Some(now_millis);
             return None;
         }
-        place.claimed_millis = Some(now_millis);
+        record.claimed_millis = Some(now_millis);
         match self.learn(mac, us, now_millis) {
             Learned::Moved { from } => Some(from),
             Learned::New | Learned::Known => None,
@@ -196,8 +196,8 @@ impl MacTable {
 
     /// Whether an announcement of an address was recorded just now.
     pub fn is_fresh(&self, mac: MacAddr, now_millis: u64) -> bool {
-        let place = self.places.get(&mac);
-        place.is_some_and(|place| is_within(FRESH_MILLIS, place.announced_millis, now_millis))
+        let record = self.records.get(&mac);
+        record.is_some_and(|record| is_within(FRESH_MILLIS, record.announced_millis, now_millis))
     }
 
     /// As [`Self::learn`], and records the time however short ago the last one is.
@@ -211,8 +211,8 @@ impl MacTable {
         if mac.is_group() {
             return Learned::Known;
         }
-        let (moved_millis, announced_millis) = match self.places.get(&mac) {
-            Some(place) if place.peer == peer => (place.moved_millis, place.announced_millis),
+        let (moved_millis, announced_millis) = match self.records.get(&mac) {
+            Some(record) if record.peer == peer => (record.moved_millis, record.announced_millis),
             Some(_) => (Some(now_millis), None),
             None => (None, None),
         };
@@ -221,14 +221,14 @@ impl MacTable {
         } else {
             announced_millis
         };
-        let place = Place {
+        let record = MacRecord {
             peer,
             seen_millis: now_millis,
             moved_millis,
             announced_millis,
             claimed_millis: None,
         };
-        let learned = match self.places.insert(mac, place) {
+        let learned = match self.records.insert(mac, record) {
             None => Learned::New,
             Some(old) => {
                 self.by_age.remove(&(old.seen_millis, mac));
@@ -240,10 +240,10 @@ impl MacTable {
             }
         };
         self.by_age.insert((now_millis, mac));
-        if self.places.len() > ENTRIES_MAX
+        if self.records.len() > ENTRIES_MAX
             && let Some((_, oldest)) = self.by_age.pop_first()
         {
-            self.places.remove(&oldest);
+            self.records.remove(&oldest);
         }
         learned
     }
@@ -256,7 +256,7 @@ impl MacTable {
                 break;
             }
             self.by_age.pop_first();
-            self.places.remove(&mac);
+            self.records.remove(&mac);
             gone += 1;
         }
         gone
@@ -265,9 +265,10 @@ impl MacTable {
     /// Forgets what is wrong.
     pub fn correct(&mut self, correction: &MacCorrection) {
         let gone = &correction.gone;
-        self.places.retain(|_, place| !gone.contains(&place.peer));
-        let places = &self.places;
-        self.by_age.retain(|(_, mac)| places.contains_key(mac));
+        self.records
+            .retain(|_, record| !gone.contains(&record.peer));
+        let records = &self.records;
+        self.by_age.retain(|(_, mac)| records.contains_key(mac));
     }
 
     /// A copy for reports, ascending by address.

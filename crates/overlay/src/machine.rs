@@ -7,10 +7,10 @@ use std::time::{Duration, Instant};
 use wire::handover::{Reader, Writer};
 
 use crate::fastdp::Fastdp;
-use crate::kind::{Kind, Lane, LaneEvent, LaneProbe};
+use crate::kind::{Kind, ProbeKind, TunnelEventKind, TunnelParams};
+use crate::liveness::TunnelLiveness;
 use crate::offer::EncryptedPath;
 use crate::protection::Protection;
-use crate::pulse::Pulse;
 use crate::sleeve::Sleeve;
 use crate::tcp::Tcp;
 use crate::tunnel::{TunnelConfig, TunnelOutput, Unusable};
@@ -34,7 +34,7 @@ impl Ranking {
     /// Of these kinds, which both ends have and announce in this order.
     pub fn new(common: &[Kind], config: &TunnelConfig) -> Self {
         let mut kinds = common.to_vec();
-        let Some(terms) = config.terms else {
+        let Some(paths) = config.paths else {
             kinds.retain(|kind| *kind != Kind::Wireguard);
             return Self {
                 kinds,
@@ -43,7 +43,7 @@ impl Ranking {
             };
         };
         kinds.retain(|kind| *kind != Kind::Fastdp || config.ipsec_as.is_some());
-        if terms.path == EncryptedPath::Sleeve
+        if paths.path == EncryptedPath::Sleeve
             && let Some(at) = kinds.iter().position(|kind| *kind == Kind::Sleeve)
         {
             kinds[..=at].rotate_right(1);
@@ -58,11 +58,11 @@ impl Ranking {
 }
 
 /// What a machine wants done or known, whichever its kind.
-pub type MachineOutput = TunnelOutput<LaneProbe>;
+pub type MachineOutput = TunnelOutput<ProbeKind>;
 
 /// The control machine of one tunnel.
 #[derive(Debug)]
-pub enum Machine {
+pub enum TunnelStateMachine {
     /// Of sleeve.
     Sleeve(Box<Sleeve>),
     /// Of the fast datapath.
@@ -73,7 +73,7 @@ pub enum Machine {
     Tcp(Box<Tcp>),
 }
 
-impl Machine {
+impl TunnelStateMachine {
     /// Prepares a tunnel; nothing is sent before [`Self::confirm`].
     pub fn prepare(kind: Kind, config: &TunnelConfig) -> Result<Self, Unusable> {
         match kind {
@@ -133,14 +133,18 @@ impl Machine {
     }
 
     /// News of its lane from the data plane; that of another kind's lane is none of its business.
-    pub fn handle_event(&mut self, event: LaneEvent, now: Instant) {
+    pub fn handle_event(&mut self, event: TunnelEventKind, now: Instant) {
         match (self, event) {
-            (Self::Sleeve(sleeve), LaneEvent::Sleeve(event)) => sleeve.handle_event(event, now),
-            (Self::Fastdp(fastdp), LaneEvent::Fastdp(event)) => fastdp.handle_event(event, now),
-            (Self::Wireguard(wireguard), LaneEvent::Wireguard(event)) => {
+            (Self::Sleeve(sleeve), TunnelEventKind::Sleeve(event)) => {
+                sleeve.handle_event(event, now)
+            }
+            (Self::Fastdp(fastdp), TunnelEventKind::Fastdp(event)) => {
+                fastdp.handle_event(event, now)
+            }
+            (Self::Wireguard(wireguard), TunnelEventKind::Wireguard(event)) => {
                 wireguard.prober.handle_event(event, now);
             }
-            (Self::Tcp(tcp), LaneEvent::Tcp(event)) => tcp.handle_event(event, now),
+            (Self::Tcp(tcp), TunnelEventKind::Tcp(event)) => tcp.handle_event(event, now),
             (Self::Sleeve(_) | Self::Fastdp(_) | Self::Wireguard(_) | Self::Tcp(_), _) => {}
         }
     }
@@ -186,12 +190,12 @@ impl Machine {
     }
 
     /// Somebody wants to know whether it works now.
-    pub fn test(&mut self, now: Instant) {
+    pub fn probe_now(&mut self, now: Instant) {
         match self {
-            Self::Sleeve(sleeve) => sleeve.test(now),
-            Self::Wireguard(wireguard) => wireguard.prober.test(now),
-            Self::Fastdp(fastdp) => fastdp.test(now),
-            Self::Tcp(tcp) => tcp.test(now),
+            Self::Sleeve(sleeve) => sleeve.probe_now(now),
+            Self::Wireguard(wireguard) => wireguard.prober.probe_now(now),
+            Self::Fastdp(fastdp) => fastdp.probe_now(now),
+            Self::Tcp(tcp) => tcp.probe_now(now),
         }
     }
 
@@ -207,12 +211,12 @@ impl Machine {
     }
 
     /// What it knows of the far end's life.
-    pub fn pulse(&self) -> Pulse {
+    pub fn liveness(&self) -> TunnelLiveness {
         match self {
-            Self::Sleeve(sleeve) => sleeve.pulse(),
-            Self::Wireguard(wireguard) => wireguard.prober.pulse(),
-            Self::Fastdp(fastdp) => fastdp.pulse(),
-            Self::Tcp(tcp) => tcp.pulse(),
+            Self::Sleeve(sleeve) => sleeve.liveness(),
+            Self::Wireguard(wireguard) => wireguard.prober.liveness(),
+            Self::Fastdp(fastdp) => fastdp.liveness(),
+            Self::Tcp(tcp) => tcp.liveness(),
         }
     }
 
@@ -237,10 +241,10 @@ impl Machine {
     }
 
     /// Whether it cannot tell that a path which worked is lost.
-    pub fn is_blind(&self) -> bool {
+    pub fn lacks_acks(&self) -> bool {
         match self {
             Self::Sleeve(_) | Self::Wireguard(_) | Self::Tcp(_) => false,
-            Self::Fastdp(fastdp) => fastdp.is_blind(),
+            Self::Fastdp(fastdp) => fastdp.lacks_acks(),
         }
     }
 
@@ -286,17 +290,17 @@ impl Machine {
         match self {
             Self::Sleeve(sleeve) => {
                 let output = sleeve.poll_output()?;
-                Some(output.map_probe(LaneProbe::Sleeve))
+                Some(output.map_probe(ProbeKind::Sleeve))
             }
             Self::Wireguard(wireguard) => {
                 let output = wireguard.poll_output()?;
-                Some(output.map_probe(LaneProbe::Wireguard))
+                Some(output.map_probe(ProbeKind::Wireguard))
             }
             Self::Fastdp(fastdp) => {
                 let output = fastdp.poll_output()?;
-                Some(output.map_probe(LaneProbe::Fastdp))
+                Some(output.map_probe(ProbeKind::Fastdp))
             }
-            Self::Tcp(tcp) => Some(tcp.poll_output()?.map_probe(LaneProbe::Tcp)),
+            Self::Tcp(tcp) => Some(tcp.poll_output()?.map_probe(ProbeKind::Tcp)),
         }
     }
 
@@ -310,12 +314,12 @@ impl Machine {
     }
 
     /// What the data plane needs to know.
-    pub fn lane(&self) -> Lane {
+    pub fn params(&self) -> TunnelParams {
         match self {
-            Self::Sleeve(sleeve) => Lane::Sleeve(sleeve.lane()),
-            Self::Fastdp(fastdp) => Lane::Fastdp(fastdp.lane()),
-            Self::Wireguard(wireguard) => Lane::Wireguard(wireguard.lane()),
-            Self::Tcp(tcp) => Lane::Tcp(tcp.lane()),
+            Self::Sleeve(sleeve) => TunnelParams::Sleeve(sleeve.params()),
+            Self::Fastdp(fastdp) => TunnelParams::Fastdp(fastdp.params()),
+            Self::Wireguard(wireguard) => TunnelParams::Wireguard(wireguard.params()),
+            Self::Tcp(tcp) => TunnelParams::Tcp(tcp.params()),
         }
     }
 }

@@ -40,7 +40,7 @@ impl EncryptedPath {
     }
 
     /// The one of this name.
-    pub fn named(name: &str) -> Option<Self> {
+    pub fn from_name(name: &str) -> Option<Self> {
         [Self::Wireguard, Self::Sleeve]
             .into_iter()
             .find(|path| path.name() == name)
@@ -55,13 +55,13 @@ pub struct TunnelRange(Ipv4Addr);
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
     "give an IPv4 network of 4096 unicast addresses, such as {}",
-    TunnelRange::USUAL
+    TunnelRange::DEFAULT
 )]
-pub struct NoTunnelRange;
+pub struct InvalidTunnelRange;
 
 impl TunnelRange {
     /// Link-local, and clear of what clouds and cluster software keep there.
-    pub const USUAL: Self = Self(Ipv4Addr::new(169, 254, 208, 0));
+    pub const DEFAULT: Self = Self(Ipv4Addr::new(169, 254, 208, 0));
     /// What twelve bits of a short id leave.
     const PREFIX_BITS: u8 = 20;
 
@@ -86,18 +86,18 @@ impl TunnelRange {
 }
 
 impl FromStr for TunnelRange {
-    type Err = NoTunnelRange;
+    type Err = InvalidTunnelRange;
 
-    fn from_str(text: &str) -> Result<Self, NoTunnelRange> {
-        let cidr: Cidr = text.parse().map_err(|_| NoTunnelRange)?;
+    fn from_str(text: &str) -> Result<Self, InvalidTunnelRange> {
+        let cidr: Cidr = text.parse().map_err(|_| InvalidTunnelRange)?;
         let IpAddr::V4(first) = cidr.address() else {
-            return Err(NoTunnelRange);
+            return Err(InvalidTunnelRange);
         };
         let is_unicast = !matches!(first.octets()[0], 0 | 127 | 224..);
         let is_whole = cidr.prefix_len() == Self::PREFIX_BITS && cidr == cidr.network();
         (is_unicast && is_whole)
             .then_some(Self(first))
-            .ok_or(NoTunnelRange)
+            .ok_or(InvalidTunnelRange)
     }
 }
 
@@ -140,9 +140,9 @@ pub struct Interface {
 
 /// What one end says.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Offer {
+pub struct PathOffer {
     /// The path its operator asks for.
-    pub wish: Option<EncryptedPath>,
+    pub preference: Option<EncryptedPath>,
     /// What each costs it.
     pub costs: Costs,
     /// Port of its router, from which the others follow.
@@ -151,12 +151,12 @@ pub struct Offer {
     pub interface: Option<Interface>,
 }
 
-impl Offer {
+impl PathOffer {
     /// The first among the words of a `Weft` feature, if that can be read.
-    pub fn of_words(words: &[String]) -> Option<Self> {
+    pub fn from_words(words: &[String]) -> Option<Self> {
         let word = words.iter().find_map(|word| word.strip_prefix(PREFIX))?;
         let mut fields = word.split(':');
-        let wish = EncryptedPath::named(fields.next()?);
+        let preference = EncryptedPath::from_name(fields.next()?);
         let mut number = || fields.next()?.parse::<u32>().ok();
         let costs = Costs {
             wireguard_ns: number()?,
@@ -173,7 +173,7 @@ impl Offer {
             _ => None,
         };
         Some(Self {
-            wish,
+            preference,
             costs,
             port,
             interface,
@@ -182,7 +182,7 @@ impl Offer {
 
     /// The word that announces it.
     pub fn word(&self) -> String {
-        let wish = self.wish.map_or(AUTO, EncryptedPath::name);
+        let preference = self.preference.map_or(AUTO, EncryptedPath::name);
         let Costs {
             wireguard_ns,
             aes_gcm_ns,
@@ -193,50 +193,53 @@ impl Offer {
             |of| {
                 format!(
                     "{}:{}:{}",
-                    whose(of.is_kernel),
+                    implementation_name(of.is_kernel),
                     of.range,
                     *to_hex(&of.key.0)
                 )
             },
         );
         let port = self.port;
-        format!("{PREFIX}{wish}:{wireguard_ns}:{aes_gcm_ns}:{secretbox_ns}:{port}:{interface}")
+        format!(
+            "{PREFIX}{preference}:{wireguard_ns}:{aes_gcm_ns}:{secretbox_ns}:{port}:{interface}"
+        )
     }
 
     /// What holds for a connection whose sleeve has this cipher, and which we dialled or not.
-    pub fn terms(&self, theirs: &Self, cipher: Cipher, outbound: bool) -> Terms {
+    pub fn negotiate(&self, theirs: &Self, cipher: Cipher, outbound: bool) -> NegotiatedPaths {
         let pairing = self.pairing(theirs, outbound);
         let wireguard_ns = self.costs.wireguard_ns.max(theirs.costs.wireguard_ns);
         let sleeve_ns = self
             .costs
             .sleeve_ns(cipher)
             .max(theirs.costs.sleeve_ns(cipher));
-        let (path, ground) = match (self.wish, theirs.wish, pairing) {
-            (Some(ours), Some(theirs), _) if ours != theirs => {
-                (EncryptedPath::Sleeve, Ground::WishesDiffer { ours, theirs })
-            }
-            (Some(path), _, _) => (path, Ground::AskedHere),
-            (None, Some(path), _) => (path, Ground::AskedByPeer),
-            (None, None, None) => (EncryptedPath::Wireguard, Ground::Lacking),
+        let (path, reason) = match (self.preference, theirs.preference, pairing) {
+            (Some(ours), Some(theirs), _) if ours != theirs => (
+                EncryptedPath::Sleeve,
+                PathChoiceReason::PreferencesDiffer { ours, theirs },
+            ),
+            (Some(path), _, _) => (path, PathChoiceReason::AskedHere),
+            (None, Some(path), _) => (path, PathChoiceReason::AskedByPeer),
+            (None, None, None) => (EncryptedPath::Wireguard, PathChoiceReason::NoWireguard),
             (None, None, Some(pairing)) if pairing.is_between_kernels() => {
-                (EncryptedPath::Wireguard, Ground::Kernels)
+                (EncryptedPath::Wireguard, PathChoiceReason::BothKernels)
             }
-            _ if wireguard_ns <= sleeve_ns => (EncryptedPath::Wireguard, Ground::Cheaper),
+            _ if wireguard_ns <= sleeve_ns => (EncryptedPath::Wireguard, PathChoiceReason::Cheaper),
             _ if u64::from(wireguard_ns) * 10 < u64::from(sleeve_ns) * 11 => {
-                (EncryptedPath::Wireguard, Ground::Close)
+                (EncryptedPath::Wireguard, PathChoiceReason::AboutAsCheap)
             }
-            _ => (EncryptedPath::Sleeve, Ground::Cheaper),
+            _ => (EncryptedPath::Sleeve, PathChoiceReason::Cheaper),
         };
-        Terms {
+        NegotiatedPaths {
             path,
-            ground,
+            reason,
             wireguard_ns,
             sleeve_ns,
             pairing,
         }
     }
 
-    fn pairing(&self, theirs: &Self, outbound: bool) -> Option<Pairing> {
+    fn pairing(&self, theirs: &Self, outbound: bool) -> Option<WireguardPairing> {
         let (here, there) = (self.interface?, theirs.interface?);
         let range = match (here.is_kernel, there.is_kernel) {
             (true, true) if here.range != there.range => return None,
@@ -244,7 +247,7 @@ impl Offer {
             (false, false) if outbound => here.range,
             (false, _) => there.range,
         };
-        Some(Pairing {
+        Some(WireguardPairing {
             key: there.key,
             port: theirs.port,
             range,
@@ -255,71 +258,71 @@ impl Offer {
 }
 
 /// The word for a WireGuard that is the kernel's, or not.
-pub const fn whose(is_kernel: bool) -> &'static str {
+pub const fn implementation_name(is_kernel: bool) -> &'static str {
     if is_kernel { "kernel" } else { "userspace" }
 }
 
 /// What holds for a connection as long as it lives.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Terms {
+pub struct NegotiatedPaths {
     /// What carries both directions while it works.
     pub path: EncryptedPath,
     /// Why.
-    pub ground: Ground,
+    pub reason: PathChoiceReason,
     /// What a packet costs the slower end by WireGuard, nanoseconds.
     pub wireguard_ns: u32,
     /// The same by sleeve.
     pub sleeve_ns: u32,
     /// How the two WireGuards meet, if they can.
-    pub pairing: Option<Pairing>,
+    pub pairing: Option<WireguardPairing>,
 }
 
 /// Why a path is the first choice.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Ground {
+pub enum PathChoiceReason {
     /// Our operator asks for it.
     AskedHere,
     /// The peer's does.
     AskedByPeer,
     /// They ask for different ones.
-    WishesDiffer {
+    PreferencesDiffer {
         /// Here.
         ours: EncryptedPath,
         /// There.
         theirs: EncryptedPath,
     },
     /// Both kernels have it.
-    Kernels,
+    BothKernels,
     /// Its slower end is faster than that of the other.
     Cheaper,
     /// It costs less than a tenth more.
-    Close,
+    AboutAsCheap,
     /// There is nothing to choose: an end has no WireGuard, or the kernels have different ranges.
-    Lacking,
+    NoWireguard,
 }
 
 /// Path and ground as one stable word, for people and scripts.
-impl fmt::Display for Terms {
+impl fmt::Display for NegotiatedPaths {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let path = self.path.name();
-        match self.ground {
-            Ground::AskedHere => write!(f, "{path}:asked-here"),
-            Ground::AskedByPeer => write!(f, "{path}:asked-by-peer"),
-            Ground::WishesDiffer { ours, theirs } => {
+        match self.reason {
+            PathChoiceReason::AskedHere => write!(f, "{path}:asked-here"),
+            PathChoiceReason::AskedByPeer => write!(f, "{path}:asked-by-peer"),
+            PathChoiceReason::PreferencesDiffer { ours, theirs } => {
                 let (ours, theirs) = (ours.name(), theirs.name());
                 write!(f, "{path}:{ours}-asked-here,{theirs}-by-peer")
             }
-            Ground::Kernels => write!(f, "{path}:both-kernels"),
-            Ground::Cheaper => write!(f, "{path}:cheaper"),
-            Ground::Close => write!(f, "{path}:about-as-cheap"),
-            Ground::Lacking => f.write_str("none"),
+            PathChoiceReason::BothKernels => write!(f, "{path}:both-kernels"),
+            PathChoiceReason::Cheaper => write!(f, "{path}:cheaper"),
+            PathChoiceReason::AboutAsCheap => write!(f, "{path}:about-as-cheap"),
+            PathChoiceReason::NoWireguard => f.write_str("none"),
         }
     }
 }
 
 /// How our WireGuard meets a neighbour's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Pairing {
+pub struct WireguardPairing {
     /// The neighbour's static key.
     pub key: PublicKey,
     /// Port of its router.
@@ -332,7 +335,7 @@ pub struct Pairing {
     pub is_peer_kernel: bool,
 }
 
-impl Pairing {
+impl WireguardPairing {
     /// Whether neither end can be told to shake hands: a new key is then in use within two minutes, not at once.
     pub const fn is_between_kernels(self) -> bool {
         self.is_kernel && self.is_peer_kernel

@@ -14,16 +14,16 @@ use wire::message::OverlayControl;
 use wire::{LinkId, PeerName};
 
 use crate::capabilities::{Capabilities, Capability};
-use crate::kind::{Kind, Lane, Probe, TunnelEvent};
-use crate::offer::{Offer, Terms};
+use crate::kind::{Kind, Probe, TunnelEvent, TunnelParams};
+use crate::liveness::TunnelLiveness;
+use crate::offer::{NegotiatedPaths, PathOffer};
 use crate::protection::{Cipher, Protection};
-use crate::pulse::Pulse;
 use crate::renewal::{KeyStatus, Renewal, RenewalConfig, RenewalOutput};
+use crate::selector::{KEYS_INDEX, PathSelector, Reason, SelectorError, SelectorOutput};
 use crate::starvation::Starvation;
-use crate::switch::{KEYS_INDEX, Reason, Switch, SwitchError, SwitchOutput};
 use crate::table::Neighbour;
 use crate::ticks::Ticks;
-use crate::tunnel::{Local, StreamRequest, TunnelConfig};
+use crate::tunnel::{LocalConfig, StreamRequest, TunnelConfig};
 
 /// What the overlay needs to know about a connection.
 #[derive(Clone)]
@@ -49,7 +49,7 @@ pub struct ConnectionParams {
     /// What the other end announced of what we know.
     pub capabilities: Capabilities,
     /// What it said of its encrypted paths.
-    pub offer: Option<Offer>,
+    pub offer: Option<PathOffer>,
     /// Overlay names the other end announced; `None` for compatibility mode.
     pub overlays: Option<Vec<String>>,
     /// Its sleeve port, if the link is a simultaneous open through NAT.
@@ -57,13 +57,13 @@ pub struct ConnectionParams {
 }
 
 /// How keys are renewed here.
-pub struct Keying {
+pub struct RenewalSettings {
     us: PeerName,
     interval: Duration,
     entropy: Entropy,
 }
 
-impl Keying {
+impl RenewalSettings {
     /// For the peer of this name, at least so often, with private keys out of a secret seed.
     pub fn new(us: PeerName, interval: Duration, seed: &[u8; 32]) -> Self {
         let entropy = Entropy::new(seed);
@@ -107,7 +107,7 @@ pub enum OverlayOutput {
         /// The connection.
         link: LinkId,
         /// Why.
-        error: SwitchError,
+        error: SelectorError,
     },
     /// Have a special frame sent, after publishing earlier changes.
     Probe(Probe),
@@ -136,7 +136,7 @@ pub struct TunnelStatus {
     /// How its keys were renewed, if they are.
     pub keys: Option<KeyStatus>,
     /// Which encrypted path is the first choice, between Wefts.
-    pub terms: Option<Terms>,
+    pub paths: Option<NegotiatedPaths>,
     /// Overlay MTU, bytes; 0 if there is no tunnel.
     pub mtu_bytes: usize,
     /// Why this overlay; shown as a stable word.
@@ -144,7 +144,7 @@ pub struct TunnelStatus {
     /// Whether datagrams get through one by one, but not in batches.
     pub refuses_batches: bool,
     /// When the other end was heard, and how long its answers take.
-    pub pulse: Pulse,
+    pub liveness: TunnelLiveness,
     /// Name of the overlay that those answers are for: the one in use, unless that gets none.
     pub tested: &'static str,
 }
@@ -153,12 +153,12 @@ struct Connection {
     /// Its number among all that were ever registered.
     serial: u64,
     remote: PeerName,
-    switch: Switch,
+    selector: PathSelector,
     /// Between Wefts that encrypt.
     renewal: Option<Renewal>,
     /// The key, if there is one that is not renewed.
     key: Option<Arc<SessionKey>>,
-    terms: Option<Terms>,
+    paths: Option<NegotiatedPaths>,
     /// What was published last.
     published: Option<Arc<Neighbour>>,
     /// When it wants to be called, as noted in the overlay's timetable.
@@ -175,9 +175,9 @@ struct Connection {
 pub struct Overlay {
     kinds: Vec<Kind>,
     capabilities: Capabilities,
-    offer: Option<Offer>,
-    local: Local,
-    keying: Keying,
+    offer: Option<PathOffer>,
+    local: LocalConfig,
+    keying: RenewalSettings,
     connections: BTreeMap<LinkId, Connection>,
     registered: BTreeMap<PeerName, LinkId>,
     /// How many connections were ever registered.
@@ -194,7 +194,12 @@ impl Overlay {
     /// No connections yet. `kinds` is our list in order of preference; what it leaves out is never
     /// used, except [`Kind::COMPATIBLE`]: towards peers that announce no list, and towards everybody
     /// if ours is empty. `capabilities` is what we announced.
-    pub fn new(kinds: Vec<Kind>, capabilities: Capabilities, local: Local, keying: Keying) -> Self {
+    pub fn new(
+        kinds: Vec<Kind>,
+        capabilities: Capabilities,
+        local: LocalConfig,
+        keying: RenewalSettings,
+    ) -> Self {
         Self {
             kinds,
             capabilities,
@@ -213,7 +218,7 @@ impl Overlay {
 
     /// The same, having said this of our encrypted paths.
     #[must_use]
-    pub fn offering(self, offer: Option<Offer>) -> Self {
+    pub fn with_offer(self, offer: Option<PathOffer>) -> Self {
         Self { offer, ..self }
     }
 
@@ -228,7 +233,7 @@ impl Overlay {
         let (link, renewal) = (params.link, self.renewal(&params, now));
         match self.prepare(params, renewal, now) {
             Ok(mut connection) => {
-                connection.switch.confirm(now);
+                connection.selector.confirm(now);
                 self.register(link, connection, now);
             }
             Err(error) => self
@@ -238,35 +243,35 @@ impl Overlay {
     }
 
     /// Whether all connections could be handed over now: no keys are being renewed.
-    pub fn is_at_rest(&self) -> bool {
+    pub fn can_hand_over(&self) -> bool {
         let mut renewals = self
             .connections
             .values()
             .filter_map(|of| of.renewal.as_ref());
-        renewals.all(Renewal::is_at_rest)
+        renewals.all(Renewal::is_idle)
     }
 
     /// A connection for the process that goes on with it, unless its keys are being renewed: first, as bytes, the key that
     /// it is to be added with, if any.
     pub fn hand_over(&self, link: LinkId, now: Instant) -> Option<Writer> {
         let Connection {
-            switch,
+            selector,
             renewal,
             key,
             ..
         } = self.connections.get(&link)?;
         let mut out = Writer::default();
         match renewal {
-            Some(renewal) if !renewal.is_at_rest() => return None,
+            Some(renewal) if !renewal.is_idle() => return None,
             Some(renewal) => renewal.hand_over(out.bytes(renewal.secret()), now),
             None => drop(out.bytes(key.as_ref().map_or(&[], |key| key.expose_bytes()))),
         }
-        switch.hand_over(&mut out);
+        selector.hand_over(&mut out);
         Some(out)
     }
 
     /// That key.
-    pub fn handed_key(from: &mut Reader<'_>) -> Option<Arc<SessionKey>> {
+    pub fn read_handover_key(from: &mut Reader<'_>) -> Option<Arc<SessionKey>> {
         Some(Arc::new(SessionKey::from_bytes(*from.key()?)))
     }
 
@@ -282,7 +287,7 @@ impl Overlay {
             renewal.resume(from, now)?;
         }
         let mut connection = self.prepare(params, renewal, now).ok()?;
-        connection.switch.resume(from, now)?;
+        connection.selector.resume(from, now)?;
         self.register(link, connection, now);
         Some(())
     }
@@ -293,12 +298,12 @@ impl Overlay {
         params: ConnectionParams,
         renewal: Option<Renewal>,
         now: Instant,
-    ) -> Result<Connection, SwitchError> {
+    ) -> Result<Connection, SelectorError> {
         let common = self.capabilities.common(&params.capabilities);
         let key = params.key.clone().filter(|_| renewal.is_none());
         let offers = self.offer.zip(params.offer).filter(|_| renewal.is_some());
-        let terms =
-            offers.map(|(ours, theirs)| ours.terms(&theirs, common.cipher(), params.outbound));
+        let paths =
+            offers.map(|(ours, theirs)| ours.negotiate(&theirs, common.cipher(), params.outbound));
         let protection = match (&renewal, params.key) {
             (Some(renewal), _) => renewal.protection(),
             (None, Some(key)) => Protection::Sealed(key, Cipher::Secretbox),
@@ -323,15 +328,15 @@ impl Overlay {
             ipsec_as: params.ipsec_as,
             local: self.local,
             capabilities: common,
-            terms,
+            paths,
         };
         Ok(Connection {
             serial: self.serials + 1,
             remote: params.remote,
-            switch: Switch::new(&self.kinds, theirs, &config)?,
+            selector: PathSelector::new(&self.kinds, theirs, &config)?,
             renewal,
             key,
-            terms,
+            paths,
             published: None,
             due: None,
         })
@@ -372,15 +377,15 @@ impl Overlay {
         for link in Vec::from_iter(self.connections.keys().copied()) {
             let connection = self.connections.get_mut(&link).expect("collected just now");
             if let Some(renewal) = &mut connection.renewal {
-                renewal.want(now);
+                renewal.request(now);
                 self.drain(link, now);
             }
         }
     }
 
     /// Fresh bytes of the system: whoever has read our memory cannot tell the keys of later renewals.
-    pub fn stir(&mut self, fresh: &[u8; 32]) {
-        self.keying.entropy.stir(fresh);
+    pub fn reseed(&mut self, fresh: &[u8; 32]) {
+        self.keying.entropy.reseed(fresh);
     }
 
     /// A connection was removed. Unknown ones are ignored (its overlay may have failed at once).
@@ -409,7 +414,7 @@ impl Overlay {
                         now,
                     );
                 }
-                Some(_) | None => connection.switch.handle_control(control, now),
+                Some(_) | None => connection.selector.handle_control(control, now),
             }
             self.drain(link, now);
         }
@@ -427,14 +432,14 @@ impl Overlay {
         }
         let connection = self.connections.get_mut(&link);
         let connection = connection.expect("registered connections are live");
-        connection.switch.handle_event(event, now);
+        connection.selector.handle_event(event, now);
         self.drain(link, now);
     }
 
     /// Somebody wants to know whether frames get through a connection now; its status will tell.
-    pub fn test(&mut self, link: LinkId, now: Instant) {
+    pub fn probe_now(&mut self, link: LinkId, now: Instant) {
         if let Some(connection) = self.connections.get_mut(&link) {
-            connection.switch.test(now);
+            connection.selector.probe_now(now);
             self.drain(link, now);
         }
     }
@@ -447,9 +452,9 @@ impl Overlay {
         for link in due {
             let connection = self.connections.get_mut(&link).expect("collected just now");
             if self.starvation.is_recent(now) {
-                connection.switch.postpone_verdicts(now);
+                connection.selector.postpone_verdicts(now);
             }
-            connection.switch.handle_timeout(now);
+            connection.selector.handle_timeout(now);
             if let Some(renewal) = &mut connection.renewal {
                 renewal.handle_timeout(&mut self.keying.entropy, now);
             }
@@ -487,7 +492,7 @@ impl Overlay {
 
     /// Where the sleeve datagrams of a connection come from.
     pub fn sleeve_address(&self, link: LinkId) -> Option<SocketAddr> {
-        self.connections.get(&link)?.switch.sleeve_address()
+        self.connections.get(&link)?.selector.sleeve_address()
     }
 
     /// Number of connections.
@@ -522,7 +527,7 @@ impl Overlay {
         };
         while let Some(output) = connection.renewal.as_mut().and_then(Renewal::poll_output) {
             match output {
-                RenewalOutput::Keys(protection) => connection.switch.rekey(&protection, now),
+                RenewalOutput::Keys(protection) => connection.selector.rekey(&protection, now),
                 RenewalOutput::Control { tag, body } => {
                     let index = Some(KEYS_INDEX);
                     let control = OverlayControl { index, tag, body };
@@ -536,31 +541,31 @@ impl Overlay {
                 }
             }
         }
-        while let Some(output) = connection.switch.poll_output() {
+        while let Some(output) = connection.selector.poll_output() {
             let output = match output {
-                SwitchOutput::Control(control) => OverlayOutput::SendControl { link, control },
-                SwitchOutput::ControlLater(control) => {
+                SelectorOutput::Control(control) => OverlayOutput::SendControl { link, control },
+                SelectorOutput::ControlLater(control) => {
                     OverlayOutput::SendControlLater { link, control }
                 }
-                SwitchOutput::Probe(probe) if registered => {
+                SelectorOutput::Probe(probe) if registered => {
                     OverlayOutput::Probe(Probe { link, probe })
                 }
-                SwitchOutput::Changed if registered => OverlayOutput::NeighboursChanged,
-                SwitchOutput::Stream(request) if registered => {
+                SelectorOutput::Changed if registered => OverlayOutput::NeighboursChanged,
+                SelectorOutput::Stream(request) if registered => {
                     OverlayOutput::Stream { link, request }
                 }
-                SwitchOutput::Probe(_) | SwitchOutput::Changed | SwitchOutput::Stream(_) => {
+                SelectorOutput::Probe(_) | SelectorOutput::Changed | SelectorOutput::Stream(_) => {
                     continue;
                 }
-                SwitchOutput::Established => OverlayOutput::Established { link },
-                SwitchOutput::Blocked => OverlayOutput::Blocked { link },
-                SwitchOutput::Failed(error) => OverlayOutput::Failed { link, error },
+                SelectorOutput::Established => OverlayOutput::Established { link },
+                SelectorOutput::Blocked => OverlayOutput::Blocked { link },
+                SelectorOutput::Failed(error) => OverlayOutput::Failed { link, error },
             };
             self.outputs.push_back(output);
         }
         let of_keys = connection.renewal.as_ref().and_then(Renewal::poll_timeout);
         let due = connection
-            .switch
+            .selector
             .poll_timeout()
             .into_iter()
             .chain(of_keys)
@@ -584,8 +589,8 @@ impl Connection {
             link,
             serial: self.serial,
             remote: self.remote,
-            lanes: self.switch.lanes(),
-            chosen: self.switch.best(),
+            tunnels: self.selector.tunnels(),
+            chosen: self.selector.best(),
         };
         let published = self.published.take().filter(|last| **last == neighbour);
         let published = published.unwrap_or_else(|| Arc::new(neighbour));
@@ -593,25 +598,26 @@ impl Connection {
     }
 
     fn status(&self, link: LinkId) -> TunnelStatus {
-        let carrier = self.switch.carrier();
-        let is_fixed = |lane: &Lane| matches!(lane.protection(), Protection::Sealed(..));
+        let carrier = self.selector.active_tunnel();
+        let is_fixed =
+            |params: &TunnelParams| matches!(params.protection(), Protection::Sealed(..));
         let is_fixed = carrier.as_ref().is_some_and(is_fixed);
         TunnelStatus {
             link,
             remote: self.remote,
-            name: self.switch.best().map_or("none", Kind::name),
-            cipher: carrier.as_ref().and_then(Lane::cipher_name),
+            name: self.selector.best().map_or("none", Kind::name),
+            cipher: carrier.as_ref().and_then(TunnelParams::cipher_name),
             keys: self
                 .renewal
                 .as_ref()
                 .filter(|_| !is_fixed)
                 .map(Renewal::status),
-            terms: self.terms,
-            mtu_bytes: carrier.as_ref().map_or(0, Lane::mtu_bytes),
-            reason: self.switch.reason(),
-            refuses_batches: self.switch.refuses_batches(),
-            pulse: self.switch.pulse(),
-            tested: self.switch.tested().map_or("none", Kind::name),
+            paths: self.paths,
+            mtu_bytes: carrier.as_ref().map_or(0, TunnelParams::mtu_bytes),
+            reason: self.selector.reason(),
+            refuses_batches: self.selector.refuses_batches(),
+            liveness: self.selector.liveness(),
+            tested: self.selector.tested().map_or("none", Kind::name),
         }
     }
 }

@@ -39,9 +39,9 @@ pub enum Protection {
 /// The keys that a connection has at one moment.
 pub struct KeyRing {
     /// Of what is sent.
-    pub sealing: NamedKey,
+    pub sealing: KeyWithId,
     /// Of what may arrive, the newest first.
-    pub opening: Vec<NamedKey>,
+    pub opening: Vec<KeyWithId>,
     /// What WireGuard's handshakes have beside its own keys.
     pub preshared: Preshared,
 }
@@ -57,7 +57,7 @@ pub struct Preshared {
 
 /// One of them.
 #[derive(Clone)]
-pub struct NamedKey {
+pub struct KeyWithId {
     /// By which datagrams name it: the number of its renewal, modulo 256.
     pub id: u8,
     /// The key.

@@ -19,7 +19,7 @@ use nacl::pair::{Entropy, Names, Offer, PairSecret};
 use nacl::{SessionKey, WeakKeyError};
 use wire::handover::{Reader, Writer};
 
-use crate::protection::{Cipher, KeyRing, NamedKey, Preshared, Protection};
+use crate::protection::{Cipher, KeyRing, KeyWithId, Preshared, Protection};
 
 /// How often keys are renewed unless the operator says otherwise.
 pub const INTERVAL: Duration = Duration::from_secs(600);
@@ -88,7 +88,7 @@ enum Stage {
     Nothing,
     Answer(Box<Offer>),
     /// With the key that the other end may still seal by.
-    Switched(NamedKey),
+    Switched(KeyWithId),
     Failed,
 }
 
@@ -97,11 +97,11 @@ pub(crate) struct Renewal {
     config: RenewalConfig,
     /// The newest, and the keys made of it.
     secret: PairSecret,
-    newest: NamedKey,
+    newest: KeyWithId,
     preshared: Preshared,
     stage: Stage,
     /// Keys that open until then, the oldest first.
-    old: VecDeque<(Instant, NamedKey)>,
+    old: VecDeque<(Instant, KeyWithId)>,
     status: KeyStatus,
     /// When the next is offered or asked for; `None` while it is waited for.
     due: Option<Instant>,
@@ -130,7 +130,7 @@ impl Renewal {
     }
 
     /// Whether no renewal is under way.
-    pub(crate) const fn is_at_rest(&self) -> bool {
+    pub(crate) const fn is_idle(&self) -> bool {
         matches!(self.stage, Stage::Nothing)
     }
 
@@ -176,7 +176,7 @@ impl Renewal {
             let (left, id): (Duration, u8) = from.take()?;
             let key = Arc::new(SessionKey::from_bytes(*from.key()?));
             self.old
-                .push_back((now + left.min(OVERLAP), NamedKey { id, key }));
+                .push_back((now + left.min(OVERLAP), KeyWithId { id, key }));
         }
         Some(())
     }
@@ -209,7 +209,7 @@ impl Renewal {
     }
 
     /// Somebody wants keys of which our share is not drawn yet.
-    pub(crate) fn want(&mut self, now: Instant) {
+    pub(crate) fn request(&mut self, now: Instant) {
         let is_under_way = !matches!(self.stage, Stage::Nothing);
         self.status.awaited = self.status.renewals + 1 + u64::from(is_under_way);
         if !is_under_way {
@@ -244,7 +244,7 @@ impl Renewal {
         // A dialler counts from later than we do. This bounds what it can make us compute and keep.
         let has_paused = self.status.renewals == 0 || self.status.since + PAUSE / 2 <= now;
         match (tag, &self.stage, self.config.outbound) {
-            (TAG_REQUEST, _, true) => self.want(now),
+            (TAG_REQUEST, _, true) => self.request(now),
             (TAG_OFFER, Stage::Nothing, false) if has_paused => {
                 let offer = body.try_into().map_err(|_| unexpected)?;
                 let (answer, next) = self.secret.answer(names, offer, entropy)?;
@@ -325,7 +325,7 @@ impl Renewal {
     }
 
     /// The other end seals by the newest key.
-    fn complete(&mut self, last: NamedKey, now: Instant) {
+    fn complete(&mut self, last: KeyWithId, now: Instant) {
         self.stage = Stage::Nothing;
         self.old.push_back((now + OVERLAP, last));
         self.status.renewals += 1;
@@ -362,9 +362,9 @@ impl RenewalConfig {
     }
 }
 
-fn key_of(secret: &PairSecret, id: u8, cipher: Cipher) -> NamedKey {
+fn key_of(secret: &PairSecret, id: u8, cipher: Cipher) -> KeyWithId {
     let key = Arc::new(secret.key(&format!("sleeve {}", cipher.name())));
-    NamedKey { id, key }
+    KeyWithId { id, key }
 }
 
 fn preshared_of(secret: &PairSecret, number: u64) -> Preshared {

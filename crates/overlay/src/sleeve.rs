@@ -22,7 +22,7 @@
 pub mod batches;
 pub mod framing;
 mod handover;
-pub mod lane;
+pub mod params;
 pub mod pmtu;
 mod quiet;
 
@@ -34,10 +34,10 @@ use tracing::{debug, info, warn};
 use wire::canonical;
 use wire::ethernet::ETHERNET_HEADER_BYTES as ETHERNET_BYTES;
 
+use crate::liveness::{RttTimer, TunnelLiveness};
 use crate::protection::Protection;
-use crate::pulse::{Pulse, Stopwatch};
-use crate::sleeve::batches::{BatchTest, Batches};
-use crate::sleeve::lane::{SleeveEvent, SleeveLane, SleeveProbe, SpecialKind};
+use crate::sleeve::batches::{BatchProber, BatchTest};
+use crate::sleeve::params::{SleeveEvent, SleeveParams, SleeveProbe, SpecialKind};
 use crate::sleeve::pmtu::{PathMtu, PmtuOutput};
 use crate::starvation::{LATE, RECOVERY};
 use crate::ticks::TICK;
@@ -56,7 +56,7 @@ const HELD_HEARTBEAT: Duration = Duration::from_secs(5);
 /// A tunnel that does not work so long after the start is said to be blocked.
 pub const BLOCKED_AFTER: Duration = Duration::from_secs(3);
 /// Nothing heard for so long: the far end is asked to say something.
-pub const DEAF_AFTER: Duration = Duration::from_millis(10_500);
+pub const SILENCE_TIMEOUT: Duration = Duration::from_millis(10_500);
 /// How often it is asked before the tunnel counts as blocked.
 const ASK_ATTEMPTS: u32 = 3;
 /// How long it may take to answer.
@@ -119,7 +119,7 @@ pub struct Sleeve {
     was_acknowledged: bool,
     stack_frag: bool,
     pmtu: PathMtu,
-    batches: Batches,
+    batches: BatchProber,
     /// Whether the data plane has had a batch to send since the last batch test.
     needs_batches: bool,
     heartbeat_at: Option<Instant>,
@@ -141,7 +141,7 @@ pub struct Sleeve {
     fragments_tested_at: Option<Instant>,
     /// The fragmentation tests since the last one that was answered.
     unanswered_fragment_tests: u32,
-    stopwatch: Stopwatch,
+    stopwatch: RttTimer,
     outputs: VecDeque<SleeveOutput>,
 }
 
@@ -150,11 +150,11 @@ impl Sleeve {
     pub fn new(config: TunnelConfig) -> Self {
         let is_encrypted = config.protection.cipher().is_some();
         let pmtu = PathMtu::new(config.remote_address.ip(), is_encrypted);
-        Self::searching(config, pmtu, "sleeve")
+        Self::with_pmtu(config, pmtu, "sleeve")
     }
 
     /// The same for datagrams of any kind, which this search knows.
-    pub(crate) fn searching(config: TunnelConfig, pmtu: PathMtu, overlay: &'static str) -> Self {
+    pub(crate) fn with_pmtu(config: TunnelConfig, pmtu: PathMtu, overlay: &'static str) -> Self {
         let remote = canonical(config.remote_address);
         let punched = config
             .punched
@@ -167,7 +167,7 @@ impl Sleeve {
             was_acknowledged: false,
             stack_frag: false,
             pmtu: pmtu.quiet(config.quiet),
-            batches: Batches::default(),
+            batches: BatchProber::default(),
             needs_batches: false,
             heartbeat_at: None,
             heartbeat_wait: FIRST_HEARTBEAT,
@@ -180,7 +180,7 @@ impl Sleeve {
             fragmentation_test_at: None,
             fragments_tested_at: None,
             unanswered_fragment_tests: 0,
-            stopwatch: Stopwatch::default(),
+            stopwatch: RttTimer::default(),
             outputs: VecDeque::new(),
             config,
         }
@@ -287,7 +287,7 @@ impl Sleeve {
                     let mtu = usize::from(u16::from_be_bytes([*high, *low]));
                     let packet_bytes = self.pmtu.packet_bytes(mtu);
                     self.stopwatch.handle_answer(packet_bytes, now);
-                    if mtu + ETHERNET_BYTES == pmtu::LIFE_TEST_BYTES {
+                    if mtu + ETHERNET_BYTES == pmtu::SMALL_PROBE_BYTES {
                         self.stopwatch.handle_small_answer(now);
                     }
                     if self.batches.handle_answer(mtu, now) {
@@ -309,11 +309,11 @@ impl Sleeve {
     }
 
     /// Somebody wants to know whether it works now: a small test leaves, and one of full size.
-    pub fn test(&mut self, now: Instant) {
+    pub fn probe_now(&mut self, now: Instant) {
         if !self.is_live() {
             return;
         }
-        let frame_bytes = pmtu::LIFE_TEST_BYTES;
+        let frame_bytes = pmtu::SMALL_PROBE_BYTES;
         self.send_probe(SleeveProbe::MtuTest { frame_bytes });
         if let Some(size) = self.pmtu.full_size() {
             self.stopwatch
@@ -330,8 +330,8 @@ impl Sleeve {
     }
 
     /// What is known of the far end's life.
-    pub fn pulse(&self) -> Pulse {
-        self.stopwatch.pulse
+    pub fn liveness(&self) -> TunnelLiveness {
+        self.stopwatch.liveness
     }
 
     /// The daemon was starved of CPU time: the next [`Self::handle_timeout`] probes again where it would give up.
@@ -364,7 +364,7 @@ impl Sleeve {
             return;
         }
         if self.dead_at.take_if(|at| *at <= now).is_some() {
-            if self.config.terms.is_none() && self.config.tcp_seed.is_none() {
+            if self.config.paths.is_none() && self.config.tcp_seed.is_none() {
                 return self.fail(SleeveError::HeartbeatTimeout);
             }
             self.hold();
@@ -446,8 +446,8 @@ impl Sleeve {
     }
 
     /// What the data plane needs to know.
-    pub fn lane(&self) -> SleeveLane {
-        SleeveLane {
+    pub fn params(&self) -> SleeveParams {
+        SleeveParams {
             protection: self.config.protection.clone(),
             outbound: self.config.outbound,
             remote_address: self.address,
@@ -534,12 +534,12 @@ impl Sleeve {
 
     /// Something of the far end arrived. Before its first heartbeat, or the one that ends a hold, that means nothing.
     fn hear(&mut self, now: Instant) {
-        self.stopwatch.pulse.heard_at = Some(now);
+        self.stopwatch.liveness.heard_at = Some(now);
         if self.ask_at.is_none() || self.is_on_hold() {
             return;
         }
         self.asked = 0;
-        self.ask_at = Some(now + DEAF_AFTER);
+        self.ask_at = Some(now + SILENCE_TIMEOUT);
         if !self.directions.inward {
             self.directions.inward = true;
             self.say_directions();
@@ -587,7 +587,7 @@ impl Sleeve {
         self.silent_at = None;
         // Only by a heartbeat does the far end learn where we are now.
         self.send_heartbeat();
-        self.batches.doubt();
+        self.batches.reset_verdict();
         if self.directions.out {
             self.directions.out = false;
             self.say_directions();
@@ -640,7 +640,7 @@ impl Sleeve {
         }
         if self.ask_at.is_none() {
             self.send_control(TAG_ESTABLISHED, Vec::new());
-            self.ask_at = Some(now + DEAF_AFTER);
+            self.ask_at = Some(now + SILENCE_TIMEOUT);
         }
         if self.dead_at.replace(now + HEARTBEAT_TIMEOUT).is_none() {
             self.outputs.push_back(SleeveOutput::Released);
@@ -657,12 +657,12 @@ impl Sleeve {
             .unwrap_or_else(|| canonical(self.config.remote_address));
         self.address = Some(address);
         self.silent_at = None;
-        self.batches.doubt();
+        self.batches.reset_verdict();
         self.outputs.push_back(SleeveOutput::Changed);
         if same_family(reference.ip(), address.ip()) {
             self.pmtu.suspect(now);
         } else {
-            self.pmtu = self.pmtu.anew(address.ip());
+            self.pmtu = self.pmtu.for_address(address.ip());
             if self.was_acknowledged {
                 self.pmtu.discover(now);
             }
@@ -695,7 +695,7 @@ impl Sleeve {
         while let Some(output) = self.pmtu.poll_output() {
             match output {
                 PmtuOutput::Changed => {
-                    self.batches.follow(self.pmtu.mtu_bytes());
+                    self.batches.set_mtu(self.pmtu.mtu_bytes());
                     self.outputs.push_back(SleeveOutput::Changed);
                 }
                 PmtuOutput::Test { frame_bytes } => {
@@ -721,7 +721,7 @@ impl Sleeve {
         self.test_fragments_if_needed(now);
         if self.directions.out && self.batches.are_untried() && self.is_ready_for_batch_test() {
             let (mtu, payload) = (self.pmtu.mtu_bytes(), self.pmtu.max_payload_bytes());
-            let test = self.batches.path_is_known(mtu, payload, now);
+            let test = self.batches.start(mtu, payload, now);
             self.try_batches(test);
             if self.batches.are_carried() {
                 self.outputs.push_back(SleeveOutput::Changed);

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use wire::{LinkId, PeerName};
 
-use crate::kind::{Kind, Lane, Lanes, TunnelEvent};
-use crate::mac::Sighting;
+use crate::kind::{Kind, NeighbourTunnels, TunnelEvent, TunnelParams};
+use crate::mac::MacSighting;
 pub use crate::routes::Routes;
 
 /// Immutable snapshot the data plane forwards by.
@@ -44,15 +44,15 @@ pub struct Neighbour {
     /// The peer.
     pub remote: PeerName,
     /// What each kind of tunnel needs.
-    pub lanes: Lanes,
+    pub tunnels: NeighbourTunnels,
     /// The kind that carries traffic; probes are sent regardless.
     pub chosen: Option<Kind>,
 }
 
 impl Neighbour {
     /// The lane that carries traffic.
-    pub fn carrier(&self) -> Option<&Arc<Lane>> {
-        self.lanes.get(self.chosen?)
+    pub fn active_tunnel(&self) -> Option<&Arc<TunnelParams>> {
+        self.tunnels.get(self.chosen?)
     }
 }
 
@@ -62,7 +62,7 @@ pub enum PlaneEvent {
     /// Something happened on one lane.
     Tunnel(TunnelEvent),
     /// Where forwarders learned addresses since they last told, at least one of each peer.
-    Learned(Vec<Sighting>),
+    Learned(Vec<MacSighting>),
     /// The peers that containers of this host have sent unicast IP frames to.
     SentTo(Vec<PeerName>),
 }

@@ -20,10 +20,10 @@ use nacl::pair::Entropy;
 use wire::ethernet::ETHERNET_HEADER_BYTES as ETHERNET_BYTES;
 use wire::sleeve::UDP_PAYLOAD_MAX_BYTES;
 
+use crate::liveness::{RttTimer, TunnelLiveness};
 use crate::protection::Protection;
-use crate::pulse::{Pulse, Stopwatch};
-use crate::sleeve::lane::{SleeveLane, SleeveProbe};
-use crate::sleeve::pmtu::{LIFE_TEST_BYTES, overhead_bytes};
+use crate::sleeve::params::{SleeveParams, SleeveProbe};
+use crate::sleeve::pmtu::{SMALL_PROBE_BYTES, overhead_bytes};
 use crate::tunnel::{Direction, StreamRequest, Token, TunnelConfig, TunnelOutput};
 
 /// The largest overlay IP packet, bytes. With sleeve's headers it fits a record.
@@ -71,7 +71,7 @@ pub struct Tcp {
     retry: Duration,
     close_at: Option<Instant>,
     hold_at: Option<Instant>,
-    stopwatch: Stopwatch,
+    stopwatch: RttTimer,
     outputs: VecDeque<TunnelOutput<SleeveProbe>>,
 }
 
@@ -88,7 +88,7 @@ impl Tcp {
             retry: RETRY_MIN,
             close_at: None,
             hold_at: None,
-            stopwatch: Stopwatch::default(),
+            stopwatch: RttTimer::default(),
             outputs: VecDeque::new(),
         }
     }
@@ -134,9 +134,9 @@ impl Tcp {
             }
             TcpEvent::Closed => self.has_stream[0] = false,
             TcpEvent::Probe(frame_bytes) => {
-                self.stopwatch.pulse.heard_at = Some(now);
+                self.stopwatch.liveness.heard_at = Some(now);
                 return self
-                    .send_control(TAG_ANSWER, vec![(frame_bytes == LIFE_TEST_BYTES).into()]);
+                    .send_control(TAG_ANSWER, vec![(frame_bytes == SMALL_PROBE_BYTES).into()]);
             }
         }
         // The other end forgets it in a handover.
@@ -145,7 +145,7 @@ impl Tcp {
     }
 
     /// Sends a probe as large as the bridge's frames, if the tunnel works.
-    pub fn test(&mut self, now: Instant) {
+    pub fn probe_now(&mut self, now: Instant) {
         if self.established {
             self.stopwatch.handle_test(self.probe_bytes(), now);
             self.send_probe(self.config.local.mtu_bytes.min(MTU_BYTES) + ETHERNET_BYTES);
@@ -156,7 +156,7 @@ impl Tcp {
     pub fn send_small_probe(&mut self, now: Instant) -> bool {
         if self.established {
             self.stopwatch.handle_small_probe(now);
-            self.send_probe(LIFE_TEST_BYTES);
+            self.send_probe(SMALL_PROBE_BYTES);
         }
         self.established
     }
@@ -168,8 +168,8 @@ impl Tcp {
     }
 
     /// What is known of the far end's life.
-    pub fn pulse(&self) -> Pulse {
-        self.stopwatch.pulse
+    pub fn liveness(&self) -> TunnelLiveness {
+        self.stopwatch.liveness
     }
 
     /// Does what is due.
@@ -203,8 +203,8 @@ impl Tcp {
     }
 
     /// What the data plane needs to know.
-    pub fn lane(&self) -> SleeveLane {
-        SleeveLane {
+    pub fn params(&self) -> SleeveParams {
+        SleeveParams {
             protection: self.config.protection.clone(),
             outbound: self.config.outbound,
             remote_address: Some(self.remote()),

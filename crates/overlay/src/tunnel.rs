@@ -7,13 +7,13 @@ use std::net::{IpAddr, SocketAddr};
 use wire::PeerName;
 
 use crate::capabilities::Capabilities;
-use crate::offer::Terms;
+use crate::offer::NegotiatedPaths;
 use crate::protection::Protection;
 use crate::ticks::Ticks;
 
 /// What tunnels need to know of this host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Local {
+pub struct LocalConfig {
     /// Port of the router, TCP and UDP.
     pub port: u16,
     /// Largest IP packet that the bridge takes, bytes.
@@ -38,11 +38,11 @@ pub struct TunnelConfig {
     /// Our name, if the kernel may seal for this connection by IPsec.
     pub ipsec_as: Option<PeerName>,
     /// This host.
-    pub local: Local,
+    pub local: LocalConfig,
     /// What both ends are capable of.
     pub capabilities: Capabilities,
     /// Between Wefts that encrypt: which path is to carry, and how their WireGuards meet.
-    pub terms: Option<Terms>,
+    pub paths: Option<NegotiatedPaths>,
     /// The daemon's ticks, if both ends keep idle tunnels quiet.
     pub quiet: Option<Ticks>,
     /// The remote's sleeve port, if the link is a simultaneous open through NAT. Both ends then send first.

@@ -19,9 +19,9 @@ use std::time::Instant;
 use wire::canonical;
 use wire::handover::{Reader, Writer};
 
-use crate::offer::Pairing;
+use crate::offer::WireguardPairing;
 use crate::protection::{Preshared, Protection};
-use crate::sleeve::lane::{SleeveLane, SleeveProbe};
+use crate::sleeve::params::{SleeveParams, SleeveProbe};
 use crate::sleeve::pmtu::{PathMtu, underlay_header_bytes};
 use crate::sleeve::{Sleeve, SleeveOutput};
 use crate::tunnel::{TunnelConfig, Unusable};
@@ -44,24 +44,24 @@ pub fn overhead_bytes(remote: IpAddr) -> usize {
 
 /// How to reach one neighbour.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct WireguardLane {
+pub struct WireguardParams {
     /// What is known of the path, and the connection's keys.
-    pub path: SleeveLane,
+    pub path: SleeveParams,
     /// UID of the connection.
     pub uid: u64,
     /// Who is at its other end.
-    pub pairing: Pairing,
+    pub pairing: WireguardPairing,
     /// Where that is by the link; WireGuard follows whoever moves.
     pub endpoint: SocketAddr,
     /// Whether the kernel's programs can send all that the bridge takes. If not the threads do, which cut, clamp and answer.
-    pub is_for_programs: bool,
+    pub uses_ebpf: bool,
     /// Whether both ends are behind NAT, so that both must send first.
     pub is_punched: bool,
     /// How often nothing got through for a minute.
     pub holds: u32,
 }
 
-impl WireguardLane {
+impl WireguardParams {
     /// The newest pre-shared key, and whether the other end is known to have it too.
     pub fn preshared(&self) -> Option<(&Preshared, bool)> {
         let Protection::Renewed(ring, _) = &self.path.protection else {
@@ -83,7 +83,7 @@ pub struct Wireguard {
     /// Finds out what the path carries.
     pub(crate) prober: Sleeve,
     uid: u64,
-    pairing: Pairing,
+    pairing: WireguardPairing,
     endpoint: SocketAddr,
     /// Largest IP packet of the bridge, bytes, if the kernel's programs reach the neighbour's VXLAN port.
     programs_mtu_bytes: Option<usize>,
@@ -106,7 +106,7 @@ enum Stage {
 impl Wireguard {
     /// Prepares a tunnel; nothing is sent before its prober is confirmed.
     pub fn new(config: &TunnelConfig) -> Result<Self, Unusable> {
-        let pairing = config.terms.and_then(|terms| terms.pairing);
+        let pairing = config.paths.and_then(|paths| paths.pairing);
         let pairing = pairing.ok_or(Unusable::Unpaired)?;
         let mut endpoint = canonical(config.remote_address);
         // Who forwards the port that we dialled to another is taken to do so with those behind it.
@@ -125,7 +125,7 @@ impl Wireguard {
             ..config.clone()
         };
         Ok(Self {
-            prober: Sleeve::searching(of_path, pmtu, "wireguard"),
+            prober: Sleeve::with_pmtu(of_path, pmtu, "wireguard"),
             uid: config.uid,
             pairing,
             endpoint,
@@ -183,11 +183,11 @@ impl Wireguard {
     }
 
     /// What the data plane needs to know.
-    pub fn lane(&self) -> WireguardLane {
-        let path = self.prober.lane();
+    pub fn params(&self) -> WireguardParams {
+        let path = self.prober.params();
         let fits = |bytes: usize| bytes <= path.mtu_bytes;
-        WireguardLane {
-            is_for_programs: self.programs_mtu_bytes.is_some_and(fits),
+        WireguardParams {
+            uses_ebpf: self.programs_mtu_bytes.is_some_and(fits),
             is_punched: self.is_punched,
             holds: self.holds,
             path,

@@ -6,21 +6,21 @@ use std::sync::Arc;
 use std::thread::{Builder, JoinHandle};
 use std::time::Duration;
 
-use linux::fastdp::{Arrival, News};
+use linux::fastdp::{BpfEvents, LearnedMac};
 use overlay::fastdp::FastdpEvent;
 use overlay::forward::Envelope;
 use overlay::frame::segment::VnetHeader;
-use overlay::mac::Sighting;
+use overlay::mac::MacSighting;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fd::AsFd;
 
 use crate::clock;
-use crate::events::Ended;
-use crate::frame_metadata::{FrameMetadata, What};
-use crate::outlet::Port;
+use crate::events::StopReason;
+use crate::frame_metadata::{FrameAction, FrameMetadata};
+use crate::packet_io::PacketIo;
 use crate::proxy_arp_check::ProxyArpCheck;
 use crate::shared::Shared;
-use crate::threads::run_to_its_end;
+use crate::threads::run_catching_panics;
 
 const NAME: &str = "weft-news";
 /// The interval between two batches.
@@ -30,40 +30,45 @@ const PAUSE: Duration = Duration::from_millis(50);
 const INQUIRIES_MAX: usize = 128;
 
 /// Starts the thread, which uses the last waker. If that fails, all other threads are stopped.
-pub(crate) fn spawn(shared: &Arc<Shared>, news: News, port: Port) -> io::Result<JoinHandle<()>> {
+pub(crate) fn spawn(
+    shared: &Arc<Shared>,
+    news: BpfEvents,
+    port: PacketIo,
+) -> io::Result<JoinHandle<()>> {
     let own = Arc::clone(shared);
     let thread = Builder::new().name(NAME.to_owned());
-    let spawned = thread.spawn(move || own.stop(run_to_its_end(NAME, || hear(&own, news, port))));
-    spawned.inspect_err(|_| shared.stop(Ended::Stopped))
+    let spawned =
+        thread.spawn(move || own.stop(run_catching_panics(NAME, || hear(&own, news, port))));
+    spawned.inspect_err(|_| shared.stop(StopReason::Stopped))
 }
 
-fn hear(shared: &Shared, mut news: News, mut port: Port) -> io::Result<()> {
-    let us = shared.plan.load().us();
-    let mut send = |what: What, frame: &[u8]| {
+fn hear(shared: &Shared, mut news: BpfEvents, mut port: PacketIo) -> io::Result<()> {
+    let us = shared.table.load().us();
+    let mut send = |what: FrameAction, frame: &[u8]| {
         let envelope = Envelope {
             origin: us,
             destination: us,
         };
         let label = FrameMetadata {
-            what,
+            action: what,
             envelope,
             address: None,
         };
         let whole = 0..frame.len();
-        port.inject_labelled(&label, &VnetHeader::default(), frame, &[whole]);
+        port.inject_to_ebpf(&label, &VnetHeader::default(), frame, &[whole]);
     };
     let mut inquiries: Vec<ProxyArpCheck> = Vec::new();
     while !shared.is_stopped() {
         if inquiries.is_empty() {
             wait(shared, Some(&news))?;
         }
-        for Arrival { mac, peer, was_at } in news.arrivals() {
+        for LearnedMac { mac, peer, was_at } in news.learned_macs() {
             tracing::debug!(%mac, %peer, was_at = was_at.map(tracing::field::display), "discovered remote MAC");
-            shared.events.learned(Sighting { mac, peer });
+            shared.events.learned(MacSighting { mac, peer });
         }
         news.destinations()
             .for_each(|peer| shared.events.sent_to(peer));
-        for peer in news.busy() {
+        for peer in news.busy_neighbours() {
             if let Some(link) = shared
                 .kernel
                 .as_ref()
@@ -74,11 +79,11 @@ fn hear(shared: &Shared, mut news: News, mut port: Port) -> io::Result<()> {
         }
         let now = clock::now();
         inquiries.retain_mut(|one| {
-            now < one.due || one.look(news.owner_since(&one.answer), now, &mut send)
+            now < one.due || one.advance(news.owner_since(&one.answer), now, &mut send)
         });
         let room = INQUIRIES_MAX - inquiries.len();
         inquiries.extend(
-            news.answers()
+            news.proxy_replies()
                 .take(room)
                 .map(|answer| ProxyArpCheck::begin(answer, now, &mut send)),
         );
@@ -88,11 +93,11 @@ fn hear(shared: &Shared, mut news: News, mut port: Port) -> io::Result<()> {
 }
 
 /// Waits for events if `news` is given, otherwise for [`PAUSE`]. Shutdown ends either wait.
-fn wait(shared: &Shared, news: Option<&News>) -> io::Result<()> {
+fn wait(shared: &Shared, news: Option<&BpfEvents>) -> io::Result<()> {
     let waker = shared.wakers.last().map(AsFd::as_fd);
     let all = waker
         .into_iter()
-        .chain(news.into_iter().flat_map(News::descriptors));
+        .chain(news.into_iter().flat_map(BpfEvents::descriptors));
     let mut all: Vec<_> = all
         .map(|fd| PollFd::from_borrowed_fd(fd, PollFlags::IN))
         .collect();

@@ -8,7 +8,7 @@ use linux::netlink::{Link, LinkError, LinkKind, Netlink};
 /// Name of the TAP, one per network namespace: that of the original's port, which its users know.
 pub const TAP_NAME: &str = "vethwe-bridge";
 /// Its name where the original left its own port behind.
-pub const TAP_NAME_BESIDE: &str = "weft-tap";
+pub const FALLBACK_TAP_NAME: &str = "weft-tap";
 
 /// Name of the TAP where the kernel forwards and the port is its device: frames of sleeve pass here.
 pub const SLEEVE_NAME: &str = "weft-sleeve";
@@ -26,7 +26,11 @@ pub fn tap_name() -> Result<&'static str, LinkError> {
     let link = Netlink::open()?.link(TAP_NAME)?;
     let is_ours = |link: Link| matches!(link.kind, LinkKind::Tun | LinkKind::Vxlan);
     let is_taken = link.is_some_and(|link| !is_ours(link));
-    Ok(if is_taken { TAP_NAME_BESIDE } else { TAP_NAME })
+    Ok(if is_taken {
+        FALLBACK_TAP_NAME
+    } else {
+        TAP_NAME
+    })
 }
 
 /// What an operator should know about the name of the TAP, if it is not the usual one.

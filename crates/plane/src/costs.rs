@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use overlay::costs::{by_sleeve, by_wireguard};
+use overlay::costs::{sleeve_workload, wireguard_workload};
 use overlay::offer::Costs;
 use overlay::protection::Cipher;
 
@@ -16,9 +16,9 @@ const PACKETS: u32 = 32;
 /// Measures them, which takes some milliseconds. The paths take turns, so that all meet the same conditions.
 pub fn measure_costs() -> Costs {
     let mut trials: [(&mut dyn FnMut(), Duration); 3] = [
-        (&mut by_wireguard(), Duration::MAX),
-        (&mut by_sleeve(Cipher::AesGcm), Duration::MAX),
-        (&mut by_sleeve(Cipher::Secretbox), Duration::MAX),
+        (&mut wireguard_workload(), Duration::MAX),
+        (&mut sleeve_workload(Cipher::AesGcm), Duration::MAX),
+        (&mut sleeve_workload(Cipher::Secretbox), Duration::MAX),
     ];
     for _ in 0..RUNS {
         for (send, least) in &mut trials {

@@ -9,14 +9,14 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 
 use overlay::kind::TunnelEvent;
-use overlay::mac::Sighting;
+use overlay::mac::MacSighting;
 use overlay::table::PlaneEvent;
 use wire::PeerName;
 use wire::ethernet::MacAddr;
 
 /// Why the data plane does not run any more.
 #[derive(Debug, Clone, thiserror::Error)]
-pub enum Ended {
+pub enum StopReason {
     /// It was told to.
     #[error("the data plane was stopped")]
     Stopped,
@@ -63,7 +63,7 @@ struct State {
     learned: BTreeMap<PeerName, MacAddr>,
     /// The peers that containers have sent to since then.
     destinations: BTreeSet<PeerName>,
-    ended: Option<Ended>,
+    ended: Option<StopReason>,
     /// Who to wake at the next event, or the end.
     reader: Option<Waker>,
 }
@@ -85,7 +85,7 @@ impl Sender {
     }
 
     /// Queues an event that must not be lost, even beyond the limit. Each connection of a TCP tunnel causes two.
-    pub(crate) fn insist(&self, event: TunnelEvent) {
+    pub(crate) fn push_lossless(&self, event: TunnelEvent) {
         let mut state = lock(&self.0);
         if state.ended.is_none() {
             state.waiting.push_back(event);
@@ -94,7 +94,7 @@ impl Sender {
     }
 
     /// Notes that an address was learned; of several at one peer the first stands for all.
-    pub(crate) fn learned(&self, sighting: Sighting) {
+    pub(crate) fn learned(&self, sighting: MacSighting) {
         let mut state = lock(&self.0);
         if state.ended.is_none() && !state.learned.contains_key(&sighting.peer) {
             state.learned.insert(sighting.peer, sighting.mac);
@@ -111,7 +111,7 @@ impl Sender {
     }
 
     /// Says that the data plane ended; the first to say so gives the reason.
-    pub(crate) fn end(&self, why: Ended) {
+    pub(crate) fn end(&self, why: StopReason) {
         let mut state = lock(&self.0);
         if state.ended.is_none() {
             state.ended = Some(why);
@@ -125,12 +125,12 @@ pub struct Events(Arc<Mutex<State>>);
 
 impl Events {
     /// The next event, if there is one. An error once the data plane ended and all events are out.
-    pub fn try_next(&mut self) -> Result<Option<PlaneEvent>, Ended> {
+    pub fn try_next(&mut self) -> Result<Option<PlaneEvent>, StopReason> {
         lock(&self.0).next()
     }
 
     /// The next event; `Pending` leaves the waker, which is woken at the next event or the end.
-    pub fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Result<PlaneEvent, Ended>> {
+    pub fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Result<PlaneEvent, StopReason>> {
         let mut state = lock(&self.0);
         match state.next() {
             Ok(Some(event)) => Poll::Ready(Ok(event)),
@@ -147,13 +147,13 @@ impl Events {
 }
 
 impl State {
-    fn next(&mut self) -> Result<Option<PlaneEvent>, Ended> {
+    fn next(&mut self) -> Result<Option<PlaneEvent>, StopReason> {
         if let Some(event) = self.waiting.pop_front() {
             return Ok(Some(PlaneEvent::Tunnel(event)));
         }
         if !self.learned.is_empty() {
             let learned = std::mem::take(&mut self.learned).into_iter();
-            let sightings = learned.map(|(peer, mac)| Sighting { mac, peer });
+            let sightings = learned.map(|(peer, mac)| MacSighting { mac, peer });
             return Ok(Some(PlaneEvent::Learned(sightings.collect())));
         }
         if !self.destinations.is_empty() {
@@ -187,7 +187,7 @@ mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
     use std::task::Wake;
 
-    use overlay::sleeve::lane::SleeveEvent;
+    use overlay::sleeve::params::SleeveEvent;
     use wire::LinkId;
 
     use super::*;
@@ -212,7 +212,7 @@ mod tests {
     #[test]
     fn peers_where_addresses_were_learned_come_out_once_and_keep_no_event_out() {
         let (sender, mut events) = queue(2);
-        let sighting = |n, peer| Sighting {
+        let sighting = |n, peer| MacSighting {
             mac: MacAddr([2, 0, 0, 0, 0, n]),
             peer: PeerName::from_u64(peer),
         };
@@ -244,11 +244,11 @@ mod tests {
     fn end_comes_out_behind_the_events_before_it_and_the_first_reason_stays() {
         let (sender, mut events) = queue(2);
         sender.send(event(1));
-        sender.end(Ended::Panicked {
+        sender.end(StopReason::Panicked {
             thread: "weft-tx",
             message: "index out of bounds".to_owned(),
         });
-        sender.end(Ended::Stopped);
+        sender.end(StopReason::Stopped);
         assert!(!sender.send(event(2)), "nothing comes behind the end");
         assert_eq!(events.try_next().unwrap(), Some(told(1)));
         let ended = events.try_next().unwrap_err();
@@ -275,9 +275,9 @@ mod tests {
             assert_eq!(got, told(n));
         }
         assert!(events.poll_next(&mut context).is_pending());
-        sender.end(Ended::Stopped);
+        sender.end(StopReason::Stopped);
         assert_eq!(woken.0.load(Ordering::Relaxed), 2);
-        let Poll::Ready(Err(Ended::Stopped)) = events.poll_next(&mut context) else {
+        let Poll::Ready(Err(StopReason::Stopped)) = events.poll_next(&mut context) else {
             panic!("the end is not there");
         };
     }

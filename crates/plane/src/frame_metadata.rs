@@ -17,7 +17,7 @@ use overlay::frame::segment::VnetHeader;
 use wire::PeerName;
 
 /// The size of the metadata in bytes.
-pub const LABEL_BYTES: usize = 52;
+pub const METADATA_BYTES: usize = 52;
 /// The IPv4 EtherType, under which the eBPF programs can strip the metadata from any frame.
 const IPV4: [u8; 2] = [8, 0];
 const IPV6: [u8; 2] = [0x86, 0xdd];
@@ -28,7 +28,7 @@ const MUST_NOT_BE_FRAGMENTED: u32 = 4;
 
 /// What is to be done with a frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum What {
+pub(crate) enum FrameAction {
     /// An ordinary frame between the peers in the envelope.
     Frame = 1,
     /// Flood to the neighbours that are reached over sleeve.
@@ -58,7 +58,7 @@ pub(crate) struct Address {
 /// The metadata of one frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct FrameMetadata {
-    pub(crate) what: What,
+    pub(crate) action: FrameAction,
     pub(crate) envelope: Envelope,
     /// The remote end, if the frame is a probe.
     pub(crate) address: Option<Address>,
@@ -73,21 +73,21 @@ impl FrameMetadata {
         const TAG_BYTES: usize = 4;
         if *bytes.first_chunk()? != [0, 0] {
             bytes
-                .get_mut(TAG_AT..LABEL_BYTES + TAG_AT + TAG_BYTES)?
+                .get_mut(TAG_AT..METADATA_BYTES + TAG_AT + TAG_BYTES)?
                 .rotate_left(TAG_BYTES);
         }
         let (label, frame) = bytes.split_first_chunk_mut()?;
         Some((Self::parse(label)?, frame))
     }
 
-    fn parse(bytes: &[u8; LABEL_BYTES]) -> Option<Self> {
+    fn parse(bytes: &[u8; METADATA_BYTES]) -> Option<Self> {
         let word = |at: usize| u32::from_ne_bytes(std::array::from_fn(|n| bytes[at + n]));
         let name = |at: usize| PeerName::from_bytes(std::array::from_fn(|n| bytes[at + n]));
-        let what = match u16::from_ne_bytes([bytes[2], bytes[3]]) {
-            1 => What::Frame,
-            2 => What::Flood,
-            3 => What::FloodAll,
-            4 => What::Probe,
+        let action = match u16::from_ne_bytes([bytes[2], bytes[3]]) {
+            1 => FrameAction::Frame,
+            2 => FrameAction::Flood,
+            3 => FrameAction::FloodAll,
+            4 => FrameAction::Probe,
             _ => return None,
         };
         let ip = if word(16) & IS_IPV6 == 0 {
@@ -97,12 +97,12 @@ impl FrameMetadata {
             IpAddr::V6(Ipv6Addr::from(octets))
         };
         Some(Self {
-            what,
+            action,
             envelope: Envelope {
                 origin: name(4),
                 destination: name(10),
             },
-            address: (what == What::Probe).then_some(Address {
+            address: (action == FrameAction::Probe).then_some(Address {
                 ip,
                 local: None,
                 has_checksums: word(16) & HAS_NO_CHECKSUM == 0,
@@ -111,12 +111,12 @@ impl FrameMetadata {
     }
 
     /// Returns the EtherType and metadata to insert after the MAC addresses of a frame of type `frame_type`.
-    pub(crate) fn write(&self, frame_type: [u8; 2]) -> [u8; 2 + LABEL_BYTES] {
-        let mut bytes = [0; 2 + LABEL_BYTES];
+    pub(crate) fn write(&self, frame_type: [u8; 2]) -> [u8; 2 + METADATA_BYTES] {
+        let mut bytes = [0; 2 + METADATA_BYTES];
         let is_movable = [IPV4, IPV6].contains(&frame_type);
         bytes[..2].copy_from_slice(if is_movable { &frame_type } else { &IPV4 });
         bytes[2..4].copy_from_slice(&frame_type);
-        bytes[4..6].copy_from_slice(&(self.what as u16).to_ne_bytes());
+        bytes[4..6].copy_from_slice(&(self.action as u16).to_ne_bytes());
         bytes[6..12].copy_from_slice(&self.envelope.origin.to_bytes());
         bytes[12..18].copy_from_slice(&self.envelope.destination.to_bytes());
         let Some(address) = self.address else {
@@ -151,19 +151,19 @@ fn key(ip: IpAddr) -> [u8; 16] {
 }
 
 /// Returns the virtio-net header adjusted for metadata inserted into the frame.
-pub(crate) const fn behind(header: &VnetHeader) -> VnetHeader {
+pub(crate) const fn with_metadata(header: &VnetHeader) -> VnetHeader {
     VnetHeader {
-        header_bytes: header.header_bytes + LABEL_BYTES as u16,
-        checksum_start: header.checksum_start + LABEL_BYTES as u16,
+        header_bytes: header.header_bytes + METADATA_BYTES as u16,
+        checksum_start: header.checksum_start + METADATA_BYTES as u16,
         ..*header
     }
 }
 
 /// Returns the virtio-net header adjusted for metadata stripped from the front of the frame.
-pub(crate) const fn without(header: &VnetHeader) -> VnetHeader {
+pub(crate) const fn without_metadata(header: &VnetHeader) -> VnetHeader {
     VnetHeader {
-        header_bytes: header.header_bytes.saturating_sub(LABEL_BYTES as u16),
-        checksum_start: header.checksum_start.saturating_sub(LABEL_BYTES as u16),
+        header_bytes: header.header_bytes.saturating_sub(METADATA_BYTES as u16),
+        checksum_start: header.checksum_start.saturating_sub(METADATA_BYTES as u16),
         ..*header
     }
 }
@@ -174,7 +174,7 @@ mod tests {
 
     fn label(ip: &str, has_checksums: bool) -> FrameMetadata {
         FrameMetadata {
-            what: What::Probe,
+            action: FrameAction::Probe,
             envelope: Envelope {
                 origin: PeerName::from_u64(0x0102_0304_0506),
                 destination: PeerName::from_u64(0x0a0b_0c0d_0e0f),
@@ -193,10 +193,10 @@ mod tests {
             let bytes = label.write([8, 6]);
             assert_eq!(bytes[..4], [8, 0, 8, 6], "ARP is moved as IPv4");
             let (_, rest) = bytes.split_first_chunk::<2>().expect("longer");
-            let rest: &[u8; LABEL_BYTES] = rest.try_into().expect("the rest");
+            let rest: &[u8; METADATA_BYTES] = rest.try_into().expect("the rest");
             assert_eq!(FrameMetadata::parse(rest), Some(label));
         }
         assert_eq!(label("10.1.2.3", true).write(IPV6)[..2], IPV6);
-        assert_eq!(FrameMetadata::parse(&[0; LABEL_BYTES]), None);
+        assert_eq!(FrameMetadata::parse(&[0; METADATA_BYTES]), None);
     }
 }

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
-use linux::fastdp::{Rest, Tables, Way};
+use linux::fastdp::{FloodRemainder, KernelNextHop, Tables};
 use wire::{Cidr, PeerName};
 
 /// How long stale routes, neighbours and short ids are kept.
@@ -27,7 +27,7 @@ pub(crate) struct GracefulRestart {
     /// The tunnel addresses of the kernel's WireGuard. Traffic to them is encrypted.
     pub(crate) tunnels: Option<Cidr>,
     /// Neighbours that announced their stop.
-    parting: BTreeSet<PeerName>,
+    departing: BTreeSet<PeerName>,
     /// Neighbours whose connection has ended, and until when their packets are accepted.
     gone: BTreeMap<IpAddr, (PeerName, Instant)>,
     /// Those of them at tunnel addresses, and until when they keep their keys.
@@ -43,7 +43,7 @@ pub(crate) struct GracefulRestart {
 /// A withdrawn route. It is used while there is no current one, or during the hold-down of that.
 #[derive(Debug)]
 struct StaleRoute {
-    way: Way,
+    way: KernelNextHop,
     next_hop: (IpAddr, PeerName),
     /// The neighbour from which the destination's own frames came.
     parent: Option<PeerName>,
@@ -63,7 +63,7 @@ struct HoldDown {
 
 impl GracefulRestart {
     /// Continues with the tables that a killed daemon left.
-    pub(crate) fn after(left: &Tables) -> Self {
+    pub(crate) fn from_tables(left: &Tables) -> Self {
         Self {
             current: left.clone(),
             ..Self::default()
@@ -71,7 +71,7 @@ impl GracefulRestart {
     }
 
     /// Takes new tables from the control plane, which also has connections to `refused`. Returns the tables for the kernel.
-    pub(crate) fn follow(
+    pub(crate) fn update(
         &mut self,
         tables: Tables,
         refused: BTreeMap<PeerName, Option<IpAddr>>,
@@ -93,12 +93,12 @@ impl GracefulRestart {
             }
         }
         self.keep_withdrawn_routes(&before, now);
-        self.renew(now)
+        self.refresh(now)
     }
 
     fn keep_withdrawn_routes(&mut self, before: &Tables, now: Instant) {
         self.changed.retain(|_, since| now < *since + CONVERGENCE);
-        for (destination, way) in &before.ways {
+        for (destination, way) in &before.next_hops {
             let next_hop = way.vxlan_address();
             let next_hop =
                 next_hop.filter(|ip| next_hop_of(&self.current, destination) != Some(*ip));
@@ -121,7 +121,7 @@ impl GracefulRestart {
                 self.routes.entry(*destination).or_insert(route);
             }
         }
-        for (destination, way) in &self.current.ways {
+        for (destination, way) in &self.current.next_hops {
             if way.vxlan_address() != next_hop_of(before, destination) {
                 self.changed.insert(*destination, now);
             }
@@ -129,12 +129,12 @@ impl GracefulRestart {
     }
 
     /// Keeps nothing for this neighbour, whether its connection has ended or is about to.
-    pub(crate) fn part_from(&mut self, peer: PeerName) {
-        self.parting.insert(peer);
+    pub(crate) fn skip_grace(&mut self, peer: PeerName) {
+        self.departing.insert(peer);
     }
 
     /// Returns the tables for the kernel as of now.
-    pub(crate) fn renew(&mut self, now: Instant) -> Tables {
+    pub(crate) fn refresh(&mut self, now: Instant) -> Tables {
         self.expire(now);
         let mut tables = self.current.clone();
         let ids = self.ids.iter().map(|(id, (peer, _))| (*id, *peer));
@@ -144,14 +144,14 @@ impl GracefulRestart {
         let mut copies = Vec::new();
         for (destination, route) in &mut self.routes {
             let is_back = self.current.neighbours.contains_key(&route.next_hop.0);
-            let current = self.current.ways.get(destination);
-            let current = current.filter(|way| !way.is_closed());
+            let current = self.current.next_hops.get(destination);
+            let current = current.filter(|way| !way.is_unreachable());
             // A neighbour that is back at another address is not at the old one.
-            let hop = current.and_then(Way::vxlan_address);
+            let hop = current.and_then(KernelNextHop::vxlan_address);
             route.is_to_gone &=
                 hop.and_then(|ip| self.current.neighbours.get(&ip)) != Some(destination);
             if route.is_preferred_to(current, is_back, now) {
-                tables.ways.insert(*destination, route.way);
+                tables.next_hops.insert(*destination, route.way);
             }
             // The threads check against the current parent, and a host must not have two.
             if current.is_none() {
@@ -165,7 +165,7 @@ impl GracefulRestart {
         }
         // A neighbour that is gone gets only our own floods. It may get those of others from another peer.
         if !copies.is_empty() {
-            let nobody = || (Vec::new(), Rest::Nothing);
+            let nobody = || (Vec::new(), FloodRemainder::Nothing);
             let flood = tables.floods.entry(tables.us).or_insert_with(nobody);
             flood.0.extend(copies);
         }
@@ -173,13 +173,13 @@ impl GracefulRestart {
     }
 
     /// The addresses of present and recent neighbours whose keys are still needed.
-    pub(crate) fn keyed(&self) -> impl Iterator<Item = IpAddr> {
+    pub(crate) fn keyed_addresses(&self) -> impl Iterator<Item = IpAddr> {
         let recent = self.keyed.keys();
         self.current.neighbours.keys().chain(recent).copied()
     }
 
-    /// When [`Self::renew`] must be called next.
-    pub(crate) fn next(&self) -> Option<Instant> {
+    /// When [`Self::refresh`] must be called next.
+    pub(crate) fn next_deadline(&self) -> Option<Instant> {
         let entries = self.ids.values().chain(self.keyed.values());
         let entries = entries.chain(self.gone.values()).map(|(_, until)| *until);
         let routes = self.routes.values();
@@ -211,9 +211,9 @@ impl GracefulRestart {
         });
         (self.gone, self.routes) = (gone, routes);
         self.keyed.retain(|ip, (peer, until)| {
-            *until > now && !self.parting.contains(peer) && !current.neighbours.contains_key(ip)
+            *until > now && !self.departing.contains(peer) && !current.neighbours.contains_key(ip)
         });
-        self.parting
+        self.departing
             .retain(|peer| current.neighbours.values().any(|other| other == peer));
         self.ids
             .retain(|id, (_, until)| !current.short_ids.contains_key(id) && *until > now);
@@ -221,7 +221,7 @@ impl GracefulRestart {
 
     /// Whether nothing stale may go to this peer at this address.
     fn is_refused(&self, ip: IpAddr, peer: PeerName) -> bool {
-        self.parting.contains(&peer)
+        self.departing.contains(&peer)
             || self.refused.values().any(|other| *other == Some(ip))
             || !self.is_tunnel(ip) && self.refused.contains_key(&peer)
     }
@@ -233,7 +233,12 @@ impl GracefulRestart {
 
 impl StaleRoute {
     /// Starts or ends the hold-down of the current route, and returns whether the stale one is used instead.
-    fn is_preferred_to(&mut self, current: Option<&Way>, is_back: bool, now: Instant) -> bool {
+    fn is_preferred_to(
+        &mut self,
+        current: Option<&KernelNextHop>,
+        is_back: bool,
+        now: Instant,
+    ) -> bool {
         let before = self.hold_down.take();
         let Some(current) = current else {
             return true;
@@ -252,7 +257,7 @@ impl StaleRoute {
 
 /// Where the kernel sends frames for a peer, if it does that itself.
 fn next_hop_of(tables: &Tables, destination: &PeerName) -> Option<IpAddr> {
-    tables.ways.get(destination)?.vxlan_address()
+    tables.next_hops.get(destination)?.vxlan_address()
 }
 
 #[cfg(test)]
@@ -268,22 +273,22 @@ mod tests {
         IpAddr::from([192, 0, 2, 2])
     }
 
-    fn by_vxlan(id: u16) -> Way {
-        Way::by_vxlan(id, ip(), None, true)
+    fn by_vxlan(id: u16) -> KernelNextHop {
+        KernelNextHop::by_vxlan(id, ip(), None, true)
     }
 
     /// One neighbour, and one behind it.
     fn both(own_id: u16) -> Tables {
         Tables {
             us: US,
-            ways: [
-                (US, Way::closed(Some(own_id))),
+            next_hops: [
+                (US, KernelNextHop::unreachable(Some(own_id))),
                 (OTHER, by_vxlan(20)),
                 (BEHIND, by_vxlan(30)),
             ]
             .into(),
             short_ids: [(own_id, US), (20, OTHER), (30, BEHIND)].into(),
-            floods: [(US, (vec![by_vxlan(20)], Rest::Nothing))].into(),
+            floods: [(US, (vec![by_vxlan(20)], FloodRemainder::Nothing))].into(),
             parents: [(OTHER, OTHER), (BEHIND, OTHER)].into(),
             neighbours: [(ip(), OTHER)].into(),
         }
@@ -292,7 +297,7 @@ mod tests {
     fn alone(own_id: u16) -> Tables {
         Tables {
             us: US,
-            ways: [(US, Way::closed(Some(own_id)))].into(),
+            next_hops: [(US, KernelNextHop::unreachable(Some(own_id)))].into(),
             short_ids: [(own_id, US)].into(),
             ..Tables::default()
         }
@@ -307,14 +312,14 @@ mod tests {
     fn who_vanishes_is_served_for_ten_seconds() {
         let now = base();
         let mut graceful_restart = GracefulRestart::default();
-        assert_eq!(graceful_restart.follow(both(10), NOBODY, now), both(10));
-        assert_eq!(graceful_restart.next(), None);
-        assert_eq!(graceful_restart.follow(alone(10), NOBODY, now), both(10));
+        assert_eq!(graceful_restart.update(both(10), NOBODY, now), both(10));
+        assert_eq!(graceful_restart.next_deadline(), None);
+        assert_eq!(graceful_restart.update(alone(10), NOBODY, now), both(10));
         let later = now + Duration::from_secs(9);
-        assert_eq!(graceful_restart.follow(alone(10), NOBODY, later), both(10));
-        assert_eq!(graceful_restart.next(), Some(now + LASTS));
-        assert_eq!(graceful_restart.renew(now + LASTS), alone(10));
-        assert_eq!(graceful_restart.next(), None);
+        assert_eq!(graceful_restart.update(alone(10), NOBODY, later), both(10));
+        assert_eq!(graceful_restart.next_deadline(), Some(now + LASTS));
+        assert_eq!(graceful_restart.refresh(now + LASTS), alone(10));
+        assert_eq!(graceful_restart.next_deadline(), None);
     }
 
     /// `OTHER` is no neighbour, and seems to be reachable through `BEHIND`.
@@ -326,14 +331,14 @@ mod tests {
         tables.parents = [(OTHER, BEHIND), (BEHIND, BEHIND)].into();
         for (peer, id) in [(OTHER, 20), (BEHIND, 30)] {
             tables
-                .ways
-                .insert(peer, Way::by_vxlan(id, relay, None, true));
+                .next_hops
+                .insert(peer, KernelNextHop::by_vxlan(id, relay, None, true));
         }
         tables
     }
 
     fn without_other(mut tables: Tables) -> Tables {
-        tables.ways.remove(&OTHER);
+        tables.next_hops.remove(&OTHER);
         tables.parents.remove(&OTHER);
         tables
     }
@@ -341,30 +346,30 @@ mod tests {
     #[test]
     fn a_relay_replaces_the_direct_route_only_after_the_topology_has_converged() {
         let now = base();
-        let mut graceful_restart = GracefulRestart::after(&both(10));
-        let told = graceful_restart.follow(relayed(), NOBODY, now);
-        assert_eq!(told.ways[&OTHER], by_vxlan(20));
+        let mut graceful_restart = GracefulRestart::from_tables(&both(10));
+        let told = graceful_restart.update(relayed(), NOBODY, now);
+        assert_eq!(told.next_hops[&OTHER], by_vxlan(20));
         assert_eq!(told.parents, relayed().parents);
-        assert_eq!(graceful_restart.next(), Some(now + CONVERGENCE));
-        let told = graceful_restart.renew(now + CONVERGENCE);
-        assert_eq!(told.ways, relayed().ways);
+        assert_eq!(graceful_restart.next_deadline(), Some(now + CONVERGENCE));
+        let told = graceful_restart.refresh(now + CONVERGENCE);
+        assert_eq!(told.next_hops, relayed().next_hops);
         assert_eq!(told.neighbours[&ip()], OTHER, "it may still send directly");
-        assert_eq!(graceful_restart.next(), Some(now + LASTS));
-        assert_eq!(graceful_restart.renew(now + LASTS), relayed());
+        assert_eq!(graceful_restart.next_deadline(), Some(now + LASTS));
+        assert_eq!(graceful_restart.refresh(now + LASTS), relayed());
     }
 
     #[test]
     fn a_relay_that_appears_during_convergence_never_becomes_the_stale_route() {
         for has_stopped in [false, true] {
             let now = base();
-            let mut graceful_restart = GracefulRestart::after(&both(10));
+            let mut graceful_restart = GracefulRestart::from_tables(&both(10));
             if has_stopped {
-                graceful_restart.part_from(OTHER);
+                graceful_restart.skip_grace(OTHER);
             }
-            graceful_restart.follow(relayed(), NOBODY, now);
-            let told = graceful_restart.follow(without_other(relayed()), NOBODY, now);
+            graceful_restart.update(relayed(), NOBODY, now);
+            let told = graceful_restart.update(without_other(relayed()), NOBODY, now);
             assert_eq!(
-                told.ways.get(&OTHER).copied(),
+                told.next_hops.get(&OTHER).copied(),
                 (!has_stopped).then(|| by_vxlan(20))
             );
         }
@@ -373,13 +378,13 @@ mod tests {
     #[test]
     fn a_neighbour_that_is_back_at_another_address_is_reached_there_at_once() {
         let (now, moved) = (base(), IpAddr::from([192, 0, 2, 9]));
-        let mut graceful_restart = GracefulRestart::after(&both(10));
-        graceful_restart.follow(alone(10), NOBODY, now);
-        let (mut tables, way) = (alone(10), Way::by_vxlan(20, moved, None, true));
+        let mut graceful_restart = GracefulRestart::from_tables(&both(10));
+        graceful_restart.update(alone(10), NOBODY, now);
+        let (mut tables, way) = (alone(10), KernelNextHop::by_vxlan(20, moved, None, true));
         tables.neighbours.insert(moved, OTHER);
-        tables.ways.insert(OTHER, way);
+        tables.next_hops.insert(OTHER, way);
         assert_eq!(
-            graceful_restart.follow(tables, NOBODY, now).ways[&OTHER],
+            graceful_restart.update(tables, NOBODY, now).next_hops[&OTHER],
             way
         );
     }
@@ -387,11 +392,11 @@ mod tests {
     #[test]
     fn a_peer_that_vanishes_behind_a_relay_is_served_for_ten_seconds() {
         let now = base();
-        let mut graceful_restart = GracefulRestart::after(&relayed());
-        let told = graceful_restart.follow(without_other(relayed()), NOBODY, now);
+        let mut graceful_restart = GracefulRestart::from_tables(&relayed());
+        let told = graceful_restart.update(without_other(relayed()), NOBODY, now);
         assert_eq!(told, relayed());
         assert_eq!(
-            graceful_restart.renew(now + LASTS),
+            graceful_restart.refresh(now + LASTS),
             without_other(relayed())
         );
     }
@@ -400,33 +405,37 @@ mod tests {
     fn who_is_back_is_served_as_before_until_the_way_was_tried() {
         let now = base();
         let mut graceful_restart = GracefulRestart::default();
-        graceful_restart.follow(both(10), NOBODY, now);
-        graceful_restart.follow(alone(10), NOBODY, now);
+        graceful_restart.update(both(10), NOBODY, now);
+        graceful_restart.update(alone(10), NOBODY, now);
         let mut untried = both(10);
-        untried.ways.insert(OTHER, Way::by_daemon(Some(20)));
+        untried
+            .next_hops
+            .insert(OTHER, KernelNextHop::by_daemon(Some(20)));
         assert_eq!(
-            graceful_restart.follow(untried.clone(), NOBODY, now).ways,
-            both(10).ways
+            graceful_restart
+                .update(untried.clone(), NOBODY, now)
+                .next_hops,
+            both(10).next_hops
         );
-        assert_eq!(graceful_restart.renew(now + TRIAL), untried);
+        assert_eq!(graceful_restart.refresh(now + TRIAL), untried);
     }
 
     #[test]
     fn who_is_back_gets_frames_for_those_behind_it_until_the_ten_seconds_are_over() {
         let now = base();
         let mut near = both(10);
-        near.ways.remove(&BEHIND);
+        near.next_hops.remove(&BEHIND);
         near.parents.remove(&BEHIND);
         near.short_ids.remove(&30);
         let mut graceful_restart = GracefulRestart::default();
-        graceful_restart.follow(both(10), NOBODY, now);
-        graceful_restart.follow(alone(10), NOBODY, now);
+        graceful_restart.update(both(10), NOBODY, now);
+        graceful_restart.update(alone(10), NOBODY, now);
         let later = now + Duration::from_secs(2);
         assert_eq!(
-            graceful_restart.follow(near.clone(), NOBODY, later),
+            graceful_restart.update(near.clone(), NOBODY, later),
             both(10)
         );
-        assert_eq!(graceful_restart.renew(now + LASTS), near);
+        assert_eq!(graceful_restart.refresh(now + LASTS), near);
     }
 
     #[test]
@@ -434,10 +443,14 @@ mod tests {
         let now = base();
         for (peer, is_kept) in [(OTHER, false), (BEHIND, true)] {
             let mut graceful_restart = GracefulRestart::default();
-            graceful_restart.follow(both(10), NOBODY, now);
-            let told = graceful_restart.follow(alone(10), [(peer, None)].into(), now);
-            assert!(told.ways.get(&peer).is_none_or(Way::is_closed));
-            assert_eq!(told.ways.contains_key(&OTHER), is_kept);
+            graceful_restart.update(both(10), NOBODY, now);
+            let told = graceful_restart.update(alone(10), [(peer, None)].into(), now);
+            assert!(
+                told.next_hops
+                    .get(&peer)
+                    .is_none_or(KernelNextHop::is_unreachable)
+            );
+            assert_eq!(told.next_hops.contains_key(&OTHER), is_kept);
             assert_eq!(told.neighbours.is_empty(), !is_kept);
         }
     }
@@ -449,11 +462,11 @@ mod tests {
             tunnels: Cidr::new(ip(), 20),
             ..GracefulRestart::default()
         };
-        graceful_restart.follow(both(10), refused.clone(), now);
-        assert_eq!(graceful_restart.follow(alone(10), refused, now), both(10));
-        graceful_restart.part_from(OTHER);
-        assert_eq!(graceful_restart.renew(now).neighbours, [].into());
-        assert_eq!(graceful_restart.keyed().count(), 0);
+        graceful_restart.update(both(10), refused.clone(), now);
+        assert_eq!(graceful_restart.update(alone(10), refused, now), both(10));
+        graceful_restart.skip_grace(OTHER);
+        assert_eq!(graceful_restart.refresh(now).neighbours, [].into());
+        assert_eq!(graceful_restart.keyed_addresses().count(), 0);
     }
 
     #[test]
@@ -463,15 +476,17 @@ mod tests {
             tunnels: Cidr::new(ip(), 20),
             ..GracefulRestart::default()
         };
-        graceful_restart.follow(both(10), NOBODY, now);
+        graceful_restart.update(both(10), NOBODY, now);
         let mut relayed = alone(10);
-        relayed.ways.insert(OTHER, Way::by_daemon(Some(20)));
-        graceful_restart.follow(relayed, NOBODY, now);
-        assert_eq!(Vec::from_iter(graceful_restart.keyed()), [ip()]);
-        graceful_restart.renew(now + CONVERGENCE);
-        assert_eq!(graceful_restart.next(), Some(now + LASTS));
-        graceful_restart.renew(now + LASTS);
-        assert_eq!(graceful_restart.keyed().count(), 0);
+        relayed
+            .next_hops
+            .insert(OTHER, KernelNextHop::by_daemon(Some(20)));
+        graceful_restart.update(relayed, NOBODY, now);
+        assert_eq!(Vec::from_iter(graceful_restart.keyed_addresses()), [ip()]);
+        graceful_restart.refresh(now + CONVERGENCE);
+        assert_eq!(graceful_restart.next_deadline(), Some(now + LASTS));
+        graceful_restart.refresh(now + LASTS);
+        assert_eq!(graceful_restart.keyed_addresses().count(), 0);
     }
 
     #[test]
@@ -481,10 +496,10 @@ mod tests {
             floods: BTreeMap::new(),
             ..both(10)
         };
-        let mut graceful_restart = GracefulRestart::after(&left);
-        assert_eq!(graceful_restart.follow(alone(10), NOBODY, now), both(10));
+        let mut graceful_restart = GracefulRestart::from_tables(&left);
+        assert_eq!(graceful_restart.update(alone(10), NOBODY, now), both(10));
         let later = now + Duration::from_secs(1);
-        assert_eq!(graceful_restart.follow(both(10), NOBODY, later), both(10));
-        assert_eq!(graceful_restart.next(), None);
+        assert_eq!(graceful_restart.update(both(10), NOBODY, later), both(10));
+        assert_eq!(graceful_restart.next_deadline(), None);
     }
 }

@@ -5,9 +5,9 @@ use std::io::{self, ErrorKind};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use linux::ipsec::{self, Association, Ipsec, IpsecError, Seal};
+use linux::ipsec::{self, Association, Ipsec, IpsecError, SecurityAssociations};
 use nacl::EspKey;
-use overlay::fastdp::{Esp, FastdpEvent, FastdpLane};
+use overlay::fastdp::{EspParams, FastdpEvent, FastdpParams};
 use overlay::kind::Kind;
 use overlay::table::{ForwardingTable, Neighbour};
 use wire::{LinkId, PeerName};
@@ -18,7 +18,7 @@ use crate::events::Sender;
 pub(crate) struct IpsecAssociations {
     ipsec: Option<Ipsec>,
     /// The set-up result for each connection. `None` means that it failed and is not retried.
-    tried: BTreeMap<LinkId, Option<Seal>>,
+    tried: BTreeMap<LinkId, Option<SecurityAssociations>>,
 }
 
 impl IpsecAssociations {
@@ -30,22 +30,22 @@ impl IpsecAssociations {
     }
 
     /// Removes all of Weft's IPsec state. Safe to repeat, even after the next daemon has started.
-    pub(crate) fn end(&mut self) -> Result<(), IpsecError> {
+    pub(crate) fn remove_all(&mut self) -> Result<(), IpsecError> {
         self.tried.clear();
         self.ipsec.take().map_or(Ok(()), |_| ipsec::remove_all())
     }
 
     /// Returns the table without the encrypted fast datapath tunnels that have no associations.
-    pub(crate) fn safe(&self, table: &Arc<ForwardingTable>) -> Arc<ForwardingTable> {
+    pub(crate) fn filter_table(&self, table: &Arc<ForwardingTable>) -> Arc<ForwardingTable> {
         let mut safe = Arc::clone(table);
         for neighbour in table
             .neighbours
             .values()
-            .filter(|neighbour| needs_seal(neighbour))
+            .filter(|neighbour| needs_ipsec(neighbour))
         {
             if !matches!(self.tried.get(&neighbour.link), Some(Some(_))) {
                 let mut without = Neighbour::clone(neighbour);
-                without.lanes.remove(Kind::Fastdp);
+                without.tunnels.remove(Kind::Fastdp);
                 Arc::make_mut(&mut safe)
                     .neighbours
                     .insert(neighbour.remote, without.into());
@@ -56,7 +56,7 @@ impl IpsecAssociations {
 
     /// Removes the associations of closed connections, which must already be gone from the BPF maps, and creates those
     /// of new connections. Returns whether there were new ones.
-    pub(crate) fn follow(&mut self, table: &ForwardingTable, events: &Sender) -> bool {
+    pub(crate) fn update(&mut self, table: &ForwardingTable, events: &Sender) -> bool {
         let mut old = std::mem::take(&mut self.tried);
         let staying = table
             .neighbours
@@ -69,11 +69,11 @@ impl IpsecAssociations {
             let Neighbour {
                 link, remote: peer, ..
             } = **neighbour;
-            if let Some(lane) = neighbour.lanes.fastdp()
-                && let Some(esp) = lane.esp
+            if let Some(params) = neighbour.tunnels.fastdp()
+                && let Some(esp) = params.esp
                 && !self.tried.contains_key(&link)
             {
-                let seal = self.seal(lane, esp, table.us, peer);
+                let seal = self.seal(params, esp, table.us, peer);
                 if let Err(error) = &seal {
                     tracing::warn!(%peer, %error, "cannot set up IPsec encryption");
                     events.send(FastdpEvent::Broken.on(link));
@@ -86,19 +86,22 @@ impl IpsecAssociations {
 
     /// Adopts the associations that the previous daemon created for this table. Returns its remaining IPsec objects,
     /// which are removed when the result is dropped.
-    pub(crate) fn inherit(&mut self, table: &ForwardingTable) -> Result<Seal, IpsecError> {
+    pub(crate) fn inherit(
+        &mut self,
+        table: &ForwardingTable,
+    ) -> Result<SecurityAssociations, IpsecError> {
         let Some(ipsec) = &self.ipsec else {
-            return Ok(Seal::default());
+            return Ok(SecurityAssociations::default());
         };
         let mut all = ipsec.inherit()?;
         for neighbour in table.neighbours.values() {
-            if let Some(lane) = neighbour.lanes.fastdp()
-                && let Some(esp) = lane.esp
+            if let Some(params) = neighbour.tunnels.fastdp()
+                && let Some(esp) = params.esp
             {
                 let find = |inward: &Association<'_>, outward: &Association<'_>| {
                     ipsec.find(&mut all, inward, outward)
                 };
-                let found = with_associations(lane, esp, table.us, neighbour.remote, find);
+                let found = with_associations(params, esp, table.us, neighbour.remote, find);
                 self.tried.insert(neighbour.link, found.flatten());
             }
         }
@@ -115,14 +118,14 @@ impl IpsecAssociations {
 
     fn seal(
         &self,
-        lane: &FastdpLane,
-        esp: Esp,
+        params: &FastdpParams,
+        esp: EspParams,
         us: PeerName,
         peer: PeerName,
-    ) -> Result<Seal, IpsecError> {
+    ) -> Result<SecurityAssociations, IpsecError> {
         let sealed = self.ipsec.as_ref().and_then(|ipsec| {
-            with_associations(lane, esp, us, peer, |inward, outward| {
-                ipsec.seal(inward, outward)
+            with_associations(params, esp, us, peer, |inward, outward| {
+                ipsec.install(inward, outward)
             })
         });
         sealed.unwrap_or_else(|| Err(io::Error::from(ErrorKind::Unsupported).into()))
@@ -131,14 +134,15 @@ impl IpsecAssociations {
 
 /// Calls `work` with a tunnel's inbound and outbound associations. Returns `None` if the tunnel cannot have any.
 fn with_associations<T>(
-    lane: &FastdpLane,
-    esp: Esp,
+    params: &FastdpParams,
+    esp: EspParams,
     us: PeerName,
     peer: PeerName,
     work: impl FnOnce(&Association<'_>, &Association<'_>) -> T,
 ) -> Option<T> {
-    let session = lane.protection.key()?;
-    let (IpAddr::V4(here), IpAddr::V4(there)) = (lane.local_ip?, lane.remote_address.ip()) else {
+    let session = params.protection.key()?;
+    let (IpAddr::V4(here), IpAddr::V4(there)) = (params.local_ip?, params.remote_address.ip())
+    else {
         return None;
     };
     let ours = EspKey::derive(session, us.to_bytes(), &esp.ours.nonce);
@@ -159,9 +163,9 @@ fn with_associations<T>(
 }
 
 /// Returns whether the neighbour has an encrypted fast datapath tunnel.
-pub(crate) fn needs_seal(neighbour: &Neighbour) -> bool {
+pub(crate) fn needs_ipsec(neighbour: &Neighbour) -> bool {
     neighbour
-        .lanes
+        .tunnels
         .get(Kind::Fastdp)
-        .is_some_and(|lane| lane.is_sealed())
+        .is_some_and(|params| params.is_encrypted())
 }

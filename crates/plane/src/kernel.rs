@@ -7,18 +7,20 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use arc_swap::{ArcSwap, ArcSwapOption};
-use linux::fastdp::{Account, Fastdp, FastdpError, News, Places, Rest, Tables, Way};
+use linux::fastdp::{
+    BpfEvents, Fastdp, FastdpError, FloodRemainder, KernelNextHop, MacMap, NeighbourStats, Tables,
+};
 use linux::inherited;
 use linux::ipsec::Ipsec;
 use overlay::fastdp::{FastdpEvent, FastdpProbe};
-use overlay::forward::{Class, Envelope};
+use overlay::forward::{Envelope, FrameKind};
 use overlay::frame::framing::Framing as _;
 use overlay::frame::segment::{NEEDS_CHECKSUM, VnetHeader, complete_checksum};
 use overlay::kernel::{self, KernelTable};
-use overlay::kind::LaneEvent;
-use overlay::sleeve::lane::SleeveEvent;
+use overlay::kind::TunnelEventKind;
+use overlay::sleeve::params::SleeveEvent;
 use overlay::table::{ForwardingTable, Neighbour};
-use overlay::wireguard::WireguardLane;
+use overlay::wireguard::WireguardParams;
 use overlay::wireguard::framing::WireguardFraming;
 use wire::ethernet::MacAddr;
 use wire::fastdp::{
@@ -28,19 +30,19 @@ use wire::fastdp::{
 use wire::{Cidr, LinkId, PeerName};
 
 use crate::clock;
-use crate::events::{Ended, Sender, lock};
-use crate::frame_metadata::{Address, FrameMetadata, What};
+use crate::events::{Sender, StopReason, lock};
+use crate::frame_metadata::{Address, FrameAction, FrameMetadata};
 use crate::graceful_restart::GracefulRestart;
-use crate::ipsec::{IpsecAssociations, needs_seal};
+use crate::ipsec::{IpsecAssociations, needs_ipsec};
 
 /// After which time tables that the kernel refused are written again.
 const RETRY: Duration = Duration::from_secs(1);
 
 /// The programs and what they were told.
-pub(crate) struct Kernel {
+pub(crate) struct KernelDatapath {
     state: Mutex<State>,
     /// Many, and slow to read: not under the lock that heartbeats need.
-    places: Places,
+    macs: MacMap,
     /// For the threads, which must not wait while the state is written to the kernel.
     table: ArcSwap<ForwardingTable>,
     /// Farewells that they heard, with the connections named in them.
@@ -59,7 +61,7 @@ struct Refusal {
 
 struct State {
     fastdp: Fastdp,
-    seals: IpsecAssociations,
+    ipsec: IpsecAssociations,
     table: Arc<ForwardingTable>,
     graceful_restart: GracefulRestart,
     /// UID of the last connection to each peer that the programs know.
@@ -68,21 +70,21 @@ struct State {
     addresses: BTreeMap<PeerName, Vec<IpAddr>>,
 }
 
-impl Kernel {
+impl KernelDatapath {
     /// Of programs that forward nothing yet but what those of the daemon before us did.
-    pub(crate) fn of((fastdp, news): (Fastdp, News)) -> (Self, News) {
-        let places = fastdp.places();
+    pub(crate) fn of((fastdp, news): (Fastdp, BpfEvents)) -> (Self, BpfEvents) {
+        let places = fastdp.mac_map();
         let state = State {
-            graceful_restart: GracefulRestart::after(fastdp.tables()),
+            graceful_restart: GracefulRestart::from_tables(fastdp.tables()),
             fastdp,
-            seals: IpsecAssociations::new(None),
+            ipsec: IpsecAssociations::new(None),
             table: Arc::default(),
             uids: BTreeMap::new(),
             addresses: BTreeMap::new(),
         };
         let kernel = Self {
             state: Mutex::new(state),
-            places,
+            macs: places,
             table: ArcSwap::default(),
             farewells: Mutex::default(),
             garbled: Mutex::default(),
@@ -92,69 +94,72 @@ impl Kernel {
     }
 
     /// Before the first snapshot: what it can seal with.
-    pub(crate) fn seal_by(&self, ipsec: Ipsec) {
-        lock(&self.state).seals = IpsecAssociations::new(Some(ipsec));
+    pub(crate) fn set_ipsec(&self, ipsec: Ipsec) {
+        lock(&self.state).ipsec = IpsecAssociations::new(Some(ipsec));
     }
 
     /// Likewise: the tunnel addresses, if WireGuard is the kernel's.
-    pub(crate) fn tunnel_within(&self, range: Cidr) {
+    pub(crate) fn set_tunnel_range(&self, range: Cidr) {
         lock(&self.state).graceful_restart.tunnels = Some(range);
     }
 
     /// Where neighbours are, or were until just now, whose keys are still needed.
-    pub(crate) fn keyed(&self) -> BTreeSet<IpAddr> {
-        lock(&self.state).graceful_restart.keyed().collect()
+    pub(crate) fn keyed_addresses(&self) -> BTreeSet<IpAddr> {
+        lock(&self.state)
+            .graceful_restart
+            .keyed_addresses()
+            .collect()
     }
 
     /// Publishes a snapshot. While the kernel does not take it, other tunnels carry the traffic.
     pub(crate) fn program(&self, table: &Arc<ForwardingTable>, events: &Sender) {
         self.table.store(Arc::clone(table));
         lock(&self.garbled).retain(|link| table.neighbour(*link).is_some());
-        self.renew(events);
+        self.refresh(events);
     }
 
     /// Has our programs forward by the first snapshot in the place of those of the daemon before us, with its seals.
-    pub(crate) fn take_place(
+    pub(crate) fn replace_programs(
         &self,
         table: &Arc<ForwardingTable>,
         events: &Sender,
     ) -> Result<(), FastdpError> {
         let mut state = lock(&self.state);
-        let _of_lost_connections = state.seals.inherit(table)?;
+        let _of_lost_connections = state.ipsec.inherit(table)?;
         // Their seals end here, so there is no grace for them.
         let neighbours = Vec::from_iter(state.fastdp.tables().neighbours.values().copied());
         for lost in neighbours
             .into_iter()
             .filter(|peer| !table.neighbours.contains_key(peer))
         {
-            state.graceful_restart.part_from(lost);
+            state.graceful_restart.skip_grace(lost);
         }
         drop(state);
         self.program(table, events);
-        lock(&self.state).fastdp.take_place()
+        lock(&self.state).fastdp.replace_programs()
     }
 
     /// Ends the grace period of these former neighbours.
-    pub(crate) fn part_from(&self, peers: &[PeerName], events: &Sender) {
+    pub(crate) fn skip_grace(&self, peers: &[PeerName], events: &Sender) {
         let mut state = lock(&self.state);
         peers
             .iter()
-            .for_each(|peer| state.graceful_restart.part_from(*peer));
+            .for_each(|peer| state.graceful_restart.skip_grace(*peer));
         drop(state);
-        self.renew(events);
+        self.refresh(events);
     }
 
     /// The short id that the programs have for us.
     pub(crate) fn short_id(&self) -> Option<u16> {
         let state = lock(&self.state);
         let tables = state.fastdp.tables();
-        tables.ways.get(&tables.us)?.short_id()
+        tables.next_hops.get(&tables.us)?.short_id()
     }
 
-    /// When [`Self::renew`] has something to do.
-    pub(crate) fn next(&self) -> Option<Instant> {
+    /// When [`Self::refresh`] has something to do.
+    pub(crate) fn next_deadline(&self) -> Option<Instant> {
         let retry_at = self.refusal.load_full().map(|refusal| refusal.retry_at);
-        let next = lock(&self.state).graceful_restart.next();
+        let next = lock(&self.state).graceful_restart.next_deadline();
         let next = next.into_iter().chain(retry_at).min()?;
         let has_news = !lock(&self.farewells).is_empty();
         Some(if has_news { clock::now() } else { next })
@@ -166,19 +171,19 @@ impl Kernel {
         let mut state = lock(&self.state);
         for (peer, uid) in farewells {
             if state.uids.get(&peer) == Some(&uid) {
-                state.graceful_restart.part_from(peer);
+                state.graceful_restart.skip_grace(peer);
             }
         }
         state
     }
 
     /// Writes the last snapshot as of now: what was kept of neighbours that are gone ends, what was refused is tried again.
-    pub(crate) fn renew(&self, events: &Sender) {
+    pub(crate) fn refresh(&self, events: &Sender) {
         let mut state = self.informed_state();
         let table = self.table.load_full();
         // The programs forget a lane before it loses its seal, and hear of one after it got it.
         let mut done = state.follow(&table);
-        if done.is_ok() && state.seals.follow(&table, events) {
+        if done.is_ok() && state.ipsec.update(&table, events) {
             done = state.follow(&table);
         }
         let refusal = done.err().map(|error| Refusal {
@@ -188,7 +193,7 @@ impl Kernel {
         self.refusal.store(refusal.map(Arc::new));
         if self.is_suspended() {
             let neighbours = table.neighbours.values();
-            for neighbour in neighbours.filter(|n| n.lanes.fastdp().is_some()) {
+            for neighbour in neighbours.filter(|n| n.tunnels.fastdp().is_some()) {
                 events.send(FastdpEvent::Suspended.on(neighbour.link));
             }
         }
@@ -207,14 +212,14 @@ impl Kernel {
         let mut state = lock(&self.state);
         let table = Arc::clone(&state.table);
         let neighbour = table.neighbour(link).filter(|_| !self.is_suspended())?;
-        let lane = neighbour.lanes.fastdp()?;
+        let params = neighbour.tunnels.fastdp()?;
         state.uids.insert(neighbour.remote, probe.connection_uid);
         let label = label(table.us, neighbour)?;
         let FastdpProbe {
             connection_uid,
             mtu_bytes,
         } = probe;
-        if !lane.has_checksums {
+        if !params.has_checksums {
             return Some((
                 label,
                 VnetHeader::default(),
@@ -248,7 +253,7 @@ impl Kernel {
     }
 
     /// What a heartbeat that arrived tells, if it is from a neighbour.
-    pub(crate) fn heard(
+    pub(crate) fn handle_probe(
         &self,
         label: &FrameMetadata,
         header: &VnetHeader,
@@ -259,12 +264,12 @@ impl Kernel {
             return None;
         }
         let table = self.table.load();
-        if let Some((link, lane)) = by_wireguard(&table, label) {
-            let Class::Special(kind) = WireguardFraming::classify(frame) else {
+        if let Some((link, params)) = by_wireguard(&table, label) {
+            let FrameKind::Special(kind) = WireguardFraming::classify(frame) else {
                 return None;
             };
-            let from = lane.endpoint;
-            let event = LaneEvent::Wireguard(SleeveEvent::Special { from, kind });
+            let from = params.endpoint;
+            let event = TunnelEventKind::Wireguard(SleeveEvent::Special { from, kind });
             return (!self.is_suspended()).then(|| event.on(link));
         }
         if self.is_suspended() {
@@ -282,7 +287,7 @@ impl Kernel {
         };
         if is_right {
             lock(&self.garbled).remove(&neighbour.link);
-        } else if neighbour.lanes.fastdp()?.remote_address.ip() == ip
+        } else if neighbour.tunnels.fastdp()?.remote_address.ip() == ip
             && lock(&self.garbled).insert(neighbour.link)
         {
             tracing::warn!("{}", garbling(neighbour));
@@ -294,7 +299,7 @@ impl Kernel {
     pub(crate) fn troubles(&self) -> Vec<String> {
         let (table, links) = (self.table.load(), lock(&self.garbled).clone());
         let neighbours = links.into_iter().filter_map(|link| table.neighbour(link));
-        let own = lock(&self.state).fastdp.trouble();
+        let own = lock(&self.state).fastdp.health_problem();
         own.into_iter()
             .chain(self.refusal.load_full().map(|refusal| refusal.why.clone()))
             .chain(neighbours.map(|neighbour| garbling(neighbour)))
@@ -314,18 +319,18 @@ impl Kernel {
     }
 
     /// Puts right what others did to it. An error if that takes a new start.
-    pub(crate) fn reconcile(&self) -> Result<(), Ended> {
+    pub(crate) fn reconcile(&self) -> Result<(), StopReason> {
         let mut state = lock(&self.state);
         for (what, is_there) in [
             ("the VXLAN device", state.fastdp.reconcile()),
             (
                 "Weft's IPsec configuration",
-                state.seals.reconcile().map_err(Into::into),
+                state.ipsec.reconcile().map_err(Into::into),
             ),
         ] {
             match is_there {
                 Ok(true) => {}
-                Ok(false) => return Err(Ended::Removed(what)),
+                Ok(false) => return Err(StopReason::Removed(what)),
                 Err(error) => tracing::warn!(what, %error, "cannot check the fast datapath"),
             }
         }
@@ -334,13 +339,13 @@ impl Kernel {
 
     /// Ends forwarding, and only then what kept it secret. Whether nothing is forwarded any more.
     pub(crate) fn stop(&self) -> bool {
-        if inherited::is_borrowed() {
+        if inherited::is_handover_pending() {
             return false;
         }
         let mut state = lock(&self.state);
         let removed = state.fastdp.remove().map_err(FastdpError::from);
         let has_ended = removed.is_ok();
-        if let Err(error) = removed.and_then(|()| Ok(state.seals.end()?)) {
+        if let Err(error) = removed.and_then(|()| Ok(state.ipsec.remove_all()?)) {
             tracing::warn!(%error, "cannot remove all fast datapath state");
         }
         has_ended
@@ -348,23 +353,30 @@ impl Kernel {
 
     /// Known Ethernet addresses, where each was last seen, and how long ago.
     pub(crate) fn macs(&self) -> Vec<(MacAddr, PeerName, Duration)> {
-        let mut all = self.places.all();
+        let mut all = self.macs.all();
         let state = lock(&self.state);
-        let Tables { us, ways, .. } = state.fastdp.tables();
+        let Tables {
+            us,
+            next_hops: ways,
+            ..
+        } = state.fastdp.tables();
         all.retain(|(_, peer, _)| peer == us || ways.contains_key(peer));
         all
     }
 
     /// What the programs counted for the connection to a peer, if they serve it.
-    pub(crate) fn account_of(&self, peer: PeerName) -> Account {
+    pub(crate) fn link_counters(&self, peer: PeerName) -> NeighbourStats {
         let state = lock(&self.state);
-        let mut all = Account::default();
+        let mut all = NeighbourStats::default();
         for address in state.addresses.get(&peer).into_iter().flatten() {
-            let Account { counters, silence } = state.fastdp.account_of(*address);
+            let NeighbourStats {
+                counters,
+                since_last_frame: silence,
+            } = state.fastdp.neighbour_stats(*address);
             for (name, count) in counters {
                 *all.counters.entry(name).or_default() += count;
             }
-            all.silence = all.silence.into_iter().chain(silence).min();
+            all.since_last_frame = all.since_last_frame.into_iter().chain(silence).min();
         }
         all
     }
@@ -375,7 +387,7 @@ impl Kernel {
     }
 }
 
-impl Drop for Kernel {
+impl Drop for KernelDatapath {
     fn drop(&mut self) {
         self.stop();
     }
@@ -383,7 +395,7 @@ impl Drop for Kernel {
 
 impl State {
     fn follow(&mut self, table: &Arc<ForwardingTable>) -> Result<(), FastdpError> {
-        let before = std::mem::replace(&mut self.table, self.seals.safe(table));
+        let before = std::mem::replace(&mut self.table, self.ipsec.filter_table(table));
         let said = tables(&KernelTable::new(&self.table));
         self.addresses.clear();
         for (address, peer) in &said.neighbours {
@@ -393,33 +405,34 @@ impl State {
             .table
             .neighbours
             .values()
-            .filter(|neighbour| neighbour.lanes.fastdp().is_none());
+            .filter(|neighbour| neighbour.tunnels.fastdp().is_none());
         // A seal ends with its connection, and so does what an original forwards by.
-        let is_original = |neighbour: &Neighbour| {
+        let is_weave = |neighbour: &Neighbour| {
             neighbour
-                .lanes
+                .tunnels
                 .fastdp()
-                .is_some_and(|lane| !lane.has_checksums)
+                .is_some_and(|params| !params.has_checksums)
         };
         let ending = before
             .neighbours
             .values()
             .chain(self.table.neighbours.values());
-        let ending = ending.filter(|neighbour| needs_seal(neighbour) || is_original(neighbour));
+        let ending = ending.filter(|neighbour| needs_ipsec(neighbour) || is_weave(neighbour));
         let address = |neighbour: &Neighbour| {
-            let mut lanes = neighbour.lanes.iter();
-            lanes.find_map(|lane| lane.remote_address())
+            let mut lanes = neighbour.tunnels.iter();
+            lanes.find_map(|params| params.remote_address())
         };
         let refused = ending
             .chain(others)
             .map(|other| (other.remote, address(other).map(|at| at.ip())));
         let told = self
             .graceful_restart
-            .follow(said, refused.collect(), clock::now());
+            .update(said, refused.collect(), clock::now());
         let inside = self.table.neighbours.values();
         self.uids
-            .extend(inside.filter_map(|of| Some((of.remote, of.lanes.wireguard()?.uid))));
-        self.uids.retain(|peer, _| told.ways.contains_key(peer));
+            .extend(inside.filter_map(|of| Some((of.remote, of.tunnels.wireguard()?.uid))));
+        self.uids
+            .retain(|peer, _| told.next_hops.contains_key(peer));
         self.fastdp.program(told)
     }
 }
@@ -428,7 +441,7 @@ impl State {
 fn by_wireguard<'t>(
     table: &'t ForwardingTable,
     label: &FrameMetadata,
-) -> Option<(LinkId, &'t WireguardLane)> {
+) -> Option<(LinkId, &'t WireguardParams)> {
     let Envelope {
         origin,
         destination,
@@ -437,12 +450,12 @@ fn by_wireguard<'t>(
         .neighbours
         .get(&origin)
         .filter(|_| destination == table.us)?;
-    let lane = neighbour
-        .lanes
+    let params = neighbour
+        .tunnels
         .wireguard()
-        .filter(|lane| lane.pairing.is_kernel)?;
-    let short_id = lane.pairing.range.short_id(label.address?.ip)?;
-    (table.routes.short_ids.get(&short_id) == Some(&origin)).then_some((neighbour.link, lane))
+        .filter(|params| params.pairing.is_kernel)?;
+    let short_id = params.pairing.range.short_id(label.address?.ip)?;
+    (table.routes.short_ids.get(&short_id) == Some(&origin)).then_some((neighbour.link, params))
 }
 
 fn garbling(neighbour: &Neighbour) -> String {
@@ -455,11 +468,11 @@ fn garbling(neighbour: &Neighbour) -> String {
 
 /// What has a frame of our own go to a neighbour, if it has a lane.
 fn label(us: PeerName, neighbour: &Neighbour) -> Option<FrameMetadata> {
-    let lane = neighbour.lanes.fastdp()?;
+    let params = neighbour.tunnels.fastdp()?;
     let address = Address {
-        ip: lane.remote_address.ip(),
-        local: lane.local_ip,
-        has_checksums: lane.has_checksums,
+        ip: params.remote_address.ip(),
+        local: params.local_ip,
+        has_checksums: params.has_checksums,
     };
     Some(label_to(us, neighbour, address))
 }
@@ -478,7 +491,7 @@ fn label_inside(state: &State, neighbour: &Neighbour) -> Option<FrameMetadata> {
 
 const fn label_to(us: PeerName, neighbour: &Neighbour, address: Address) -> FrameMetadata {
     FrameMetadata {
-        what: What::Probe,
+        action: FrameAction::Probe,
         envelope: Envelope {
             origin: us,
             destination: neighbour.remote,
@@ -488,26 +501,29 @@ const fn label_to(us: PeerName, neighbour: &Neighbour, address: Address) -> Fram
 }
 
 fn tables(table: &KernelTable) -> Tables {
-    let by_vxlan =
-        |id, vxlan: &kernel::Vxlan| Way::by_vxlan(id, vxlan.to, vxlan.from, vxlan.has_checksums);
-    let way = |known: &kernel::Known| match (&known.way, known.short_id) {
-        (kernel::Way::Closed, id) => Way::closed(id),
-        (kernel::Way::Kernel(vxlan), Some(id)) => by_vxlan(id, vxlan),
-        (kernel::Way::Threads | kernel::Way::Kernel(_), id) => Way::by_daemon(id),
+    let by_vxlan = |id, vxlan: &kernel::VxlanEndpoint| {
+        KernelNextHop::by_vxlan(id, vxlan.to, vxlan.from, vxlan.has_checksums)
+    };
+    let way = |known: &kernel::KernelPeer| match (&known.next_hop, known.short_id) {
+        (kernel::KernelNextHop::Unreachable, id) => KernelNextHop::unreachable(id),
+        (kernel::KernelNextHop::Kernel(vxlan), Some(id)) => by_vxlan(id, vxlan),
+        (kernel::KernelNextHop::Userspace | kernel::KernelNextHop::Kernel(_), id) => {
+            KernelNextHop::by_daemon(id)
+        }
     };
     let flood = |flood: &kernel::Flood| {
         let copies = flood.copies.iter();
         let copies = copies.map(|(id, vxlan)| by_vxlan(*id, vxlan)).collect();
-        let rest = match flood.rest {
-            kernel::Rest::Nothing => Rest::Nothing,
-            kernel::Rest::Some => Rest::Some,
-            kernel::Rest::All => Rest::All,
+        let rest = match flood.remainder {
+            kernel::FloodRemainder::Nothing => FloodRemainder::Nothing,
+            kernel::FloodRemainder::Some => FloodRemainder::Some,
+            kernel::FloodRemainder::All => FloodRemainder::All,
         };
         (copies, rest)
     };
     Tables {
         us: table.us,
-        ways: table
+        next_hops: table
             .peers
             .iter()
             .map(|(p, known)| (*p, way(known)))

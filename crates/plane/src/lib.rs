@@ -15,7 +15,7 @@ mod frame_metadata;
 mod graceful_restart;
 mod ipsec;
 mod kernel;
-mod outlet;
+mod packet_io;
 mod plane;
 mod poller;
 mod probes;
@@ -26,9 +26,13 @@ mod streams;
 mod threads;
 mod wireguard;
 
-pub use bridge_port::{BridgePort, SLEEVE_NAME, TAP_NAME, TAP_NAME_BESIDE, name_notice, tap_name};
+pub use bridge_port::{
+    BridgePort, FALLBACK_TAP_NAME, SLEEVE_NAME, TAP_NAME, name_notice, tap_name,
+};
 pub use costs::measure_costs;
-pub use events::{Ended, Events};
-pub use frame_metadata::LABEL_BYTES;
-pub use plane::{Config, FastdpConfig, Plane, StartError, Successor, Traffic, remove_leftovers};
-pub use wireguard::{Session, WireguardConfig, usual_socket};
+pub use events::{Events, StopReason};
+pub use frame_metadata::METADATA_BYTES;
+pub use plane::{
+    Config, FastdpConfig, LinkTraffic, Plane, StartError, Successor, remove_leftovers,
+};
+pub use wireguard::{Session, WireguardConfig, default_socket};

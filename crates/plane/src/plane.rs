@@ -25,40 +25,40 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
-use linux::fastdp::{Fastdp, FastdpError, News, Setup, prepare_tap, remove_leftover};
+use linux::fastdp::{BpfEvents, Fastdp, FastdpError, Setup, prepare_tap, remove_leftover};
 use linux::inherited;
 use linux::ipsec::{self, Ipsec};
 use linux::tap::{Layer, Tap, TapError};
 use linux::udp::UdpError;
 use linux::wireguard::WireguardError;
 use overlay::fastdp::FastdpProbe;
-use overlay::forward::{Compiler, Framings};
+use overlay::forward::{Framings, TableCompiler};
+use overlay::frame::compiled::Hop;
 use overlay::frame::counters::{Counters, DropReason};
-use overlay::frame::plan::Hop;
 use overlay::frame::segment::VnetHeader;
-use overlay::kind::{Kind, LaneProbe, Probe};
+use overlay::kind::{Kind, Probe, ProbeKind};
 use overlay::mac::{MacCorrection, MacTable};
 use overlay::offer::Interface;
 use overlay::protection::{Cipher, Protection};
 use overlay::table::ForwardingTable;
 use rustix::event::{EventfdFlags, eventfd};
 use rustix::fd::OwnedFd;
-use wg::engine::Inbox;
+use wg::engine::InputReceiver;
 use wire::ethernet::MacAddr;
 use wire::{Cidr, LinkId, PeerName};
 
 use crate::bridge_port::{
-    BridgePort, HairpinWatch, SLEEVE_NAME, TAP_NAME, TAP_NAME_BESIDE, name_notice, tap_name,
+    BridgePort, FALLBACK_TAP_NAME, HairpinWatch, SLEEVE_NAME, TAP_NAME, name_notice, tap_name,
 };
-use crate::events::{self, Ended, Events, lock};
-use crate::frame_metadata::{FrameMetadata, LABEL_BYTES};
-use crate::kernel::Kernel;
-use crate::outlet::Port;
+use crate::events::{self, Events, StopReason, lock};
+use crate::frame_metadata::{FrameMetadata, METADATA_BYTES};
+use crate::kernel::KernelDatapath;
+use crate::packet_io::PacketIo;
 use crate::probes::Probes;
 use crate::shared::Shared;
 use crate::sockets::Sockets;
 use crate::streams::Streams;
-use crate::wireguard::{Adopted, Session, Wireguard, WireguardConfig};
+use crate::wireguard::{AdoptedInterface, Session, Wireguard, WireguardConfig};
 use crate::{bpf_events, clock, threads};
 
 pub use handover::Successor;
@@ -95,13 +95,13 @@ pub struct FastdpConfig {
     /// Largest segmentation-offload packet, bytes.
     pub gso_max_bytes: u32,
     /// Whether questions for known addresses are answered on this host.
-    pub has_arp_answers: bool,
+    pub has_proxy_arp: bool,
     /// The number of MAC addresses that the kernel remembers; `None` for the default.
     pub mac_table_size: Option<u32>,
     /// Whether it can carry frames to anybody. If not, its programs only take them past the bridge, and nobody misses them.
-    pub carries: bool,
+    pub can_tunnel: bool,
     /// Whether its port is shut to all that IPsec has not sealed, and then the only subnets that are reached in clear.
-    pub guarded_outside: Option<Vec<Cidr>>,
+    pub ipsec_exempt: Option<Vec<Cidr>>,
 }
 
 /// A running data plane. Dropping it ends the threads and removes the TAP.
@@ -117,7 +117,7 @@ pub struct Plane {
     taps: Vec<Arc<Tap>>,
     sockets: Arc<Sockets>,
     streams: Arc<Streams>,
-    compiler: Mutex<Compiler>,
+    compiler: Mutex<TableCompiler>,
     probes: Mutex<Probes>,
     threads: Mutex<Vec<JoinHandle<()>>>,
     probe_counters: Arc<Counters>,
@@ -131,22 +131,22 @@ struct Parts {
     port_name: &'static str,
     taps: Vec<Tap>,
     sockets: Sockets,
-    kernel: Option<(Kernel, News)>,
-    wireguard: Option<(Arc<Wireguard>, Option<Inbox>)>,
+    kernel: Option<(KernelDatapath, BpfEvents)>,
+    wireguard: Option<(Arc<Wireguard>, Option<InputReceiver>)>,
     troubles: Vec<String>,
 }
 
 /// What the threads take that do not run yet.
 struct Work {
-    ports: Vec<Port>,
-    of_streams: Port,
-    news: Option<(News, Port)>,
-    inbox: Option<Inbox>,
+    ports: Vec<PacketIo>,
+    of_streams: PacketIo,
+    news: Option<(BpfEvents, PacketIo)>,
+    inbox: Option<InputReceiver>,
 }
 
 /// What went by one connection.
 #[derive(Debug)]
-pub struct Traffic {
+pub struct LinkTraffic {
     /// The connection.
     pub link: LinkId,
     /// Its other end.
@@ -176,7 +176,7 @@ pub enum StartError {
     Bind(#[from] UdpError),
     /// The daemon before us has another kind of data plane, or did not hand over all of it.
     #[error("the running data plane cannot be taken over")]
-    Unlike,
+    Incompatible,
     /// The system has no more threads or descriptors for us.
     #[error("starting the data plane's threads")]
     Threads(#[from] io::Error),
@@ -192,7 +192,11 @@ impl Plane {
             tracing::warn!("{notice}");
         }
         let adopted = adopt_wireguard(&config)?;
-        let (taps, behind) = open(port_name, &config, adopted.as_ref().map(Adopted::range))?;
+        let (taps, behind) = open(
+            port_name,
+            &config,
+            adopted.as_ref().map(AdoptedInterface::range),
+        )?;
         let mut troubles = Vec::from_iter(behind.as_ref().err().cloned());
         let kernel = behind.ok().flatten();
         silence_ipv6(port_name);
@@ -230,9 +234,9 @@ impl Plane {
             us: config.name,
             ..ForwardingTable::default()
         };
-        let mut compiler = Compiler::new();
+        let mut compiler = TableCompiler::new();
         let shared = Arc::new(Shared {
-            plan: ArcSwap::from_pointee(compiler.compile(&table)),
+            table: ArcSwap::from_pointee(compiler.compile(&table)),
             kernel,
             wireguard,
             macs: RwLock::new(MacTable::new()),
@@ -246,10 +250,10 @@ impl Plane {
         });
         let streams = Arc::new(Streams::new(sender.clone())?);
         let port = |tap: &Arc<Tap>| {
-            let (counters, is_labelled) = (Arc::<Counters>::default(), shared.kernel.is_some());
+            let (counters, has_ebpf) = (Arc::<Counters>::default(), shared.kernel.is_some());
             let exits = (sockets.clone(), shared.wireguard.clone(), streams.clone());
             let (tap, events) = (tap.clone(), sender.clone());
-            let port = Port::new(tap, exits, events, counters.clone(), is_labelled);
+            let port = PacketIo::new(tap, exits, events, counters.clone(), has_ebpf);
             (port, counters)
         };
         let (probe_port, probe_counters) = port(&taps[0]);
@@ -325,11 +329,11 @@ impl Plane {
     /// Looks at what others may have changed: complains of hairpin mode, puts programs back, and ends if its devices are
     /// gone. Blocks for a moment, and wants to be called now and then in the network namespace it was started in.
     pub fn reconcile(&self) {
-        if inherited::is_borrowed() || self.shared.is_stopped() {
+        if inherited::is_handover_pending() || self.shared.is_stopped() {
             return;
         }
         self.hairpin.check();
-        if let Some(Err(why)) = self.shared.kernel.as_ref().map(Kernel::reconcile) {
+        if let Some(Err(why)) = self.shared.kernel.as_ref().map(KernelDatapath::reconcile) {
             self.shared.stop(why);
         }
         if let Some(Err(why)) = self.shared.wireguard.as_deref().map(Wireguard::reconcile) {
@@ -339,7 +343,7 @@ impl Plane {
 
     /// Why there is no fast datapath or WireGuard although one is wanted, in lines for the operator.
     pub fn troubles(&self) -> Vec<String> {
-        let of_neighbours = self.shared.kernel.iter().flat_map(Kernel::troubles);
+        let of_neighbours = self.shared.kernel.iter().flat_map(KernelDatapath::troubles);
         let missed = self
             .no_ipsec
             .iter()
@@ -368,7 +372,7 @@ impl Plane {
     /// Drops the keys of peers whose connection has ended. The kernel would keep them for a while, in case they restart.
     pub fn drop_keys(&self, peers: &[PeerName]) {
         if let Some(kernel) = &self.shared.kernel {
-            kernel.part_from(peers, &self.shared.events);
+            kernel.skip_grace(peers, &self.shared.events);
             self.shared.release_peers();
         }
     }
@@ -383,19 +387,19 @@ impl Plane {
         };
         drop(compiler);
         self.streams.retain(|link| plan.link(link).is_some());
-        self.shared.plan.store(Arc::new(plan));
+        self.shared.table.store(Arc::new(plan));
         let mut lanes = table
             .neighbours
             .values()
-            .filter_map(|neighbour| neighbour.carrier());
+            .filter_map(|neighbour| neighbour.active_tunnel());
         let has_secretbox =
             lanes.any(|lane| matches!(lane.protection(), Protection::Sealed(_, Cipher::Secretbox)));
         self.has_secretbox.store(has_secretbox, Ordering::Relaxed);
     }
 
     /// Has somebody end what the kernel keeps for a while, and write again what it refused.
-    fn renew_later(&self, kernel: &Kernel) {
-        if kernel.next().is_none() || self.is_renewing.swap(true, Ordering::AcqRel) {
+    fn renew_later(&self, kernel: &KernelDatapath) {
+        if kernel.next_deadline().is_none() || self.is_renewing.swap(true, Ordering::AcqRel) {
             return;
         }
         let (shared, is_renewing) = (Arc::downgrade(&self.shared), Arc::clone(&self.is_renewing));
@@ -404,15 +408,16 @@ impl Plane {
                 let Some(kernel) = shared.kernel.as_ref().filter(|_| !shared.is_stopped()) else {
                     return;
                 };
-                if let Some(next) = kernel.next() {
+                if let Some(next) = kernel.next_deadline() {
                     if next <= clock::now() {
-                        kernel.renew(&shared.events);
+                        kernel.refresh(&shared.events);
                         shared.release_peers();
                     }
                 } else {
                     is_renewing.store(false, Ordering::Release);
                     // Somebody may have relied on us just now.
-                    if kernel.next().is_none() || is_renewing.swap(true, Ordering::AcqRel) {
+                    if kernel.next_deadline().is_none() || is_renewing.swap(true, Ordering::AcqRel)
+                    {
                         return;
                     }
                 }
@@ -428,7 +433,7 @@ impl Plane {
     }
 
     /// Corrects what the threads learned.
-    pub fn correct(&self, correction: &MacCorrection) {
+    pub fn correct_macs(&self, correction: &MacCorrection) {
         if let Some(macs) = self.shared.macs() {
             let macs = macs.write();
             macs.unwrap_or_else(PoisonError::into_inner)
@@ -440,18 +445,18 @@ impl Plane {
     pub fn probe(&self, probe: Probe) {
         let Probe { link, probe } = probe;
         match probe {
-            LaneProbe::Sleeve(what) | LaneProbe::Wireguard(what) | LaneProbe::Tcp(what) => {
-                let plan = self.shared.plan.load();
-                lock(&self.probes).send(&plan, (link, probe.kind()), what);
+            ProbeKind::Sleeve(what) | ProbeKind::Wireguard(what) | ProbeKind::Tcp(what) => {
+                let table = self.shared.table.load();
+                lock(&self.probes).send(&table, (link, probe.kind()), what);
             }
-            LaneProbe::Fastdp(what) => self.probe_fastdp(link, what),
+            ProbeKind::Fastdp(what) => self.probe_fastdp(link, what),
         }
     }
 
     /// Gives a link's TCP tunnel this non-blocking connection, or ends the one that it has.
     pub fn set_stream(&self, link: LinkId, socket: Option<std::net::TcpStream>) {
         self.streams.retain(|other| other != link);
-        let socket = socket.filter(|_| self.shared.plan.load().link(link).is_some());
+        let socket = socket.filter(|_| self.shared.table.load().link(link).is_some());
         match socket.map(|socket| self.streams.add(link, socket)) {
             // The peer has reset it already, because it has lost the link or asks for a new connection.
             Some(Err(error)) if error.kind() == io::ErrorKind::NotConnected => {
@@ -473,7 +478,7 @@ impl Plane {
     fn send_by_kernel(&self, label: &FrameMetadata, header: &VnetHeader, frame: &[u8]) {
         let port = &mut lock(&self.probes).port;
         let whole = 0..frame.len();
-        port.inject_labelled(label, header, frame, &[whole]);
+        port.inject_to_ebpf(label, header, frame, &[whole]);
     }
 
     /// What neighbours are told of our WireGuard, if there is one.
@@ -531,40 +536,40 @@ impl Plane {
                 *sums.entry(name).or_insert(0) += counters.dropped(reason);
             }
         }
-        for (name, value) in self.shared.kernel.iter().flat_map(Kernel::counters) {
+        for (name, value) in self.shared.kernel.iter().flat_map(KernelDatapath::counters) {
             *sums.entry(name.to_owned()).or_insert(0) += value;
         }
         sums
     }
 
     /// The same of each connection, whoever forwarded.
-    pub fn traffic(&self, now: Instant) -> Vec<Traffic> {
+    pub fn traffic(&self, now: Instant) -> Vec<LinkTraffic> {
         let now_millis = self.shared.millis(now);
-        let (plan, kernel) = (self.shared.plan.load_full(), self.shared.kernel.as_ref());
+        let (table, kernel) = (self.shared.table.load_full(), self.shared.kernel.as_ref());
         let counted = |hop: &Hop<Framings>| {
-            let mut counters: BTreeMap<String, u64> = hop.tally.counters().collect();
-            let by_kernel = kernel.map(|kernel| kernel.account_of(hop.remote));
+            let mut counters: BTreeMap<String, u64> = hop.counters.counters().collect();
+            let by_kernel = kernel.map(|kernel| kernel.link_counters(hop.remote));
             let by_kernel = by_kernel.unwrap_or_default();
             for (&name, count) in &by_kernel.counters {
                 *counters.entry(name.to_owned()).or_default() += count;
             }
-            let heard = hop.tally.heard_millis();
+            let heard = hop.counters.last_received_millis();
             let silence = heard.map(|then| Duration::from_millis(now_millis.saturating_sub(then)));
-            Traffic {
+            LinkTraffic {
                 link: hop.link,
                 peer: hop.remote,
                 counters,
                 by_kernel: by_kernel.counters,
-                silence: silence.into_iter().chain(by_kernel.silence).min(),
+                silence: silence.into_iter().chain(by_kernel.since_last_frame).min(),
             }
         };
-        plan.hops().map(counted).collect()
+        table.hops().map(counted).collect()
     }
 
     /// Where the datagrams of each connection go, which need not be where its link ends.
     pub fn endpoints(&self) -> Vec<(LinkId, SocketAddr)> {
-        let plan = self.shared.plan.load();
-        let paths = plan.hops().filter_map(|hop| hop.path.as_ref());
+        let table = self.shared.table.load();
+        let paths = table.hops().filter_map(|hop| hop.path.as_ref());
         paths.map(|path| (path.link, path.to)).collect()
     }
 
@@ -612,7 +617,7 @@ impl Plane {
 
     /// Ends the threads and waits for them. Safe to repeat.
     pub fn shutdown(&self) {
-        self.shared.stop(Ended::Stopped);
+        self.shared.stop(StopReason::Stopped);
         for thread in lock(&self.threads).drain(..) {
             // Panics are told where they happen.
             let _ = thread.join();
@@ -629,7 +634,7 @@ impl Drop for Plane {
 
 /// Ends what the kernel forwards for a daemon that was killed, in the network namespace of the calling thread.
 pub fn remove_leftovers() -> Result<(), StartError> {
-    [TAP_NAME, TAP_NAME_BESIDE]
+    [TAP_NAME, FALLBACK_TAP_NAME]
         .into_iter()
         .try_for_each(remove_leftover)
         .map_err(FastdpError::from)?;
@@ -639,13 +644,13 @@ pub fn remove_leftovers() -> Result<(), StartError> {
 
 /// The kernel's WireGuard of a killed daemon, if it is as ours would be. If not, and that daemon or we have a passphrase, all
 /// ends that it forwarded.
-fn adopt_wireguard(config: &Config) -> Result<Option<Adopted>, StartError> {
-    if config.wireguard.is_none() && !linux::wireguard::is_there() {
+fn adopt_wireguard(config: &Config) -> Result<Option<AdoptedInterface>, StartError> {
+    if config.wireguard.is_none() && !linux::wireguard::exists() {
         return Ok(None);
     }
     let wanted = config.wireguard.as_ref();
     let wanted = wanted.filter(|wanted| wanted.prefers_kernel && config.fastdp.is_some());
-    let adopted = wanted.and_then(|wanted| Adopted::find(wanted, config.port));
+    let adopted = wanted.and_then(|wanted| AdoptedInterface::find(wanted, config.port));
     if adopted.is_none() {
         remove_leftovers()?;
     }
@@ -655,10 +660,10 @@ fn adopt_wireguard(config: &Config) -> Result<Option<Adopted>, StartError> {
 /// WireGuard, if it is wanted and can be had, and what its thread is to take. Without it there is sleeve.
 fn start_wireguard(
     config: &Config,
-    (kernel, adopted): (Option<&Kernel>, Option<Adopted>),
+    (kernel, adopted): (Option<&KernelDatapath>, Option<AdoptedInterface>),
     queues: usize,
     troubles: &mut Vec<String>,
-) -> Option<(Arc<Wireguard>, Option<Inbox>)> {
+) -> Option<(Arc<Wireguard>, Option<InputReceiver>)> {
     let mut wanted = config.wireguard.clone()?;
     wanted.prefers_kernel &= kernel.is_some();
     // Without programs it is gone by now.
@@ -667,7 +672,7 @@ fn start_wireguard(
     let (started, trouble) = match Wireguard::start(&wanted, place, queues, adopted) {
         Ok((mut wireguard, inbox)) => {
             if let Some(kernel) = kernel.filter(|_| wireguard.interface.is_kernel) {
-                kernel.tunnel_within(wanted.range.cidr());
+                kernel.set_tunnel_range(wanted.range.cidr());
             }
             let trouble = wireguard.trouble.take();
             (Some((Arc::new(wireguard), inbox)), trouble)
@@ -679,7 +684,7 @@ fn start_wireguard(
 }
 
 /// The kernel's programs if they are wanted, or why there are none.
-type Behind = Result<Option<(Kernel, News)>, String>;
+type Behind = Result<Option<(KernelDatapath, BpfEvents)>, String>;
 
 /// Makes the TAP: behind the kernel's programs if it can be. Of what a killed daemon forwarded, only what is for
 /// `adopted` tunnel addresses goes on, if there are any.
@@ -693,7 +698,7 @@ fn open(
     };
     let behind = match open_behind_kernel(port, config, wanted, adopted) {
         Ok((taps, kernel)) => return Ok((taps, Ok(Some(kernel)))),
-        Err(why) if wanted.carries => Err(complain(&why)),
+        Err(why) if wanted.can_tunnel => Err(complain(&why)),
         Err(why) => {
             tracing::info!("bridge bypass is off: {why}");
             Ok(None)
@@ -716,25 +721,25 @@ fn open_behind_kernel(
     config: &Config,
     wanted: &FastdpConfig,
     adopted: Option<Cidr>,
-) -> Result<(Vec<Tap>, (Kernel, News)), StartError> {
-    let layer = Layer::FramesBehind(LABEL_BYTES as u8);
+) -> Result<(Vec<Tap>, (KernelDatapath, BpfEvents)), StartError> {
+    let layer = Layer::PrefixedFrames(METADATA_BYTES as u8);
     let taps = Tap::create_queues(SLEEVE_NAME, layer, config.queues)?;
     silence_ipv6(SLEEVE_NAME);
     let mtu_bytes = u32::try_from(config.bridge_mtu_bytes).unwrap_or(u32::MAX);
     prepare_tap(SLEEVE_NAME, mtu_bytes, wanted.gso_max_bytes).map_err(FastdpError::from)?;
     let setup = setup(port, config, wanted, adopted);
     // The name may have been another one.
-    let names = [TAP_NAME, TAP_NAME_BESIDE].into_iter();
+    let names = [TAP_NAME, FALLBACK_TAP_NAME].into_iter();
     for other in names.filter(|name| *name != port) {
         remove_leftover(other).map_err(FastdpError::from)?;
     }
-    let (kernel, news) = Kernel::of(Fastdp::start(&setup)?);
+    let (kernel, news) = KernelDatapath::of(Fastdp::start(&setup)?);
     // No programs rely on the seals of a killed daemon any more.
     if adopted.is_some() {
         ipsec::remove_all().map_err(FastdpError::from)?;
     }
-    if let Some(trusted) = &wanted.guarded_outside {
-        kernel.seal_by(Ipsec::guard(setup.udp_port, trusted).map_err(FastdpError::from)?);
+    if let Some(trusted) = &wanted.ipsec_exempt {
+        kernel.set_ipsec(Ipsec::guard(setup.udp_port, trusted).map_err(FastdpError::from)?);
     }
     Ok((taps, (kernel, news)))
 }
@@ -750,9 +755,9 @@ fn setup<'p>(
         tap: SLEEVE_NAME,
         udp_port: Kind::Fastdp.port(config.port),
         us: config.name,
-        has_arp_answers: wanted.has_arp_answers,
+        has_arp_answers: wanted.has_proxy_arp,
         mac_table_size: wanted.mac_table_size,
-        goes_on_within,
+        keep_only_range: goes_on_within,
     }
 }
 

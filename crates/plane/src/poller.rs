@@ -53,7 +53,7 @@ impl Source {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Wait {
     /// Block until a descriptor is ready.
-    UntilSeen,
+    UntilReady,
     /// Return immediately.
     Never,
 }
@@ -102,13 +102,13 @@ impl Poller {
     }
 
     /// Calls `seen` for each source that is readable or has an error or hangup to report.
-    pub(crate) fn look(&self, wait: Wait, mut seen: impl FnMut(Source)) -> Result<()> {
+    pub(crate) fn poll(&self, wait: Wait, mut seen: impl FnMut(Source)) -> Result<()> {
         let now = Timespec {
             tv_sec: 0,
             tv_nsec: 0,
         };
         let timeout = match wait {
-            Wait::UntilSeen => None,
+            Wait::UntilReady => None,
             Wait::Never => Some(&now),
         };
         let none = epoll::Event {
@@ -147,7 +147,7 @@ mod tests {
 
     fn look(poller: &Poller, wait: Wait) -> Vec<Source> {
         let mut all = Vec::new();
-        let seen = poller.look(wait, |source| all.push(source));
+        let seen = poller.poll(wait, |source| all.push(source));
         seen.map(|()| all).expect("the kernel answers")
     }
 
@@ -160,7 +160,7 @@ mod tests {
         }
         assert_eq!(look(&poller, Wait::Never), []);
         write(&v6, &1_u64.to_ne_bytes()).expect("written");
-        assert_eq!(look(&poller, Wait::UntilSeen), [Source::Socket(1)]);
+        assert_eq!(look(&poller, Wait::UntilReady), [Source::Socket(1)]);
         assert_eq!(look(&poller, Wait::Never), [Source::Socket(1)]);
         read(&v6, &mut [0; 8]).expect("read");
         assert_eq!(look(&poller, Wait::Never), []);
@@ -171,7 +171,7 @@ mod tests {
         let waker = ring();
         let poller = Poller::new(waker.as_fd()).expect("a lookout");
         write(&waker, &1_u64.to_ne_bytes()).expect("written");
-        assert_eq!(look(&poller, Wait::UntilSeen), []);
+        assert_eq!(look(&poller, Wait::UntilReady), []);
     }
 
     #[test]
@@ -182,7 +182,7 @@ mod tests {
             .add_sweep(Duration::from_millis(20))
             .expect("a timer");
         assert_eq!(look(&poller, Wait::Never), []);
-        assert_eq!(look(&poller, Wait::UntilSeen), [Source::Sweep]);
-        assert_eq!(look(&poller, Wait::UntilSeen), [Source::Sweep]);
+        assert_eq!(look(&poller, Wait::UntilReady), [Source::Sweep]);
+        assert_eq!(look(&poller, Wait::UntilReady), [Source::Sweep]);
     }
 }

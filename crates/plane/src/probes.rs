@@ -2,60 +2,60 @@
 
 use std::sync::Arc;
 
-use linux::control::Correspondent;
+use linux::cmsg::UdpPeer;
 use linux::wireguard::MTU_BYTES as KERNEL_MTU_BYTES;
-use overlay::forward::{ETHERNET_BYTES, Envelope, Framings, ThreadPlan, Tunnel};
+use overlay::forward::{ETHERNET_BYTES, Envelope, Framings, ThreadTable, Tunnel};
+use overlay::frame::compiled::{Hop, UdpPath};
 use overlay::frame::counters::DropReason;
-use overlay::frame::egress::Outlet as _;
-use overlay::frame::plan::{Hop, UdpPath};
-use overlay::frame::train::Train;
+use overlay::frame::egress::PacketSink as _;
+use overlay::frame::gso::GsoBatch;
 use overlay::kind::Kind;
-use overlay::sleeve::lane::{SleeveEvent, SleeveProbe};
+use overlay::sleeve::params::{SleeveEvent, SleeveProbe};
 use overlay::sleeve::pmtu::underlay_header_bytes;
 use overlay::wireguard::framing::{
-    INNER_BYTES, MESSAGE_BYTES, Sealer, WireguardTunnel, padded_room_bytes,
+    Encryptor, INNER_BYTES, MESSAGE_BYTES, WireguardTunnel, padded_room_bytes,
 };
 use wire::LinkId;
 use wire::sleeve::{PMTU_DISCOVERY_BYTES, UDP_PAYLOAD_MAX_BYTES};
 
-use crate::outlet::Port;
+use crate::packet_io::PacketIo;
 
 /// What they are sent with.
 pub(crate) struct Probes {
-    train: Train<Framings>,
-    pub(crate) port: Port,
+    batch: GsoBatch<Framings>,
+    pub(crate) port: PacketIo,
 }
 
 impl Probes {
-    pub(crate) fn new(port: Port) -> Self {
-        let train = Train::new();
-        Self { train, port }
+    pub(crate) fn new(port: PacketIo) -> Self {
+        let batch = GsoBatch::new();
+        Self { batch, port }
     }
 
     /// Sends one by a tunnel. Without an address to send to it is dropped.
     pub(crate) fn send(
         &mut self,
-        plan: &ThreadPlan,
+        table: &ThreadTable,
         (link, kind): (LinkId, Kind),
         probe: SleeveProbe,
     ) {
-        let Some(hop) = plan.link(link).and_then(|hop| hop.by(kind)) else {
+        let Some(hop) = table.link(link).and_then(|hop| hop.of_kind(kind)) else {
             return self.port.counters.count(DropReason::NoTunnel);
         };
         let Some(path) = hop
             .path
-            .filter(|path| self.port.exit(&hop.tunnel, path, 0).is_some())
+            .filter(|path| self.port.resolve_egress(&hop.tunnel, path, 0).is_some())
         else {
             return self.port.counters.count(DropReason::AwaitingContact);
         };
         if let SleeveProbe::MtuTest { .. } = probe {
-            hop.traffic.forget();
+            hop.activity.reset();
         }
         let is_beyond = is_beyond(hop, probe);
         if let Some(path_mtu_bytes) = self.would_be_cut(hop, probe) {
             if !is_beyond {
                 self.port
-                    .tell_of((link, kind), SleeveEvent::TooBig { path_mtu_bytes });
+                    .report_for((link, kind), SleeveEvent::TooBig { path_mtu_bytes });
             }
             return;
         }
@@ -66,26 +66,26 @@ impl Probes {
             ..path
         };
         let envelope = Envelope {
-            origin: plan.us(),
+            origin: table.us(),
             destination: hop.remote,
         };
-        let (Self { train, port }, tunnel) = (self, unpadded(&hop.tunnel));
-        train.begin(
-            &plan.framing,
+        let (Self { batch, port }, tunnel) = (self, unpadded(&hop.tunnel));
+        batch.begin(
+            &table.framing,
             &tunnel,
             unlimited,
             !probe.may_be_fragmented(),
         );
         for _ in 0..probe.datagrams() {
-            let appended = train.append(envelope, probe.frame_bytes(), |out| probe.write(out));
+            let appended = batch.append(envelope, probe.frame_bytes(), |out| probe.write(out));
             if appended.is_err() {
                 port.counters.count(DropReason::TooBigDatagram);
             }
-            train.close();
+            batch.close();
         }
-        let is_sent = train.flush(|path, is_df, bytes, datagram_bytes| {
+        let is_sent = batch.flush(|path, is_df, bytes, datagram_bytes| {
             if is_beyond {
-                port.send_beyond(&tunnel, path, bytes);
+                port.send_oversized(&tunnel, path, bytes);
             } else {
                 port.send(&tunnel, path, is_df, bytes, datagram_bytes);
             }
@@ -103,12 +103,12 @@ impl Probes {
         else {
             return None;
         };
-        let (Sealer::Kernel, address) = (&tunnel.sealer, tunnel.endpoint) else {
+        let (Encryptor::Kernel, address) = (&tunnel.sealer, tunnel.endpoint) else {
             return None;
         };
         let pair = self.port.sockets.towards(address)?;
         let path_bytes = pair
-            .path_mtu(Correspondent {
+            .path_mtu(UdpPeer {
                 address,
                 local: None,
             })

@@ -10,14 +10,14 @@
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
-use linux::fastdp::Answer;
+use linux::fastdp::ProxyReply;
 use wire::ethernet::MacAddr;
 
-use crate::frame_metadata::What;
+use crate::frame_metadata::FrameAction;
 
 /// The interval between checks for a reply, and the number of checks. Verification ends within a second.
 const PAUSE: Duration = Duration::from_millis(200);
-const LOOKS: u32 = 4;
+const CHECKS: u32 = 4;
 
 // The layout of an ARP frame (RFC 826).
 const DESTINATION: Range<usize> = 0..6;
@@ -33,54 +33,58 @@ const SOLICITATION_BYTES: usize = 86;
 
 /// The verification of one proxy-ARP reply.
 pub(crate) struct ProxyArpCheck {
-    pub(crate) answer: Answer,
-    /// When [`Self::look`] is to be called.
+    pub(crate) answer: ProxyReply,
+    /// When [`Self::advance`] is to be called.
     pub(crate) due: Instant,
-    looks: u32,
+    checks: u32,
 }
 
 impl ProxyArpCheck {
     /// Starts by sending the request to the presumed owner. `send` passes frames to the eBPF programs.
-    pub(crate) fn begin(answer: Answer, now: Instant, send: &mut impl FnMut(What, &[u8])) -> Self {
+    pub(crate) fn begin(
+        answer: ProxyReply,
+        now: Instant,
+        send: &mut impl FnMut(FrameAction, &[u8]),
+    ) -> Self {
         let inquiry = Self {
             answer,
             due: now + PAUSE,
-            looks: 0,
+            checks: 0,
         };
         let mut question = inquiry.question();
         question[DESTINATION].copy_from_slice(&answer.mac.0);
-        send(What::AsFromBridge, &question);
+        send(FrameAction::AsFromBridge, &question);
         inquiry
     }
 
     /// Advances the check. `owner` has claimed the address since the proxy reply. Returns whether the check continues.
-    pub(crate) fn look(
+    pub(crate) fn advance(
         &mut self,
         owner: Option<MacAddr>,
         now: Instant,
-        send: &mut impl FnMut(What, &[u8]),
+        send: &mut impl FnMut(FrameAction, &[u8]),
     ) -> bool {
         // In IPv6 the owner's advertisement overrides ours by itself, and a local owner has seen the solicitation.
         let is_arp = self.is_arp();
         match owner {
             Some(owner) if is_arp && owner != self.answer.mac => {
-                send(What::ForBridge, &self.correction(owner))
+                send(FrameAction::ForBridge, &self.correction(owner))
             }
-            None if self.looks == 0 => {
-                send(What::AsFromBridge, &self.question());
+            None if self.checks == 0 => {
+                send(FrameAction::AsFromBridge, &self.question());
                 if is_arp {
-                    send(What::ForBridge, &self.probe());
+                    send(FrameAction::ForBridge, &self.probe());
                 }
             }
             Some(_) | None => {}
         }
-        self.looks += 1;
+        self.checks += 1;
         self.due = now + PAUSE;
-        owner.is_none() && self.looks < LOOKS
+        owner.is_none() && self.checks < CHECKS
     }
 
     fn is_arp(&self) -> bool {
-        self.answer.question[SOURCE.end] == 8
+        self.answer.request[SOURCE.end] == 8
     }
 
     fn question(&self) -> Vec<u8> {
@@ -89,7 +93,7 @@ impl ProxyArpCheck {
         } else {
             SOLICITATION_BYTES
         };
-        self.answer.question[..bytes].to_vec()
+        self.answer.request[..bytes].to_vec()
     }
 
     /// Builds an ARP probe from the former owner, so that a local owner's reply passes the eBPF programs
@@ -126,24 +130,24 @@ mod tests {
 
     #[test]
     fn an_asker_is_told_within_a_second_of_an_heir_who_answers_the_question_to_all() {
-        let mut answer = Answer {
+        let mut answer = ProxyReply {
             target: [0; 16],
             mac: FORMER,
             time_millis: 0,
-            question: std::array::from_fn(|_| 0),
+            request: std::array::from_fn(|_| 0),
         };
         let head = [&[0xff; 6][..], &ASKER.0, &[8, 6]].concat();
-        answer.question[..head.len()].copy_from_slice(&head);
+        answer.request[..head.len()].copy_from_slice(&head);
         // The new owner replies at once, or just before the last check.
-        for silent_looks in 1..LOOKS {
+        for silent_looks in 1..CHECKS {
             let (start, mut sent) = (crate::clock::now(), Vec::new());
             let mut send = |_, frame: &[u8]| sent.push(frame.to_vec());
             let mut inquiry = ProxyArpCheck::begin(answer, start, &mut send);
             for _ in 0..silent_looks {
-                assert!(inquiry.look(None, inquiry.due, &mut send));
+                assert!(inquiry.advance(None, inquiry.due, &mut send));
             }
             assert!(inquiry.due < start + Duration::from_secs(1));
-            assert!(!inquiry.look(Some(HEIR), inquiry.due, &mut send));
+            assert!(!inquiry.advance(Some(HEIR), inquiry.due, &mut send));
             let to: Vec<&[u8]> = sent.iter().map(|frame| &frame[DESTINATION]).collect();
             assert_eq!(to, [FORMER.0, [0xff; 6], [0xff; 6], ASKER.0]);
             assert_eq!(sent[3][SENDER_MAC], HEIR.0);

@@ -6,19 +6,19 @@ use std::sync::{Arc, RwLock};
 use std::time::Instant;
 
 use arc_swap::ArcSwap;
-use overlay::forward::ThreadPlan;
+use overlay::forward::ThreadTable;
 use overlay::mac::MacTable;
 use rustix::fd::OwnedFd;
 
-use crate::events::{Ended, Sender};
-use crate::kernel::Kernel;
+use crate::events::{Sender, StopReason};
+use crate::kernel::KernelDatapath;
 use crate::wireguard::Wireguard;
 
 /// What the threads and the control plane have in common.
 pub(crate) struct Shared {
-    pub(crate) plan: ArcSwap<ThreadPlan>,
+    pub(crate) table: ArcSwap<ThreadTable>,
     /// The kernel's programs, where they forward.
-    pub(crate) kernel: Option<Kernel>,
+    pub(crate) kernel: Option<KernelDatapath>,
     /// The WireGuard of this host, where there is a passphrase.
     pub(crate) wireguard: Option<Arc<Wireguard>>,
     pub(crate) macs: RwLock<MacTable>,
@@ -45,7 +45,7 @@ impl Shared {
     }
 
     /// Ends all threads. The first reason given is the one told.
-    pub(crate) fn stop(&self, why: Ended) {
+    pub(crate) fn stop(&self, why: StopReason) {
         self.events.end(why);
         self.stopped.store(true, Ordering::Release);
         self.wireguard.iter().for_each(|wireguard| wireguard.stop());
@@ -58,13 +58,13 @@ impl Shared {
     /// Has WireGuard forget the peers whose grace is over.
     pub(crate) fn release_peers(&self) {
         if let (Some(kernel), Some(wireguard)) = (&self.kernel, &self.wireguard) {
-            wireguard.release(|| kernel.keyed());
+            wireguard.release(|| kernel.keyed_addresses());
         }
     }
 
     /// Ends what the kernel forwards, and if that is done what kept it secret. Safe to repeat.
     pub(crate) fn end_forwarding(&self) {
-        if self.kernel.as_ref().is_none_or(Kernel::stop) {
+        if self.kernel.as_ref().is_none_or(KernelDatapath::stop) {
             self.wireguard.iter().for_each(|of| of.remove());
         }
     }

@@ -3,13 +3,13 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::fd::BorrowedFd;
 
-use linux::parcel::{Contents, Parcel};
-use linux::udp::{UdpError, UdpPair, has_ipv6};
+use linux::fd_message::{FdMessage, FdMessageReader};
+use linux::udp::{UdpError, UdpSocketGroup, has_ipv6};
 
 /// The UDP sockets of each family we have.
 pub(crate) struct Sockets {
-    pub(crate) v4: Option<UdpPair>,
-    pub(crate) v6: Option<UdpPair>,
+    pub(crate) v4: Option<UdpSocketGroup>,
+    pub(crate) v6: Option<UdpSocketGroup>,
 }
 
 impl Sockets {
@@ -19,7 +19,7 @@ impl Sockets {
         port: u16,
         threads: usize,
     ) -> Result<Self, UdpError> {
-        let at = |ip| UdpPair::bind(SocketAddr::new(ip, port), threads);
+        let at = |ip| UdpSocketGroup::bind(SocketAddr::new(ip, port), threads);
         Ok(match listen {
             Some(ip @ IpAddr::V4(_)) => Self {
                 v4: Some(at(ip)?),
@@ -44,7 +44,7 @@ impl Sockets {
     }
 
     /// Puts them into a parcel.
-    pub(crate) fn hand_over<'d>(&'d self, parcel: &mut Parcel<'d>) {
+    pub(crate) fn hand_over<'d>(&'d self, parcel: &mut FdMessage<'d>) {
         parcel.record.put(&(self.v4.is_some(), self.v6.is_some()));
         self.v4
             .iter()
@@ -53,11 +53,11 @@ impl Sockets {
     }
 
     /// Takes them out.
-    pub(crate) fn resume(contents: &mut Contents<'_>) -> Option<Self> {
+    pub(crate) fn resume(contents: &mut FdMessageReader<'_>) -> Option<Self> {
         let (has_v4, has_v6) = contents.record.take()?;
         let mut pair = |is_there| {
             if is_there {
-                UdpPair::resume(contents).map(Some)
+                UdpSocketGroup::resume(contents).map(Some)
             } else {
                 Some(None)
             }
@@ -74,7 +74,7 @@ impl Sockets {
     }
 
     /// The pair of an address's family.
-    pub(crate) const fn towards(&self, to: SocketAddr) -> Option<&UdpPair> {
+    pub(crate) const fn towards(&self, to: SocketAddr) -> Option<&UdpSocketGroup> {
         if to.is_ipv4() {
             self.v4.as_ref()
         } else {

@@ -15,8 +15,8 @@ use std::sync::{Arc, Mutex};
 
 use arc_swap::ArcSwap;
 use overlay::frame::counters::DropReason;
-use overlay::frame::train::RUN_DATAGRAMS_MAX;
-use overlay::kind::LaneEvent;
+use overlay::frame::gso::RUN_DATAGRAMS_MAX;
+use overlay::kind::TunnelEventKind;
 use overlay::tcp::TcpEvent;
 use rustix::event::{Timespec, epoll};
 use rustix::io::Errno;
@@ -85,7 +85,7 @@ impl Streams {
         all.insert(link, stream);
         self.by_link.store(Arc::new(all));
         self.events
-            .insist(LaneEvent::Tcp(TcpEvent::Opened).on(link));
+            .push_lossless(TunnelEventKind::Tcp(TcpEvent::Opened).on(link));
         Ok(())
     }
 
@@ -143,7 +143,7 @@ impl Streams {
             tracing::info!(address = %stream.remote, %error, "TCP tunnel closed");
             self.by_link.store(Arc::new(all));
             self.events
-                .insist(LaneEvent::Tcp(TcpEvent::Closed).on(stream.link));
+                .push_lossless(TunnelEventKind::Tcp(TcpEvent::Closed).on(stream.link));
         }
     }
 

@@ -16,19 +16,19 @@ use std::time::{Duration, Instant};
 
 use linux::tap::{READ_BYTES, Tap};
 use linux::udp::{RECEIVE_BYTES, Received};
-use overlay::forward::{Framings, SleeveOpening, WireguardOpening};
-use overlay::frame::capture::{CapturePath, Left};
+use overlay::forward::{Framings, SleeveDecoder, WireguardDecoder};
+use overlay::frame::capture::{CapturePath, PuntedWork};
 use overlay::frame::counters::{Counters, DropReason};
-use overlay::frame::merging::{MergeWatch, ReceiveBuffer};
-use overlay::frame::receive::{ReceivePath, Scene};
+use overlay::frame::gro_monitor::{GroMonitor, ReceiveBuffer};
+use overlay::frame::receive::{ReceiveContext, ReceivePath};
 use overlay::frame::segment::VnetHeader;
-use wg::engine::Inbox;
+use wg::engine::InputReceiver;
 use wireguard::inbound::Inbound;
 
 use crate::clock;
-use crate::events::Ended;
-use crate::frame_metadata::{self, FrameMetadata, What};
-use crate::outlet::Port;
+use crate::events::StopReason;
+use crate::frame_metadata::{self, FrameAction, FrameMetadata};
+use crate::packet_io::PacketIo;
 use crate::poller::{Poller, SOCKETS, Source, Wait};
 use crate::shared::Shared;
 use crate::sockets::Sockets;
@@ -45,13 +45,16 @@ const ARENA_BYTES: usize = 8 * RECEIVE_BYTES;
 /// How often the MAC table is swept.
 const SWEEP_EVERY: Duration = Duration::from_secs(60);
 /// Batches of a busy thread before it looks at the descriptors it believes idle.
-const BATCHES_UNTIL_LOOK: u32 = 8;
+const BATCHES_UNTIL_POLL: u32 = 8;
 /// Place of our WireGuard engine's first socket among those that receive, behind sleeve's of IPv4 and IPv6.
 const FIRST_OF_ENGINE: usize = 2;
 
 /// Starts the threads between these ports, two for each queue: one per direction, or one for both if
 /// this process may use one core only.
-pub(crate) fn spawn_all(shared: &Arc<Shared>, ports: Vec<Port>) -> io::Result<Vec<JoinHandle<()>>> {
+pub(crate) fn spawn_all(
+    shared: &Arc<Shared>,
+    ports: Vec<PacketIo>,
+) -> io::Result<Vec<JoinHandle<()>>> {
     let is_alone = std::thread::available_parallelism().map_or(1, usize::from) == 1;
     let mut threads = Vec::with_capacity(ports.len());
     let mut ports = ports.into_iter();
@@ -73,7 +76,7 @@ pub(crate) fn spawn_all(shared: &Arc<Shared>, ports: Vec<Port>) -> io::Result<Ve
                 Ok(())
             })
         };
-        spawned.inspect_err(|_| shared.stop(Ended::Stopped))?;
+        spawned.inspect_err(|_| shared.stop(StopReason::Stopped))?;
     }
     Ok(threads)
 }
@@ -88,33 +91,36 @@ fn spawn(
 ) -> io::Result<JoinHandle<()>> {
     let shared = Arc::clone(shared);
     Builder::new().name(name.to_owned()).spawn(move || {
-        let why = run_to_its_end(name, || work(&shared, waker, capture, receive));
+        let why = run_catching_panics(name, || work(&shared, waker, capture, receive));
         shared.stop(why);
     })
 }
 
 /// Starts the thread of our WireGuard engine.
-pub(crate) fn spawn_handshakes(shared: &Arc<Shared>, inbox: Inbox) -> io::Result<JoinHandle<()>> {
+pub(crate) fn spawn_handshakes(
+    shared: &Arc<Shared>,
+    inbox: InputReceiver,
+) -> io::Result<JoinHandle<()>> {
     const NAME: &str = "weft-handshakes";
     let own = Arc::clone(shared);
     let spawned = Builder::new().name(NAME.to_owned()).spawn(move || {
         let work = || own.wireguard.iter().try_for_each(|of| of.run(&inbox));
-        match run_to_its_end(NAME, work) {
+        match run_catching_panics(NAME, work) {
             // It was told to, and the others may be wanted for a moment yet.
-            Ended::Stopped => {}
-            why @ (Ended::Failed { .. } | Ended::Panicked { .. } | Ended::Removed(_)) => {
-                own.stop(why)
-            }
+            StopReason::Stopped => {}
+            why @ (StopReason::Failed { .. }
+            | StopReason::Panicked { .. }
+            | StopReason::Removed(_)) => own.stop(why),
         }
     });
-    spawned.inspect_err(|_| shared.stop(Ended::Stopped))
+    spawned.inspect_err(|_| shared.stop(StopReason::Stopped))
 }
 
 /// Starts the thread that reads the TCP tunnels, with the waker of this index.
 pub(crate) fn spawn_streams(
     shared: &Arc<Shared>,
     waker: usize,
-    mut port: Port,
+    mut port: PacketIo,
 ) -> io::Result<JoinHandle<()>> {
     const NAME: &str = "weft-tcp";
     let own = Arc::clone(shared);
@@ -123,36 +129,39 @@ pub(crate) fn spawn_streams(
         let mut path = ReceivePath::new(port.tap.takes_udp_super_frames())
             .with_bridge_mtu(own.bridge_mtu_bytes);
         let take = |stream: &Stream, arena: &mut [u8], records: &[(Range<usize>, usize)]| {
-            let plan = own.plan.load();
-            let scene = Scene {
-                plan: &plan,
+            let table = own.table.load();
+            let ctx = ReceiveContext {
+                table: &table,
                 macs: own.macs(),
                 now_millis: own.millis(clock::now()),
                 counters: &counters,
             };
-            let opening = &mut SleeveOpening::of_stream(&plan, stream.remote, stream.link);
+            let decoder = &mut SleeveDecoder::of_stream(&table, stream.remote, stream.link);
             for (range, size) in records {
                 counters
                     .datagrams_in
                     .fetch_add(range.len().div_ceil(*size) as u64, Relaxed);
                 counters.bytes_in.fetch_add(range.len() as u64, Relaxed);
-                path.handle_datagrams(scene, opening, arena, range.clone(), *size, &mut port);
+                path.handle_datagrams(ctx, decoder, arena, range.clone(), *size, &mut port);
             }
-            path.flush(scene, arena, &mut port);
+            path.flush(ctx, arena, &mut port);
         };
-        own.stop(run_to_its_end(NAME, || {
+        own.stop(run_catching_panics(NAME, || {
             streams.serve(&own.wakers[waker], || own.is_stopped(), take)
         }));
     });
-    spawned.inspect_err(|_| shared.stop(Ended::Stopped))
+    spawned.inspect_err(|_| shared.stop(StopReason::Stopped))
 }
 
 /// Why a thread ended: by itself, by an error, or by a panic.
-pub(crate) fn run_to_its_end(thread: &'static str, work: impl FnOnce() -> io::Result<()>) -> Ended {
+pub(crate) fn run_catching_panics(
+    thread: &'static str,
+    work: impl FnOnce() -> io::Result<()>,
+) -> StopReason {
     // What a panic leaves half-done is dropped with the thread, or is behind a lock or an atomic.
     match catch_unwind(AssertUnwindSafe(work)) {
-        Ok(Ok(())) => Ended::Stopped,
-        Ok(Err(error)) => Ended::Failed {
+        Ok(Ok(())) => StopReason::Stopped,
+        Ok(Err(error)) => StopReason::Failed {
             thread,
             source: Arc::new(error),
         },
@@ -162,7 +171,7 @@ pub(crate) fn run_to_its_end(thread: &'static str, work: impl FnOnce() -> io::Re
                 .map(|text| (*text).to_owned())
                 .or_else(|| panic.downcast_ref::<String>().cloned())
                 .unwrap_or_default();
-            Ended::Panicked { thread, message }
+            StopReason::Panicked { thread, message }
         }
     }
 }
@@ -188,9 +197,9 @@ fn work(
             }
         }
         batches += 1;
-        if batches >= BATCHES_UNTIL_LOOK {
+        if batches >= BATCHES_UNTIL_POLL {
             batches = 0;
-            look(shared, &poller, Wait::Never, &mut capture, &mut receive)?;
+            poll_sources(shared, &poller, Wait::Never, &mut capture, &mut receive)?;
         }
         let is_idle = capture.as_ref().is_none_or(|capture| !capture.is_ready)
             && receive.as_ref().is_none_or(|receive| !receive.is_ready());
@@ -198,8 +207,8 @@ fn work(
             continue;
         }
         batches = 0;
-        let wait = Wait::UntilSeen;
-        look(shared, &poller, wait, &mut capture, &mut receive)?;
+        let wait = Wait::UntilReady;
+        poll_sources(shared, &poller, wait, &mut capture, &mut receive)?;
     }
     Ok(())
 }
@@ -230,7 +239,7 @@ fn poller(
 }
 
 /// Finds out which descriptors have something.
-fn look(
+fn poll_sources(
     shared: &Shared,
     poller: &Poller,
     wait: Wait,
@@ -243,7 +252,7 @@ fn look(
         (Source::Sweep, _, Some(_)) => sweep(shared),
         (_, None, _) | (_, _, None) => {}
     };
-    poller.look(wait, seen)?;
+    poller.poll(wait, seen)?;
     Ok(())
 }
 
@@ -258,7 +267,7 @@ fn sweep(shared: &Shared) {
 
 /// The way from the TAP to the sockets.
 struct Capture {
-    port: Port,
+    port: PacketIo,
     tap: Arc<Tap>,
     counters: Arc<Counters>,
     path: CapturePath<Framings>,
@@ -268,7 +277,7 @@ struct Capture {
 }
 
 impl Capture {
-    fn new(port: Port) -> Self {
+    fn new(port: PacketIo) -> Self {
         Self {
             tap: Arc::clone(&port.tap),
             counters: Arc::clone(&port.counters),
@@ -281,7 +290,7 @@ impl Capture {
 
     /// Reads some frames and sends them on.
     fn run_batch(&mut self, shared: &Shared, now: Instant) -> io::Result<()> {
-        let plan = shared.plan.load();
+        let table = shared.table.load();
         let now_millis = shared.millis(now);
         let counters = &*self.counters;
         for _ in 0..CAPTURE_FRAMES_MAX {
@@ -307,21 +316,21 @@ impl Capture {
                         counters.count(DropReason::MalformedFrame);
                         continue;
                     };
-                    let header = frame_metadata::without(&header);
-                    match left(label) {
-                        Some(left) => self
+                    let header = frame_metadata::without_metadata(&header);
+                    match punted_work(label) {
+                        Some(punted) => self
                             .path
-                            .handle_left(&plan, left, &header, frame, counters, port),
+                            .handle_punted(&table, punted, &header, frame, counters, port),
                         None => kernel
-                            .heard(&label, &header, frame)
+                            .handle_probe(&label, &header, frame)
                             .into_iter()
-                            .for_each(|event| port.tell(event)),
+                            .for_each(|event| port.report(event)),
                     }
                 }
                 None => {
                     let macs = &shared.macs;
                     self.path
-                        .handle_frame(&plan, macs, now_millis, &header, frame, counters, port);
+                        .handle_frame(&table, macs, now_millis, &header, frame, counters, port);
                 }
             }
             if bytes >= LARGE_FRAME_BYTES {
@@ -334,33 +343,36 @@ impl Capture {
 }
 
 /// What is left to do for a frame; `None`: it is a probe.
-const fn left(label: FrameMetadata) -> Option<Left> {
+const fn punted_work(label: FrameMetadata) -> Option<PuntedWork> {
     let origin = label.envelope.origin;
-    match label.what {
-        What::Frame => Some(Left::One(label.envelope)),
-        What::Flood => Some(Left::Some { origin }),
-        What::FloodAll => Some(Left::All { origin }),
-        What::Probe | What::AsFromBridge | What::ForBridge | What::NotToFlood => None,
+    match label.action {
+        FrameAction::Frame => Some(PuntedWork::Unicast(label.envelope)),
+        FrameAction::Flood => Some(PuntedWork::PartialFlood { origin }),
+        FrameAction::FloodAll => Some(PuntedWork::FullFlood { origin }),
+        FrameAction::Probe
+        | FrameAction::AsFromBridge
+        | FrameAction::ForBridge
+        | FrameAction::NotToFlood => None,
     }
 }
 
 /// The way from the sockets to the TAP, or to other sockets.
 struct Receive {
-    port: Port,
+    port: PacketIo,
     /// Whose sockets are read.
     queue: usize,
     sockets: Arc<Sockets>,
     counters: Arc<Counters>,
     path: ReceivePath<Framings>,
     arena: Box<[u8]>,
-    merge_watch: MergeWatch,
+    gro_monitor: GroMonitor,
     /// Whether datagrams may be waiting: on each of its [`receivers`].
     ready: [bool; SOCKETS],
     inbound: Inbound,
 }
 
 impl Receive {
-    fn new(port: Port, queue: usize, bridge_mtu_bytes: usize) -> Self {
+    fn new(port: PacketIo, queue: usize, bridge_mtu_bytes: usize) -> Self {
         let sockets = Arc::clone(&port.sockets);
         Self {
             ready: [true; SOCKETS],
@@ -372,7 +384,7 @@ impl Receive {
                 .with_bridge_mtu(bridge_mtu_bytes),
             port,
             arena: vec![0; ARENA_BYTES].into_boxed_slice(),
-            merge_watch: MergeWatch::new(),
+            gro_monitor: GroMonitor::new(),
         }
     }
 
@@ -382,9 +394,9 @@ impl Receive {
 
     /// Receives some datagrams from each socket that has any, and passes their frames on.
     fn run_batch(&mut self, shared: &Shared, now: Instant) {
-        let plan = shared.plan.load();
-        let scene = Scene {
-            plan: &plan,
+        let table = shared.table.load();
+        let ctx = ReceiveContext {
+            table: &table,
             macs: shared.macs(),
             now_millis: shared.millis(now),
             counters: &self.counters,
@@ -408,27 +420,27 @@ impl Receive {
                 };
                 let Some(got) = receive_from(socket, buffer) else {
                     *is_ready = false;
-                    self.merge_watch.pause();
+                    self.gro_monitor.end_burst();
                     break;
                 };
                 let range = filled..filled + got.bytes;
-                count_received(scene, &mut self.merge_watch, got);
+                count_received(ctx, &mut self.gro_monitor, got);
                 let size = got.datagram_bytes;
                 let (arena, port) = (&mut self.arena, &mut self.port);
                 if let Some(engine) = engine.filter(|_| index >= FIRST_OF_ENGINE) {
-                    let (engine, now) = ((&**engine, &mut self.inbound), wg::clock::up());
-                    let opening = &mut WireguardOpening::new(&plan, engine, got.from, now);
+                    let (engine, now) = ((&**engine, &mut self.inbound), wg::clock::uptime());
+                    let decoder = &mut WireguardDecoder::new(&table, engine, got.from, now);
                     self.path
-                        .handle_datagrams(scene, opening, arena, range, size, port);
+                        .handle_datagrams(ctx, decoder, arena, range, size, port);
                 } else {
-                    let opening = &mut SleeveOpening::new(&plan, got.from);
+                    let decoder = &mut SleeveDecoder::new(&table, got.from);
                     self.path
-                        .handle_datagrams(scene, opening, arena, range, size, port);
+                        .handle_datagrams(ctx, decoder, arena, range, size, port);
                 }
                 filled += got.bytes;
             }
         }
-        self.path.flush(scene, &mut self.arena, &mut self.port);
+        self.path.flush(ctx, &mut self.arena, &mut self.port);
     }
 }
 
@@ -445,9 +457,9 @@ fn receivers<'s>(
 }
 
 /// Counts what one receive call gave, and says when the kernel stopped merging.
-fn count_received(scene: Scene<'_, Framings>, watch: &mut MergeWatch, got: Received) {
+fn count_received(ctx: ReceiveContext<'_, Framings>, watch: &mut GroMonitor, got: Received) {
     let datagrams = got.bytes.div_ceil(got.datagram_bytes.max(1)) as u64;
-    let counters = scene.counters;
+    let counters = ctx.counters;
     counters.receive_buffers.fetch_add(1, Relaxed);
     counters.datagrams_in.fetch_add(datagrams, Relaxed);
     counters.bytes_in.fetch_add(got.bytes as u64, Relaxed);
@@ -456,13 +468,13 @@ fn count_received(scene: Scene<'_, Framings>, watch: &mut MergeWatch, got: Recei
         datagram_bytes: got.datagram_bytes,
         datagrams,
     };
-    let Some(found) = watch.take(buffer, scene.now_millis) else {
+    let Some(found) = watch.observe(buffer, ctx.now_millis) else {
         return;
     };
     counters
         .datagrams_unmerged
         .fetch_add(found.datagrams, Relaxed);
-    if found.is_worth_saying {
+    if found.should_log {
         tracing::warn!(
             from = %got.from,
             "UDP datagrams arrive unbatched, which reduces throughput; check that GRO is on \
@@ -490,7 +502,7 @@ mod tests {
 
     #[test]
     fn end_of_a_thread_says_which_and_why() {
-        let said = |work: fn() -> io::Result<()>| run_to_its_end("weft-rx", work).to_string();
+        let said = |work: fn() -> io::Result<()>| run_catching_panics("weft-rx", work).to_string();
         assert_eq!(said(|| Ok(())), "the data plane was stopped");
         assert_eq!(
             said(|| Err(io::Error::other("file descriptor in bad state"))),

@@ -1,8 +1,8 @@
 //! The WireGuard of this host, the kernel's or our engine: it is given a peer for each lane (`overlay::peers`), and says what
 //! became of them.
 
-mod ages;
 mod handover;
+mod key_history;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io;
@@ -16,22 +16,22 @@ use ::wireguard::keys::{PrivateKey, PublicKey};
 use ::wireguard::output::{Now, Output};
 use ::wireguard::settings::Settings;
 use arc_swap::ArcSwap;
-use linux::control::Correspondent;
-use linux::udp::{Fragmentation, UdpError, UdpPair};
-use linux::wireguard::{self as kernel, NAME, PeerChange, WireguardError};
+use linux::cmsg::UdpPeer;
+use linux::udp::{Fragmentation, UdpError, UdpSocketGroup};
+use linux::wireguard::{self as kernel, NAME, PeerUpdate, WireguardError};
 use overlay::kind::Kind;
 use overlay::offer::{Interface, TunnelRange};
-use overlay::peers::{Changes, Peers};
 use overlay::table::ForwardingTable;
-use overlay::wireguard::framing::Sealer;
+use overlay::wireguard::framing::Encryptor;
+use overlay::wireguard_peers::{PeerDiffs, WireguardPeers};
 use wg::clock;
-use wg::engine::{Engine, Inbox, Surroundings, entropy, without_traces};
-use wg::socket::Socket;
+use wg::engine::{EngineIo, InputReceiver, WireguardEngine, entropy, with_stack_wiped};
+use wg::socket::UapiSocket;
 use wire::{Cidr, LinkId};
 
-use crate::events::{Ended, lock};
+use crate::events::{StopReason, lock};
 use crate::sockets::Sockets;
-use ages::Ages;
+use key_history::KeyHistory;
 
 /// What WireGuard is wanted with.
 #[derive(Debug, Clone)]
@@ -45,8 +45,8 @@ pub struct WireguardConfig {
 }
 
 /// Where `wg` looks for it.
-pub fn usual_socket() -> PathBuf {
-    wg::socket::usual_path(NAME)
+pub fn default_socket() -> PathBuf {
+    wg::socket::default_path(NAME)
 }
 
 /// What WireGuard says of a connection.
@@ -72,12 +72,12 @@ pub(crate) enum NoWireguard {
 }
 
 /// The kernel's interface as a killed daemon left it, and the way into it.
-pub(crate) struct Adopted(kernel::Interface, UdpPair, TunnelRange);
+pub(crate) struct AdoptedInterface(kernel::Interface, UdpSocketGroup, TunnelRange);
 
-impl Adopted {
+impl AdoptedInterface {
     /// If it is where ours would be.
     pub(crate) fn find(config: &WireguardConfig, router_port: u16) -> Option<Self> {
-        let found = without_traces(|| kernel::Interface::adopt(setup(config, router_port)));
+        let found = with_stack_wiped(|| kernel::Interface::adopt(setup(config, router_port)));
         let found = found.inspect_err(|error| tracing::warn!(%error, "cannot reuse the existing WireGuard interface; recreating it"));
         let (interface, inside) = found.ok()??;
         Some(Self(interface, inside, config.range))
@@ -105,7 +105,7 @@ pub(crate) struct Wireguard {
     pub(crate) sockets: Arc<Sockets>,
     /// Why it is not the kernel's although that was there.
     pub(crate) trouble: Option<String>,
-    means: Means,
+    backend: Backend,
     state: Mutex<State>,
     /// By the address of each neighbour, the one of ours that it knows us by.
     locals: ArcSwap<HashMap<IpAddr, IpAddr>>,
@@ -113,38 +113,46 @@ pub(crate) struct Wireguard {
     is_stopped: AtomicBool,
 }
 
-enum Means {
-    Engine(Arc<Engine>),
+enum Backend {
+    Engine(Arc<WireguardEngine>),
     Kernel(Box<kernel::Interface>),
 }
 
 /// What a [`Wireguard`] is made of; with our engine also what its thread is to take.
-struct Parts(Means, Sockets, Option<Inbox>);
+struct Parts(Backend, Sockets, Option<InputReceiver>);
 
 impl Parts {
-    fn of_kernel(interface: kernel::Interface, inside: UdpPair) -> Self {
+    fn of_kernel(interface: kernel::Interface, inside: UdpSocketGroup) -> Self {
         let (v4, v6) = (Some(inside), None);
-        Self(Means::Kernel(Box::new(interface)), Sockets { v4, v6 }, None)
+        Self(
+            Backend::Kernel(Box::new(interface)),
+            Sockets { v4, v6 },
+            None,
+        )
     }
 
     fn of_engine(private: PrivateKey, sockets: Sockets) -> io::Result<Self> {
-        let (engine, inbox) = Engine::new()?;
+        let (engine, inbox) = WireguardEngine::new()?;
         let settings = Settings {
             private_key: Some(Some(private)),
             ..Settings::default()
         };
-        without_traces(|| engine.device().apply(settings, clock::now()));
-        Ok(Self(Means::Engine(Arc::new(engine)), sockets, Some(inbox)))
+        with_stack_wiped(|| engine.device().apply(settings, clock::now()));
+        Ok(Self(
+            Backend::Engine(Arc::new(engine)),
+            sockets,
+            Some(inbox),
+        ))
     }
 }
 
 struct State {
-    peers: Peers,
+    peers: WireguardPeers,
     /// What seals for each, and when it got which pre-shared key.
-    sealers: BTreeMap<LinkId, (Sealer, Ages)>,
+    sealers: BTreeMap<LinkId, (Encryptor, KeyHistory)>,
     table: Arc<ForwardingTable>,
     /// Where `wg` finds our engine.
-    socket: Option<Socket>,
+    socket: Option<UapiSocket>,
 }
 
 impl Wireguard {
@@ -153,14 +161,16 @@ impl Wireguard {
         config: &WireguardConfig,
         (listen, router_port): (Option<IpAddr>, u16),
         queues: usize,
-        adopted: Option<Adopted>,
-    ) -> Result<(Self, Option<Inbox>), NoWireguard> {
+        adopted: Option<AdoptedInterface>,
+    ) -> Result<(Self, Option<InputReceiver>), NoWireguard> {
         let port = Kind::Wireguard.port(router_port);
         if port < router_port {
             return Err(NoWireguard::NoPort(router_port));
         }
-        let private = without_traces(|| match &adopted {
-            Some(Adopted(interface, ..)) => Ok(PrivateKey::from_bytes(interface.private_key())),
+        let private = with_stack_wiped(|| match &adopted {
+            Some(AdoptedInterface(interface, ..)) => {
+                Ok(PrivateKey::from_bytes(interface.private_key()))
+            }
             None => entropy().map(|bytes| PrivateKey::from_bytes(&bytes)),
         })?;
         let key = private.public();
@@ -168,8 +178,8 @@ impl Wireguard {
             let private_key = Box::new(private.expose_bytes());
             kernel::Interface::create(setup(config, router_port), private_key)
         };
-        let made = adopted.map(|Adopted(interface, inside, _)| Ok((interface, inside)));
-        let made = made.or_else(|| config.prefers_kernel.then(|| without_traces(create)));
+        let made = adopted.map(|AdoptedInterface(interface, inside, _)| Ok((interface, inside)));
+        let made = made.or_else(|| config.prefers_kernel.then(|| with_stack_wiped(create)));
         let (made, trouble) = made.transpose().map_or_else(
             |why| (None, Some(format!("using userspace WireGuard: {why}"))),
             |made| (made, None),
@@ -193,16 +203,16 @@ impl Wireguard {
         port: u16,
         key: PublicKey,
         parts: Parts,
-    ) -> (Self, Option<Inbox>) {
-        let (Parts(means, sockets, inbox), range) = (parts, config.range);
+    ) -> (Self, Option<InputReceiver>) {
+        let (Parts(backend, sockets, inbox), range) = (parts, config.range);
         let state = State {
-            peers: Peers::after(key, means.left()),
+            peers: WireguardPeers::with_lingering(key, backend.left()),
             sealers: BTreeMap::new(),
             table: Arc::default(),
             socket: config
                 .socket
                 .clone()
-                .and_then(|path| means.show(path, port)),
+                .and_then(|path| backend.show(path, port)),
         };
         let is_kernel = inbox.is_none();
         let wireguard = Self {
@@ -213,7 +223,7 @@ impl Wireguard {
             },
             sockets: Arc::new(sockets),
             trouble: None,
-            means,
+            backend,
             state: Mutex::new(state),
             locals: ArcSwap::default(),
             is_stopped: AtomicBool::new(false),
@@ -222,23 +232,23 @@ impl Wireguard {
     }
 
     /// Our engine, if it is that.
-    pub(crate) const fn engine(&self) -> Option<&Arc<Engine>> {
-        match &self.means {
-            Means::Engine(engine) => Some(engine),
-            Means::Kernel(_) => None,
+    pub(crate) const fn engine(&self) -> Option<&Arc<WireguardEngine>> {
+        match &self.backend {
+            Backend::Engine(engine) => Some(engine),
+            Backend::Kernel(_) => None,
         }
     }
 
     /// The number of the kernel's interface, if it is that.
     pub(crate) const fn index(&self) -> Option<u32> {
-        match &self.means {
-            Means::Engine(_) => None,
-            Means::Kernel(interface) => Some(interface.index()),
+        match &self.backend {
+            Backend::Engine(_) => None,
+            Backend::Kernel(interface) => Some(interface.index()),
         }
     }
 
     /// Does our engine's handshakes on the calling thread, until [`Self::stop`].
-    pub(crate) fn run(&self, inbox: &Inbox) -> io::Result<()> {
+    pub(crate) fn run(&self, inbox: &InputReceiver) -> io::Result<()> {
         self.engine()
             .map_or(Ok(()), |engine| engine.run(inbox, &mut &*self))
     }
@@ -247,7 +257,7 @@ impl Wireguard {
     pub(crate) fn stop(&self) {
         if let Some(engine) = self.engine() {
             self.is_stopped.store(true, Ordering::Release);
-            engine.tell_changed();
+            engine.notify_changed();
         }
     }
 
@@ -268,7 +278,7 @@ impl Wireguard {
     pub(crate) fn program<T>(
         &self,
         table: &Arc<ForwardingTable>,
-        then: impl FnOnce(&dyn Fn(LinkId) -> Option<Sealer>) -> T,
+        then: impl FnOnce(&dyn Fn(LinkId) -> Option<Encryptor>) -> T,
     ) -> T {
         let mut state = lock(&self.state);
         state.table = Arc::clone(table);
@@ -277,9 +287,9 @@ impl Wireguard {
     }
 
     /// Puts right what others did to the kernel's interface, and what it refused. An error if that takes a new start.
-    pub(crate) fn reconcile(&self) -> Result<(), Ended> {
+    pub(crate) fn reconcile(&self) -> Result<(), StopReason> {
         let mut state = lock(&self.state);
-        let Means::Kernel(interface) = &self.means else {
+        let Backend::Kernel(interface) = &self.backend else {
             return Ok(());
         };
         if self.is_stopped.load(Ordering::Acquire) {
@@ -289,7 +299,7 @@ impl Wireguard {
             .reconcile()
             .and_then(|is_there| is_there.then(|| interface.peers()).transpose());
         match peers {
-            Ok(None) => return Err(Ended::Removed("Weft's WireGuard interface")),
+            Ok(None) => return Err(StopReason::Removed("Weft's WireGuard interface")),
             Ok(Some(peers)) => {
                 let there = peers.iter().map(|peer| PublicKey(peer.key)).collect();
                 let foreign = state.peers.compare(&there);
@@ -298,7 +308,7 @@ impl Wireguard {
             // The next daemon has our engine, and says why.
             Err(error) if error.is_unsafe() => {
                 tracing::error!(%error, "kernel WireGuard is not safe to use");
-                return Err(Ended::Removed(
+                return Err(StopReason::Removed(
                     "a rule that protects Weft's WireGuard interface",
                 ));
             }
@@ -309,7 +319,7 @@ impl Wireguard {
 
     /// Removes the peers without a connection whose tunnel address is not among these.
     pub(crate) fn release(&self, served: impl FnOnce() -> BTreeSet<IpAddr>) {
-        let Means::Kernel(interface) = &self.means else {
+        let Backend::Kernel(interface) = &self.backend else {
             return;
         };
         let (mut state, served) = (lock(&self.state), served());
@@ -322,15 +332,15 @@ impl Wireguard {
 
     fn follow(&self, state: &mut State, foreign: Vec<PublicKey>) {
         let table = &state.table;
-        let mut changes = state.peers.follow(table);
+        let mut changes = state.peers.update(table);
         changes.removed.extend(foreign);
-        match &self.means {
-            Means::Engine(_) if changes.is_empty() => {}
-            Means::Engine(engine) => {
+        match &self.backend {
+            Backend::Engine(_) if changes.is_empty() => {}
+            Backend::Engine(engine) => {
                 self.locals.store(Arc::new(locals(table)));
-                without_traces(|| engine.device().apply(changes.settings(), clock::now()));
+                with_stack_wiped(|| engine.device().apply(changes.settings(), clock::now()));
             }
-            Means::Kernel(interface) => {
+            Backend::Kernel(interface) => {
                 let mut owners = table.routes.short_ids.iter();
                 let ours = owners.find(|(_, peer)| **peer == table.us);
                 let address = ours.map(|(id, _)| self.interface.range.address(*id));
@@ -354,7 +364,7 @@ impl Wireguard {
         let now = clock::now();
         for change in &changes.changed {
             if let (Some(sealer), Some(preshared)) =
-                (self.means.sealer(&change.key), &change.preshared)
+                (self.backend.sealer(&change.key), &change.preshared)
             {
                 // A peer that was made anew has another.
                 let known = state.sealers.remove(&change.link);
@@ -365,39 +375,42 @@ impl Wireguard {
         }
         if let Some(engine) = self.engine() {
             for key in changes.handshakes {
-                without_traces(|| engine.device().shake(key, now));
+                with_stack_wiped(|| engine.device().initiate_handshake(key, now));
             }
-            engine.tell_changed();
+            engine.notify_changed();
         }
     }
 
     /// What it says of each connection that it has a peer for.
     pub(crate) fn sessions(&self) -> BTreeMap<LinkId, Session> {
         // Not under the lock that each snapshot needs.
-        let of_kernel: BTreeMap<_, _> = match &self.means {
-            Means::Kernel(interface) => interface
+        let of_kernel: BTreeMap<_, _> = match &self.backend {
+            Backend::Kernel(interface) => interface
                 .peers()
                 .into_iter()
                 .flatten()
                 .map(|of| (of.key, of))
                 .collect(),
-            Means::Engine(_) => BTreeMap::new(),
+            Backend::Engine(_) => BTreeMap::new(),
         };
         // Nor is the engine waited for, which may be busy with handshakes.
         let keys: Vec<(LinkId, PublicKey)> = lock(&self.state).peers.iter().collect();
         let device = self.engine().map(|engine| engine.device());
-        let shaken = |(_, key): &(_, PublicKey)| Some((*key, device.as_ref()?.shaken(key)?));
+        let shaken =
+            |(_, key): &(_, PublicKey)| Some((*key, device.as_ref()?.last_handshake(key)?));
         let of_engine: BTreeMap<_, _> = keys.iter().filter_map(shaken).collect();
         drop(device);
         let (state, now) = (lock(&self.state), clock::now().unix);
         let session = |(link, key): (LinkId, PublicKey)| {
             let (sealer, ages) = state.sealers.get(&link)?;
             let (endpoint, shaken) = match sealer {
-                Sealer::Engine(lane) => (
+                Encryptor::Engine(lane) => (
                     lane.endpoint().map(|at| at.address),
                     of_engine.get(&key).copied(),
                 ),
-                Sealer::Kernel => of_kernel.get(&key.0).map(|of| (of.endpoint, of.shaken))?,
+                Encryptor::Kernel => of_kernel
+                    .get(&key.0)
+                    .map(|of| (of.endpoint, of.last_handshake))?,
             };
             let key = shaken.and_then(|shaken| ages.in_force_at(shaken));
             let session = Session {
@@ -411,31 +424,32 @@ impl Wireguard {
     }
 }
 
-impl Surroundings for &Wireguard {
-    fn look(&mut self, _: bool, _: Now) -> bool {
+impl EngineIo for &Wireguard {
+    fn on_wake(&mut self, _: bool, _: Now) -> bool {
         !self.is_stopped.load(Ordering::Acquire)
     }
 
-    fn carry_out(&mut self, output: Output, _: Now) {
+    fn handle_output(&mut self, output: Output, _: Now) {
         let (address, message) = match output {
-            Output::Send { to, message } | Output::Offer { to, message, .. } => {
+            Output::Send { to, message } | Output::SendCookie { to, message, .. } => {
                 (to.address, message)
             }
             // Heartbeats are sent again; nothing waits for a session.
-            Output::Ready => return,
+            Output::SendStaged => return,
             // That the path is lost the tunnel's machine says, and to whom.
             Output::Notice(notice) => return tracing::debug!("{notice}"),
         };
         let local = self.locals.load().get(&address.ip()).copied();
-        let to = Correspondent { address, local };
-        let send = |pair: &UdpPair| pair.send(Fragmentation::Allowed, to, &message, message.len());
+        let to = UdpPeer { address, local };
+        let send =
+            |pair: &UdpSocketGroup| pair.send(Fragmentation::Allowed, to, &message, message.len());
         if let Some(Err(error)) = self.sockets.towards(address).map(send) {
             tracing::debug!(%address, %error, "handshake not sent");
         }
     }
 }
 
-impl Means {
+impl Backend {
     /// The peers that it has from a killed daemon, and their addresses.
     fn left(&self) -> Vec<(PublicKey, Ipv4Addr)> {
         let Self::Kernel(interface) = self else {
@@ -447,33 +461,33 @@ impl Means {
             .collect()
     }
 
-    fn sealer(&self, key: &PublicKey) -> Option<Sealer> {
+    fn sealer(&self, key: &PublicKey) -> Option<Encryptor> {
         match self {
-            Self::Engine(engine) => engine.device().lane(key).map(Sealer::Engine),
-            Self::Kernel(_) => Some(Sealer::Kernel),
+            Self::Engine(engine) => engine.device().shared_peer(key).map(Encryptor::Engine),
+            Self::Kernel(_) => Some(Encryptor::Kernel),
         }
     }
 
     /// Lets `wg` see our engine; the kernel's it finds by itself.
-    fn show(&self, path: PathBuf, port: u16) -> Option<Socket> {
+    fn show(&self, path: PathBuf, port: u16) -> Option<UapiSocket> {
         let Self::Engine(engine) = self else {
             return None;
         };
-        let socket = Socket::bind(path).map_err(io::Error::other);
-        let shown = socket.and_then(|socket| socket.show(engine, port).map(|()| socket));
+        let socket = UapiSocket::bind(path).map_err(io::Error::other);
+        let shown = socket.and_then(|socket| socket.serve_read_only(engine, port).map(|()| socket));
         shown
             .inspect_err(|error| tracing::info!(%error, "'wg show' will not list {NAME}"))
             .ok()
     }
 }
 
-fn tell_kernel(interface: &kernel::Interface, changes: &Changes) -> Result<(), WireguardError> {
-    let removed = changes.removed.iter().map(|key| PeerChange {
+fn tell_kernel(interface: &kernel::Interface, changes: &PeerDiffs) -> Result<(), WireguardError> {
+    let removed = changes.removed.iter().map(|key| PeerUpdate {
         key: key.0,
         is_removed: true,
-        ..PeerChange::default()
+        ..PeerUpdate::default()
     });
-    let changed = changes.changed.iter().map(|change| PeerChange {
+    let changed = changes.changed.iter().map(|change| PeerUpdate {
         key: change.key.0,
         is_removed: false,
         preshared: change.preshared.as_ref().map(|of| of.key.expose_bytes()),
@@ -487,7 +501,7 @@ fn locals(table: &ForwardingTable) -> HashMap<IpAddr, IpAddr> {
     let lanes = table
         .neighbours
         .values()
-        .filter_map(|of| of.lanes.wireguard());
+        .filter_map(|of| of.tunnels.wireguard());
     let pairs =
         lanes.filter_map(|lane| Some((lane.endpoint.ip(), lane.path.local_ip?.to_canonical())));
     pairs

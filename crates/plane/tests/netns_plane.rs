@@ -17,11 +17,11 @@ use std::time::{Duration, Instant};
 
 use linux::netns::{Netns, run_in};
 use nacl::SessionKey;
-use overlay::kind::{Kind, Lane, LaneEvent, Lanes, TunnelEvent};
+use overlay::kind::{Kind, NeighbourTunnels, TunnelEvent, TunnelEventKind, TunnelParams};
 use overlay::protection::{Cipher, Protection};
-use overlay::sleeve::lane::{SleeveEvent, SleeveLane, SleeveProbe, SpecialKind};
+use overlay::sleeve::params::{SleeveEvent, SleeveParams, SleeveProbe, SpecialKind};
 use overlay::table::{ForwardingTable, Neighbour, PlaneEvent, Routes};
-use plane::{Config, Ended, Events, Plane, TAP_NAME};
+use plane::{Config, Events, Plane, StopReason, TAP_NAME};
 use rustix::thread::{CpuSet, sched_setaffinity};
 use wire::{LinkId, PeerName};
 
@@ -77,7 +77,7 @@ struct Lab {
 
 impl Lab {
     /// `None` without privileges.
-    fn new(plan: Plan) -> Option<Self> {
+    fn new(table: Plan) -> Option<Self> {
         static NEXT: AtomicU32 = AtomicU32::new(0);
         static ONE_CORE: Mutex<()> = Mutex::new(());
         if !lab::require::root() {
@@ -90,9 +90,9 @@ impl Lab {
         );
         let mut lab = Self {
             id,
-            plan,
+            plan: table,
             planes: Vec::new(),
-            _alone: plan
+            _alone: table
                 .one_core
                 .then(|| ONE_CORE.lock().unwrap_or_else(PoisonError::into_inner)),
         };
@@ -100,13 +100,13 @@ impl Lab {
             "ip netns add {0}u; ip -n {0}u link set lo up",
             lab.id
         ));
-        for n in 1..=plan.hosts {
+        for n in 1..=table.hosts {
             lab.make_host(n);
         }
-        for n in 1..=plan.hosts {
+        for n in 1..=table.hosts {
             let netns = Netns::named(&format!("{}h{n}", lab.id)).unwrap();
             let config = Config {
-                bridge_mtu_bytes: plan.container_mtu,
+                bridge_mtu_bytes: table.container_mtu,
                 listen: None,
                 port: PORT,
                 name: name(n),
@@ -116,7 +116,7 @@ impl Lab {
                 wireguard: None,
             };
             let start = || {
-                if plan.one_core {
+                if table.one_core {
                     // This thread is made for the call, and what it starts inherits the limit.
                     let mut first = CpuSet::new();
                     first.set(0);
@@ -124,14 +124,14 @@ impl Lab {
                 }
                 let (plane, events) = Plane::start(config).unwrap();
                 for port in plane.ports() {
-                    linux::bridge::plug("weave", port.interface).unwrap();
+                    linux::bridge::add_port("weave", port.interface).unwrap();
                 }
                 (plane, events)
             };
             lab.planes.push(run_in(&netns, start).unwrap());
         }
-        for n in 1..=plan.hosts {
-            lab.program(n, plan.tunnel_mtu);
+        for n in 1..=table.hosts {
+            lab.program(n, table.tunnel_mtu);
         }
         Some(lab)
     }
@@ -205,7 +205,7 @@ impl Lab {
             };
             let key = encrypted.then(|| Arc::new(SessionKey::from_bytes([cable as u8; 32])));
             let cipher = [Cipher::Secretbox, Cipher::AesGcm][cable % 2];
-            let lane = SleeveLane {
+            let lane = SleeveParams {
                 protection: key.map_or(Protection::Clear, |key| Protection::Sealed(key, cipher)),
                 outbound: n < m,
                 remote_address: Some(address),
@@ -220,7 +220,7 @@ impl Lab {
                 link: LinkId::outbound(m as u64),
                 serial: m as u64,
                 remote: name(m),
-                lanes: Lanes::from_iter([Lane::Sleeve(lane)]),
+                tunnels: NeighbourTunnels::from_iter([TunnelParams::Sleeve(lane)]),
                 chosen: Some(Kind::Sleeve),
             };
             table.neighbours.insert(name(m), Arc::new(neighbour));
@@ -295,7 +295,7 @@ impl Lab {
     fn event(&mut self, n: usize) -> Option<TunnelEvent> {
         for _ in 0..800 {
             if let Ok(Some(PlaneEvent::Tunnel(event))) = self.planes[n - 1].1.try_next()
-                && event.event != LaneEvent::Sleeve(SleeveEvent::Busy)
+                && event.event != TunnelEventKind::Sleeve(SleeveEvent::Busy)
             {
                 return Some(event);
             }
@@ -427,11 +427,11 @@ fn one_thread_carries_both_directions_where_there_is_one_core() {
 
 #[test]
 fn request_response_traffic_on_one_core_does_not_starve_other_flows() {
-    let plan = Plan {
+    let table = Plan {
         one_core: true,
         ..ENCRYPTED
     };
-    let Some(lab) = Lab::new(plan) else { return };
+    let Some(lab) = Lab::new(table) else { return };
     let id = &lab.id;
     sh(&format!(
         "
@@ -448,12 +448,12 @@ fn request_response_traffic_on_one_core_does_not_starve_other_flows() {
 #[test]
 fn two_hosts_carry_traffic_over_an_ipv6_underlay() {
     // 20 bytes more of IP header.
-    let plan = Plan {
+    let table = Plan {
         ipv6: true,
         tunnel_mtu: 1394,
         ..ENCRYPTED
     };
-    let Some(lab) = Lab::new(plan) else { return };
+    let Some(lab) = Lab::new(table) else { return };
     lab.container(1, "ping -c 1 -W 2 10.32.0.2");
     lab.container(1, "ping -c 1 -W 2 -s 3000 10.32.0.2");
     lab.assert_tcp_carries(1, 2, "10.32.0.2", 20_000_000);
@@ -506,12 +506,12 @@ fn too_big_packet_with_df_is_answered_and_tcp_adapts() {
 
 #[test]
 fn own_fragments_cross_where_fragmentation_is_not_trusted() {
-    let plan = Plan {
+    let table = Plan {
         stack_frag: false,
         container_mtu: 1500,
         ..ENCRYPTED
     };
-    let Some(lab) = Lab::new(plan) else { return };
+    let Some(lab) = Lab::new(table) else { return };
     lab.container(1, "ping -c 2 -i 0.05 -W 2 -M dont -s 5000 10.32.0.2");
     assert!(lab.counters(1)["datagrams_out"] > 8);
 }
@@ -519,13 +519,13 @@ fn own_fragments_cross_where_fragmentation_is_not_trusted() {
 #[test]
 fn datagram_beyond_the_path_mtu_is_reported_with_the_mtu() {
     // The tunnel claims more than the underlay carries.
-    let plan = Plan {
+    let table = Plan {
         tunnel_mtu: 3000,
         container_mtu: 3000,
         underlay_mtu: 1400,
         ..ENCRYPTED
     };
-    let Some(mut lab) = Lab::new(plan) else {
+    let Some(mut lab) = Lab::new(table) else {
         return;
     };
     lab.container(1, "ping -c 1 -W 2 10.32.0.2");
@@ -602,11 +602,11 @@ fn probes_are_counted_when_they_are_sent_and_are_no_drops_when_they_are_not() {
 #[test]
 fn datagrams_that_are_not_merged_are_counted() {
     // On one core nothing is received before a whole batch was sent.
-    let plan = Plan {
+    let table = Plan {
         one_core: true,
         ..PLAIN
     };
-    let Some(lab) = Lab::new(plan) else { return };
+    let Some(lab) = Lab::new(table) else { return };
     lab.make_cable_nic_like();
     lab.assert_tcp_carries(1, 2, "10.32.0.2", 20_000_000);
     let merged = lab.counters(2);
@@ -666,7 +666,7 @@ fn data_plane_whose_tap_is_deleted_ends_and_says_why() {
     sh(&format!("ip -n {}h1 link del {TAP_NAME}", lab.id));
     for _ in 0..400 {
         if let Err(ended) = lab.planes[0].1.try_next() {
-            let Ended::Failed { thread, .. } = ended else {
+            let StopReason::Failed { thread, .. } = ended else {
                 panic!("{ended}");
             };
             assert!(["weft-tx", "weft-data"].contains(&thread), "{thread}");

@@ -401,8 +401,8 @@ mod tests {
     Attachments: 2
             Log: standard error
 ";
-        let original = include_str!("../testdata/status.txt");
-        assert_eq!(summary(&report), [original, more].concat());
+        let weave = include_str!("../testdata/status.txt");
+        assert_eq!(summary(&report), [weave, more].concat());
     }
 
     #[test]

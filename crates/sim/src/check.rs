@@ -268,7 +268,8 @@ impl<'w> Observer<'w> {
                 let other = self.sites[&tunnel.remote];
                 let table = &self.world.hosts[site].forwarder.table;
                 let neighbour = table.neighbours.get(&tunnel.remote);
-                let Some(published) = neighbour.and_then(|neighbour| neighbour.carrier()) else {
+                let Some(published) = neighbour.and_then(|neighbour| neighbour.active_tunnel())
+                else {
                     return Err(format!("site {site} has no tunnel to {other}"));
                 };
                 let port = published.kind().port(self.world.hosts[other].udp_port);
@@ -282,7 +283,7 @@ impl<'w> Observer<'w> {
                 let ip = self.plan.sites[other].ip;
                 let expected = path.bytes - published.overhead_bytes(ip);
                 let mtu = published.mtu_bytes();
-                let is_exact = !disturbed && published.kind().searches_path();
+                let is_exact = !disturbed && published.kind().discovers_mtu();
                 if mtu > expected || is_exact && mtu != expected {
                     return Err(format!(
                         "site {site} found MTU {mtu} to {other}, not {expected}"

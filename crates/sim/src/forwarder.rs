@@ -5,10 +5,10 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use nacl::SessionKey;
-use overlay::forward::{self, Captured, Class, Envelope, NextHop, Received};
-use overlay::frame::ways::Ways;
-use overlay::kind::{Kind, Lane, LaneProbe, Probe, TunnelEvent};
-use overlay::mac::{Learned, MacCorrection, MacTable, Sighting};
+use overlay::forward::{self, CaptureVerdict, Envelope, FrameKind, NextHop, ReceiveVerdict};
+use overlay::frame::fib::Fib;
+use overlay::kind::{Kind, Probe, ProbeKind, TunnelEvent, TunnelParams};
+use overlay::mac::{Learned, MacCorrection, MacSighting, MacTable};
 use overlay::table::{ForwardingTable, Neighbour};
 use wire::ethernet::MacAddr;
 use wire::{LinkId, PeerName};
@@ -20,7 +20,7 @@ const ETHERTYPE: [u8; 2] = [0x88, 0xb5];
 #[derive(Clone)]
 pub enum Body {
     /// A probe from the sender to the receiver.
-    Probe(LaneProbe),
+    Probe(ProbeKind),
     /// An ordinary frame.
     Frame {
         /// Where it was captured.
@@ -88,16 +88,16 @@ pub struct Forwarder {
     pub table: Arc<ForwardingTable>,
     /// How often its routes have changed.
     pub routes_version: u64,
-    ways: Arc<Ways>,
+    ways: Arc<Fib>,
     macs: MacTable,
-    learned: Vec<Sighting>,
+    learned: Vec<MacSighting>,
 }
 
 impl Forwarder {
     /// Takes a new snapshot.
     pub fn program(&mut self, table: Arc<ForwardingTable>) {
         self.routes_version += u64::from(!Arc::ptr_eq(&self.table.routes, &table.routes));
-        self.ways = Arc::new(forward::ways_of(&table));
+        self.ways = Arc::new(forward::build_fib(&table));
         self.table = table;
     }
 
@@ -107,7 +107,7 @@ impl Forwarder {
     }
 
     /// What was learned since this was last asked.
-    pub fn take_learned(&mut self) -> Vec<Sighting> {
+    pub fn take_learned(&mut self) -> Vec<MacSighting> {
         std::mem::take(&mut self.learned)
     }
 
@@ -118,7 +118,7 @@ impl Forwarder {
 
     fn learn(&mut self, mac: MacAddr, peer: PeerName) {
         if self.macs.learn(mac, peer, 0) != Learned::Known {
-            self.learned.push(Sighting { mac, peer });
+            self.learned.push(MacSighting { mac, peer });
         }
     }
 
@@ -131,7 +131,7 @@ impl Forwarder {
         let neighbour = self.table.neighbour(probe.link);
         let neighbour = neighbour.ok_or("a probe names a tunnel that was not published")?;
         let probe = probe.probe;
-        let lane = neighbour.lanes.get(probe.kind());
+        let lane = neighbour.tunnels.get(probe.kind());
         let lane = lane.ok_or("a probe names a lane that was not published")?;
         let (df, frame_bytes) = (!probe.may_be_fragmented(), probe.frame_bytes());
         let datagram = self.datagram(neighbour.link, lane, df, frame_bytes, Body::Probe(probe));
@@ -149,15 +149,15 @@ impl Forwarder {
         let us = self.table.us;
         let ways = Arc::clone(&self.ways);
         let copies = match forward::decide_captured(&ways, &self.macs, source, destination) {
-            Captured::Drop(_) => Vec::new(),
-            Captured::Unicast {
+            CaptureVerdict::Drop(_) => Vec::new(),
+            CaptureVerdict::Unicast {
                 destination,
                 next_hop,
             } => self
                 .copy(us, destination, next_hop.peer, &bytes)
                 .into_iter()
                 .collect(),
-            Captured::Broadcast(hops) => {
+            CaptureVerdict::Broadcast(hops) => {
                 let copy = |hop: &NextHop| self.copy(us, hop.peer, hop.peer, &bytes);
                 hops.iter().filter_map(copy).collect()
             }
@@ -172,14 +172,14 @@ impl Forwarder {
         let Some(neighbour) = table.neighbours.get(&datagram.sender) else {
             return Arrival::Dropped;
         };
-        let Some(lane) = neighbour.lanes.get(datagram.kind) else {
+        let Some(lane) = neighbour.tunnels.get(datagram.kind) else {
             return Arrival::Dropped;
         };
         if !lane.protection().opens(datagram.key.as_ref()) {
             return Arrival::Dropped;
         }
         match datagram.body {
-            Body::Probe(probe) => Arrival::Event(probe.heard(from).on(neighbour.link)),
+            Body::Probe(probe) => Arrival::Event(probe.arrival_event(from).on(neighbour.link)),
             Body::Frame {
                 origin,
                 destination,
@@ -205,20 +205,20 @@ impl Forwarder {
             origin,
             destination,
         } = envelope;
-        let (ways, traffic) = (Arc::clone(&self.ways), Class::<()>::Traffic);
+        let (ways, traffic) = (Arc::clone(&self.ways), FrameKind::<()>::Traffic);
         let (macs, via) = (Some(&self.macs), via.remote);
         let received =
             forward::decide_received(&ways, macs, via, envelope, bytes, traffic, now_millis);
         match received {
-            Received::Drop(_) | Received::Special(()) => Arrival::Dropped,
-            Received::Relay { next_hop } => Arrival::Frame {
+            ReceiveVerdict::Drop(_) | ReceiveVerdict::Special(()) => Arrival::Dropped,
+            ReceiveVerdict::Relay { next_hop } => Arrival::Frame {
                 delivered: None,
                 copies: self
                     .copy(origin, destination, next_hop.peer, bytes)
                     .into_iter()
                     .collect(),
             },
-            Received::Deliver { pass_on, .. } => {
+            ReceiveVerdict::Deliver { pass_on, .. } => {
                 let copy = |hop: &NextHop| self.copy(origin, hop.peer, hop.peer, bytes);
                 let copies = pass_on.iter().filter_map(copy).collect();
                 let source = bytes[6..12].try_into().expect("six bytes");
@@ -239,12 +239,12 @@ impl Forwarder {
         next_hop: PeerName,
         bytes: &Arc<[u8]>,
     ) -> Option<Datagram> {
-        let carrier = forward::carrier_to(&self.table, next_hop).ok()?;
+        let carrier = forward::active_tunnel_to(&self.table, next_hop).ok()?;
         let bytes = Arc::clone(bytes);
         let length = bytes.len();
         self.datagram(
             carrier.neighbour.link,
-            carrier.lane,
+            carrier.params,
             true,
             length,
             Body::Frame {
@@ -258,7 +258,7 @@ impl Forwarder {
     fn datagram(
         &self,
         link: LinkId,
-        lane: &Lane,
+        lane: &TunnelParams,
         df: bool,
         frame_bytes: usize,
         body: Body,

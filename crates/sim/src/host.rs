@@ -11,7 +11,7 @@ use mesh::{Credentials, DirectPeer, MeshConfig};
 use names::{Hostname, NamesConfig};
 use node::{Command, Config, Input, Node, RequestId};
 use overlay::capabilities::Capability;
-use overlay::offer::{Offer, TunnelRange};
+use overlay::offer::{PathOffer, TunnelRange};
 
 use crate::addresses::ledger::Promises;
 use crate::addresses::peer::is_short;
@@ -284,13 +284,13 @@ impl Host {
 }
 
 /// Costs that go by the name, so that either path is chosen. The model has no use for the key.
-fn offer(site: &Site) -> Offer {
+fn offer(site: &Site) -> PathOffer {
     let (cost, key) = (site.name.to_u64() / 2 % 3, "00".repeat(32));
     let word = format!(
         "paths:auto:{cost}:1:1:{PORT}:userspace:{}:{key}",
-        TunnelRange::USUAL
+        TunnelRange::DEFAULT
     );
-    Offer::of_words(&[word]).expect("it is an offer")
+    PathOffer::from_words(&[word]).expect("it is an offer")
 }
 
 /// A site as an operator names it: its address. Resolution is trivial.

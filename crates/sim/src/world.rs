@@ -472,7 +472,7 @@ impl World {
     /// Whatever happens to it, what a router keeps is bounded.
     fn check_bounds(&self, site: usize) -> Result<(), Violation> {
         let node = self.hosts[site].node.as_ref().filter(|_| self.hostile);
-        match node.and_then(node::Node::excess) {
+        match node.and_then(node::Node::first_limit_exceeded) {
             None => Ok(()),
             Some((what, count, limit)) => Err(format!(
                 "site {site} keeps {count} {what}, at most {limit} are allowed"
@@ -586,12 +586,11 @@ impl World {
     /// The plaintext tripwire: a tunnel that should be encrypted has a key, at any moment.
     fn check_table(&self, site: usize, table: &ForwardingTable) -> Result<(), Violation> {
         let us = &self.hosts[site].site;
-        let lanes = table
-            .neighbours
-            .iter()
-            .flat_map(|(remote, neighbour)| neighbour.lanes.iter().map(move |lane| (remote, lane)));
+        let lanes = table.neighbours.iter().flat_map(|(remote, neighbour)| {
+            neighbour.tunnels.iter().map(move |lane| (remote, lane))
+        });
         for (remote, lane) in lanes {
-            let has_key = lane.is_sealed();
+            let has_key = lane.is_encrypted();
             if self.hostile {
                 // The other end may be anybody.
                 if us.password.is_some() && us.trusted.is_empty() && !has_key {

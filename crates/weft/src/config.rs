@@ -192,7 +192,7 @@ impl<'a> Options<'a> {
             secondary: None,
             no_encryption: self.args.encryption.no_encryption,
             sleeve_cipher: sleeve_cipher()?,
-            encrypted_path: EncryptedPath::named(&flags.encrypted_path),
+            encrypted_path: EncryptedPath::from_name(&flags.encrypted_path),
             tunnel_range: tunnel_range(flags.tunnel_range.as_deref())?,
             renewal_interval: flags
                 .rotate_keys_every
@@ -338,13 +338,13 @@ fn max_protocol_version(lowest: u32) -> Result<u8, Failure> {
 /// Queues of an interface that our threads serve.
 pub(crate) fn queues() -> Result<usize, Failure> {
     let Some(text) = variables::QUEUES.read() else {
-        return Ok(linux::tap::queues(None));
+        return Ok(linux::tap::queue_count(None));
     };
     let told = text
         .parse()
         .ok()
         .filter(|count| (1..=QUEUES_MAX).contains(count));
-    let queues = told.map(|told| linux::tap::queues(Some(told)));
+    let queues = told.map(|told| linux::tap::queue_count(Some(told)));
     queues.ok_or_else(|| {
         let message = format!("invalid WEFT_QUEUES {text:?}: use a number from 1 to {QUEUES_MAX}");
         Failure::exit(1, message)
@@ -371,7 +371,7 @@ fn tunnel_range(text: Option<&str>) -> Result<TunnelRange, Failure> {
         let range = text.parse();
         range.map_err(|error| Failure::exit(1, format!("invalid --tunnel-range {text:?}: {error}")))
     };
-    text.map_or(Ok(TunnelRange::USUAL), read)
+    text.map_or(Ok(TunnelRange::DEFAULT), read)
 }
 
 /// Whether the kernel's WireGuard is used where there is one.

@@ -359,7 +359,7 @@ pub(crate) fn take_password(
 ) -> Result<Option<Password>, Failure> {
     let password = options.password()?;
     if password.is_some() {
-        linux::proc::hide_memory().context("keeping the passphrase out of core dumps")?;
+        linux::proc::disable_core_dumps().context("keeping the passphrase out of core dumps")?;
     }
     if let Some(password) = &password
         && options.is_password_given()
@@ -438,7 +438,7 @@ pub(crate) fn supervise(args: &LaunchArgs, given: &Given) -> Outcome {
     linux::proc::detach_from_terminal().context("detaching from the terminal")?;
     let mut arguments = vec!["daemon".to_owned()];
     if password.is_some() {
-        linux::proc::hide_memory().context("keeping the passphrase out of core dumps")?;
+        linux::proc::disable_core_dumps().context("keeping the passphrase out of core dumps")?;
         arguments.push(PASSWORD_BY_PIPE.to_owned());
     }
     arguments.extend(given.without(NOT_PASSED_ON, &args.daemon.peers));

@@ -68,7 +68,7 @@ use error::UsageError;
 
 fn main() -> ExitCode {
     #[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
-    linux::proc::load_no_resolvers();
+    linux::proc::disable_nss_modules();
     let words = Vec::from_iter(std::env::args_os());
     if let Some(status) = plugin::run(&words) {
         return status;

@@ -180,7 +180,7 @@ fn ask(server: SocketAddr, name: &Hostname) -> anyhow::Result<Vec<Ipv4Addr>> {
         socket.send(lookup.message())?;
         match socket.recv(&mut reply) {
             Ok(bytes) => match lookup.addresses(&reply[..bytes]) {
-                Err(LookupError::CutOff) => return ask_on_stream(server, &lookup),
+                Err(LookupError::Truncated) => return ask_on_stream(server, &lookup),
                 found => return Ok(found?),
             },
             Err(error) if error.kind() == ErrorKind::WouldBlock => {}

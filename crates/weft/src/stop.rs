@@ -100,7 +100,7 @@ pub(crate) fn reset(client: &Client, args: &ResetArgs) -> Outcome {
         eprintln!("WARNING: addresses not handed over: run 'rmpeer' on a remaining host");
     }
     end_daemon()?;
-    let in_use = linux::endpoint::Endpoint::count_in_use().unwrap_or(0);
+    let in_use = linux::libnetwork_veth::LibnetworkVeth::count_in_use().unwrap_or(0);
     hints::warn((in_use > 0).then(|| hints::slow_removal(client.program)));
     let failures = daemon::lifecycle::reset::reset(&state_dir(), &run_dir());
     if failures.is_empty() {

@@ -66,5 +66,5 @@ fn announce() -> std::io::Result<()> {
     writeln!(output, "{READY}")?;
     output.flush()?;
     drop(output);
-    linux::proc::let_go_of_output()
+    linux::proc::redirect_output_to_syslog()
 }

@@ -6,14 +6,14 @@ use rustix::time::{ClockId, clock_gettime};
 use wireguard::output::Now;
 
 /// Time since the machine started. It goes on while the machine is suspended: keys get old then, too.
-pub fn up() -> Duration {
+pub fn uptime() -> Duration {
     read(ClockId::Boottime)
 }
 
 /// That, and the time since 1970.
 pub fn now() -> Now {
     Now {
-        up: up(),
+        uptime: uptime(),
         unix: read(ClockId::Realtime),
     }
 }

@@ -3,15 +3,15 @@
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::time::Duration;
 
-use linux::control::Correspondent;
-use wireguard::lane::Endpoint;
+use linux::cmsg::UdpPeer;
 use wireguard::output::{Notice, Now, Output};
+use wireguard::shared_peer::Endpoint;
 
-use crate::engine::{Surroundings, without_traces};
-use crate::shared::{Shared, ring};
+use crate::engine::{EngineIo, with_stack_wiped};
+use crate::shared::{Shared, signal_eventfd};
 
 /// Time between two notices of a kind: strangers may cause them.
-const NOTICE_PAUSE: Duration = Duration::from_secs(10);
+const NOTICE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The interface, as that thread knows it.
 pub(crate) struct Control<'s> {
@@ -31,34 +31,37 @@ impl<'s> Control<'s> {
     }
 }
 
-impl Surroundings for Control<'_> {
-    fn look(&mut self, has_changed: bool, now: Now) -> bool {
+impl EngineIo for Control<'_> {
+    fn on_wake(&mut self, has_changed: bool, now: Now) -> bool {
         // Who calls may be faster than the news that it is up.
         if has_changed || !self.is_up {
-            look(self.shared, &mut self.is_up, now);
+            refresh_link(self.shared, &mut self.is_up, now);
         }
         true
     }
 
-    fn carry_out(&mut self, output: Output, now: Now) {
+    fn handle_output(&mut self, output: Output, now: Now) {
         let shared = self.shared;
         match output {
-            Output::Offer { to, is_known, .. } if !has_room(shared, to, is_known) => {}
-            Output::Send { to, message } | Output::Offer { to, message, .. } => {
+            Output::SendCookie { to, is_known, .. } if !has_room(shared, to, is_known) => {}
+            Output::Send { to, message } | Output::SendCookie { to, message, .. } => {
                 let port = shared.port.load();
-                let sent = port.send(correspondent(to), 0, &message, message.len());
+                let sent = port.send(udp_peer(to), 0, &message, message.len());
                 if let Err(error) = sent {
                     tracing::debug!(to = %to.address, %error, "not sent");
                 }
             }
-            Output::Ready => shared.queues.iter().for_each(|queue| ring(&queue.ready)),
+            Output::SendStaged => shared
+                .queues
+                .iter()
+                .for_each(|queue| signal_eventfd(&queue.ready)),
             Output::Notice(notice) => {
                 let last = &mut self.noticed[kind(notice)];
                 if matches!(notice, Notice::NoEndpoint(_)) {
                     // Peers that call when they want to have none until then.
                     tracing::debug!("{notice}");
-                } else if *last == Duration::ZERO || now.up >= *last + NOTICE_PAUSE {
-                    *last = now.up;
+                } else if *last == Duration::ZERO || now.uptime >= *last + NOTICE_INTERVAL {
+                    *last = now.uptime;
                     tracing::warn!("{notice}");
                 }
             }
@@ -67,13 +70,13 @@ impl Surroundings for Control<'_> {
 }
 
 /// Looks what the interface carries and whether it is up, and tells the device if that has changed.
-fn look(shared: &Shared, is_up: &mut bool, now: Now) {
+fn refresh_link(shared: &Shared, is_up: &mut bool, now: Now) {
     if let Some(mtu_bytes) = shared.tun().mtu_bytes() {
         shared.mtu_bytes.store(mtu_bytes, Relaxed);
     }
     let mut set_up = |up: bool| {
         if std::mem::replace(is_up, up) != up {
-            without_traces(|| shared.engine.device().set_up(up, now));
+            with_stack_wiped(|| shared.engine.device().set_up(up, now));
         }
     };
     // It may be up again by now.
@@ -86,7 +89,7 @@ fn look(shared: &Shared, is_up: &mut bool, now: Now) {
 
 /// Cookies may take a quarter of a socket's room, and half where peers are known to be.
 fn has_room(shared: &Shared, to: Endpoint, is_known: bool) -> bool {
-    shared.port.load().taken(to.address) < if is_known { 0.5 } else { 0.25 }
+    shared.port.load().send_buffer_usage(to.address) < if is_known { 0.5 } else { 0.25 }
 }
 
 const fn kind(notice: Notice) -> usize {
@@ -99,8 +102,8 @@ const fn kind(notice: Notice) -> usize {
 }
 
 /// A peer's place in the words of the socket.
-pub(crate) const fn correspondent(endpoint: Endpoint) -> Correspondent {
-    Correspondent {
+pub(crate) const fn udp_peer(endpoint: Endpoint) -> UdpPeer {
+    UdpPeer {
         address: endpoint.address,
         local: endpoint.local,
     }

@@ -15,12 +15,12 @@
 pub mod clock;
 mod control;
 pub mod engine;
-mod inward;
-mod outward;
+mod handshake_queue;
+mod receive;
+mod send;
 mod shared;
 pub mod socket;
 mod threads;
-mod waiting;
 
 use std::io;
 use std::path::Path;
@@ -35,7 +35,7 @@ use rustix::event::{PollFd, PollFlags, poll};
 use rustix::fs::inotify;
 
 use shared::{MTU_BYTES, SUPER_PACKET_BYTES_MAX, Shared};
-use socket::{Socket, SocketError};
+use socket::{SocketError, UapiSocket};
 
 /// Names the file that gets the name of the interface, as other implementations know it.
 const NAME_FILE: &str = "WG_TUN_NAME_FILE";
@@ -64,7 +64,7 @@ pub enum Error {
 /// the process is told to end. `ready` is called when it can be configured. To be called before other threads are started.
 pub fn run(name: &str, queues: usize, ready: impl FnOnce()) -> Result<(), Error> {
     let failed = |what| move |error: io::Error| Error::System(what, error);
-    let signals = linux::proc::ending_signals().map_err(failed("signals"))?;
+    let signals = linux::proc::termination_signalfd().map_err(failed("signals"))?;
     let tuns = Tap::create_queues(name, Layer::Packets, queues)?;
     let name = tuns[0].name().unwrap_or_else(|| name.to_owned());
     let mut netlink = Netlink::open()?;
@@ -77,7 +77,7 @@ pub fn run(name: &str, queues: usize, ready: impl FnOnce()) -> Result<(), Error>
         }
     }
     let links = Watch::links()?;
-    let socket = Socket::bind(socket::usual_path(&name))?;
+    let socket = UapiSocket::bind(socket::default_path(&name))?;
     let port = Port::bind(0, tuns.len())?;
     let (shared, inbox) = Shared::new(tuns, port).map_err(failed("descriptors"))?;
     let shared = Arc::new(shared);
@@ -102,14 +102,14 @@ fn wait(
     signals: &impl rustix::fd::AsFd,
     links: &Watch,
     netlink: &mut Netlink,
-    socket: &Socket,
+    socket: &UapiSocket,
     shared: &Shared,
 ) -> io::Result<()> {
     let watch = inotify::init(inotify::CreateFlags::CLOEXEC | inotify::CreateFlags::NONBLOCK)?;
     // The file stays as long as the socket is open, but not its name.
     let changes = inotify::WatchFlags::ATTRIB | inotify::WatchFlags::MOVE_SELF;
     inotify::add_watch(&watch, socket.path(), changes)?;
-    while socket.is_there() {
+    while socket.is_in_place() {
         let mut all = [
             PollFd::new(signals, PollFlags::IN),
             PollFd::new(&watch, PollFlags::IN),
@@ -125,16 +125,16 @@ fn wait(
             return Ok(());
         }
         if !all[2].revents().is_empty() {
-            return shared.reason();
+            return shared.exit_result();
         }
         if !all[3].revents().is_empty() {
-            let set_down = links.news()?.set_down;
+            let set_down = links.drain()?.set_down;
             if !set_down.is_empty()
                 && index(netlink, shared.tun()).is_some_and(|ours| set_down.contains(&ours))
             {
                 shared.was_set_down.store(true, SeqCst);
             }
-            shared.engine.tell_changed();
+            shared.engine.notify_changed();
         }
         let _ = rustix::io::read(&watch, &mut [0; 4096]);
     }

@@ -12,7 +12,7 @@ use rustix::event::{EventfdFlags, eventfd};
 use rustix::fd::OwnedFd;
 
 use crate::clock;
-use crate::engine::{Engine, Inbox};
+use crate::engine::{InputReceiver, WireguardEngine};
 
 /// Largest packet unless somebody says otherwise, bytes: what fits into 1500 over IPv6.
 pub(crate) const MTU_BYTES: u32 = 1420;
@@ -25,7 +25,7 @@ pub(crate) struct Queue {
     /// Written to when packets that wait for a session may go.
     pub(crate) ready: OwnedFd,
     /// Written to when there is another port.
-    pub(crate) moved: OwnedFd,
+    pub(crate) port_changed: OwnedFd,
 }
 
 /// What they share.
@@ -38,20 +38,24 @@ pub(crate) struct Shared {
     pub(crate) mtu_bytes: AtomicUsize,
     /// Whether the interface was set down since the control thread last looked.
     pub(crate) was_set_down: AtomicBool,
-    pub(crate) engine: Engine,
+    pub(crate) engine: WireguardEngine,
     /// Written to when a thread has ended.
     pub(crate) ended: OwnedFd,
     why: Mutex<Option<io::Error>>,
 }
 
 impl Shared {
-    pub(crate) fn new(tuns: Vec<Tap>, port: Port) -> io::Result<(Self, Inbox)> {
-        let bell = || eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK);
+    pub(crate) fn new(tuns: Vec<Tap>, port: Port) -> io::Result<(Self, InputReceiver)> {
+        let event_fd = || eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK);
         let queue = |tun| {
-            let (ready, moved) = (bell()?, bell()?);
-            Ok(Queue { tun, ready, moved })
+            let (ready, moved) = (event_fd()?, event_fd()?);
+            Ok(Queue {
+                tun,
+                ready,
+                port_changed: moved,
+            })
         };
-        let (engine, inbox) = Engine::new()?;
+        let (engine, inbox) = WireguardEngine::new()?;
         engine.device().set_up(false, clock::now());
         let shared = Self {
             queues: tuns.into_iter().map(queue).collect::<io::Result<_>>()?,
@@ -60,7 +64,7 @@ impl Shared {
             mtu_bytes: AtomicUsize::new(MTU_BYTES as usize),
             was_set_down: AtomicBool::new(false),
             engine,
-            ended: bell()?,
+            ended: event_fd()?,
             why: Mutex::new(None),
         };
         Ok((shared, inbox))
@@ -72,22 +76,22 @@ impl Shared {
     }
 
     /// Why a thread ended.
-    pub(crate) fn reason(&self) -> io::Result<()> {
+    pub(crate) fn exit_result(&self) -> io::Result<()> {
         let mut why = self.why.lock().unwrap_or_else(PoisonError::into_inner);
         why.take().map_or(Ok(()), Err)
     }
 }
 
 /// Rings a bell.
-pub(crate) fn ring(bell: &OwnedFd) {
+pub(crate) fn signal_eventfd(event_fd: &OwnedFd) {
     // Fails only when the counter is full, and then it rings already.
-    let _ = rustix::io::write(bell, &1_u64.to_ne_bytes());
+    let _ = rustix::io::write(event_fd, &1_u64.to_ne_bytes());
 }
 
 /// Silences a bell.
-pub(crate) fn hush(bell: &OwnedFd) {
+pub(crate) fn clear_eventfd(event_fd: &OwnedFd) {
     // Fails only when it does not ring.
-    let _ = rustix::io::read(bell, &mut [0; 8]);
+    let _ = rustix::io::read(event_fd, &mut [0; 8]);
 }
 
 /// Starts a thread; when it ends, so does the interface.
@@ -103,7 +107,7 @@ pub(crate) fn spawn(
         let ended = catch_unwind(AssertUnwindSafe(|| work(&shared)));
         let ended = ended.unwrap_or_else(|_| Err(io::Error::other(format!("{name} panicked"))));
         *shared.why.lock().unwrap_or_else(PoisonError::into_inner) = ended.err();
-        ring(&shared.ended);
+        signal_eventfd(&shared.ended);
     });
     spawned.map(drop)
 }

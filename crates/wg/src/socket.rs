@@ -15,12 +15,12 @@ use linux::netlink::Netlink;
 use linux::port::Port;
 use rustix::fs::Mode;
 use rustix::io::Errno;
-use wireguard::settings::{Settings, WrongSetting};
+use wireguard::settings::{Settings, SettingsError};
 use zeroize::Zeroizing;
 
 use crate::clock;
-use crate::engine::{Engine, without_traces};
-use crate::shared::{Shared, ring};
+use crate::engine::{WireguardEngine, with_stack_wiped};
+use crate::shared::{Shared, signal_eventfd};
 
 /// Where all implementations have them.
 const DIRECTORY: &str = "/var/run/wireguard";
@@ -48,18 +48,18 @@ pub enum SocketError {
 type Answer = dyn Fn(&[u8]) -> Result<Zeroizing<String>, Errno> + Send + Sync;
 
 /// Where `wg` looks for the socket of an interface.
-pub fn usual_path(interface: &str) -> PathBuf {
+pub fn default_path(interface: &str) -> PathBuf {
     Path::new(DIRECTORY).join(format!("{interface}.sock"))
 }
 
 /// A socket of our own. It goes when this is dropped.
-pub struct Socket {
+pub struct UapiSocket {
     listener: UnixListener,
     path: PathBuf,
     inode: u64,
 }
 
-impl Socket {
+impl UapiSocket {
     /// Makes the one of an interface; what a process left that is gone gives way.
     pub fn bind(path: PathBuf) -> Result<Self, SocketError> {
         let failed = |error| SocketError::System(path.clone(), error);
@@ -101,7 +101,7 @@ impl Socket {
     }
 
     /// Whether it is still where it was made.
-    pub(crate) fn is_there(&self) -> bool {
+    pub(crate) fn is_in_place(&self) -> bool {
         std::fs::metadata(&self.path).is_ok_and(|file| file.ino() == self.inode)
     }
 
@@ -116,14 +116,14 @@ impl Socket {
     }
 
     /// Lets clients see an engine that listens on this port, and change nothing of it.
-    pub fn show(&self, engine: &Arc<Engine>, port: u16) -> io::Result<()> {
+    pub fn serve_read_only(&self, engine: &Arc<WireguardEngine>, port: u16) -> io::Result<()> {
         let (listener, engine) = (self.listener.try_clone()?, Arc::downgrade(engine));
         let answer: Arc<Answer> = Arc::new(move |request| {
             if !request.starts_with(b"get=1\n") {
                 return Err(Errno::PERM);
             }
             let engine = engine.upgrade().ok_or(Errno::NODEV)?;
-            Ok(engine.device().describe(port, 0))
+            Ok(engine.device().to_uapi(port, 0))
         });
         let thread = std::thread::Builder::new().name("wg-socket".to_owned());
         thread
@@ -163,9 +163,9 @@ fn serve_all(clients: impl Iterator<Item = io::Result<UnixStream>>, answer: &Arc
     }
 }
 
-impl Drop for Socket {
+impl Drop for UapiSocket {
     fn drop(&mut self) {
-        if self.is_there() && inherited::is_ours_to_remove(&self.path) {
+        if self.is_in_place() && inherited::is_ours_to_remove(&self.path) {
             // Who comes next removes it.
             let _ = std::fs::remove_file(&self.path);
         }
@@ -245,11 +245,11 @@ impl<S: Read> Requests<S> {
 fn talk(mut stream: &UnixStream, answer: &Answer) -> io::Result<()> {
     let mut requests = Requests::new(stream);
     while let Some(request) = requests.next()? {
-        let (answer, errno) = match request.and_then(|request| without_traces(|| answer(&request)))
-        {
-            Ok(answer) => (answer, 0),
-            Err(errno) => (Zeroizing::default(), -errno.raw_os_error()),
-        };
+        let (answer, errno) =
+            match request.and_then(|request| with_stack_wiped(|| answer(&request))) {
+                Ok(answer) => (answer, 0),
+                Err(errno) => (Zeroizing::default(), -errno.raw_os_error()),
+            };
         stream.write_all(answer.as_bytes())?;
         stream.write_all(format!("errno={errno}\n\n").as_bytes())?;
     }
@@ -273,7 +273,7 @@ fn describe(shared: &Shared) -> Zeroizing<String> {
     let device = shared.engine.device();
     let number = shared.port.load().number();
     let mark = u32::try_from(shared.mark.load(Relaxed)).unwrap_or_default();
-    device.describe(number, mark)
+    device.to_uapi(number, mark)
 }
 
 /// Does what is asked, all or nothing.
@@ -283,7 +283,7 @@ fn set(shared: &Shared, lines: &str) -> Result<(), Errno> {
         Ok(settings) => settings,
         Err(error) => {
             tracing::warn!("configuration refused: {error}");
-            let is_garbled = matches!(error, WrongSetting::NoPair(_));
+            let is_garbled = matches!(error, SettingsError::NoPair(_));
             return Err(if is_garbled {
                 Errno::PROTO
             } else {
@@ -301,7 +301,7 @@ fn set(shared: &Shared, lines: &str) -> Result<(), Errno> {
     device.apply(settings, clock::now());
     drop(device);
     // If it hears of nothing now, it has much to do and looks soon.
-    shared.engine.tell_changed();
+    shared.engine.notify_changed();
     Ok(())
 }
 
@@ -333,11 +333,14 @@ fn set_port(shared: &Shared, number: Option<u16>, mark: Option<u32>) -> io::Resu
     let mark = mark.unwrap_or(before);
     if let Some(number) = number.filter(|number| *number != current.number()) {
         let port = Port::bind(number, shared.queues.len()).map_err(|error| error.source)?;
-        port.mark(mark)?;
+        port.set_mark(mark)?;
         shared.port.store(Arc::new(port));
-        shared.queues.iter().for_each(|queue| ring(&queue.moved));
+        shared
+            .queues
+            .iter()
+            .for_each(|queue| signal_eventfd(&queue.port_changed));
     } else {
-        current.mark(mark)?;
+        current.set_mark(mark)?;
     }
     shared.mark.store(mark as usize, Relaxed);
     Ok(())

@@ -8,9 +8,9 @@ use std::time::Duration;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fd::BorrowedFd;
 
-use crate::inward::Inward;
-use crate::outward::{Outward, PARKED_LOOK};
-use crate::shared::{Shared, hush, spawn};
+use crate::receive::Receiver;
+use crate::send::{STAGED_RETRY, Sender};
+use crate::shared::{Shared, clear_eventfd, spawn};
 
 /// How long a thread that only receives lets a flood gather: to wake it, and the one that does handshakes, for each
 /// datagram costs more than to read them.
@@ -39,8 +39,8 @@ pub(crate) fn spawn_all(shared: &Arc<Shared>) -> io::Result<()> {
 /// Serves a queue, one way or both, until the interface is gone.
 fn run(shared: &Shared, place: usize, is_out: bool, is_in: bool) -> io::Result<()> {
     let queue = &shared.queues[place];
-    let mut outward = is_out.then(|| Outward::new(shared, queue));
-    let mut inward = is_in.then(|| Inward::new(shared, queue));
+    let mut outward = is_out.then(|| Sender::new(shared, queue));
+    let mut inward = is_in.then(|| Receiver::new(shared, queue));
     loop {
         // Who only sends would keep one open that is not ours any more.
         let port = inward.is_some().then(|| shared.port.load_full());
@@ -53,7 +53,7 @@ fn run(shared: &Shared, place: usize, is_out: bool, is_in: bool) -> io::Result<(
                 .map(|socket| PollFd::new(socket, PollFlags::IN)),
         );
         if inward.is_some() {
-            all.push(PollFd::new(&queue.moved, PollFlags::IN));
+            all.push(PollFd::new(&queue.port_changed, PollFlags::IN));
         }
         if outward.is_some() {
             all.push(PollFd::new(&queue.tun, PollFlags::IN));
@@ -63,10 +63,10 @@ fn run(shared: &Shared, place: usize, is_out: bool, is_in: bool) -> io::Result<(
         let mut is_moved = false;
         while !is_moved {
             let look = Timespec {
-                tv_sec: PARKED_LOOK.as_secs().cast_signed(),
+                tv_sec: STAGED_RETRY.as_secs().cast_signed(),
                 tv_nsec: 0,
             };
-            let waits = outward.as_ref().is_some_and(Outward::has_parked);
+            let waits = outward.as_ref().is_some_and(Sender::has_staged);
             match poll(&mut all, waits.then_some(&look)) {
                 Ok(_) | Err(rustix::io::Errno::INTR) => {}
                 Err(error) => return Err(error.into()),
@@ -75,7 +75,7 @@ fn run(shared: &Shared, place: usize, is_out: bool, is_in: bool) -> io::Result<(
                 let mut is_flooded = false;
                 for (socket, seen) in sockets.iter().zip(&all) {
                     if !seen.revents().is_empty() {
-                        is_flooded = inward.take_all(*socket);
+                        is_flooded = inward.receive_batch(*socket);
                     }
                 }
                 if is_flooded && !is_out {
@@ -84,15 +84,17 @@ fn run(shared: &Shared, place: usize, is_out: bool, is_in: bool) -> io::Result<(
                 is_moved = !all[sockets.len()].revents().is_empty();
             }
             if let Some(outward) = &mut outward {
-                let is_called = all.last().is_some_and(|bell| !bell.revents().is_empty());
+                let is_called = all
+                    .last()
+                    .is_some_and(|event_fd| !event_fd.revents().is_empty());
                 if is_called {
-                    hush(&queue.ready);
+                    clear_eventfd(&queue.ready);
                 }
-                if !outward.take_all(is_called)? {
+                if !outward.send_batch(is_called)? {
                     return Ok(());
                 }
             }
         }
-        hush(&queue.moved);
+        clear_eventfd(&queue.port_changed);
     }
 }

@@ -42,7 +42,7 @@ const NAME_BYTES: usize = 6;
 
 /// One message.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum TopologyNews {
+pub enum TopologyMessage {
     /// A hash over what the sender knows; the receiver answers with `Have` if its own differs.
     Digest(u64),
     /// Which version of each entry the sender has; the receiver answers with what is newer.
@@ -110,7 +110,7 @@ pub enum EntryContent {
     },
 }
 
-impl TopologyNews {
+impl TopologyMessage {
     /// The message as a payload. Texts longer than 255 bytes are cut.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
@@ -327,7 +327,7 @@ mod tests {
         }
     }
 
-    fn samples() -> Vec<TopologyNews> {
+    fn samples() -> Vec<TopologyMessage> {
         let addresses = [
             "10.0.0.1:6783",
             "[fd00::1]:6783",
@@ -364,24 +364,24 @@ mod tests {
             },
         ];
         vec![
-            TopologyNews::Digest(0x0123_4567_89ab_cdef),
-            TopologyNews::Have {
+            TopologyMessage::Digest(0x0123_4567_89ab_cdef),
+            TopologyMessage::Have {
                 complete: Some(Scope::ALL),
                 entries: vec![known, known],
             },
-            TopologyNews::Have {
+            TopologyMessage::Have {
                 complete: Some(Scope(6)),
                 entries: vec![known],
             },
-            TopologyNews::Narrowing(Narrowing::Differing(Scope(6))),
-            TopologyNews::Entries(entries),
+            TopologyMessage::Narrowing(Narrowing::Differing(Scope(6))),
+            TopologyMessage::Entries(entries),
         ]
     }
 
     #[test]
     fn what_is_encoded_is_decoded_again() {
         for news in samples() {
-            assert_eq!(TopologyNews::decode(&news.encode()), Ok(news));
+            assert_eq!(TopologyMessage::decode(&news.encode()), Ok(news));
         }
     }
 
@@ -394,7 +394,7 @@ mod tests {
             removed: Vec::new(),
         };
         assert_eq!(
-            TopologyNews::Entries(vec![entry(change)]).encode().len(),
+            TopologyMessage::Entries(vec![entry(change)]).encode().len(),
             41
         );
     }
@@ -404,13 +404,13 @@ mod tests {
         for news in samples() {
             let bytes = news.encode();
             for end in 0..bytes.len() {
-                if let Ok(part) = TopologyNews::decode(&bytes[..end]) {
+                if let Ok(part) = TopologyMessage::decode(&bytes[..end]) {
                     assert_ne!(part, news);
                 }
                 for value in [0, 1, 0x7f, 0x80, 0xff] {
                     let mut bytes = bytes.clone();
                     bytes[end] = value;
-                    let _ = TopologyNews::decode(&bytes);
+                    let _ = TopologyMessage::decode(&bytes);
                 }
             }
         }
@@ -418,20 +418,23 @@ mod tests {
 
     #[test]
     fn lies_about_lengths_are_refused() {
-        assert_eq!(TopologyNews::decode(&[]), Err(CompactError::TooShort));
+        assert_eq!(TopologyMessage::decode(&[]), Err(CompactError::TooShort));
         assert_eq!(
-            TopologyNews::decode(&[5]),
+            TopologyMessage::decode(&[5]),
             Err(CompactError::UnknownKind(5))
         );
-        assert_eq!(TopologyNews::decode(&[0; 10]), Err(CompactError::TooLong));
+        assert_eq!(
+            TopologyMessage::decode(&[0; 10]),
+            Err(CompactError::TooLong)
+        );
         let mut huge = vec![ENTRIES];
         put_known(&mut huge, PeerName::from_u64(1), 1, 1);
         huge.extend([0, 0]);
         put_varint(&mut huge, u64::MAX);
-        assert_eq!(TopologyNews::decode(&huge), Err(CompactError::TooShort));
+        assert_eq!(TopologyMessage::decode(&huge), Err(CompactError::TooShort));
         let mut large = vec![HAVE, 1];
         large.extend([0; 14]);
         large.extend([0xff; 10]);
-        assert_eq!(TopologyNews::decode(&large), Err(CompactError::TooLarge));
+        assert_eq!(TopologyMessage::decode(&large), Err(CompactError::TooLarge));
     }
 }

@@ -3,7 +3,7 @@
 
 use crate::PeerName;
 use crate::gob::{self, GobError, Stream};
-use crate::intake::Intake;
+use crate::receive_queue::ReceiveQueue;
 
 /// Longest frame of a version 2 link, bytes, its length prefix not counted.
 pub const FRAME_BYTES_MAX: usize = 10 * 1024 * 1024;
@@ -252,7 +252,7 @@ pub fn encode_frame_v1(message: &[u8]) -> Vec<u8> {
 /// taken.
 #[derive(Debug, Default)]
 pub struct FrameReader {
-    intake: Intake,
+    intake: ReceiveQueue,
 }
 
 impl FrameReader {

@@ -43,26 +43,26 @@ const SHELF_BYTES: usize = 14;
 
 /// One message.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum NamesNews {
+pub enum NamesMessage {
     /// A hash over what the sender knows; followed by a comparison if the receiver's own differs.
     Digest(Digest),
     /// Hashes of what the sender knows; the receiver answers with `Entries` of shelves the sender lacks
     /// and then `Have` of those that differ, be there any or not.
-    Shelves {
+    OriginDigests {
         /// The peers whose shelves are compared.
         scope: Scope,
         /// Those of peers the sender can reach.
-        known: Vec<Shelf>,
+        known: Vec<OriginDigest>,
         /// Those of others, which may come back.
-        hidden: Vec<Shelf>,
+        hidden: Vec<OriginDigest>,
     },
     /// All that the sender has on some shelves; the receiver sends and wants what makes them equal.
-    Have(Vec<Marks>),
+    Have(Vec<EntryDigests>),
     /// The sender lacks these; the receiver sends them.
-    Want(Vec<Marks>),
+    Want(Vec<EntryDigests>),
     /// Entries, alive or dead.
     Entries(Vec<Entry>),
-    /// A step between `Digest` and `Shelves` in a large network.
+    /// A step between `Digest` and `OriginDigests` in a large network.
     Narrowing(Narrowing),
 }
 
@@ -81,7 +81,7 @@ pub struct Digest {
 
 /// What somebody has of one peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Shelf {
+pub struct OriginDigest {
     /// The peer.
     pub origin: PeerName,
     /// A hash over its live entries.
@@ -90,11 +90,11 @@ pub struct Shelf {
 
 /// Some entries of one peer.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Marks {
+pub struct EntryDigests {
     /// The peer.
     pub origin: PeerName,
     /// One for each entry; below 2^48.
-    pub marks: Vec<u64>,
+    pub digests: Vec<u64>,
 }
 
 /// Returns the entry which says that the following entries of `origin` are from this incarnation of it.
@@ -118,7 +118,7 @@ pub fn marked_run(entry: &Entry) -> Option<u64> {
     is_marker.then_some(entry.version.cast_unsigned())
 }
 
-impl NamesNews {
+impl NamesMessage {
     /// The message as a payload. Texts longer than 255 bytes are cut.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
@@ -127,7 +127,7 @@ impl NamesNews {
                 out.push(DIGEST);
                 digest.encode(&mut out);
             }
-            Self::Shelves {
+            Self::OriginDigests {
                 scope,
                 known,
                 hidden,
@@ -171,7 +171,7 @@ impl NamesNews {
                 let scope = Scope::read(&mut reader, kind == SCOPED_SHELVES)?;
                 let known = reader.many(SHELF_BYTES, take_shelf)?;
                 let hidden = take_all(&mut reader, take_shelf)?;
-                Self::Shelves {
+                Self::OriginDigests {
                     scope,
                     known,
                     hidden,
@@ -222,25 +222,25 @@ fn take_all<T>(
     Ok(all)
 }
 
-fn take_shelf(reader: &mut Reader<'_>) -> Result<Shelf, CompactError> {
-    Ok(Shelf {
+fn take_shelf(reader: &mut Reader<'_>) -> Result<OriginDigest, CompactError> {
+    Ok(OriginDigest {
         origin: reader.name()?,
         hash: u64::from_be_bytes(reader.array()?),
     })
 }
 
-fn put_marks(out: &mut Vec<u8>, kind: u8, shelves: &[Marks]) {
+fn put_marks(out: &mut Vec<u8>, kind: u8, shelves: &[EntryDigests]) {
     out.push(kind);
     for shelf in shelves {
         out.extend(shelf.origin.to_bytes());
-        put_varint(out, shelf.marks.len() as u64);
-        for mark in &shelf.marks {
+        put_varint(out, shelf.digests.len() as u64);
+        for mark in &shelf.digests {
             out.extend(&mark.to_be_bytes()[8 - MARK_BYTES..]);
         }
     }
 }
 
-fn take_marks(reader: &mut Reader<'_>) -> Result<Marks, CompactError> {
+fn take_marks(reader: &mut Reader<'_>) -> Result<EntryDigests, CompactError> {
     let origin = reader.name()?;
     let marks = reader.many(MARK_BYTES, |reader| {
         let low: [u8; MARK_BYTES] = reader.array()?;
@@ -248,7 +248,10 @@ fn take_marks(reader: &mut Reader<'_>) -> Result<Marks, CompactError> {
         mark[8 - MARK_BYTES..].copy_from_slice(&low);
         Ok(u64::from_be_bytes(mark))
     })?;
-    Ok(Marks { origin, marks })
+    Ok(EntryDigests {
+        origin,
+        digests: marks,
+    })
 }
 
 fn put_entry(out: &mut Vec<u8>, entry: &Entry, last_origin: Option<PeerName>) {
@@ -358,7 +361,7 @@ mod tests {
         }
     }
 
-    fn samples() -> Vec<NamesNews> {
+    fn samples() -> Vec<NamesMessage> {
         let containers = [CONTAINER, "weave:expose", "", "ABCD", "abc", "ab", "é"];
         let entries = (0..).zip(containers);
         let digest = Digest {
@@ -367,42 +370,42 @@ mod tests {
             neighbours: 300,
             is_answer: false,
         };
-        let shelf = Shelf {
+        let shelf = OriginDigest {
             origin: PeerName::from_u64(7),
             hash: u64::MAX,
         };
-        let marks = Marks {
+        let marks = EntryDigests {
             origin: PeerName::from_u64(7),
-            marks: vec![0, 1, (1 << 48) - 1],
+            digests: vec![0, 1, (1 << 48) - 1],
         };
         vec![
-            NamesNews::Digest(digest),
-            NamesNews::Digest(Digest {
+            NamesMessage::Digest(digest),
+            NamesMessage::Digest(Digest {
                 clock: -5,
                 is_answer: true,
                 ..digest
             }),
-            NamesNews::Narrowing(Narrowing::Differing(Scope(6))),
-            NamesNews::Shelves {
+            NamesMessage::Narrowing(Narrowing::Differing(Scope(6))),
+            NamesMessage::OriginDigests {
                 scope: Scope(6),
                 known: Vec::new(),
                 hidden: Vec::new(),
             },
-            NamesNews::Shelves {
+            NamesMessage::OriginDigests {
                 scope: Scope::ALL,
                 known: vec![shelf],
                 hidden: vec![shelf, shelf],
             },
-            NamesNews::Have(Vec::new()),
-            NamesNews::Want(vec![marks.clone(), marks]),
-            NamesNews::Entries(entries.map(|(n, c)| entry(n, c)).collect()),
+            NamesMessage::Have(Vec::new()),
+            NamesMessage::Want(vec![marks.clone(), marks]),
+            NamesMessage::Entries(entries.map(|(n, c)| entry(n, c)).collect()),
         ]
     }
 
     #[test]
     fn what_is_encoded_is_decoded_again() {
         for news in samples() {
-            assert_eq!(NamesNews::decode(&news.encode()), Ok(news));
+            assert_eq!(NamesMessage::decode(&news.encode()), Ok(news));
         }
     }
 
@@ -410,7 +413,7 @@ mod tests {
     fn an_entry_takes_few_bytes() {
         let entries = vec![entry(0, CONTAINER), entry(0, CONTAINER)];
         let (one, two) = (entries[..1].to_vec(), entries);
-        let sizes = [one, two].map(|entries| NamesNews::Entries(entries).encode().len());
+        let sizes = [one, two].map(|entries| NamesMessage::Entries(entries).encode().len());
         assert_eq!(sizes, [63, 119]);
     }
 
@@ -419,14 +422,14 @@ mod tests {
         for news in samples() {
             let bytes = news.encode();
             for end in 0..bytes.len() {
-                if let Ok(part) = NamesNews::decode(&bytes[..end]) {
+                if let Ok(part) = NamesMessage::decode(&bytes[..end]) {
                     assert_ne!(part, news);
                 }
                 for value in [0, 1, 0x7f, 0x80, 0xff] {
                     let mut bytes = bytes.clone();
                     bytes[end] = value;
-                    if let Ok(news) = NamesNews::decode(&bytes) {
-                        assert_eq!(NamesNews::decode(&news.encode()), Ok(news));
+                    if let Ok(news) = NamesMessage::decode(&bytes) {
+                        assert_eq!(NamesMessage::decode(&news.encode()), Ok(news));
                     }
                 }
             }
@@ -435,12 +438,15 @@ mod tests {
 
     #[test]
     fn lies_about_lengths_are_refused() {
-        assert_eq!(NamesNews::decode(&[]), Err(CompactError::TooShort));
-        assert_eq!(NamesNews::decode(&[7]), Err(CompactError::UnknownKind(7)));
+        assert_eq!(NamesMessage::decode(&[]), Err(CompactError::TooShort));
+        assert_eq!(
+            NamesMessage::decode(&[7]),
+            Err(CompactError::UnknownKind(7))
+        );
         let mut huge = vec![HAVE, 0, 0, 0, 0, 0, 1];
         put_varint(&mut huge, u64::from(u32::MAX));
-        assert_eq!(NamesNews::decode(&huge), Err(CompactError::TooShort));
+        assert_eq!(NamesMessage::decode(&huge), Err(CompactError::TooShort));
         let huge = [SHELVES, 0xff, 0xff, 0xff, 0xff, 0x0f];
-        assert_eq!(NamesNews::decode(&huge), Err(CompactError::TooShort));
+        assert_eq!(NamesMessage::decode(&huge), Err(CompactError::TooShort));
     }
 }

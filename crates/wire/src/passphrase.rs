@@ -14,7 +14,7 @@ const REPORT_BYTES_MIN: usize = 6 + 8 + 1 + 8 + 1 + 8;
 
 /// One share or tag for each pair of passphrases: the dialler's primary with the acceptor's primary and secondary, and
 /// then the dialler's secondary with each.
-pub type Four = [[u8; 32]; 4];
+pub type PerPassphrasePair = [[u8; 32]; 4];
 
 /// A message.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -26,9 +26,9 @@ pub enum Message {
     /// The dialler starts a comparison.
     Offer(Offer),
     /// The acceptor answers with its own shares, and with its tags.
-    Answer(Offer, Four),
+    Answer(Offer, PerPassphrasePair),
     /// The dialler's tags for the comparison with this id.
-    Confirm(u64, Four),
+    Confirm(u64, PerPassphrasePair),
     /// Reports that the receiver may not have.
     Reports(Vec<Report>),
 }
@@ -41,7 +41,7 @@ pub struct Offer {
     /// The sender's [`Report::epoch`].
     pub epoch: u64,
     /// The CPace shares.
-    pub shares: Four,
+    pub shares: PerPassphrasePair,
 }
 
 /// Which passphrases a peer has. A label is a random number that stands for one passphrase, and is not derived from it.

@@ -31,7 +31,7 @@ pub enum Message {
     /// The sender has the capability, although it did not announce it in the handshake.
     Hello,
     /// What the sender wants of this link.
-    Wish(Wish),
+    LinkPreference(LinkPreference),
     /// An offer between peers that have no common neighbour.
     Relayed(Relayed),
 }
@@ -50,14 +50,14 @@ pub enum Interest {
 
 /// What one end says about a link.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Wish {
+pub struct LinkPreference {
     /// What it needs the link for.
     pub interest: Interest,
     /// Whether its tunnel works. The topology does not tell that of an unlisted link.
     pub is_established: bool,
 }
 
-impl Wish {
+impl LinkPreference {
     /// Encodes it.
     pub fn to_byte(self) -> u8 {
         self.interest as u8 | u8::from(self.is_established) << 2
@@ -134,7 +134,7 @@ impl Message {
             Self::Decline(peer) => start(2, peer),
             Self::Declined(peer) => start(3, peer),
             Self::Hello => vec![5],
-            Self::Wish(wish) => vec![6, wish.to_byte()],
+            Self::LinkPreference(wish) => vec![6, wish.to_byte()],
             Self::Relayed(it) => {
                 let mut out = it.offer.append_to(start(7, &it.from));
                 out.extend(it.to.to_bytes());
@@ -169,7 +169,7 @@ impl Message {
             3 => Self::Declined(from.name()?),
             4 => Self::Full(u32::from_be_bytes(from.array()?)),
             5 => Self::Hello,
-            6 => Self::Wish(Wish::from_byte(from.byte()?)),
+            6 => Self::LinkPreference(LinkPreference::from_byte(from.byte()?)),
             7 => Self::Relayed(Relayed {
                 from: from.name()?,
                 offer: Offer::read(&mut from)?,

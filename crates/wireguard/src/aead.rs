@@ -15,7 +15,7 @@ use crate::keys::{KEY_BYTES, Secret};
 /// Length of an authenticator, bytes.
 pub(crate) const TAG_BYTES: usize = 16;
 /// From this length on wide registers make up for their slower start, bytes.
-const WIDE_FROM_BYTES: usize = 1024;
+const AVX512_FROM_BYTES: usize = 1024;
 
 /// A key. Never printed, and wiped when dropped.
 pub(crate) struct Key {
@@ -28,8 +28,8 @@ impl Key {
     pub(crate) fn new(key: &[u8; KEY_BYTES]) -> Self {
         Self {
             bytes: Zeroizing::new(*key),
-            wide_from_bytes: if has_wide_registers() {
-                WIDE_FROM_BYTES
+            wide_from_bytes: if has_avx512() {
+                AVX512_FROM_BYTES
             } else {
                 usize::MAX
             },
@@ -44,7 +44,7 @@ impl Key {
             seal_wide(text, tag, Some(aad), &nonce, &self.bytes).is_ok()
         } else {
             let (nonce, aad) = (Nonce::assume_unique_for_key(nonce), Aad::from(aad));
-            let made = narrow(&self.bytes).seal_in_place_separate_tag(nonce, aad, text);
+            let made = ring_key(&self.bytes).seal_in_place_separate_tag(nonce, aad, text);
             made.map(|made| tag.copy_from_slice(made.as_ref())).is_ok()
         };
         assert!(is_sealed, "a datagram is shorter than the mode allows");
@@ -60,7 +60,7 @@ impl Key {
     ) -> Option<&'t mut [u8]> {
         if text.len().checked_sub(TAG_BYTES)? < self.wide_from_bytes {
             let nonce = Nonce::assume_unique_for_key(nonce);
-            return narrow(&self.bytes)
+            return ring_key(&self.bytes)
                 .open_in_place(nonce, Aad::from(aad), text)
                 .ok();
         }
@@ -80,14 +80,14 @@ pub(crate) fn nonce(number: u64) -> [u8; 12] {
 
 /// Made for each text, which is a copy of some bytes: `ring` does not wipe a key that is kept.
 #[inline]
-fn narrow(key: &[u8; KEY_BYTES]) -> LessSafeKey {
+fn ring_key(key: &[u8; KEY_BYTES]) -> LessSafeKey {
     let key = UnboundKey::new(&CHACHA20_POLY1305, key);
     LessSafeKey::new(key.expect("a key of the right length"))
 }
 
 /// AVX-512 with its multiplication of 52 bits, by which `dryoc` does Poly1305.
 #[cfg(target_arch = "x86_64")]
-fn has_wide_registers() -> bool {
+fn has_avx512() -> bool {
     is_x86_feature_detected!("avx512vl") && is_x86_feature_detected!("avx512ifma")
 }
 

@@ -75,7 +75,7 @@ impl FromStr for Prefix {
 
 /// Owners of all addresses.
 #[derive(Debug, Clone)]
-pub struct Routes<T> {
+pub struct AllowedIps<T> {
     v4: Ranges<u32, T>,
     v6: Ranges<u128, T>,
 }
@@ -87,13 +87,13 @@ struct Ranges<K, T> {
     owners: Vec<Option<T>>,
 }
 
-impl<T: Clone> Default for Routes<T> {
+impl<T: Clone> Default for AllowedIps<T> {
     fn default() -> Self {
         Self::new(std::iter::empty())
     }
 }
 
-impl<T: Clone> Routes<T> {
+impl<T: Clone> AllowedIps<T> {
     /// Of these prefixes, each of them given once.
     pub fn new(prefixes: impl IntoIterator<Item = (Prefix, T)>) -> Self {
         let (v4, v6) = prefixes
@@ -170,9 +170,9 @@ mod tests {
 
     use super::*;
 
-    fn routes(texts: &[&str]) -> Routes<usize> {
+    fn routes(texts: &[&str]) -> AllowedIps<usize> {
         let prefixes = texts.iter().enumerate();
-        Routes::new(prefixes.map(|(at, text)| (text.parse().expect("a prefix"), at)))
+        AllowedIps::new(prefixes.map(|(at, text)| (text.parse().expect("a prefix"), at)))
     }
 
     #[test]
@@ -240,7 +240,7 @@ mod tests {
                 .enumerate()
                 .filter_map(|(at, (low, length))| Some((Prefix::new(ip(*low), *length)?, at)))
                 .collect();
-            let routes = Routes::new(all.clone());
+            let routes = AllowedIps::new(all.clone());
             for low in addresses {
                 let holds = |prefix: &Prefix| Prefix::new(ip(low), prefix.length) == Some(*prefix);
                 let held = all.iter().filter(|(prefix, _)| holds(prefix));

@@ -15,7 +15,7 @@ use crate::keys::{KEY_BYTES, Secret};
 /// Length of the short hashes that show who may be answered, bytes.
 pub(crate) const MAC_BYTES: usize = 16;
 /// Length of the number a cookie is sealed with, bytes.
-pub(crate) const LONG_NONCE_BYTES: usize = 24;
+pub(crate) const XNONCE_BYTES: usize = 24;
 
 /// HASH: BLAKE2s (RFC 7693).
 pub(crate) fn hash(parts: &[&[u8]]) -> [u8; 32] {
@@ -32,7 +32,7 @@ pub(crate) fn mac(key: &[u8], message: &[u8]) -> [u8; MAC_BYTES] {
 }
 
 /// Whether two are the same, told in the same time whatever they are.
-pub(crate) fn is_same(one: &[u8], other: &[u8]) -> bool {
+pub(crate) fn constant_time_eq(one: &[u8], other: &[u8]) -> bool {
     one.ct_eq(other).into()
 }
 
@@ -43,7 +43,7 @@ fn hmac(key: &[u8; 32], parts: &[&[u8]]) -> Secret {
 }
 
 /// KDF of `N` keys: HKDF (RFC 5869) with BLAKE2s.
-pub(crate) fn derive<const N: usize>(chain: &Secret, input: &[u8]) -> [Secret; N] {
+pub(crate) fn kdf<const N: usize>(chain: &Secret, input: &[u8]) -> [Secret; N] {
     let root = hmac(chain, &[input]);
     let mut last: Option<Secret> = None;
     let mut number = 0_u8;
@@ -67,9 +67,9 @@ pub(crate) fn open<'t>(key: &Secret, text: &'t mut [u8], aad: &[u8]) -> Option<&
 }
 
 /// XAEAD: XChaCha20-Poly1305.
-pub(crate) fn seal_long(
+pub(crate) fn xaead_seal(
     key: &[u8; KEY_BYTES],
-    nonce: [u8; LONG_NONCE_BYTES],
+    nonce: [u8; XNONCE_BYTES],
     msg: &[u8],
     aad: &[u8],
 ) -> Vec<u8> {
@@ -80,9 +80,9 @@ pub(crate) fn seal_long(
 }
 
 /// The reverse.
-pub(crate) fn open_long(
+pub(crate) fn xaead_open(
     key: &[u8; KEY_BYTES],
-    nonce: [u8; LONG_NONCE_BYTES],
+    nonce: [u8; XNONCE_BYTES],
     msg: &[u8],
     aad: &[u8],
 ) -> Option<Vec<u8>> {
@@ -116,10 +116,10 @@ mod tests {
         let text = b"Ladies and Gentlemen of the class of '99: If I could offer you \
             only one tip for the future, sunscreen would be it.";
         let aad = bytes("50515253c0c1c2c3c4c5c6c7");
-        let sealed = seal_long(&key, nonce, text, &aad);
+        let sealed = xaead_seal(&key, nonce, text, &aad);
         let tag = bytes("c0875924c1c7987947deafd8780acf49");
         assert_eq!(sealed[text.len()..], tag);
-        assert_eq!(open_long(&key, nonce, &sealed, &aad).unwrap(), text);
-        assert!(open_long(&key, nonce, &sealed, b"").is_none());
+        assert_eq!(xaead_open(&key, nonce, &sealed, &aad).unwrap(), text);
+        assert!(xaead_open(&key, nonce, &sealed, b"").is_none());
     }
 }

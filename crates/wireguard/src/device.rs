@@ -13,21 +13,21 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use zeroize::Zeroizing;
 
-use crate::allowed_ips::{Prefix, Routes};
-use crate::cookie::{Door, Shown};
+use crate::allowed_ips::{AllowedIps, Prefix};
+use crate::context::DeviceContext;
+use crate::cookie::{CookieChecker, MacCheck};
 use crate::crypto::hash;
-use crate::inbound::Table;
+use crate::inbound::LookupTables;
 use crate::keys::{PrivateKey, PublicKey, to_hex};
-use crate::lane::{Endpoint, Event, Lane};
-use crate::limiter::Limiter;
-use crate::means::Means;
-use crate::message::{Kind, kind, number_at};
-use crate::noise::Opened;
+use crate::limiter::RateLimiter;
+use crate::message::{MessageType, message_type, u32_at};
+use crate::noise::DecryptedInitiation;
 use crate::output::{Now, Output};
 use crate::peer::Peer;
 use crate::settings::{PeerSettings, Settings};
+use crate::shared_peer::{Endpoint, Event, SharedPeer};
 
-pub use crate::peer::Conversation;
+pub use crate::peer::PeerSnapshot;
 
 /// One interface.
 pub struct Device {
@@ -35,14 +35,14 @@ pub struct Device {
     is_up: bool,
     peers: BTreeMap<PublicKey, Peer>,
     /// When to look at whom.
-    looks: BTreeSet<(Duration, PublicKey)>,
+    timers: BTreeSet<(Duration, PublicKey)>,
     /// Whose each prefix is. Invariant: that peer lists it, and no other.
     allowed_ips: BTreeMap<Prefix, PublicKey>,
-    door: Option<Door>,
-    limiter: Limiter,
-    /// Where peers were at the last [`Self::note_places`].
-    places: Arc<BTreeSet<IpAddr>>,
-    means: Means,
+    cookie_checker: Option<CookieChecker>,
+    limiter: RateLimiter,
+    /// Where peers were at the last [`Self::refresh_endpoint_ips`].
+    endpoint_ips: Arc<BTreeSet<IpAddr>>,
+    context: DeviceContext,
 }
 
 impl Device {
@@ -51,14 +51,14 @@ impl Device {
         Self {
             is_up: true,
             peers: BTreeMap::new(),
-            looks: BTreeSet::new(),
+            timers: BTreeSet::new(),
             allowed_ips: BTreeMap::new(),
-            door: None,
-            limiter: Limiter::default(),
-            places: Arc::default(),
-            means: Means {
-                identity: None,
-                chance: StdRng::from_seed(seed),
+            cookie_checker: None,
+            limiter: RateLimiter::default(),
+            endpoint_ips: Arc::default(),
+            context: DeviceContext {
+                private_key: None,
+                rng: StdRng::from_seed(seed),
                 table: Arc::default(),
                 handshakes: HashMap::new(),
                 outputs: VecDeque::new(),
@@ -68,78 +68,81 @@ impl Device {
 
     /// Mixes something in that nobody can know who knew all there was so far: 32 bytes of the system's generator, now and
     /// then.
-    pub fn stir(&mut self, entropy: &[u8; 32]) {
-        let seed: [u8; 32] = self.means.chance.random();
-        self.means.chance = StdRng::from_seed(hash(&[&seed, entropy]));
+    pub fn reseed(&mut self, entropy: &[u8; 32]) {
+        let seed: [u8; 32] = self.context.rng.random();
+        self.context.rng = StdRng::from_seed(hash(&[&seed, entropy]));
     }
 
     /// What threads that carry packets look things up in.
-    pub fn table(&self) -> Arc<Table> {
-        Arc::clone(&self.means.table)
+    pub fn table(&self) -> Arc<LookupTables> {
+        Arc::clone(&self.context.table)
     }
 
     /// What those threads know of a peer, for as long as it is one.
-    pub fn lane(&self, key: &PublicKey) -> Option<Arc<Lane>> {
-        Some(Arc::clone(&self.peers.get(key)?.lane))
+    pub fn shared_peer(&self, key: &PublicKey) -> Option<Arc<SharedPeer>> {
+        Some(Arc::clone(&self.peers.get(key)?.shared))
     }
 
     /// Its private key, for the process that goes on with it.
-    pub fn identity(&self) -> Option<&PrivateKey> {
-        self.means.identity.as_deref()
+    pub fn private_key(&self) -> Option<&PrivateKey> {
+        self.context.private_key.as_deref()
     }
 
     /// What there is with each peer, likewise.
-    pub fn conversations(&self) -> Vec<(PublicKey, Conversation)> {
+    pub fn peer_snapshots(&self) -> Vec<(PublicKey, PeerSnapshot)> {
         self.peers
             .iter()
-            .map(|(key, peer)| (*key, peer.conversation()))
+            .map(|(key, peer)| (*key, peer.snapshot()))
             .collect()
     }
 
     /// Goes on with one of those, if that is a peer. It must have had no handshake here.
-    pub fn resume(&mut self, key: PublicKey, conversation: Conversation, now: Now) {
-        self.with(key, |peer, means| peer.resume(means, conversation, now));
+    pub fn resume(&mut self, key: PublicKey, snapshot: PeerSnapshot, now: Now) {
+        self.with_peer(key, |peer, context| peer.resume(context, snapshot, now));
     }
 
     /// Time since 1970 of the last handshake with a peer.
-    pub fn shaken(&self, key: &PublicKey) -> Option<Duration> {
-        self.peers.get(key)?.shaken
+    pub fn last_handshake(&self, key: &PublicKey) -> Option<Duration> {
+        self.peers.get(key)?.last_handshake
     }
 
     /// Begins a handshake with a peer now, however young the last is: both ends have another pre-shared key. The session
     /// goes on until it is done.
-    pub fn shake(&mut self, key: PublicKey, now: Now) {
+    pub fn initiate_handshake(&mut self, key: PublicKey, now: Now) {
         if self.is_up {
-            self.with(key, |peer, means| peer.begin_anew(means, now));
+            self.with_peer(key, |peer, context| peer.force_handshake(context, now));
         }
     }
 
     /// Looks where peers are, as far as is known. Who calls from there gets its cookie however many strangers want one.
-    pub fn note_places(&mut self) -> Arc<BTreeSet<IpAddr>> {
-        let endpoints = self.peers.values().filter_map(|peer| peer.lane.endpoint());
-        self.places = Arc::new(endpoints.map(|at| at.address.ip()).collect());
-        Arc::clone(&self.places)
+    pub fn refresh_endpoint_ips(&mut self) -> Arc<BTreeSet<IpAddr>> {
+        let endpoints = self
+            .peers
+            .values()
+            .filter_map(|peer| peer.shared.endpoint());
+        self.endpoint_ips = Arc::new(endpoints.map(|at| at.address.ip()).collect());
+        Arc::clone(&self.endpoint_ips)
     }
 
     /// What is to be done next.
     pub fn poll_output(&mut self) -> Option<Output> {
-        self.means.outputs.pop_front()
+        self.context.outputs.pop_front()
     }
 
     /// How many things it keeps beside its peers and their sessions: handshakes it began, times to look at somebody,
     /// outputs, and addresses that cost it something. A peer at rest needs none of them.
-    pub fn remembered(&self) -> usize {
-        let Means {
+    pub fn transient_entries(&self) -> usize {
+        let DeviceContext {
             handshakes,
             outputs,
             ..
-        } = &self.means;
-        handshakes.len() + outputs.len() + self.looks.len() + self.limiter.addresses()
+        } = &self.context;
+        handshakes.len() + outputs.len() + self.timers.len() + self.limiter.addresses()
     }
 
     /// When to call [`handle_timeout`](Self::handle_timeout).
     pub fn poll_timeout(&self) -> Option<Duration> {
-        let first = self.looks.first().filter(|_| self.is_up);
+        let first = self.timers.first().filter(|_| self.is_up);
         first.map(|(at, _)| *at)
     }
 
@@ -151,11 +154,11 @@ impl Device {
         self.is_up = is_up;
         let all: Vec<PublicKey> = self.peers.keys().copied().collect();
         for key in all {
-            self.with(key, |peer, means| {
+            self.with_peer(key, |peer, context| {
                 // Also what was asked for while it was down is forgotten.
-                peer.wipe(means);
+                peer.zero_keys(context);
                 if is_up && peer.keepalive.is_some() {
-                    peer.keep_alive(means, now);
+                    peer.keep_alive(context, now);
                 }
             });
         }
@@ -166,10 +169,10 @@ impl Device {
         if !self.is_up {
             return;
         }
-        let due = self.looks.iter().take_while(|(at, _)| *at <= now.up);
+        let due = self.timers.iter().take_while(|(at, _)| *at <= now.uptime);
         let due: Vec<PublicKey> = due.map(|(_, key)| *key).collect();
         for key in due {
-            self.with(key, |peer, means| peer.handle_timeout(means, now));
+            self.with_peer(key, |peer, context| peer.handle_timeout(context, now));
         }
     }
 
@@ -179,29 +182,33 @@ impl Device {
             return;
         }
         match event {
-            Event::Look(key) => self.with(key, |_, _| {}),
-            Event::Handshake(key) => self.with(key, |peer, means| peer.begin(means, now)),
-            Event::Confirmed(key) => self.with(key, |peer, means| peer.confirmed(means, now)),
+            Event::TimerChanged(key) => self.with_peer(key, |_, _| {}),
+            Event::HandshakeNeeded(key) => {
+                self.with_peer(key, |peer, context| peer.begin_handshake(context, now))
+            }
+            Event::Confirmed(key) => {
+                self.with_peer(key, |peer, context| peer.handle_confirmed(context, now))
+            }
         }
     }
 
     /// Does something about a peer, if it is one, and then looks anew when it wants to be looked at.
-    fn with(&mut self, key: PublicKey, act: impl FnOnce(&mut Peer, &mut Means)) {
+    fn with_peer(&mut self, key: PublicKey, act: impl FnOnce(&mut Peer, &mut DeviceContext)) {
         let Some(peer) = self.peers.get_mut(&key) else {
             return;
         };
-        act(peer, &mut self.means);
+        act(peer, &mut self.context);
         loop {
-            let due = peer.due();
-            if let Some(before) = peer.look.take() {
-                self.looks.remove(&(before, key));
+            let due = peer.next_deadline();
+            if let Some(before) = peer.next_timer.take() {
+                self.timers.remove(&(before, key));
             }
-            peer.lane.set_look(due);
-            peer.look = due;
-            self.looks.extend(due.map(|due| (due, key)));
+            peer.shared.set_next_timer(due);
+            peer.next_timer = due;
+            self.timers.extend(due.map(|due| (due, key)));
             // A thread that noted something between the two may have told nobody.
             if peer
-                .due()
+                .next_deadline()
                 .is_none_or(|now| due.is_some_and(|due| due <= now))
             {
                 return;
@@ -211,46 +218,55 @@ impl Device {
 
     /// A datagram came that carries no packet. `is_busy`: more of them come than can be served.
     pub fn handle_datagram(&mut self, from: Endpoint, datagram: &[u8], is_busy: bool, now: Now) {
-        match kind(datagram).filter(|_| self.is_up) {
-            Some(Kind::Initiation) if self.admits(from, datagram, is_busy, now) => {
-                self.take_initiation(from, datagram, now);
+        match message_type(datagram).filter(|_| self.is_up) {
+            Some(MessageType::Initiation) if self.admits(from, datagram, is_busy, now) => {
+                self.handle_initiation(from, datagram, now);
             }
-            Some(Kind::Response) if self.admits(from, datagram, is_busy, now) => {
-                if let Some(key) = self.asked(number_at(datagram, 8)) {
-                    self.with(key, |peer, means| peer.finish(means, datagram, from, now));
+            Some(MessageType::Response) if self.admits(from, datagram, is_busy, now) => {
+                if let Some(key) = self.pending_peer(u32_at(datagram, 8)) {
+                    self.with_peer(key, |peer, context| {
+                        peer.handle_response(context, datagram, from, now)
+                    });
                 }
             }
-            Some(Kind::Cookie) => {
+            Some(MessageType::Cookie) => {
                 // It says nothing about where the peer is. An answer of ours may have met it, too.
-                let index = number_at(datagram, 4);
-                let peer = self.asked(index).or_else(|| self.means.table.peer(index));
+                let index = u32_at(datagram, 4);
+                let peer = self
+                    .pending_peer(index)
+                    .or_else(|| self.context.table.peer(index));
                 if let Some(peer) = peer.and_then(|peer| self.peers.get_mut(&peer)) {
-                    peer.stamp.take(datagram, now.up);
+                    peer.cookie_generator.consume_reply(datagram, now.uptime);
                 }
             }
-            Some(Kind::Initiation | Kind::Response | Kind::Data) | None => {}
+            Some(MessageType::Initiation | MessageType::Response | MessageType::Data) | None => {}
         }
     }
 
     /// The peer a handshake was begun with, by our number for it.
-    fn asked(&self, index: u32) -> Option<PublicKey> {
-        self.means.handshakes.get(&index).copied()
+    fn pending_peer(&self, index: u32) -> Option<PublicKey> {
+        self.context.handshakes.get(&index).copied()
     }
 
     /// Whether a stranger may cost us a handshake.
     fn admits(&mut self, from: Endpoint, message: &[u8], is_busy: bool, now: Now) -> bool {
-        let Some(door) = &mut self.door else {
+        let Some(checker) = &mut self.cookie_checker else {
             return false;
         };
-        match door.look(message, from.address, now.up) {
-            Shown::Nothing => false,
+        match checker.check_macs(message, from.address, now.uptime) {
+            MacCheck::Invalid => false,
             _ if !is_busy => true,
-            Shown::Place => self.limiter.admits(from.address.ip(), now.up),
-            Shown::Knowledge => {
-                let is_known = self.places.contains(&from.address.ip());
-                if is_known || door.has_time(now.up) {
-                    let reply = door.reply(message, from.address, now.up, &mut self.means.chance);
-                    self.means.outputs.push_back(Output::Offer {
+            MacCheck::ValidMac2 => self.limiter.admits(from.address.ip(), now.uptime),
+            MacCheck::ValidMac1 => {
+                let is_known = self.endpoint_ips.contains(&from.address.ip());
+                if is_known || checker.take_reply_token(now.uptime) {
+                    let reply = checker.create_reply(
+                        message,
+                        from.address,
+                        now.uptime,
+                        &mut self.context.rng,
+                    );
+                    self.context.outputs.push_back(Output::SendCookie {
                         to: from,
                         message: reply.to_vec(),
                         is_known,
@@ -261,23 +277,26 @@ impl Device {
         }
     }
 
-    fn take_initiation(&mut self, from: Endpoint, message: &[u8], now: Now) {
-        let us = self.means.identity.as_ref();
-        let Some(opened) = us.and_then(|us| Opened::read(us, message)) else {
+    fn handle_initiation(&mut self, from: Endpoint, message: &[u8], now: Now) {
+        let us = self.context.private_key.as_ref();
+        let Some(opened) = us.and_then(|us| DecryptedInitiation::read(us, message)) else {
             return;
         };
         let key = opened.peer;
         let peer = self.peers.get(&key);
-        let Some(claim) = peer.and_then(|peer| opened.prove(peer.shared.as_deref()?)) else {
+        let Some(initiation) = peer.and_then(|peer| opened.verify(peer.static_static.as_deref()?))
+        else {
             return;
         };
-        self.with(key, |peer, means| peer.answer(means, claim, from, now));
+        self.with_peer(key, |peer, context| {
+            peer.handle_initiation(context, initiation, from, now)
+        });
     }
 
     /// Changes what the operator wants changed. Port and mark are the caller's business.
     pub fn apply(&mut self, settings: Settings, now: Now) {
         if let Some(identity) = settings.private_key {
-            self.set_identity(identity);
+            self.set_private_key(identity);
         }
         if settings.replace_peers {
             let all: Vec<PublicKey> = self.peers.keys().copied().collect();
@@ -287,35 +306,35 @@ impl Device {
             self.apply_peer(peer, now);
         }
         let routes = self.allowed_ips.iter();
-        let routes = routes.filter_map(|(prefix, key)| Some((*prefix, self.lane(key)?)));
-        self.means.table.set_routes(Routes::new(routes));
+        let routes = routes.filter_map(|(prefix, key)| Some((*prefix, self.shared_peer(key)?)));
+        self.context.table.set_allowed_ips(AllowedIps::new(routes));
     }
 
-    fn set_identity(&mut self, identity: Option<PrivateKey>) {
+    fn set_private_key(&mut self, identity: Option<PrivateKey>) {
         let us = identity.as_ref().map(PrivateKey::public);
-        let before = self.means.identity.as_ref();
+        let before = self.context.private_key.as_ref();
         if us == before.map(|before| before.public()) {
             return;
         }
         if let Some(us) = us {
             self.remove(us);
         }
-        self.door = us.as_ref().map(Door::new);
-        self.means.identity = identity.map(Arc::new);
+        self.cookie_checker = us.as_ref().map(CookieChecker::new);
+        self.context.private_key = identity.map(Arc::new);
         for (key, peer) in &mut self.peers {
-            peer.wipe(&mut self.means);
-            let us = self.means.identity.as_ref();
-            peer.shared = us.and_then(|us| us.agree(key)).map(Box::new);
+            peer.zero_keys(&mut self.context);
+            let us = self.context.private_key.as_ref();
+            peer.static_static = us.and_then(|us| us.diffie_hellman(key)).map(Box::new);
         }
     }
 
     fn remove(&mut self, key: PublicKey) {
         self.disallow_all(key);
         if let Some(peer) = self.peers.remove(&key) {
-            if let Some(look) = peer.look {
-                self.looks.remove(&(look, key));
+            if let Some(look) = peer.next_timer {
+                self.timers.remove(&(look, key));
             }
-            peer.close(&mut self.means);
+            peer.close(&mut self.context);
         }
     }
 
@@ -350,14 +369,14 @@ impl Device {
         if settings.remove {
             return self.remove(key);
         }
-        let us = self.means.identity.as_ref();
+        let us = self.context.private_key.as_ref();
         let is_known = self.peers.contains_key(&key);
         if us.is_some_and(|us| us.public() == key) || settings.update_only && !is_known {
             return;
         }
         if !is_known {
-            let shared = us.and_then(|us| us.agree(&key));
-            self.peers.insert(key, Peer::new(key, shared));
+            let static_static = us.and_then(|us| us.diffie_hellman(&key));
+            self.peers.insert(key, Peer::new(key, static_static));
         }
         if settings.replace_allowed_ips {
             self.disallow_all(key);
@@ -370,32 +389,32 @@ impl Device {
             }
         }
         let is_up = self.is_up;
-        self.with(key, |peer, means| {
+        self.with_peer(key, |peer, context| {
             if let Some(preshared) = settings.preshared {
                 peer.preshared = preshared;
             }
             if let Some(address) = settings.endpoint {
                 let local = None;
-                peer.lane.set_endpoint(Some(Endpoint { address, local }));
-                peer.lane.forget_asked();
-                peer.release(means);
+                peer.shared.set_endpoint(Some(Endpoint { address, local }));
+                peer.shared.clear_handshake_request();
+                peer.send_staged(context);
             }
             if let Some(keepalive) = settings.keepalive {
                 let was_kept = peer.keepalive.is_some();
                 peer.keepalive = (!keepalive.is_zero()).then_some(keepalive);
                 if is_up && !was_kept && peer.keepalive.is_some() {
-                    peer.keep_alive(means, now);
+                    peer.keep_alive(context, now);
                 }
             }
         });
     }
 
     /// All there is to say, as the configuration protocol says it, secrets included: for whoever may ask.
-    pub fn describe(&self, port: u16, mark: u32) -> Zeroizing<String> {
+    pub fn to_uapi(&self, port: u16, mark: u32) -> Zeroizing<String> {
         // Nothing that holds a key is left behind by growing.
         let bytes = 256 + 512 * self.peers.len() + 64 * self.allowed_ips.len();
         let mut text = Zeroizing::new(String::with_capacity(bytes));
-        if let Some(identity) = &self.means.identity {
+        if let Some(identity) = &self.context.private_key {
             text.push_str("private_key=");
             text.push_str(&to_hex(&identity.expose_bytes()));
             text.push('\n');
@@ -419,17 +438,17 @@ fn describe_peer(text: &mut String, key: &PublicKey, peer: &Peer) {
     text.push_str("preshared_key=");
     text.push_str(&to_hex(&peer.preshared.0));
     text.push_str("\nprotocol_version=1\n");
-    if let Some(endpoint) = peer.lane.endpoint() {
+    if let Some(endpoint) = peer.shared.endpoint() {
         let _ = writeln!(text, "endpoint={}", endpoint.address);
     }
-    let shaken = peer.shaken.unwrap_or_default();
-    let (sent, received) = peer.lane.bytes();
+    let last_handshake = peer.last_handshake.unwrap_or_default();
+    let (sent, received) = peer.shared.transfer_bytes();
     let keepalive = peer.keepalive.unwrap_or_default().as_secs();
     let _ = writeln!(
         text,
         "last_handshake_time_sec={}\nlast_handshake_time_nsec={}\ntx_bytes={sent}\nrx_bytes={received}\n\
          persistent_keepalive_interval={keepalive}",
-        shaken.as_secs(),
-        shaken.subsec_nanos()
+        last_handshake.as_secs(),
+        last_handshake.subsec_nanos()
     );
 }

@@ -7,81 +7,81 @@ use std::ops::Range;
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
-use crate::allowed_ips::Routes;
+use crate::allowed_ips::AllowedIps;
 use crate::keys::PublicKey;
-use crate::lane::{Endpoint, Event, Lane, Tell};
 use crate::limits::REKEY_WHEN_RECEIVING;
-use crate::message::number_at;
-use crate::packet::Packet;
-use crate::session::{Refused, Session};
+use crate::message::u32_at;
+use crate::packet::IpHeader;
+use crate::session::{ReceiveError, Session};
+use crate::shared_peer::{Endpoint, Event, EventSink, SharedPeer};
 
 /// A session as it receives, and whose it is.
 #[derive(Clone)]
-pub(crate) struct Receiver {
+pub(crate) struct IndexEntry {
     pub(crate) session: Arc<Session>,
-    pub(crate) lane: Arc<Lane>,
+    pub(crate) peer: Arc<SharedPeer>,
 }
 
 /// What all threads look things up in.
 #[derive(Default)]
-pub struct Table {
-    routes: RwLock<Arc<Routes<Arc<Lane>>>>,
+pub struct LookupTables {
+    allowed_ips: RwLock<Arc<AllowedIps<Arc<SharedPeer>>>>,
     /// By the number the other end writes.
-    receivers: RwLock<HashMap<u32, Receiver>>,
+    by_index: RwLock<HashMap<u32, IndexEntry>>,
 }
 
-impl Table {
+impl LookupTables {
     /// Whose each address is, as of now.
-    pub fn routes(&self) -> Arc<Routes<Arc<Lane>>> {
-        let routes = self.routes.read().unwrap_or_else(PoisonError::into_inner);
+    pub fn allowed_ips(&self) -> Arc<AllowedIps<Arc<SharedPeer>>> {
+        let routes = self
+            .allowed_ips
+            .read()
+            .unwrap_or_else(PoisonError::into_inner);
         Arc::clone(&routes)
     }
 
-    pub(crate) fn set_routes(&self, routes: Routes<Arc<Lane>>) {
-        let mut place = self.routes.write().unwrap_or_else(PoisonError::into_inner);
+    pub(crate) fn set_allowed_ips(&self, routes: AllowedIps<Arc<SharedPeer>>) {
+        let mut place = self
+            .allowed_ips
+            .write()
+            .unwrap_or_else(PoisonError::into_inner);
         let before = std::mem::replace(&mut *place, Arc::new(routes));
         drop(place);
         drop(before);
     }
 
-    fn receiver(&self, index: u32) -> Option<Receiver> {
-        let receivers = self
-            .receivers
-            .read()
-            .unwrap_or_else(PoisonError::into_inner);
-        receivers.get(&index).cloned()
+    fn entry(&self, index: u32) -> Option<IndexEntry> {
+        let by_index = self.by_index.read().unwrap_or_else(PoisonError::into_inner);
+        by_index.get(&index).cloned()
     }
 
     /// Whose session of this number is.
     pub(crate) fn peer(&self, index: u32) -> Option<PublicKey> {
-        self.receiver(index).map(|receiver| receiver.lane.peer())
+        self.entry(index).map(|entry| entry.peer.public_key())
     }
 
-    pub(crate) fn insert(&self, receiver: Receiver) {
-        let mut receivers = self
-            .receivers
+    pub(crate) fn insert(&self, entry: IndexEntry) {
+        let mut by_index = self
+            .by_index
             .write()
             .unwrap_or_else(PoisonError::into_inner);
-        receivers.insert(receiver.session.local, receiver);
+        by_index.insert(entry.session.local_index, entry);
     }
 
     pub(crate) fn remove(&self, index: u32) {
-        let mut receivers = self
-            .receivers
+        let mut by_index = self
+            .by_index
             .write()
             .unwrap_or_else(PoisonError::into_inner);
-        let before = receivers.remove(&index);
-        drop(receivers);
+        let before = by_index.remove(&index);
+        drop(by_index);
         drop(before);
     }
 
     /// Sessions there are.
-    pub fn sessions(&self) -> usize {
-        let receivers = self
-            .receivers
-            .read()
-            .unwrap_or_else(PoisonError::into_inner);
-        receivers.len()
+    pub fn session_count(&self) -> usize {
+        let by_index = self.by_index.read().unwrap_or_else(PoisonError::into_inner);
+        by_index.len()
     }
 }
 
@@ -89,11 +89,11 @@ impl Table {
 #[derive(Default)]
 pub struct Inbound {
     current: Option<Current>,
-    routes: Arc<Routes<Arc<Lane>>>,
+    allowed_ips: Arc<AllowedIps<Arc<SharedPeer>>>,
 }
 
 struct Current {
-    receiver: Receiver,
+    entry: IndexEntry,
     index: u32,
     from: Endpoint,
     /// The last address found to be the peer's.
@@ -103,55 +103,55 @@ struct Current {
 
 impl Inbound {
     /// Begins a batch.
-    pub fn begin(&mut self, table: &Table) {
-        self.routes = table.routes();
+    pub fn begin(&mut self, table: &LookupTables) {
+        self.allowed_ips = table.allowed_ips();
     }
 
     /// Opens a data message in place; where its packet is then. `None`: it was a keepalive.
     #[inline]
     pub fn open(
         &mut self,
-        table: &Table,
+        table: &LookupTables,
         from: Endpoint,
         message: &mut [u8],
         now: Duration,
-        tell: &mut impl Tell,
-    ) -> Result<Option<Range<usize>>, Refused> {
-        let index = number_at(message, 4);
+        sink: &mut impl EventSink,
+    ) -> Result<Option<Range<usize>>, ReceiveError> {
+        let index = u32_at(message, 4);
         let is_same = |current: &Current| current.index == index && current.from == from;
         if !self.current.as_ref().is_some_and(is_same) {
-            self.flush(now, tell);
-            let receiver = table.receiver(index).ok_or(Refused::NoSession)?;
+            self.flush(now, sink);
+            let entry = table.entry(index).ok_or(ReceiveError::NoSession)?;
             self.current = Some(Current {
-                receiver,
+                entry,
                 index,
                 from,
                 source: None,
                 bytes: 0,
             });
         }
-        let current = self.current.as_mut().ok_or(Refused::NoSession)?;
-        let Receiver { session, lane } = &current.receiver;
+        let current = self.current.as_mut().ok_or(ReceiveError::NoSession)?;
+        let IndexEntry { session, peer } = &current.entry;
         if !session.is_alive(now) {
-            return Err(Refused::NoSession);
+            return Err(ReceiveError::NoSession);
         }
         let packet = session.open(message)?;
         if current.bytes == 0 {
             let is_newest = session.is_newest(message);
-            settle(table, &current.receiver, from, is_newest, tell);
+            roam_and_confirm(table, &current.entry, from, is_newest, sink);
         }
         current.bytes += message.len();
-        lane.note_heard(!packet.is_empty(), now, tell);
+        peer.note_authenticated(!packet.is_empty(), now, sink);
         if packet.is_empty() {
             return Ok(None);
         }
-        let Some(header) = Packet::read(&message[packet.clone()]) else {
-            return Err(Refused::NoPacket);
+        let Some(header) = IpHeader::read(&message[packet.clone()]) else {
+            return Err(ReceiveError::NoPacket);
         };
         if current.source != Some(header.source) {
-            let owner = self.routes.find(header.source);
-            if !owner.is_some_and(|owner| Arc::ptr_eq(owner, lane)) {
-                return Err(Refused::Source);
+            let owner = self.allowed_ips.find(header.source);
+            if !owner.is_some_and(|owner| Arc::ptr_eq(owner, peer)) {
+                return Err(ReceiveError::DisallowedSource);
             }
             current.source = Some(header.source);
         }
@@ -161,41 +161,41 @@ impl Inbound {
     /// Whose session the last message named, if there is such a one.
     #[inline]
     pub fn peer(&self) -> Option<PublicKey> {
-        Some(self.current.as_ref()?.receiver.lane.peer())
+        Some(self.current.as_ref()?.entry.peer.public_key())
     }
 
     /// Ends a batch: what was received is counted.
-    pub fn flush(&mut self, now: Duration, tell: &mut impl Tell) {
+    pub fn flush(&mut self, now: Duration, sink: &mut impl EventSink) {
         let Some(current) = self.current.take().filter(|current| current.bytes > 0) else {
             return;
         };
-        let Receiver { session, lane } = &current.receiver;
-        lane.note_received(current.bytes, now);
-        if session.is_worn(now, REKEY_WHEN_RECEIVING) {
-            lane.ask(now, tell);
+        let IndexEntry { session, peer } = &current.entry;
+        peer.note_received(current.bytes, now);
+        if session.needs_rekey(now, REKEY_WHEN_RECEIVING) {
+            peer.request_handshake(now, sink);
         }
     }
 }
 
 /// The first authentic message of a batch says where the peer is, and that it has the keys.
-fn settle(
-    table: &Table,
-    receiver: &Receiver,
+fn roam_and_confirm(
+    table: &LookupTables,
+    entry: &IndexEntry,
     from: Endpoint,
     is_newest: bool,
-    tell: &mut impl Tell,
+    sink: &mut impl EventSink,
 ) {
-    let Receiver { session, lane } = receiver;
-    if is_newest && lane.endpoint() != Some(from) {
-        lane.set_endpoint(Some(from));
+    let IndexEntry { session, peer } = entry;
+    if is_newest && peer.endpoint() != Some(from) {
+        peer.set_endpoint(Some(from));
     }
     if session.confirm() {
-        lane.set_session(Some(Arc::clone(session)));
-        if table.peer(session.local).is_none() {
+        peer.set_session(Some(Arc::clone(session)));
+        if table.peer(session.local_index).is_none() {
             // It was wiped just now.
-            lane.set_session(None);
+            peer.set_session(None);
         }
         // Whoever keeps the older ones hears of it; if not now, at the next handshake.
-        tell(Event::Confirmed(lane.peer()));
+        sink(Event::Confirmed(peer.public_key()));
     }
 }

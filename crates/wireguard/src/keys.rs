@@ -68,7 +68,7 @@ impl PrivateKey {
     }
 
     /// What only both know. `None`: the other key is one that leads to what everybody knows.
-    pub(crate) fn agree(&self, other: &PublicKey) -> Option<Secret> {
+    pub(crate) fn diffie_hellman(&self, other: &PublicKey) -> Option<Secret> {
         let other = x25519_dalek::PublicKey::from(other.0);
         let shared = self.secret.diffie_hellman(&other);
         shared
@@ -129,6 +129,6 @@ mod tests {
     #[test]
     fn a_key_of_low_order_agrees_on_nothing() {
         let key = PrivateKey::from_bytes(&[7; 32]);
-        assert!(key.agree(&PublicKey([0; 32])).is_none());
+        assert!(key.diffie_hellman(&PublicKey([0; 32])).is_none());
     }
 }

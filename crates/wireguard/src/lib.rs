@@ -17,15 +17,14 @@
 
 mod aead;
 pub mod allowed_ips;
+mod context;
 mod cookie;
 mod crypto;
 pub mod device;
 pub mod inbound;
 pub mod keys;
-pub mod lane;
 mod limiter;
 pub mod limits;
-mod means;
 pub mod message;
 mod noise;
 pub mod output;
@@ -34,4 +33,5 @@ mod peer;
 pub mod replay;
 pub mod session;
 pub mod settings;
+pub mod shared_peer;
 mod timestamp;

@@ -13,13 +13,13 @@ const ADDRESSES_MAX: usize = 8192;
 
 /// Counts what each address costs.
 #[derive(Debug, Default)]
-pub(crate) struct Limiter {
+pub(crate) struct RateLimiter {
     /// Until when each has used up what it may have.
     spent: HashMap<IpAddr, Duration>,
     swept: Duration,
 }
 
-impl Limiter {
+impl RateLimiter {
     /// Whether this one may have one more. Neighbours of IPv6 count as one.
     pub(crate) fn admits(&mut self, from: IpAddr, now: Duration) -> bool {
         if now > self.swept + PERIOD * BURST {
@@ -54,7 +54,7 @@ mod tests {
 
     #[test]
     fn one_address_gets_a_few_at_once_and_twenty_a_second() {
-        let mut limiter = Limiter::default();
+        let mut limiter = RateLimiter::default();
         let noisy: IpAddr = "2001:db8::1".parse().unwrap();
         let neighbour: IpAddr = "2001:db8::2".parse().unwrap();
         let mut admitted = 0;
@@ -70,7 +70,7 @@ mod tests {
 
     #[test]
     fn any_number_of_addresses_costs_so_much_and_no_more() {
-        let mut limiter = Limiter::default();
+        let mut limiter = RateLimiter::default();
         for ip in 0..100_000_u32 {
             limiter.admits(IpAddr::V4(ip.into()), Duration::ZERO);
         }

@@ -17,23 +17,24 @@ pub const REKEY_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long who received something may be silent.
 pub const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a cookie is good.
-pub(crate) const COOKIE_TIME: Duration = Duration::from_secs(120);
+pub(crate) const COOKIE_REFRESH_TIME: Duration = Duration::from_secs(120);
 /// How much earlier its holder stops using it: it was under way.
 pub(crate) const COOKIE_LATENCY: Duration = Duration::from_secs(5);
 /// Age at which a session whose initiator only receives is made anew: there is still time to try.
 pub(crate) const REKEY_WHEN_RECEIVING: Duration = Duration::from_secs(165);
 /// How long sent packets may stay without any answer before a new handshake is tried.
-pub(crate) const SILENCE: Duration = Duration::from_secs(15);
+pub(crate) const NEW_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(15);
 /// After so long without a new session all keys of a peer are wiped.
 pub(crate) const WIPE_AFTER: Duration = Duration::from_secs(540);
 /// Tries of a handshake after the first.
 pub(crate) const RETRIES_MAX: u32 = 18;
 /// Least time between two handshakes a peer may begin.
-pub(crate) const TAKEN_EVERY: Duration = Duration::from_millis(20);
+pub(crate) const INITIATION_INTERVAL_MIN: Duration = Duration::from_millis(20);
 
 const _: () = assert!(
     REKEY_ATTEMPT_TIME.as_secs() == RETRIES_MAX as u64 * REKEY_TIMEOUT.as_secs()
         && WIPE_AFTER.as_secs() == 3 * REJECT_AFTER_TIME.as_secs()
-        && SILENCE.as_secs() == KEEPALIVE_TIMEOUT.as_secs() + REKEY_TIMEOUT.as_secs()
-        && REKEY_WHEN_RECEIVING.as_secs() == REJECT_AFTER_TIME.as_secs() - SILENCE.as_secs()
+        && NEW_HANDSHAKE_TIMEOUT.as_secs() == KEEPALIVE_TIMEOUT.as_secs() + REKEY_TIMEOUT.as_secs()
+        && REKEY_WHEN_RECEIVING.as_secs()
+            == REJECT_AFTER_TIME.as_secs() - NEW_HANDSHAKE_TIMEOUT.as_secs()
 );

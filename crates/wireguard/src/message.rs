@@ -16,13 +16,13 @@ pub const RESPONSE_BYTES: usize = 92;
 /// Bytes of a cookie reply.
 pub const COOKIE_BYTES: usize = 64;
 /// Bytes in front of a packet.
-pub const DATA_HEAD_BYTES: usize = 16;
+pub const DATA_HEADER_BYTES: usize = 16;
 /// Bytes of a data message without a packet: a keepalive.
-pub const KEEPALIVE_BYTES: usize = DATA_HEAD_BYTES + 16;
+pub const KEEPALIVE_BYTES: usize = DATA_HEADER_BYTES + 16;
 
 /// What a datagram is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Kind {
+pub enum MessageType {
     /// Somebody begins a handshake.
     Initiation = 1,
     /// Its answer.
@@ -45,7 +45,7 @@ pub(crate) mod initiation {
 pub(crate) mod response {
     use super::Range;
     pub(crate) const EPHEMERAL: Range<usize> = 12..44;
-    pub(crate) const NOTHING: Range<usize> = 44..60;
+    pub(crate) const EMPTY: Range<usize> = 44..60;
 }
 
 /// Where things stand in a cookie reply.
@@ -57,20 +57,20 @@ pub(crate) mod cookie {
 
 /// Classifies a datagram. Returns `None` for an unknown type or length.
 #[inline]
-pub fn kind(datagram: &[u8]) -> Option<Kind> {
+pub fn message_type(datagram: &[u8]) -> Option<MessageType> {
     let word = u32::from_le_bytes(*datagram.first_chunk()?);
     match (word, datagram.len()) {
-        (1, INITIATION_BYTES) => Some(Kind::Initiation),
-        (2, RESPONSE_BYTES) => Some(Kind::Response),
-        (3, COOKIE_BYTES) => Some(Kind::Cookie),
-        (4, KEEPALIVE_BYTES..) => Some(Kind::Data),
+        (1, INITIATION_BYTES) => Some(MessageType::Initiation),
+        (2, RESPONSE_BYTES) => Some(MessageType::Response),
+        (3, COOKIE_BYTES) => Some(MessageType::Cookie),
+        (4, KEEPALIVE_BYTES..) => Some(MessageType::Data),
         _ => None,
     }
 }
 
 /// The number at a place that the message has.
 #[inline]
-pub(crate) fn number_at(message: &[u8], at: usize) -> u32 {
+pub(crate) fn u32_at(message: &[u8], at: usize) -> u32 {
     u32::from_le_bytes(array_at(message, at))
 }
 
@@ -92,11 +92,11 @@ mod tests {
             for length in lengths {
                 let mut datagram = vec![0; length];
                 datagram[..4].copy_from_slice(&word.to_le_bytes());
-                assert_eq!(kind(&datagram), None, "{word:x}, {length} bytes");
+                assert_eq!(message_type(&datagram), None, "{word:x}, {length} bytes");
             }
         }
         for datagram in [&[][..], &[4], &[4, 0, 0, 0], &[1; 148]] {
-            assert_eq!(kind(datagram), None);
+            assert_eq!(message_type(datagram), None);
         }
     }
 }

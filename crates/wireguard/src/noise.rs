@@ -12,10 +12,10 @@ use rand::RngExt;
 use rand::rngs::StdRng;
 use zeroize::Zeroizing;
 
-use crate::crypto::{derive, hash, open, seal};
+use crate::crypto::{hash, kdf, open, seal};
 use crate::keys::{PresharedKey, PrivateKey, PublicKey, Secret};
 use crate::message::{
-    INITIATION_BYTES, Kind, RESPONSE_BYTES, array_at, initiation, number_at, response,
+    INITIATION_BYTES, MessageType, RESPONSE_BYTES, array_at, initiation, response, u32_at,
 };
 use crate::timestamp::Timestamp;
 
@@ -30,12 +30,12 @@ pub(crate) struct SessionKeys {
 
 /// The state both ends keep in step: a key that takes in secrets, a hash of all that was said.
 #[derive(Clone)]
-struct Transcript {
+struct SymmetricState {
     chain: Secret,
     hash: [u8; 32],
 }
 
-impl Transcript {
+impl SymmetricState {
     /// Of a handshake that this peer answers.
     fn new(responder: &PublicKey) -> Self {
         let chain = hash(&[CONSTRUCTION]);
@@ -46,35 +46,35 @@ impl Transcript {
         }
     }
 
-    fn hear(&mut self, bytes: &[u8]) {
+    fn mix_hash(&mut self, bytes: &[u8]) {
         self.hash = hash(&[&self.hash, bytes]);
     }
 
     /// Takes in a secret, or a key that anybody may know.
-    fn mix(&mut self, input: &[u8]) {
-        let [chain] = derive(&self.chain, input);
+    fn mix_key(&mut self, input: &[u8]) {
+        let [chain] = kdf(&self.chain, input);
         self.chain = chain;
     }
 
     /// The same; returns a key to seal with once.
     fn mix_for_key(&mut self, input: &[u8]) -> Secret {
-        let [chain, key] = derive(&self.chain, input);
+        let [chain, key] = kdf(&self.chain, input);
         self.chain = chain;
         key
     }
 
     /// The key two peers share beside their own.
     fn mix_preshared(&mut self, preshared: &PresharedKey) -> Secret {
-        let [chain, heard, key] = derive(&self.chain, &**preshared.0);
+        let [chain, heard, key] = kdf(&self.chain, &**preshared.0);
         self.chain = chain;
-        self.hear(&*heard);
+        self.mix_hash(&*heard);
         key
     }
 
     /// Seals what is at a place, its authenticator behind it.
     fn seal(&mut self, key: &Secret, place: &mut [u8]) {
         seal(key, place, &self.hash);
-        self.hear(place);
+        self.mix_hash(place);
     }
 
     fn open<const N: usize>(&mut self, key: &Secret, sealed: &[u8]) -> Option<[u8; N]> {
@@ -83,77 +83,74 @@ impl Transcript {
         text.copy_from_slice(sealed);
         let opened = open(key, text, &self.hash)?;
         let opened = opened.first_chunk().copied()?;
-        self.hear(sealed);
+        self.mix_hash(sealed);
         Some(opened)
     }
 
     /// The keys of who began and of who answered.
     fn split(&self) -> [Secret; 2] {
-        derive(&self.chain, &[])
+        kdf(&self.chain, &[])
     }
 }
 
 /// A handshake we began.
-pub(crate) struct Pending {
-    transcript: Transcript,
+pub(crate) struct SentInitiation {
+    state: SymmetricState,
     ephemeral: PrivateKey,
 }
 
 /// Begins one. `shared`: what our key and the peer's agree on.
-pub(crate) fn begin(
+pub(crate) fn create_initiation(
     us: &PrivateKey,
-    (peer, shared): (&PublicKey, &Secret),
+    (peer, static_static): (&PublicKey, &Secret),
     sender: u32,
     now: Timestamp,
-    chance: &mut StdRng,
-) -> Option<(Pending, [u8; INITIATION_BYTES])> {
+    rng: &mut StdRng,
+) -> Option<(SentInitiation, [u8; INITIATION_BYTES])> {
     let mut message = [0; INITIATION_BYTES];
-    message[0] = Kind::Initiation as u8;
+    message[0] = MessageType::Initiation as u8;
     message[4..8].copy_from_slice(&sender.to_le_bytes());
-    let ephemeral = draw(chance);
-    let mut transcript = Transcript::new(peer);
+    let ephemeral = new_ephemeral(rng);
+    let mut state = SymmetricState::new(peer);
     message[initiation::EPHEMERAL].copy_from_slice(&ephemeral.public().0);
-    transcript.mix(&ephemeral.public().0);
-    transcript.hear(&ephemeral.public().0);
-    let key = transcript.mix_for_key(&*ephemeral.agree(peer)?);
+    state.mix_key(&ephemeral.public().0);
+    state.mix_hash(&ephemeral.public().0);
+    let key = state.mix_for_key(&*ephemeral.diffie_hellman(peer)?);
     let place = &mut message[initiation::STATIC];
     place[..32].copy_from_slice(&us.public().0);
-    transcript.seal(&key, place);
-    let key = transcript.mix_for_key(&**shared);
+    state.seal(&key, place);
+    let key = state.mix_for_key(&**static_static);
     let place = &mut message[initiation::TIMESTAMP];
     place[..12].copy_from_slice(&now);
-    transcript.seal(&key, place);
-    let pending = Pending {
-        transcript,
-        ephemeral,
-    };
+    state.seal(&key, place);
+    let pending = SentInitiation { state, ephemeral };
     Some((pending, message))
 }
 
-impl Pending {
+impl SentInitiation {
     /// The keys, if this is the answer. Otherwise the right one may still come.
-    pub(crate) fn finish(
+    pub(crate) fn consume_response(
         &self,
         us: &PrivateKey,
         preshared: &PresharedKey,
         message: &[u8],
     ) -> Option<SessionKeys> {
-        let mut transcript = self.transcript.clone();
+        let mut state = self.state.clone();
         let theirs = PublicKey(array_at(message, response::EPHEMERAL.start));
-        transcript.hear(&theirs.0);
-        transcript.mix(&theirs.0);
-        transcript.mix(&*self.ephemeral.agree(&theirs)?);
-        transcript.mix(&*us.agree(&theirs)?);
-        let key = transcript.mix_preshared(preshared);
-        transcript.open::<0>(&key, &message[response::NOTHING])?;
-        let [send, receive] = transcript.split();
+        state.mix_hash(&theirs.0);
+        state.mix_key(&theirs.0);
+        state.mix_key(&*self.ephemeral.diffie_hellman(&theirs)?);
+        state.mix_key(&*us.diffie_hellman(&theirs)?);
+        let key = state.mix_preshared(preshared);
+        state.open::<0>(&key, &message[response::EMPTY])?;
+        let [send, receive] = state.split();
         Some(SessionKeys { send, receive })
     }
 }
 
 /// An initiation of somebody who knows our key, and says who it is.
-pub(crate) struct Opened {
-    transcript: Transcript,
+pub(crate) struct DecryptedInitiation {
+    state: SymmetricState,
     ephemeral: PublicKey,
     /// Who it says it is.
     pub(crate) peer: PublicKey,
@@ -163,79 +160,79 @@ pub(crate) struct Opened {
 }
 
 /// One of somebody who has proved it.
-pub(crate) struct Claim {
-    opened: Opened,
+pub(crate) struct VerifiedInitiation {
+    opened: DecryptedInitiation,
     /// When it was made, by the peer's clock.
     pub(crate) timestamp: Timestamp,
 }
 
-impl Opened {
+impl DecryptedInitiation {
     /// Reads one; `None`: it is for somebody else.
     pub(crate) fn read(us: &PrivateKey, message: &[u8]) -> Option<Self> {
         let ephemeral = PublicKey(array_at(message, initiation::EPHEMERAL.start));
-        let mut transcript = Transcript::new(&us.public());
-        transcript.mix(&ephemeral.0);
-        transcript.hear(&ephemeral.0);
-        let key = transcript.mix_for_key(&*us.agree(&ephemeral)?);
-        let peer = PublicKey(transcript.open(&key, &message[initiation::STATIC])?);
+        let mut state = SymmetricState::new(&us.public());
+        state.mix_key(&ephemeral.0);
+        state.mix_hash(&ephemeral.0);
+        let key = state.mix_for_key(&*us.diffie_hellman(&ephemeral)?);
+        let peer = PublicKey(state.open(&key, &message[initiation::STATIC])?);
         Some(Self {
-            transcript,
+            state,
             ephemeral,
             peer,
-            sender: number_at(message, 4),
+            sender: u32_at(message, 4),
             timestamp: array_at(message, initiation::TIMESTAMP.start),
         })
     }
 
     /// Whether it is who it says: `shared` is what our key and the peer's agree on.
-    pub(crate) fn prove(mut self, shared: &Secret) -> Option<Claim> {
-        let key = self.transcript.mix_for_key(&**shared);
-        let timestamp = self.transcript.open(&key, &self.timestamp)?;
-        Some(Claim {
+    pub(crate) fn verify(mut self, static_static: &Secret) -> Option<VerifiedInitiation> {
+        let key = self.state.mix_for_key(&**static_static);
+        let timestamp = self.state.open(&key, &self.timestamp)?;
+        Some(VerifiedInitiation {
             opened: self,
             timestamp,
         })
     }
 }
 
-impl Claim {
+impl VerifiedInitiation {
     /// What the peer calls the session.
-    pub(crate) const fn remote(&self) -> u32 {
+    pub(crate) const fn remote_index(&self) -> u32 {
         self.opened.sender
     }
 
     /// Answers it; `sender` is what we call the session.
-    pub(crate) fn answer(
+    pub(crate) fn create_response(
         self,
         preshared: &PresharedKey,
         sender: u32,
-        chance: &mut StdRng,
+        rng: &mut StdRng,
     ) -> Option<(SessionKeys, [u8; RESPONSE_BYTES])> {
-        let Opened {
-            mut transcript,
+        let DecryptedInitiation {
+            mut state,
             ephemeral: theirs,
             peer,
             sender: receiver,
             ..
         } = self.opened;
         let mut message = [0; RESPONSE_BYTES];
-        message[0] = Kind::Response as u8;
+        message[0] = MessageType::Response as u8;
         message[4..8].copy_from_slice(&sender.to_le_bytes());
         message[8..12].copy_from_slice(&receiver.to_le_bytes());
-        let ephemeral = draw(chance);
+        let ephemeral = new_ephemeral(rng);
         message[response::EPHEMERAL].copy_from_slice(&ephemeral.public().0);
-        transcript.hear(&ephemeral.public().0);
-        transcript.mix(&ephemeral.public().0);
-        transcript.mix(&*ephemeral.agree(&theirs)?);
-        transcript.mix(&*ephemeral.agree(&peer)?);
-        let key = transcript.mix_preshared(preshared);
-        transcript.seal(&key, &mut message[response::NOTHING]);
-        let [receive, send] = transcript.split();
+        state.mix_hash(&ephemeral.public().0);
+        state.mix_key(&ephemeral.public().0);
+        state.mix_key(&*ephemeral.diffie_hellman(&theirs)?);
+        state.mix_key(&*ephemeral.diffie_hellman(&peer)?);
+        let key = state.mix_preshared(preshared);
+        state.seal(&key, &mut message[response::EMPTY]);
+        let [receive, send] = state.split();
         Some((SessionKeys { send, receive }, message))
     }
 }
 
-fn draw(chance: &mut StdRng) -> PrivateKey {
-    let bytes: Secret = Zeroizing::new(chance.random());
+fn new_ephemeral(rng: &mut StdRng) -> PrivateKey {
+    let bytes: Secret = Zeroizing::new(rng.random());
     PrivateKey::from_bytes(&bytes)
 }

@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use crate::keys::PublicKey;
-use crate::lane::Endpoint;
+use crate::shared_peer::Endpoint;
 
 /// Both clocks.
 #[derive(Debug, Clone, Copy)]
 pub struct Now {
     /// Time since some moment, time spent suspended included.
-    pub up: Duration,
+    pub uptime: Duration,
     /// Time since 1970; may jump.
     pub unix: Duration,
 }
@@ -25,7 +25,7 @@ pub enum Output {
         message: Vec<u8>,
     },
     /// Send a cookie to somebody who may not exist, unless it would take room that packets need.
-    Offer {
+    SendCookie {
         /// Where to.
         to: Endpoint,
         /// What.
@@ -34,7 +34,7 @@ pub enum Output {
         is_known: bool,
     },
     /// Packets that wait for a session may go now.
-    Ready,
+    SendStaged,
     /// An operator may want to know.
     Notice(Notice),
 }

@@ -5,15 +5,15 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 /// Explicit congestion notification (RFC 3168): the two lowest bits of the traffic class.
 pub const ECN: u8 = 3;
 /// "ECN-capable transport", ECT(0).
-const CAPABLE: u8 = 2;
+const ECT_0: u8 = 2;
 /// ECT(1).
-const CAPABLE_TOO: u8 = 1;
+const ECT_1: u8 = 1;
 /// "Congestion experienced".
-const CONGESTED: u8 = 3;
+const CE: u8 = 3;
 
 /// The header of a packet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Packet {
+pub struct IpHeader {
     /// Who sent it.
     pub source: IpAddr,
     /// Whom it is for.
@@ -22,7 +22,7 @@ pub struct Packet {
     pub bytes: usize,
 }
 
-impl Packet {
+impl IpHeader {
     /// Reads it; `None`: neither IPv4 nor IPv6, or cut short.
     #[inline]
     pub fn read(packet: &[u8]) -> Option<Self> {
@@ -55,7 +55,7 @@ impl Packet {
 
 /// What a packet says about congestion.
 #[inline]
-pub fn congestion(packet: &[u8]) -> u8 {
+pub fn ecn_bits(packet: &[u8]) -> u8 {
     match packet {
         [first, second, ..] if first >> 4 == 4 => second & ECN,
         [first, second, ..] if first >> 4 == 6 => (first << 4 | second >> 4) & ECN,
@@ -66,11 +66,11 @@ pub fn congestion(packet: &[u8]) -> u8 {
 /// Carries what the way outside said into a packet (RFC 6040, 4.2). One that knows nothing of it stays as it is; as in
 /// the kernel's WireGuard it is not dropped, for there are ways that say so of everything.
 #[inline]
-pub fn carry_in(packet: &mut [u8], outside: u8) {
-    let told = match (congestion(packet), outside & ECN) {
-        (CAPABLE | CAPABLE_TOO, CONGESTED) => CONGESTED,
+pub fn decapsulate_ecn(packet: &mut [u8], outside: u8) {
+    let told = match (ecn_bits(packet), outside & ECN) {
+        (ECT_0 | ECT_1, CE) => CE,
         // Some ways tell of a little congestion so.
-        (CAPABLE, CAPABLE_TOO) => CAPABLE_TOO,
+        (ECT_0, ECT_1) => ECT_1,
         _ => return,
     };
     if packet[0] >> 4 == 6 {
@@ -128,7 +128,7 @@ mod tests {
             for (outside, expected) in (0..).zip(expected) {
                 for is_new in [false, true] {
                     let mut packet = header(is_new, inside);
-                    carry_in(&mut packet, outside);
+                    decapsulate_ecn(&mut packet, outside);
                     // That of IPv4 with its checksum.
                     assert_eq!(packet, header(is_new, expected), "{inside} in {outside}");
                 }
@@ -140,17 +140,17 @@ mod tests {
     fn only_whole_packets_are_read() {
         let mut packet = [0; 64];
         packet[..4].copy_from_slice(&[0x45, 0, 0, 33]);
-        assert_eq!(Packet::read(&packet).map(|packet| packet.bytes), Some(33));
-        assert_eq!(Packet::read(&packet[..32]), None);
+        assert_eq!(IpHeader::read(&packet).map(|packet| packet.bytes), Some(33));
+        assert_eq!(IpHeader::read(&packet[..32]), None);
         packet[3] = 19;
-        assert_eq!(Packet::read(&packet), None);
+        assert_eq!(IpHeader::read(&packet), None);
         packet[0] = 0x60;
         packet[5] = 24;
-        assert_eq!(Packet::read(&packet).map(|packet| packet.bytes), Some(64));
+        assert_eq!(IpHeader::read(&packet).map(|packet| packet.bytes), Some(64));
         packet[5] = 25;
-        assert_eq!(Packet::read(&packet), None);
+        assert_eq!(IpHeader::read(&packet), None);
         packet[0] = 0x50;
-        assert_eq!(Packet::read(&packet), None);
-        assert_eq!(Packet::read(&[]), None);
+        assert_eq!(IpHeader::read(&packet), None);
+        assert_eq!(IpHeader::read(&[]), None);
     }
 }

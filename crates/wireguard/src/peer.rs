@@ -16,16 +16,16 @@ use std::time::Duration;
 use rand::RngExt;
 
 use crate::allowed_ips::Prefix;
-use crate::cookie::Stamp;
-use crate::inbound::Receiver;
+use crate::context::DeviceContext;
+use crate::cookie::CookieGenerator;
+use crate::inbound::IndexEntry;
 use crate::keys::{PresharedKey, PublicKey, Secret};
-use crate::lane::{Endpoint, Lane};
-use crate::limits::{REKEY_TIMEOUT, RETRIES_MAX, TAKEN_EVERY, WIPE_AFTER};
-use crate::means::Means;
-use crate::message::{INITIATION_BYTES, number_at};
-use crate::noise::{Claim, Pending, begin};
+use crate::limits::{INITIATION_INTERVAL_MIN, REKEY_TIMEOUT, RETRIES_MAX, WIPE_AFTER};
+use crate::message::{INITIATION_BYTES, u32_at};
+use crate::noise::{SentInitiation, VerifiedInitiation, create_initiation};
 use crate::output::{Notice, Now, Output};
 use crate::session::Session;
+use crate::shared_peer::{Endpoint, SharedPeer};
 use crate::timestamp::{Timestamp, Timestamps, earlier_by};
 
 /// Timers of handshakes end up to so much later than they might, so that two ends do not keep meeting (the paper, 6.1).
@@ -34,13 +34,13 @@ const JITTER_MILLIS_MAX: u64 = 333;
 const PREVIOUS_MAX: usize = 3;
 
 /// What came of the handshakes with one peer.
-pub struct Conversation {
+pub struct PeerSnapshot {
     /// Where it is.
     pub endpoint: Option<Endpoint>,
     /// The time in its last initiation: none may have an earlier one.
-    pub latest: [u8; 12],
+    pub last_timestamp: [u8; 12],
     /// Time since 1970 of the last handshake.
-    pub shaken: Option<Duration>,
+    pub last_handshake: Option<Duration>,
     /// The oldest first. All but the last are confirmed.
     pub sessions: Vec<Arc<Session>>,
 }
@@ -48,22 +48,22 @@ pub struct Conversation {
 /// One peer. Its secrets are boxed: what is moved leaves a copy behind that nobody wipes.
 pub(crate) struct Peer {
     key: PublicKey,
-    pub(crate) lane: Arc<Lane>,
+    pub(crate) shared: Arc<SharedPeer>,
     /// What our key and its key agree on; `None` while we have none.
-    pub(crate) shared: Option<Box<Secret>>,
+    pub(crate) static_static: Option<Box<Secret>>,
     pub(crate) preshared: PresharedKey,
     /// Its allowed addresses.
     pub(crate) prefixes: BTreeSet<Prefix>,
     /// How often something has to be sent.
     pub(crate) keepalive: Option<Duration>,
     /// Since when that counts.
-    kept_from: Duration,
+    keepalive_from: Duration,
     /// When the device looks at it.
-    pub(crate) look: Option<Duration>,
-    pub(crate) stamp: Stamp,
+    pub(crate) next_timer: Option<Duration>,
+    pub(crate) cookie_generator: CookieGenerator,
     /// The handshake we began, by its number.
-    pending: Option<(u32, Box<Pending>)>,
-    begun: Option<Duration>,
+    pending: Option<(u32, Box<SentInitiation>)>,
+    initiation_sent_at: Option<Duration>,
     retries: u32,
     retry_at: Option<Duration>,
     /// What the next timer that begins a handshake waits longer; drawn anew with each handshake.
@@ -74,27 +74,27 @@ pub(crate) struct Peer {
     /// The peer may not know yet that it has it.
     next: Option<Arc<Session>>,
     wipe_at: Option<Duration>,
-    latest: Timestamp,
-    taken: Option<Duration>,
+    last_timestamp: Timestamp,
+    initiation_accepted_at: Option<Duration>,
     times: Timestamps,
     /// Time since 1970 of the last handshake.
-    pub(crate) shaken: Option<Duration>,
+    pub(crate) last_handshake: Option<Duration>,
 }
 
 impl Peer {
-    pub(crate) fn new(key: PublicKey, shared: Option<Secret>) -> Self {
+    pub(crate) fn new(key: PublicKey, static_static: Option<Secret>) -> Self {
         Self {
             key,
-            lane: Arc::new(Lane::new(key)),
-            shared: shared.map(Box::new),
+            shared: Arc::new(SharedPeer::new(key)),
+            static_static: static_static.map(Box::new),
             preshared: PresharedKey::default(),
             prefixes: BTreeSet::new(),
             keepalive: None,
-            kept_from: Duration::ZERO,
-            look: None,
-            stamp: Stamp::new(&key),
+            keepalive_from: Duration::ZERO,
+            next_timer: None,
+            cookie_generator: CookieGenerator::new(&key),
             pending: None,
-            begun: None,
+            initiation_sent_at: None,
             retries: 0,
             retry_at: None,
             jitter: Duration::ZERO,
@@ -102,51 +102,51 @@ impl Peer {
             previous: VecDeque::new(),
             next: None,
             wipe_at: None,
-            latest: Timestamp::default(),
-            taken: None,
+            last_timestamp: Timestamp::default(),
+            initiation_accepted_at: None,
             times: Timestamps::default(),
-            shaken: None,
+            last_handshake: None,
         }
     }
 
     /// All but a handshake that is under way.
-    pub(crate) fn conversation(&self) -> Conversation {
+    pub(crate) fn snapshot(&self) -> PeerSnapshot {
         let sessions = self.previous.iter().chain(&self.current).chain(&self.next);
-        Conversation {
-            endpoint: self.lane.endpoint(),
-            latest: self.latest,
-            shaken: self.shaken,
+        PeerSnapshot {
+            endpoint: self.shared.endpoint(),
+            last_timestamp: self.last_timestamp,
+            last_handshake: self.last_handshake,
             sessions: sessions.cloned().collect(),
         }
     }
 
     /// Goes on with that of another process.
-    pub(crate) fn resume(&mut self, means: &Means, conversation: Conversation, now: Now) {
-        let Conversation {
+    pub(crate) fn resume(&mut self, context: &DeviceContext, snapshot: PeerSnapshot, now: Now) {
+        let PeerSnapshot {
             endpoint,
-            latest,
-            shaken,
+            last_timestamp: latest,
+            last_handshake,
             mut sessions,
-        } = conversation;
-        (self.latest, self.shaken) = (latest, shaken);
-        self.lane.set_endpoint(endpoint);
+        } = snapshot;
+        (self.last_timestamp, self.last_handshake) = (latest, last_handshake);
+        self.shared.set_endpoint(endpoint);
         sessions
             .iter()
-            .for_each(|session| self.publish(means, session));
-        self.wipe_at = (!sessions.is_empty()).then(|| now.up + WIPE_AFTER);
+            .for_each(|session| self.publish(context, session));
+        self.wipe_at = (!sessions.is_empty()).then(|| now.uptime + WIPE_AFTER);
         self.next = sessions.pop_if(|session| !session.is_confirmed());
         self.current = sessions.pop();
         self.previous = sessions.into();
-        self.lane.set_session(self.current.clone());
+        self.shared.set_session(self.current.clone());
     }
 
     /// When something has to be done.
-    pub(crate) fn due(&self) -> Option<Duration> {
-        let (keepalive, handshake) = self.lane.due(self.jitter);
+    pub(crate) fn next_deadline(&self) -> Option<Duration> {
+        let (keepalive, handshake) = self.shared.deadlines(self.jitter);
         let all = [
             keepalive,
             handshake,
-            self.kept_until(),
+            self.keepalive_due(),
             self.retry_at,
             self.wipe_at,
         ];
@@ -154,227 +154,248 @@ impl Peer {
     }
 
     /// When the way has been quiet for as long as it may.
-    fn kept_until(&self) -> Option<Duration> {
-        let last = self.lane.last().unwrap_or_default();
-        self.keepalive.map(|every| last.max(self.kept_from) + every)
+    fn keepalive_due(&self) -> Option<Duration> {
+        let last = self.shared.last_traffic().unwrap_or_default();
+        self.keepalive
+            .map(|every| last.max(self.keepalive_from) + every)
     }
 
     /// Does what is due.
-    pub(crate) fn handle_timeout(&mut self, means: &mut Means, now: Now) {
-        let is_due = |at: Option<Duration>| at.is_some_and(|at| at <= now.up);
-        self.settle(means, now);
+    pub(crate) fn handle_timeout(&mut self, context: &mut DeviceContext, now: Now) {
+        let is_due = |at: Option<Duration>| at.is_some_and(|at| at <= now.uptime);
+        self.promote_next(context, now);
         if is_due(self.wipe_at) {
-            self.wipe(means);
+            self.zero_keys(context);
         }
         if is_due(self.retry_at) {
-            self.retry(means, now);
+            self.retry(context, now);
         }
-        let (keepalive, handshake) = self.lane.due(self.jitter);
+        let (keepalive, handshake) = self.shared.deadlines(self.jitter);
         if is_due(handshake) {
             // Perhaps we are not where we were.
-            self.lane.forget_local();
-            self.lane.forget_silence();
-            self.begin(means, now);
+            self.shared.clear_source_address();
+            self.shared.cancel_new_handshake();
+            self.begin_handshake(context, now);
         }
-        if is_due(keepalive) || is_due(self.kept_until()) {
-            self.keep_alive(means, now);
+        if is_due(keepalive) || is_due(self.keepalive_due()) {
+            self.keep_alive(context, now);
         }
     }
 
-    fn retry(&mut self, means: &mut Means, now: Now) {
+    fn retry(&mut self, context: &mut DeviceContext, now: Now) {
         self.retry_at = None;
         if self.retries >= RETRIES_MAX {
-            self.drop_pending(means);
-            means.notice(Notice::GaveUp(self.key));
+            self.drop_pending(context);
+            context.notice(Notice::GaveUp(self.key));
             return;
         }
         self.retries += 1;
-        self.lane.forget_local();
-        self.ask(means, now);
+        self.shared.clear_source_address();
+        self.send_initiation(context, now);
     }
 
     /// Begins a handshake, unless either end has begun one lately. If ours is still being tried, its tries count anew.
-    pub(crate) fn begin(&mut self, means: &mut Means, now: Now) {
-        self.settle(means, now);
+    pub(crate) fn begin_handshake(&mut self, context: &mut DeviceContext, now: Now) {
+        self.promote_next(context, now);
         self.retries = 0;
         if self.retry_at.is_some() {
             return;
         }
-        let answered = self.taken.filter(|_| self.next.is_some());
+        let answered = self.initiation_accepted_at.filter(|_| self.next.is_some());
         match answered.map(|at| at + REKEY_TIMEOUT + self.jitter) {
-            Some(later) if now.up < later => self.retry_at = Some(later),
-            Some(_) | None => self.ask(means, now),
+            Some(later) if now.uptime < later => self.retry_at = Some(later),
+            Some(_) | None => self.send_initiation(context, now),
         }
     }
 
     /// Begins one whatever went before.
-    pub(crate) fn begin_anew(&mut self, means: &mut Means, now: Now) {
-        self.settle(means, now);
-        (self.retries, self.begun) = (0, None);
-        self.ask(means, now);
+    pub(crate) fn force_handshake(&mut self, context: &mut DeviceContext, now: Now) {
+        self.promote_next(context, now);
+        (self.retries, self.initiation_sent_at) = (0, None);
+        self.send_initiation(context, now);
     }
 
-    fn ask(&mut self, means: &mut Means, now: Now) {
+    fn send_initiation(&mut self, context: &mut DeviceContext, now: Now) {
         if self
-            .begun
-            .is_some_and(|begun| now.up < begun + REKEY_TIMEOUT)
+            .initiation_sent_at
+            .is_some_and(|begun| now.uptime < begun + REKEY_TIMEOUT)
         {
             return;
         }
-        let (Some(us), Some(shared)) = (means.identity.clone(), &self.shared) else {
+        let (Some(us), Some(static_static)) = (context.private_key.clone(), &self.static_static)
+        else {
             return;
         };
-        let Some(endpoint) = self.lane.endpoint() else {
-            return means.notice(Notice::NoEndpoint(self.key));
+        let Some(endpoint) = self.shared.endpoint() else {
+            return context.notice(Notice::NoEndpoint(self.key));
         };
-        let index = means.index();
+        let index = context.new_index();
         let (time, back) = self.times.next(now.unix);
-        let peer = (&self.key, &**shared);
-        let Some((pending, mut message)) = begin(&us, peer, index, time, &mut means.chance) else {
+        let peer = (&self.key, &**static_static);
+        let Some((pending, mut message)) =
+            create_initiation(&us, peer, index, time, &mut context.rng)
+        else {
             return;
         };
         if let Some(by) = back {
-            means.notice(Notice::ClockSetBack(by));
+            context.notice(Notice::ClockSetBack(by));
         }
-        self.stamp.sign(&mut message, now.up);
-        means.renew();
-        self.drop_pending(means);
-        means.handshakes.insert(index, self.key);
+        self.cookie_generator.add_macs(&mut message, now.uptime);
+        context.ratchet_rng();
+        self.drop_pending(context);
+        context.handshakes.insert(index, self.key);
         self.pending = Some((index, Box::new(pending)));
-        self.begun = Some(now.up);
-        self.draw_jitter(means);
-        self.retry_at = Some(now.up + REKEY_TIMEOUT + self.jitter);
-        self.send(means, endpoint, message.to_vec(), now);
+        self.initiation_sent_at = Some(now.uptime);
+        self.draw_jitter(context);
+        self.retry_at = Some(now.uptime + REKEY_TIMEOUT + self.jitter);
+        self.send(context, endpoint, message.to_vec(), now);
     }
 
-    fn draw_jitter(&mut self, means: &mut Means) {
-        self.jitter = Duration::from_millis(means.chance.random_range(0..=JITTER_MILLIS_MAX));
+    fn draw_jitter(&mut self, context: &mut DeviceContext) {
+        self.jitter = Duration::from_millis(context.rng.random_range(0..=JITTER_MILLIS_MAX));
     }
 
-    fn send(&self, means: &mut Means, to: Endpoint, message: Vec<u8>, now: Now) {
-        self.lane
-            .note_sent(message.len(), false, now.up, &mut |_| false);
-        means.outputs.push_back(Output::Send { to, message });
+    fn send(&self, context: &mut DeviceContext, to: Endpoint, message: Vec<u8>, now: Now) {
+        self.shared
+            .note_sent(message.len(), false, now.uptime, &mut |_| false);
+        context.outputs.push_back(Output::Send { to, message });
     }
 
     /// Sends a message without a packet, or begins a handshake if there is no session to send it on.
-    pub(crate) fn keep_alive(&mut self, means: &mut Means, now: Now) {
-        self.kept_from = now.up;
-        self.lane.forget_owed();
+    pub(crate) fn keep_alive(&mut self, context: &mut DeviceContext, now: Now) {
+        self.keepalive_from = now.uptime;
+        self.shared.cancel_keepalive();
         let session = self
-            .lane
+            .shared
             .session()
-            .filter(|session| session.is_alive(now.up));
-        match (session, self.lane.endpoint()) {
+            .filter(|session| session.is_alive(now.uptime));
+        match (session, self.shared.endpoint()) {
             (Some(session), Some(endpoint)) => {
                 if let Some(message) = session.keepalive() {
-                    self.send(means, endpoint, message, now);
+                    self.send(context, endpoint, message, now);
                 }
-                if session.is_due(now.up) {
-                    self.begin(means, now);
+                if session.needs_rekey_on_send(now.uptime) {
+                    self.begin_handshake(context, now);
                 }
             }
-            _ => self.begin(means, now),
+            _ => self.begin_handshake(context, now),
         }
     }
 
     /// The peer begins a session.
-    pub(crate) fn answer(&mut self, means: &mut Means, claim: Claim, from: Endpoint, now: Now) {
-        if claim.timestamp <= self.latest {
-            if let Some(by) = earlier_by(&claim.timestamp, &self.latest) {
-                means.notice(Notice::OldHandshake { peer: self.key, by });
+    pub(crate) fn handle_initiation(
+        &mut self,
+        context: &mut DeviceContext,
+        initiation: VerifiedInitiation,
+        from: Endpoint,
+        now: Now,
+    ) {
+        if initiation.timestamp <= self.last_timestamp {
+            if let Some(by) = earlier_by(&initiation.timestamp, &self.last_timestamp) {
+                context.notice(Notice::OldHandshake { peer: self.key, by });
             }
             return;
         }
-        if self.taken.is_some_and(|taken| now.up < taken + TAKEN_EVERY) {
+        if self
+            .initiation_accepted_at
+            .is_some_and(|taken| now.uptime < taken + INITIATION_INTERVAL_MIN)
+        {
             return;
         }
-        self.settle(means, now);
-        self.latest = claim.timestamp;
-        self.taken = Some(now.up);
-        let (index, remote) = (means.index(), claim.remote());
-        let answer = claim.answer(&self.preshared, index, &mut means.chance);
+        self.promote_next(context, now);
+        self.last_timestamp = initiation.timestamp;
+        self.initiation_accepted_at = Some(now.uptime);
+        let (index, remote) = (context.new_index(), initiation.remote_index());
+        let answer = initiation.create_response(&self.preshared, index, &mut context.rng);
         let Some((keys, mut message)) = answer else {
             return;
         };
-        means.renew();
-        self.draw_jitter(means);
-        self.stamp.sign(&mut message, now.up);
-        self.lane.set_endpoint(Some(from));
-        self.lane.note_heard(false, now.up, &mut |_| false);
-        self.lane.note_received(INITIATION_BYTES, now.up);
-        let session = Arc::new(Session::new(&keys, (index, remote), false, now.up));
-        self.publish(means, &session);
-        means.retire(self.next.replace(session));
-        self.wipe_at = Some(now.up + WIPE_AFTER);
-        self.send(means, from, message.to_vec(), now);
+        context.ratchet_rng();
+        self.draw_jitter(context);
+        self.cookie_generator.add_macs(&mut message, now.uptime);
+        self.shared.set_endpoint(Some(from));
+        self.shared
+            .note_authenticated(false, now.uptime, &mut |_| false);
+        self.shared.note_received(INITIATION_BYTES, now.uptime);
+        let session = Arc::new(Session::new(&keys, (index, remote), false, now.uptime));
+        self.publish(context, &session);
+        context.remove_sessions(self.next.replace(session));
+        self.wipe_at = Some(now.uptime + WIPE_AFTER);
+        self.send(context, from, message.to_vec(), now);
     }
 
     /// The peer answers a handshake of ours, or somebody says so.
-    pub(crate) fn finish(&mut self, means: &mut Means, message: &[u8], from: Endpoint, now: Now) {
-        let (Some((index, pending)), Some(us)) = (&self.pending, &means.identity) else {
+    pub(crate) fn handle_response(
+        &mut self,
+        context: &mut DeviceContext,
+        message: &[u8],
+        from: Endpoint,
+        now: Now,
+    ) {
+        let (Some((index, pending)), Some(us)) = (&self.pending, &context.private_key) else {
             return;
         };
-        let Some(keys) = pending.finish(us, &self.preshared, message) else {
+        let Some(keys) = pending.consume_response(us, &self.preshared, message) else {
             return;
         };
-        let session = Session::new(&keys, (*index, number_at(message, 4)), true, now.up);
-        self.settle(means, now);
-        self.drop_pending(means);
+        let session = Session::new(&keys, (*index, u32_at(message, 4)), true, now.uptime);
+        self.promote_next(context, now);
+        self.drop_pending(context);
         let session = Arc::new(session);
-        self.publish(means, &session);
+        self.publish(context, &session);
         let (next, current) = (self.next.take(), self.current.replace(Arc::clone(&session)));
         // It is not to become the one to send on: the peer used it before it heard of this one.
         if let Some(next) = &next {
             next.confirm();
         }
-        self.shelve(means, current.into_iter().chain(next), now);
-        self.lane.set_endpoint(Some(from));
-        self.lane.set_session(Some(session));
-        self.lane.note_heard(false, now.up, &mut |_| false);
-        self.lane.note_received(message.len(), now.up);
+        self.keep_previous(context, current.into_iter().chain(next), now);
+        self.shared.set_endpoint(Some(from));
+        self.shared.set_session(Some(session));
+        self.shared
+            .note_authenticated(false, now.uptime, &mut |_| false);
+        self.shared.note_received(message.len(), now.uptime);
         self.retries = 0;
         self.retry_at = None;
-        self.wipe_at = Some(now.up + WIPE_AFTER);
-        self.shaken = Some(now.unix);
-        if !self.release(means) {
+        self.wipe_at = Some(now.uptime + WIPE_AFTER);
+        self.last_handshake = Some(now.unix);
+        if !self.send_staged(context) {
             // Only now the peer may send.
-            self.keep_alive(means, now);
+            self.keep_alive(context, now);
         }
     }
 
     /// The peer has used its newest session.
-    pub(crate) fn confirmed(&mut self, means: &mut Means, now: Now) {
-        self.settle(means, now);
-        self.shaken = Some(now.unix);
-        self.release(means);
+    pub(crate) fn handle_confirmed(&mut self, context: &mut DeviceContext, now: Now) {
+        self.promote_next(context, now);
+        self.last_handshake = Some(now.unix);
+        self.send_staged(context);
     }
 
     /// Lets packets go that wait for a session; whether there are any.
-    pub(crate) fn release(&self, means: &mut Means) -> bool {
-        let waits = self.lane.parked.load(Relaxed) > 0;
+    pub(crate) fn send_staged(&self, context: &mut DeviceContext) -> bool {
+        let waits = self.shared.staged_packets.load(Relaxed) > 0;
         if waits {
-            means.outputs.push_back(Output::Ready);
+            context.outputs.push_back(Output::SendStaged);
         }
         waits
     }
 
     /// Moves on to the next session if the peer uses it.
-    fn settle(&mut self, means: &mut Means, now: Now) {
+    fn promote_next(&mut self, context: &mut DeviceContext, now: Now) {
         if let Some(next) = self.next.take_if(|next| next.is_confirmed()) {
             // What we began ourselves is not needed any more.
-            self.drop_pending(means);
+            self.drop_pending(context);
             self.retries = 0;
             self.retry_at = None;
             let current = self.current.replace(next);
-            self.shelve(means, current, now);
+            self.keep_previous(context, current, now);
         }
     }
 
     /// Keeps sessions for what the peer still sends on them, in the place of those that are too old or too many.
-    fn shelve(
+    fn keep_previous(
         &mut self,
-        means: &Means,
+        context: &DeviceContext,
         sessions: impl IntoIterator<Item = Arc<Session>>,
         now: Now,
     ) {
@@ -383,42 +404,42 @@ impl Peer {
         let dead = self
             .previous
             .iter()
-            .take_while(|old| !old.is_alive(now.up))
+            .take_while(|old| !old.is_alive(now.uptime))
             .count();
-        means.retire(self.previous.drain(..surplus.max(dead)));
+        context.remove_sessions(self.previous.drain(..surplus.max(dead)));
     }
 
-    fn publish(&self, means: &Means, session: &Arc<Session>) {
-        means.table.insert(Receiver {
+    fn publish(&self, context: &DeviceContext, session: &Arc<Session>) {
+        context.table.insert(IndexEntry {
             session: Arc::clone(session),
-            lane: Arc::clone(&self.lane),
+            peer: Arc::clone(&self.shared),
         });
     }
 
-    fn drop_pending(&mut self, means: &mut Means) {
+    fn drop_pending(&mut self, context: &mut DeviceContext) {
         if let Some((index, _)) = self.pending.take() {
-            means.handshakes.remove(&index);
+            context.handshakes.remove(&index);
         }
     }
 
     /// Forgets all keys made with it.
-    pub(crate) fn wipe(&mut self, means: &mut Means) {
-        self.drop_pending(means);
+    pub(crate) fn zero_keys(&mut self, context: &mut DeviceContext) {
+        self.drop_pending(context);
         self.retry_at = None;
         self.wipe_at = None;
-        self.begun = None;
-        self.lane.set_session(None);
-        self.lane.forget_asked();
+        self.initiation_sent_at = None;
+        self.shared.set_session(None);
+        self.shared.clear_handshake_request();
         // Nothing is due for what went before.
-        self.lane.forget_owed();
-        self.lane.forget_silence();
-        means.retire(self.next.take().into_iter().chain(self.current.take()));
-        means.retire(std::mem::take(&mut self.previous));
+        self.shared.cancel_keepalive();
+        self.shared.cancel_new_handshake();
+        context.remove_sessions(self.next.take().into_iter().chain(self.current.take()));
+        context.remove_sessions(std::mem::take(&mut self.previous));
     }
 
     /// It is no peer any more.
-    pub(crate) fn close(mut self, means: &mut Means) {
-        self.wipe(means);
-        self.lane.set_endpoint(None);
+    pub(crate) fn close(mut self, context: &mut DeviceContext) {
+        self.zero_keys(context);
+        self.shared.set_endpoint(None);
     }
 }

@@ -10,7 +10,7 @@ use crate::keys::{KEY_BYTES, Secret};
 use crate::limits::{
     REJECT_AFTER_MESSAGES, REJECT_AFTER_TIME, REKEY_AFTER_MESSAGES, REKEY_AFTER_TIME,
 };
-use crate::message::{DATA_HEAD_BYTES, KEEPALIVE_BYTES, Kind, array_at};
+use crate::message::{DATA_HEADER_BYTES, KEEPALIVE_BYTES, MessageType, array_at};
 use crate::noise::SessionKeys;
 use crate::replay::ReplayWindow;
 
@@ -26,36 +26,36 @@ pub struct Session {
     /// What those two were made of, for a process that goes on with them.
     keys: Box<[Secret; 2]>,
     /// What we call it.
-    pub(crate) local: u32,
-    remote: u32,
+    pub(crate) local_index: u32,
+    remote_index: u32,
     /// Who began it renews it.
     pub(crate) is_initiator: bool,
-    born: Duration,
+    created_at: Duration,
     next: AtomicU64,
     replay: Mutex<ReplayWindow>,
     /// Behind the highest number that said where the peer is.
-    placed: AtomicU64,
+    roaming_counter: AtomicU64,
     /// Whether the other end is known to have the keys.
     is_confirmed: AtomicBool,
 }
 
 /// A session as another process goes on with it. Never printed.
-pub struct Handed<'k> {
+pub struct SessionSnapshot<'k> {
     /// Of what is sent, and of what is received.
     pub keys: [&'k [u8; KEY_BYTES]; 2],
     /// What we call it, and what the other end does.
     pub indices: (u32, u32),
     /// Whether we began it, and whether the other end is known to have it.
-    pub standing: (bool, bool),
+    pub flags: (bool, bool),
     /// When it began, by a clock that both processes have.
-    pub born: Duration,
+    pub created_at: Duration,
     /// One more than the highest number sent, and received.
-    pub numbers: (u64, u64),
+    pub counters: (u64, u64),
 }
 
 /// Why a data message was not taken.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum Refused {
+pub enum ReceiveError {
     /// Of no session we have, or one that is too old.
     #[error("no such session")]
     NoSession,
@@ -70,7 +70,7 @@ pub enum Refused {
     NoPacket,
     /// From an address that is not this peer's.
     #[error("source address of another peer")]
-    Source,
+    DisallowedSource,
 }
 
 impl Session {
@@ -84,43 +84,43 @@ impl Session {
             seal: Key::new(&keys.send),
             open: Key::new(&keys.receive),
             keys: Box::new([keys.send.clone(), keys.receive.clone()]),
-            local,
-            remote,
+            local_index: local,
+            remote_index: remote,
             is_initiator,
-            born: now,
+            created_at: now,
             next: AtomicU64::new(0),
             replay: Mutex::default(),
-            placed: AtomicU64::new(0),
+            roaming_counter: AtomicU64::new(0),
             is_confirmed: AtomicBool::new(is_initiator),
         }
     }
 
     /// As it is now. Nothing may be sealed by it afterwards.
-    pub fn hand_over(&self) -> Handed<'_> {
+    pub fn hand_over(&self) -> SessionSnapshot<'_> {
         let replay = self.replay.lock().unwrap_or_else(PoisonError::into_inner);
-        Handed {
+        SessionSnapshot {
             keys: self.keys.each_ref().map(|key| &**key),
-            indices: (self.local, self.remote),
-            standing: (self.is_initiator, self.is_confirmed()),
-            born: self.born,
-            numbers: (self.next.load(Relaxed), replay.next()),
+            indices: (self.local_index, self.remote_index),
+            flags: (self.is_initiator, self.is_confirmed()),
+            created_at: self.created_at,
+            counters: (self.next.load(Relaxed), replay.next()),
         }
     }
 
     /// Goes on from there.
-    pub fn resume(handed: &Handed<'_>) -> Self {
-        let [send, receive] = handed.keys.map(|key| Secret::new(*key));
-        let ((is_initiator, is_confirmed), (sent, received)) = (handed.standing, handed.numbers);
+    pub fn resume(snapshot: &SessionSnapshot<'_>) -> Self {
+        let [send, receive] = snapshot.keys.map(|key| Secret::new(*key));
+        let ((is_initiator, is_confirmed), (sent, received)) = (snapshot.flags, snapshot.counters);
         Self {
             next: AtomicU64::new(sent),
             replay: Mutex::new(ReplayWindow::after(received)),
-            placed: AtomicU64::new(received),
+            roaming_counter: AtomicU64::new(received),
             is_confirmed: AtomicBool::new(is_confirmed),
             ..Self::new(
                 &SessionKeys { send, receive },
-                handed.indices,
+                snapshot.indices,
                 is_initiator,
-                handed.born,
+                snapshot.created_at,
             )
         }
     }
@@ -129,28 +129,28 @@ impl Session {
     #[inline]
     pub fn message_bytes(packet_bytes: usize, mtu_bytes: usize) -> usize {
         let padded = packet_bytes.next_multiple_of(PADDING_BYTES);
-        DATA_HEAD_BYTES + padded.min(mtu_bytes.max(packet_bytes)) + TAG_BYTES
+        DATA_HEADER_BYTES + padded.min(mtu_bytes.max(packet_bytes)) + TAG_BYTES
     }
 
     /// Whether it can be used at all.
     #[inline]
     pub fn is_alive(&self, now: Duration) -> bool {
-        now < self.born + REJECT_AFTER_TIME && self.next.load(Relaxed) < REJECT_AFTER_MESSAGES
+        now < self.created_at + REJECT_AFTER_TIME && self.next.load(Relaxed) < REJECT_AFTER_MESSAGES
     }
 
     /// Whether who sends on it should make a new one.
     #[inline]
-    pub(crate) fn is_worn(&self, now: Duration, age_max: Duration) -> bool {
-        let is_old = self.is_initiator && now >= self.born + age_max;
+    pub(crate) fn needs_rekey(&self, now: Duration, age_max: Duration) -> bool {
+        let is_old = self.is_initiator && now >= self.created_at + age_max;
         is_old || self.next.load(Relaxed) >= REKEY_AFTER_MESSAGES
     }
 
     #[inline]
-    pub(crate) fn is_due(&self, now: Duration) -> bool {
-        self.is_worn(now, REKEY_AFTER_TIME)
+    pub(crate) fn needs_rekey_on_send(&self, now: Duration) -> bool {
+        self.needs_rekey(now, REKEY_AFTER_TIME)
     }
 
-    /// Completes a message whose packet is in its place behind [`DATA_HEAD_BYTES`] of room, its padding zero. False: no
+    /// Completes a message whose packet is in its place behind [`DATA_HEADER_BYTES`] of room, its padding zero. False: no
     /// number is left, and it must not be sent.
     #[inline]
     pub fn seal(&self, message: &mut [u8]) -> bool {
@@ -160,9 +160,9 @@ impl Session {
             self.next.store(REJECT_AFTER_MESSAGES, Relaxed);
             return false;
         }
-        let (head, rest) = message.split_at_mut(DATA_HEAD_BYTES);
-        head[..4].copy_from_slice(&(Kind::Data as u32).to_le_bytes());
-        head[4..8].copy_from_slice(&self.remote.to_le_bytes());
+        let (head, rest) = message.split_at_mut(DATA_HEADER_BYTES);
+        head[..4].copy_from_slice(&(MessageType::Data as u32).to_le_bytes());
+        head[4..8].copy_from_slice(&self.remote_index.to_le_bytes());
         head[8..].copy_from_slice(&number.to_le_bytes());
         self.seal.seal(nonce(number), rest, &[]);
         true
@@ -176,25 +176,25 @@ impl Session {
 
     /// Opens a data message in place; where its packet is then, with its padding.
     #[inline]
-    pub fn open(&self, message: &mut [u8]) -> Result<Range<usize>, Refused> {
+    pub fn open(&self, message: &mut [u8]) -> Result<Range<usize>, ReceiveError> {
         let number = u64::from_le_bytes(array_at(message, 8));
         if number >= REJECT_AFTER_MESSAGES {
-            return Err(Refused::Forged);
+            return Err(ReceiveError::Forged);
         }
-        let sealed = &mut message[DATA_HEAD_BYTES..];
+        let sealed = &mut message[DATA_HEADER_BYTES..];
         let opened = self.open.open(nonce(number), sealed, &[]);
-        let bytes = opened.ok_or(Refused::Forged)?.len();
+        let bytes = opened.ok_or(ReceiveError::Forged)?.len();
         let mut replay = self.replay.lock().unwrap_or_else(PoisonError::into_inner);
         if !replay.accept(number) {
-            return Err(Refused::Replayed);
+            return Err(ReceiveError::Replayed);
         }
-        Ok(DATA_HEAD_BYTES..DATA_HEAD_BYTES + bytes)
+        Ok(DATA_HEADER_BYTES..DATA_HEADER_BYTES + bytes)
     }
 
     /// Whether this opened message says where the peer is: others that were sent later may have been opened before.
     pub(crate) fn is_newest(&self, message: &[u8]) -> bool {
         let number = u64::from_le_bytes(array_at(message, 8));
-        self.placed.fetch_max(number + 1, Relaxed) <= number
+        self.roaming_counter.fetch_max(number + 1, Relaxed) <= number
     }
 
     /// The other end has the keys; whether that is new.
@@ -274,9 +274,9 @@ mod tests {
     fn numbers_end_before_they_come_again() {
         let (one, other) = pair();
         let now = Duration::from_secs(1);
-        assert!(!one.is_due(now) && one.is_alive(now));
+        assert!(!one.needs_rekey_on_send(now) && one.is_alive(now));
         one.skip_to(REKEY_AFTER_MESSAGES);
-        assert!(one.is_due(now) && one.is_alive(now));
+        assert!(one.needs_rekey_on_send(now) && one.is_alive(now));
         one.skip_to(REJECT_AFTER_MESSAGES - 1);
         let last = one.keepalive();
         assert_eq!(other.open(&mut last.unwrap()), Ok(16..16));
@@ -294,12 +294,16 @@ mod tests {
         for at in 8..message.len() {
             let mut forged = message.clone();
             forged[at] ^= 1;
-            assert_eq!(other.open(&mut forged), Err(Refused::Forged), "byte {at}");
+            assert_eq!(
+                other.open(&mut forged),
+                Err(ReceiveError::Forged),
+                "byte {at}"
+            );
         }
         let again = message.clone();
         assert_eq!(other.open(&mut message), Ok(16..48));
         assert_eq!(message[16..48], [7; 32]);
-        assert_eq!(other.open(&mut again.clone()), Err(Refused::Replayed));
+        assert_eq!(other.open(&mut again.clone()), Err(ReceiveError::Replayed));
     }
 
     #[test]

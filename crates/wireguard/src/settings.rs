@@ -44,7 +44,7 @@ pub struct PeerSettings {
 
 /// A line cannot be done. Its value is not told: it may be a secret.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum WrongSetting {
+pub enum SettingsError {
     /// Not `key=value`.
     #[error("line {0} is not key=value")]
     NoPair(usize),
@@ -58,19 +58,19 @@ pub enum WrongSetting {
 
 impl Settings {
     /// Reads lines, all or none.
-    pub fn read(text: &str) -> Result<Self, WrongSetting> {
+    pub fn read(text: &str) -> Result<Self, SettingsError> {
         let mut settings = Self::default();
         for (at, line) in (1..).zip(text.lines()) {
-            let (key, value) = line.split_once('=').ok_or(WrongSetting::NoPair(at))?;
+            let (key, value) = line.split_once('=').ok_or(SettingsError::NoPair(at))?;
             let is_known = match settings.peers.last_mut().filter(|_| key != "public_key") {
                 Some(peer) => peer.set(key, value),
                 None => settings.set(key, value),
             };
             match is_known {
                 Some(true) => {}
-                Some(false) => return Err(WrongSetting::Value(at, key.to_owned())),
+                Some(false) => return Err(SettingsError::Value(at, key.to_owned())),
                 // Not told either: it may be a key that somebody wrote without a word in front.
-                None => return Err(WrongSetting::Unknown(at)),
+                None => return Err(SettingsError::Unknown(at)),
             }
         }
         Ok(settings)

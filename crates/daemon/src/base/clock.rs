@@ -34,12 +34,12 @@ pub async fn sleep_until(at: Option<Instant>) {
 
 /// Detects steps of the wall clock by comparing it with the monotonic clock.
 #[derive(Debug, Clone, Copy)]
-pub struct Course {
+pub struct ClockStepDetector {
     then: Instant,
     unix_time: Duration,
 }
 
-impl Course {
+impl ClockStepDetector {
     /// The largest deviation that is ignored. The clocks are not read at the same instant, and slewing is not a step.
     const TOLERANCE: Duration = Duration::from_secs(1);
 
@@ -183,7 +183,7 @@ mod tests {
     fn time_of_day_that_was_set_is_noticed_once() {
         let (start, noon) = (now(), Duration::from_secs(1_795_291_197));
         let at = |secs| start + Duration::from_secs(secs);
-        let mut course = Course::new(noon, start);
+        let mut course = ClockStepDetector::new(noon, start);
         assert!(!course.is_left(noon + Duration::from_secs(61), at(60)));
         let set = noon - Duration::from_secs(3600);
         assert!(course.is_left(set, at(60)));

@@ -81,7 +81,7 @@ impl WeaveNeighbours {
 
     /// Records the Weave Net neighbours in a snapshot of the forwarding table.
     pub(crate) fn follow(&mut self, table: &ForwardingTable) {
-        let lanes = table.neighbours.values().filter_map(|n| n.lanes.fastdp());
+        let lanes = table.neighbours.values().filter_map(|n| n.tunnels.fastdp());
         let lanes = lanes.filter(|lane| !lane.has_checksums).take(ORIGINALS_MAX);
         self.write(lanes.map(|lane| lane.remote_address.ip()).collect());
     }

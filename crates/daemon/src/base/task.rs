@@ -114,7 +114,7 @@ impl Tasks {
     }
 
     /// Returns a handle whose tasks keep running while these tasks are paused.
-    pub fn apart(&self) -> Self {
+    pub fn unpausable(&self) -> Self {
         Self {
             gate: Arc::default(),
             ..self.clone()
@@ -211,7 +211,7 @@ pub async fn wait_to_be_stopped<T>() -> T {
 }
 
 /// Runs blocking work on the blocking thread pool. The work continues if the caller is cancelled.
-pub async fn aside<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+pub async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     // Boxed, as in `start`.
     let work: Box<dyn FnOnce() -> Box<dyn Any + Send> + Send> = Box::new(|| Box::new(work()));
     match tokio::task::spawn_blocking(work).await {

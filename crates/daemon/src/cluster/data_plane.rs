@@ -2,7 +2,7 @@
 
 use anyhow::Context;
 use linux::bridge::{GSO_MAX_BYTES, KERNEL_GSO_MAX_BYTES};
-use linux::parcel::Contents;
+use linux::fd_message::FdMessageReader;
 use overlay::capabilities::{Capabilities, Capability};
 use overlay::kind::Kind;
 use plane::{Events, Plane, Successor};
@@ -32,7 +32,7 @@ pub(crate) fn succeed(
     mesh: &MeshOptions,
     host: &HostOptions,
     node_config: &mut node::Config,
-    contents: &mut Contents<'_>,
+    contents: &mut FdMessageReader<'_>,
 ) -> anyhow::Result<(Successor, Events)> {
     let (plane_config, has_vxlan) = config(mesh, host, node_config.mesh.name, node_config)?;
     let (successor, events) = Successor::prepare(plane_config, contents)?;
@@ -55,10 +55,10 @@ fn config(
     let carries = has_vxlan || wireguard.as_ref().is_some_and(|of| of.prefers_kernel);
     let fastdp = host.fastdp.then(|| plane::FastdpConfig {
         gso_max_bytes: gso_max_bytes(mesh, host),
-        has_arp_answers: host.arp_answers,
+        has_proxy_arp: host.arp_answers,
         mac_table_size: host.mac_table_size,
-        carries,
-        guarded_outside: (node_config.has_ipsec || !carries).then(|| mesh.trusted_subnets.clone()),
+        can_tunnel: carries,
+        ipsec_exempt: (node_config.has_ipsec || !carries).then(|| mesh.trusted_subnets.clone()),
     });
     let plane_config = plane::Config {
         bridge_mtu_bytes: bridge_mtu_bytes(&host.bridge)?,

@@ -26,17 +26,17 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use mesh::LinkSeed;
-use names::Change;
+use names::ZoneChange;
 use node::{Input, Node, NodeCounts, NodeSnapshot, Output, Record, Reply, RequestId};
 use overlay::kind::TunnelEvent;
 use overlay::table::PlaneEvent;
 use overlay::tunnel::StreamRequest;
-use plane::Ended;
+use plane::StopReason;
 use tokio::net::TcpStream;
 use tokio::sync::{mpsc, oneshot, watch};
 use wire::{LinkId, canonical};
 
-use crate::base::clock::{self, Course, sleep_until};
+use crate::base::clock::{self, ClockStepDetector, sleep_until};
 use crate::base::log::{self, Cause};
 use crate::base::random;
 use crate::base::store::{RETRY_PAUSE, Store, StoreError};
@@ -59,7 +59,7 @@ const EVENTS_PER_TURN: usize = 64;
 
 /// A callback for every DNS name that is added or removed. It is called in order, before the reply to the request that
 /// caused the change, and must not block.
-pub type NamesReader = Box<dyn FnMut(Vec<Change>) + Send>;
+pub type NamesReader = Box<dyn FnMut(Vec<ZoneChange>) + Send>;
 
 /// The event loop, which owns the node, its links and its data plane.
 pub struct Driver {
@@ -69,7 +69,7 @@ pub struct Driver {
     plane: Box<dyn DataPlane>,
     names: NamesReader,
     /// Detects jumps of the wall clock.
-    course: Course,
+    course: ClockStepDetector,
     /// When the node's random generator is next reseeded. The loop does not wake up for this.
     stir_at: Instant,
     requests: mpsc::Receiver<Request>,
@@ -90,7 +90,7 @@ pub struct Driver {
 /// What woke the loop.
 enum Wake {
     Link(LinkEvent),
-    Plane(Result<PlaneEvent, Ended>),
+    Plane(Result<PlaneEvent, StopReason>),
     Request(Request),
     Cancelled,
     ViewWanted,
@@ -119,7 +119,7 @@ impl Driver {
             link_events,
             plane,
             names,
-            course: Course::new(clock::unix_time(), clock::now()),
+            course: ClockStepDetector::new(clock::unix_time(), clock::now()),
             stir_at: clock::now(),
             requests,
             shared: handle.shared(),
@@ -136,7 +136,7 @@ impl Driver {
 
     /// Runs until the data plane stops or a channel is closed. Dropping the future closes all links. Pending requests
     /// fail with the reason.
-    pub async fn run(mut self) -> Result<(), Ended> {
+    pub async fn run(mut self) -> Result<(), StopReason> {
         let result = self.turn_for_ever().await;
         if let Err(error) = &result {
             self.shared.stop(&error.to_string());
@@ -144,16 +144,16 @@ impl Driver {
         result
     }
 
-    async fn turn_for_ever(&mut self) -> Result<(), Ended> {
+    async fn turn_for_ever(&mut self) -> Result<(), StopReason> {
         self.carry_out();
         while self.turn().await?.is_continue() {}
         Ok(())
     }
 
     /// Runs one turn: waits for an event, then handles it and all other pending events.
-    async fn turn(&mut self) -> Result<ControlFlow<()>, Ended> {
+    async fn turn(&mut self) -> Result<ControlFlow<()>, StopReason> {
         let wake = self.wait().await;
-        self.stir();
+        self.reseed();
         self.recover_store();
         match wake {
             Wake::Link(event) => self.handle_link(event),
@@ -228,12 +228,12 @@ impl Driver {
     }
 
     /// Reseeds the node, so that its random numbers derive from system entropy that is at most one second old.
-    fn stir(&mut self) {
+    fn reseed(&mut self) {
         let now = clock::now();
         if self.stir_at <= now
             && let Ok(fresh) = random::link_seed()
         {
-            self.node.stir(&fresh);
+            self.node.reseed(&fresh);
             self.stir_at = now + std::time::Duration::from_secs(1);
         }
     }
@@ -291,7 +291,7 @@ impl Driver {
                     self.links.forget_silence();
                 }
                 if let Err(error) = self.write_ahead(id, &command) {
-                    let refusal = names::Refusal::NotSaved(error.to_string());
+                    let refusal = names::AddError::NotSaved(error.to_string());
                     // The caller may have stopped waiting.
                     return drop(reply.send(Reply::Names(Err(refusal))));
                 }
@@ -315,7 +315,7 @@ impl Driver {
     /// Stores the DNS name in a command before the node announces it.
     fn write_ahead(&mut self, id: RequestId, command: &node::Command) -> Result<(), StoreError> {
         if let node::Command::AddName(name) | node::Command::Register(name) = command
-            && name.is_given
+            && name.is_manual
             && given_names::write_ahead(&self.store, name)?
         {
             self.written_ahead.insert(id, name.clone());

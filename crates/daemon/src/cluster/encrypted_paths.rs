@@ -4,7 +4,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use overlay::kind::Kind;
-use overlay::offer::{Costs, Offer, whose};
+use overlay::offer::{Costs, PathOffer, implementation_name};
 use plane::{Plane, WireguardConfig};
 
 use crate::base::config::{DEFAULT_RUN_DIR, HostOptions, MeshOptions};
@@ -21,13 +21,13 @@ pub(crate) fn wireguard(mesh: &MeshOptions, host: &HostOptions) -> Option<Wiregu
     mesh.password.as_ref()?;
     let may_be_kernels = host.kernel_wireguard && host.fastdp && mesh.listen.is_none();
     let socket = if host.run_dir == Path::new(DEFAULT_RUN_DIR) {
-        plane::usual_socket()
+        plane::default_socket()
     } else {
         host.run_dir.join(SOCKET_NAME)
     };
     Some(WireguardConfig {
         range: mesh.tunnel_range,
-        prefers_kernel: may_be_kernels && linux::wireguard::is_offered(),
+        prefers_kernel: may_be_kernels && linux::wireguard::is_supported(),
         socket: Some(socket),
     })
 }
@@ -38,7 +38,7 @@ pub(crate) fn offer(config: &mut node::Config, mesh: &MeshOptions, plane: &Plane
         return;
     }
     let (costs, interface) = (costs(store), plane.wireguard());
-    let wireguard = interface.map_or("none", |interface| whose(interface.is_kernel));
+    let wireguard = interface.map_or("none", |interface| implementation_name(interface.is_kernel));
     tracing::info!(
         wireguard,
         wireguard_ns = costs.wireguard_ns,
@@ -49,8 +49,8 @@ pub(crate) fn offer(config: &mut node::Config, mesh: &MeshOptions, plane: &Plane
     let (wish, port) = (mesh.encrypted_path, mesh.port);
     make(
         config,
-        Offer {
-            wish,
+        PathOffer {
+            preference: wish,
             costs,
             port,
             interface,
@@ -59,7 +59,7 @@ pub(crate) fn offer(config: &mut node::Config, mesh: &MeshOptions, plane: &Plane
 }
 
 /// Adds the offer to the node's configuration.
-pub(crate) fn make(config: &mut node::Config, offer: Offer) {
+pub(crate) fn make(config: &mut node::Config, offer: PathOffer) {
     // Listed even without WireGuard: both ends must use the same list, and the offer states what is available.
     config.tunnels.insert(0, Kind::Wireguard);
     config.offer = Some(offer);

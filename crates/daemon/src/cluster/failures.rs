@@ -98,11 +98,11 @@ fn condition(cause: Cause, peer: &str, error: &str) -> Condition {
             Kind::PassphraseOneSided,
             format!("{peer} has a passphrase, but this host has none"),
         ),
-        Cause::FullHere => (
+        Cause::LocalConnLimit => (
             Kind::ConnLimit,
             format!("{peer} has no connection, because this host has reached its connection limit"),
         ),
-        Cause::FullThere => (
+        Cause::RemoteConnLimit => (
             Kind::ConnLimit,
             format!("{peer} has reached its connection limit"),
         ),

@@ -54,7 +54,7 @@ pub(crate) fn restore(
                 hostname: Hostname::parse(&hostname).ok()?,
                 container,
                 address,
-                is_given: true,
+                is_manual: true,
             })
         });
         let lives = |name: &Add| {
@@ -82,7 +82,7 @@ mod tests {
             hostname: Hostname::parse(hostname).expect("a name"),
             container: container.to_owned(),
             address: [10, 32, 0, last].into(),
-            is_given: true,
+            is_manual: true,
         }
     }
 

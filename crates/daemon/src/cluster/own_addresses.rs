@@ -22,7 +22,7 @@ pub(crate) fn follow(config: &Config, handle: Handle, tasks: &Tasks) -> Task {
         let mut known = Vec::new();
         loop {
             let bridges = bridges.clone();
-            match task::aside(move || read(&bridges, listen)).await {
+            match task::run_blocking(move || read(&bridges, listen)).await {
                 Ok(found) if found == known => {}
                 Ok(found) => {
                     known.clone_from(&found);

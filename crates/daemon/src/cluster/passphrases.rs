@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use mesh::{Credentials, Password, Secondary};
+use mesh::{Credentials, Password, SecondaryPassphrase};
 use plane::Plane;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
@@ -87,16 +87,17 @@ impl Follower {
             tokio::time::sleep(READ_PERIOD).await;
             let read = Arc::clone(&self.read);
             // Files that change between the two readings may have been read half old and half new.
-            let failure = match task::aside(move || Ok::<_, String>([read()?, read()?])).await {
-                Ok([first, found])
-                    if ids(&first) == ids(&found) && ids(&found) != ids(&self.current) =>
-                {
-                    self.apply(found).await?;
-                    None
-                }
-                Ok(_) => None,
-                Err(why) => Some(format!("the passphrases stay as they were: {why}")),
-            };
+            let failure =
+                match task::run_blocking(move || Ok::<_, String>([read()?, read()?])).await {
+                    Ok([first, found])
+                        if ids(&first) == ids(&found) && ids(&found) != ids(&self.current) =>
+                    {
+                        self.apply(found).await?;
+                        None
+                    }
+                    Ok(_) => None,
+                    Err(why) => Some(format!("the passphrases stay as they were: {why}")),
+                };
             let mut all = remarks(Some(&self.current.0), self.current.1.as_ref());
             all.extend(failure);
             self.remarks.send_replace(all);
@@ -105,11 +106,11 @@ impl Follower {
 
     async fn apply(&mut self, found: (Password, Option<Password>)) -> Result<(), Stopped> {
         let (store, (primary, secondary)) = (Arc::clone(&self.store), found.clone());
-        let command = task::aside(move || {
+        let command = task::run_blocking(move || {
             let is_swapped = note(&store, Some(&primary), secondary.as_ref());
             node::SetPassphrases {
                 primary: Credentials::stretch(primary),
-                secondary: secondary.map(|it| Secondary {
+                secondary: secondary.map(|it| SecondaryPassphrase {
                     credentials: Credentials::stretch(it),
                     is_swapped,
                 }),
@@ -124,7 +125,7 @@ impl Follower {
             ended_connections = ended.len(),
             "the passphrases have changed"
         );
-        task::aside(move || plane.drop_keys(&ended)).await;
+        task::run_blocking(move || plane.drop_keys(&ended)).await;
         self.current = found;
         Ok(())
     }

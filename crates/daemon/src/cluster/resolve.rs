@@ -137,7 +137,7 @@ async fn resolve(text: &str, turns: &'static Semaphore) -> Result<DirectPeer, Pe
     }
     let name = host.clone();
     let turn = turns.acquire().await;
-    let found = task::aside(move || {
+    let found = task::run_blocking(move || {
         let found = look_up(&name);
         drop(turn);
         found

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
 
 use linux::datagrams::ServerSocket;
-use names::Change;
+use names::ZoneChange;
 use names::upstream::ExchangeId;
 use rustix::event::{EventfdFlags, eventfd};
 use tokio::sync::oneshot;
@@ -39,7 +39,7 @@ pub(super) enum News {
 /// senders.
 #[derive(Debug, Default)]
 struct Waiting {
-    changes: VecDeque<Change>,
+    changes: VecDeque<ZoneChange>,
     news: Vec<News>,
 }
 
@@ -62,7 +62,7 @@ impl Feed {
     }
 
     /// Queues name changes. The server thread applies them ahead of its next batch of queries, a limited number at a time.
-    pub(super) fn tell(&self, changes: Vec<Change>) {
+    pub(super) fn tell(&self, changes: Vec<ZoneChange>) {
         self.put(|waiting| waiting.changes.extend(changes));
     }
 
@@ -80,7 +80,7 @@ impl Feed {
     }
 
     /// Takes all pending messages. `changes` and `news` must be empty. Senders hold the lock only to move memory.
-    pub(super) fn take(&self, changes: &mut VecDeque<Change>, news: &mut Vec<News>) {
+    pub(super) fn take(&self, changes: &mut VecDeque<ZoneChange>, news: &mut Vec<News>) {
         if !self.has_news.load(Ordering::Acquire) {
             return;
         }
@@ -105,7 +105,7 @@ impl AsFd for Feed {
 
 #[cfg(test)]
 mod tests {
-    use names::{Change, Hostname, Live};
+    use names::{AddressRecord, Hostname, ZoneChange};
     use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
     use super::*;
@@ -121,7 +121,7 @@ mod tests {
         let change = || {
             let hostname = Hostname::parse("a.weave.local").expect("a name");
             let address = [10, 32, 0, 1].into();
-            vec![Change::Appeared(Live { hostname, address })]
+            vec![ZoneChange::Added(AddressRecord { hostname, address })]
         };
         let (mut changes, mut news) = (VecDeque::new(), Vec::new());
         feed.tell(change());

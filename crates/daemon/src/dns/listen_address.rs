@@ -95,13 +95,13 @@ impl AddressWatcher {
                 let news = watch.wait(LOOK_EVERY).unwrap_or_else(|error| {
                     tracing::warn!(%error, "cannot monitor address changes");
                     std::thread::sleep(LOOK_EVERY);
-                    netlink::News {
-                        here: true,
-                        ..netlink::News::default()
+                    netlink::Notifications {
+                        in_own_netns: true,
+                        ..netlink::Notifications::default()
                     }
                 });
                 // Changes inside containers are irrelevant here.
-                if news.here || self.trouble.is_some() {
+                if news.in_own_netns || self.trouble.is_some() {
                     self.look_for_place();
                 }
                 self.close_left();

@@ -12,12 +12,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use linux::control::Correspondent;
-use linux::datagrams::{Inbox, Outbox, ServerSocket};
-use names::answer::{Answer, Answerer};
-use names::upstream::{Asker, Condition, Output, PortId, Upstream};
+use linux::cmsg::UdpPeer;
+use linux::datagrams::{RecvBatch, SendBatch, ServerSocket};
+use names::answer::{Action, Responder};
+use names::upstream::{Condition, DnsClient, Output, PortId, Upstream};
 use names::zone::Zone;
-use names::{Change, Hostname, Transport};
+use names::{Hostname, Transport, ZoneChange};
 use rustix::event::{Timespec, epoll};
 use rustix::net::{AddressFamily, SocketFlags, SocketType, connect, socket_with};
 use tokio::sync::{mpsc, oneshot};
@@ -53,7 +53,7 @@ pub(super) struct Config {
 #[derive(Clone, Debug, PartialEq)]
 enum ReplyTo {
     /// A UDP client, and the listening socket to reply from.
-    Datagram { place: u64, to: Correspondent },
+    Datagram { place: u64, to: UdpPeer },
     /// The TCP client that waits under this ID.
     Stream(u64),
 }
@@ -62,7 +62,7 @@ enum ReplyTo {
 struct Place {
     number: u64,
     socket: ServerSocket,
-    outbox: Outbox,
+    outbox: SendBatch,
 }
 
 /// The source of an epoll event.
@@ -92,10 +92,10 @@ impl Source {
 
 struct Server {
     zone: Zone,
-    answerer: Answerer,
+    answerer: Responder,
     upstream: Upstream<ReplyTo>,
     feed: Arc<Feed>,
-    changes: VecDeque<Change>,
+    changes: VecDeque<ZoneChange>,
     news: Vec<News>,
     exchanges: mpsc::Sender<Exchange>,
     shown: Shared,
@@ -107,13 +107,13 @@ struct Server {
     /// The TCP clients that wait for an upstream response.
     streams: HashMap<u64, oneshot::Sender<Vec<u8>>>,
     streams_seen: u64,
-    inbox: Inbox,
+    inbox: RecvBatch,
     /// The queries of the current batch to forward: the index of each, and its client's response size limit.
     forwarded: Vec<(usize, usize)>,
     /// The receive buffers for upstream responses.
-    heard: Inbox,
+    heard: RecvBatch,
     /// The upstream queries to send as one batch, from the port `asked_from`.
-    questions: Outbox,
+    questions: SendBatch,
     asked_from: Option<PortId>,
 }
 
@@ -138,7 +138,7 @@ pub(super) fn start(
         } = config;
         let server = Server {
             zone: Zone::new(domain),
-            answerer: Answerer::new(ttl_secs, answers),
+            answerer: Responder::new(ttl_secs, answers),
             upstream: Upstream::new(patience, questions),
             feed,
             changes: VecDeque::new(),
@@ -152,10 +152,10 @@ pub(super) fn start(
             ports: HashMap::new(),
             streams: HashMap::new(),
             streams_seen: 0,
-            inbox: Inbox::new(BATCH, QUESTION_BYTES_MAX),
+            inbox: RecvBatch::new(BATCH, QUESTION_BYTES_MAX),
             forwarded: Vec::new(),
-            heard: Inbox::new(ANSWERS, usize::from(u16::MAX)),
-            questions: Outbox::default(),
+            heard: RecvBatch::new(ANSWERS, usize::from(u16::MAX)),
+            questions: SendBatch::default(),
             asked_from: None,
         };
         server.run();
@@ -252,7 +252,7 @@ impl Server {
         self.places.push(Place {
             number,
             socket,
-            outbox: Outbox::default(),
+            outbox: SendBatch::default(),
         });
     }
 
@@ -281,9 +281,9 @@ impl Server {
                 continue;
             };
             match answerer.answer(zone, message, Transport::Datagram) {
-                Answer::Reply(reply) => place.outbox.push(from, reply),
-                Answer::Forward { limit } => forwarded.push((at, limit)),
-                Answer::Ignore => {}
+                Action::Reply(reply) => place.outbox.push(from, reply),
+                Action::Forward { limit } => forwarded.push((at, limit)),
+                Action::Ignore => {}
             }
         }
         place.send();
@@ -295,13 +295,13 @@ impl Server {
             let Some((to, message)) = inbox.get(at) else {
                 continue;
             };
-            let asker = Asker {
+            let asker = DnsClient {
                 address: to.address.ip(),
                 transport: Transport::Datagram,
                 limit,
                 reply_to: ReplyTo::Datagram { place: number, to },
             };
-            upstream.handle_question(asker, message, now);
+            upstream.handle_query(asker, message, now);
         }
     }
 
@@ -313,22 +313,22 @@ impl Server {
         now: Instant,
     ) {
         match self.answerer.answer(&self.zone, message, Transport::Stream) {
-            Answer::Reply(answer) => {
+            Action::Reply(answer) => {
                 // The client may have disconnected.
                 let _ = reply.send(answer.to_vec());
             }
-            Answer::Forward { limit } => {
+            Action::Forward { limit } => {
                 self.streams_seen += 1;
                 self.streams.insert(self.streams_seen, reply);
-                let asker = Asker {
+                let asker = DnsClient {
                     address: from,
                     transport: Transport::Stream,
                     limit,
                     reply_to: ReplyTo::Stream(self.streams_seen),
                 };
-                self.upstream.handle_question(asker, message, now);
+                self.upstream.handle_query(asker, message, now);
             }
-            Answer::Ignore => {}
+            Action::Ignore => {}
         }
     }
 
@@ -342,7 +342,7 @@ impl Server {
         // Responses that arrived before the error are returned after it.
         let count = first.or_else(|_| self.heard.receive(socket)).unwrap_or(0);
         for (_, answer) in (0..count).filter_map(|at| self.heard.get(at)) {
-            self.upstream.handle_answer(port, answer, now);
+            self.upstream.handle_response(port, answer, now);
         }
         if is_gone {
             self.upstream.handle_port_failure(port, now);
@@ -390,7 +390,7 @@ impl Server {
                 self.send_questions(now);
                 self.ports.remove(&port);
             }
-            Output::Exchange {
+            Output::TcpExchange {
                 exchange: id,
                 server,
                 message,
@@ -405,7 +405,7 @@ impl Server {
                 }
             }
             Output::Reply { to, message } => self.reply(to, message),
-            Output::Notice { server, condition } => {
+            Output::ConditionChanged { server, condition } => {
                 notice(server, condition);
                 self.show_upstream();
             }
@@ -479,9 +479,9 @@ impl Place {
 
 fn notice(server: SocketAddr, condition: Condition) {
     match condition {
-        Condition::Answers => tracing::info!(%server, "upstream resolver is responding again"),
-        Condition::Silent => tracing::info!(%server, "upstream resolver is not responding"),
-        Condition::LeadsBack => tracing::warn!(
+        Condition::Responsive => tracing::info!(%server, "upstream resolver is responding again"),
+        Condition::Unresponsive => tracing::info!(%server, "upstream resolver is not responding"),
+        Condition::ForwardingLoop => tracing::warn!(
             %server,
             "upstream resolver forwards queries back to Weft and is not used"
         ),

@@ -302,7 +302,7 @@ impl Allocator {
             match self.ask(free).await {
                 // It may never have been allocated.
                 Ok(()) | Err(AddressError::NotEnabled) => {}
-                Err(AddressError::Refused(refusal)) if !refusal.is_passing() => {}
+                Err(AddressError::Refused(refusal)) if !refusal.is_retryable() => {}
                 Err(error) => tracing::warn!(ident, %cidr, %error, "cannot release address"),
             }
         }

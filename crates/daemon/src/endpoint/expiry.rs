@@ -54,7 +54,7 @@ impl Steps {
 
     async fn is_gone(&self, id: &EndpointId) -> Result<bool, AddressError> {
         let (veths, own) = (self.veths.clone(), id.clone());
-        if task::aside(move || veths.has_interface(&own)).await? {
+        if task::run_blocking(move || veths.has_interface(&own)).await? {
             return Ok(false);
         }
         let holding = self.allocator.holding(id).await?;
@@ -65,7 +65,7 @@ impl Steps {
         let Some(watched) = record.and_then(|record| record.namespace?.watched()) else {
             return Ok(false);
         };
-        let has_ended = task::aside(move || watched.has_ended()).await;
+        let has_ended = task::run_blocking(move || watched.has_ended()).await;
         Ok(has_ended.map_err(crate::host::HostError::from)?)
     }
 }

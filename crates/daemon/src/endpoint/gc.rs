@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use host::{EndpointId, Liveness, LivenessEvent, TableEvent};
 use ipam::ContainerEvent;
-use linux::attachments::remove_vacated;
+use linux::attachments::remove_orphaned;
 use node::{Container, Running};
 use tokio::sync::{mpsc, watch};
 
@@ -43,7 +43,7 @@ impl GarbageCollector {
         tasks: &Tasks,
     ) -> Task {
         let mut liveness = Liveness::default();
-        liveness.handle_look(self.plugged.borrow_and_update().clone());
+        liveness.handle_scan(self.plugged.borrow_and_update().clone());
         // That pass missed the interfaces that were tagged only now.
         present.iter().for_each(|id| liveness.handle_attached(id));
         if let Err(error) = self.prune(&liveness, runtimes).await {
@@ -71,7 +71,7 @@ impl GarbageCollector {
         });
         let released = released.flat_map(|holding| holding.cidrs);
         let released = Vec::from_iter(released.map(|cidr| cidr.address()));
-        task::aside(move || forget_connections(&released)).await;
+        task::run_blocking(move || forget_connections(&released)).await;
         let living = living.iter().map(EndpointId::to_string).collect();
         Ok(self.steps.names.driver.ask(Running(living)).await?)
     }
@@ -89,7 +89,7 @@ impl GarbageCollector {
         loop {
             if check.is_none() && !exited.is_empty() {
                 let owners = std::mem::take(&mut exited);
-                check = Some(Box::pin(task::aside(|| remove_vacated(owners))));
+                check = Some(Box::pin(task::run_blocking(|| remove_orphaned(owners))));
             }
             tokio::select! {
                 Some(vacated) = async { Some(check.as_mut()?.await) } => {
@@ -107,7 +107,7 @@ impl GarbageCollector {
                     let mut plugged = self.plugged.borrow_and_update().clone();
                     // A worker holds its namespace open, whatever became of the interface.
                     plugged.extend(self.workers.with_sandbox());
-                    liveness.handle_look(plugged);
+                    liveness.handle_scan(plugged);
                 }
                 report = self.reports.recv() => match report {
                     Some(Report::Attached(id)) => liveness.handle_attached(&id),

@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use futures_util::{StreamExt as _, stream};
 use host::{CNI, EndpointId, IfaliasTag, ManagedId, Placement, Pod};
 use linux::attachments::Attachment;
-use linux::namespace_watch::Watched;
+use linux::namespace_watch::WatchedNetns;
 use linux::netlink::Route;
 use wire::{Cidr, Ipv4Cidr};
 
@@ -59,8 +59,8 @@ impl Endpoints {
         mut request: Request,
     ) -> Result<EndpointResult, AddressError> {
         if let Some(sandbox) = sandbox {
-            let watch = move || Ok::<_, HostError>(Watched::new(sandbox::open(&sandbox)?)?);
-            match task::aside(watch).await {
+            let watch = move || Ok::<_, HostError>(WatchedNetns::new(sandbox::open(&sandbox)?)?);
+            match task::run_blocking(watch).await {
                 Ok(watched) => {
                     let record = request.record.get_or_insert_default();
                     record.namespace = Some(NamespaceRecord::new(watched));
@@ -136,7 +136,7 @@ impl Endpoints {
         let (ident, name) = (EndpointId::from(id.clone()), id.interface());
         let holding = self.steps.allocator.holding(&ident).await?;
         let (veths, own) = (self.steps.veths.clone(), ident.clone());
-        let (port, attachment, routes) = task::aside(move || {
+        let (port, attachment, routes) = task::run_blocking(move || {
             let Some(port) = veth::port_of(&own)? else {
                 return Ok::<_, HostError>((None, None, Vec::new()));
             };
@@ -203,7 +203,7 @@ impl Endpoints {
         keep: &BTreeSet<ManagedId>,
     ) -> Result<Collected, AddressError> {
         let holdings = self.steps.allocator.holdings().await?.unwrap_or_default();
-        let tags = task::aside(veth::tags).await?;
+        let tags = task::run_blocking(veth::tags).await?;
         let ids = holdings.into_iter().map(|holding| holding.id);
         let ids = ids.chain(tags.iter().map(IfaliasTag::id));
         let mut ids = Vec::from_iter(ids.filter_map(|id| id.managed().cloned()));
@@ -232,7 +232,7 @@ impl Endpoints {
             let ident = EndpointId::from(id.clone());
             self.workers.run(&ident, Operation::Expire).await?;
             let (veths, own) = (self.steps.veths.clone(), ident.clone());
-            if task::aside(move || veths.has_interface(&own)).await? {
+            if task::run_blocking(move || veths.has_interface(&own)).await? {
                 return Ok(false);
             }
             let Some(holding) = self.steps.allocator.holding(&ident).await? else {
@@ -264,5 +264,5 @@ fn problems_of(endpoint: &Endpoint, name: &str, allocated: &[Ipv4Cidr]) -> Vec<S
 async fn has_weave_port(container: &str) -> bool {
     let name = linux::weave::port_of_container(container);
     let find = move || linux::netlink::Netlink::open()?.link(&name);
-    !matches!(task::aside(find).await, Ok(None))
+    !matches!(task::run_blocking(find).await, Ok(None))
 }

@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use host::{EndpointId, TableEvent};
-use names::{Add, Hostname, Refusal, Remove, Retain, Suspend};
+use names::{Add, AddError, Hostname, Remove, Retain, Suspend};
 use node::Register;
 use tokio::task::JoinSet;
 
@@ -211,7 +211,7 @@ impl Names {
                 hostname: hostname.clone(),
                 container: id.to_owned(),
                 address,
-                is_given,
+                is_manual: is_given,
             };
             let added = match origin {
                 Origin::Pair => self.driver.ask(add).await,
@@ -220,7 +220,7 @@ impl Names {
             match added {
                 Ok(Ok(())) => {}
                 // Nobody asked for a host name in another domain to be registered.
-                Ok(Err(Refusal::OutsideDomain { .. })) if !is_given => break,
+                Ok(Err(AddError::OutsideDomain { .. })) if !is_given => break,
                 Ok(Err(refusal)) => {
                     return Some(format!("{refusal}, so the name was not registered"));
                 }
@@ -287,6 +287,8 @@ impl Names {
 
 /// Returns the host name that a process sees, if it is fully qualified.
 pub(crate) async fn hostname_of(pid: u32) -> Option<String> {
-    let name = task::aside(move || linux::uts::name_of(pid)).await.ok()?;
+    let name = task::run_blocking(move || linux::uts::name_of(pid))
+        .await
+        .ok()?;
     name.trim_end_matches('.').contains('.').then_some(name)
 }

@@ -8,7 +8,7 @@ use std::net::Ipv4Addr;
 
 use host::{EndpointId, IfaliasTag, PairUser, Placement, TableEvent};
 use linux::attach::AttachError;
-use linux::endpoint::Endpoint as VethPair;
+use linux::libnetwork_veth::LibnetworkVeth;
 use wire::ethernet::MacAddr;
 use wire::{Cidr, Ipv4Cidr};
 
@@ -96,7 +96,7 @@ impl Endpoints {
         suspects: &mut BTreeSet<String>,
     ) -> Result<(), PairError> {
         let before = std::mem::take(suspects);
-        let mut unused = task::aside(VethPair::unused).await?;
+        let mut unused = task::run_blocking(LibnetworkVeth::unused).await?;
         unused.retain(|(_, tag)| tag.pair_user().is_some());
         for (pair, tag) in unused {
             if before.contains(&pair) {
@@ -124,7 +124,7 @@ impl Steps {
         cidr: Option<Ipv4Cidr>,
         mac: Option<MacAddr>,
     ) -> Result<Interface, HostError> {
-        let (veth, bridge) = (VethPair::new(pair)?, self.veths.bridge.clone());
+        let (veth, bridge) = (LibnetworkVeth::new(pair)?, self.veths.bridge.clone());
         let (name, tag) = (veth.guest().to_owned(), IfaliasTag::new(id, ""));
         let create = move || veth.create(&bridge, mac, &tag);
         let (port, mac) = self.in_turn(create).await?;
@@ -188,7 +188,7 @@ impl Steps {
         id: &EndpointId,
         pair: &str,
     ) -> Result<(), AddressError> {
-        let veth = VethPair::new(pair).map_err(HostError::from)?;
+        let veth = LibnetworkVeth::new(pair).map_err(HostError::from)?;
         let delete = move || {
             let tag = veth.label()?;
             veth.remove().map(|()| tag)
@@ -235,14 +235,16 @@ impl Steps {
 
 /// Returns the endpoint of a pair, if the pair exists and has a tag.
 async fn owner_of(pair: &str) -> Result<Option<EndpointId>, AttachError> {
-    let veth = VethPair::new(pair)?;
-    Ok(task::aside(move || veth.label()).await?.map(|tag| tag.id()))
+    let veth = LibnetworkVeth::new(pair)?;
+    Ok(task::run_blocking(move || veth.label())
+        .await?
+        .map(|tag| tag.id()))
 }
 
 /// Writes the container's id into the tag of a pair. Returns `None` if the pair does not exist.
 async fn tag_pair(pair: &str, container: &str) -> Option<()> {
-    let (veth, container) = (VethPair::new(pair).ok()?, container.to_owned());
-    task::aside(move || {
+    let (veth, container) = (LibnetworkVeth::new(pair).ok()?, container.to_owned());
+    task::run_blocking(move || {
         let before = veth.label().ok()??;
         let tag = IfaliasTag::new(&before.id(), &container);
         if tag != before

@@ -14,7 +14,7 @@ impl Endpoints {
     /// Lists the interfaces of pods by their endpoints. Those that Weave Net created have no record of their pod.
     pub(crate) async fn pod_interfaces(&self) -> Result<BTreeMap<String, Interface>, AddressError> {
         let table = self.steps.table.clone();
-        task::aside(move || table.sync(Reading::Exact)).await?;
+        task::run_blocking(move || table.sync(Reading::Exact)).await?;
         let recorded = BTreeSet::from_iter(self.steps.records.ids().await);
         // A start also takes over the addresses that a pod gave itself, but only those that the allocator grants count.
         let holdings = self.steps.allocator.holdings().await?.unwrap_or_default();

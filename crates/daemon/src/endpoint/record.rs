@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use api::v1::endpoint::{Pod, Route};
 use host::{EndpointId, NamespaceId, TableEvent};
-use linux::namespace_watch::Watched;
+use linux::namespace_watch::WatchedNetns;
 use serde::{Deserialize, Serialize};
 
 use super::table::Table;
@@ -46,7 +46,7 @@ pub(crate) enum Gateway {
     Address(Ipv4Addr),
 }
 
-/// The stored form of a [`Watched`] namespace.
+/// The stored form of a [`WatchedNetns`] namespace.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct NamespaceRecord {
     id: String,
@@ -55,15 +55,15 @@ pub(crate) struct NamespaceRecord {
 }
 
 impl NamespaceRecord {
-    pub(super) fn new(Watched { id, number, path }: Watched) -> Self {
+    pub(super) fn new(WatchedNetns { id, number, path }: WatchedNetns) -> Self {
         let id = id.to_string();
         Self { id, number, path }
     }
 
-    pub(super) fn watched(self) -> Option<Watched> {
+    pub(super) fn watched(self) -> Option<WatchedNetns> {
         let Self { id, number, path } = self;
         let id = NamespaceId::parse(&id)?;
-        Some(Watched { id, number, path })
+        Some(WatchedNetns { id, number, path })
     }
 }
 
@@ -95,13 +95,13 @@ impl Records {
     /// Returns an endpoint's record. An unreadable one counts as absent.
     pub(super) async fn get(&self, id: &EndpointId) -> Option<Record> {
         let (store, name) = (Arc::clone(&self.store), format!("{ROWS}{id}"));
-        task::aside(move || store.get(&name).ok()?).await
+        task::run_blocking(move || store.get(&name).ok()?).await
     }
 
     /// Lists the ids of the endpoints that have a record.
     pub(super) async fn ids(&self) -> Vec<EndpointId> {
         let store = Arc::clone(&self.store);
-        let rows = task::aside(move || store.rows(ROWS).unwrap_or_default()).await;
+        let rows = task::run_blocking(move || store.rows(ROWS).unwrap_or_default()).await;
         let id = |(name, _): (String, _)| EndpointId::parse(&name[ROWS.len()..]);
         rows.into_iter().map(id).collect()
     }
@@ -109,7 +109,7 @@ impl Records {
     /// Has the allocator's next commit write a record, or remove it, so that a crash cannot separate it from the addresses.
     pub(super) async fn stage(&self, id: &EndpointId, record: Option<&Record>) {
         let (store, batch) = (Arc::clone(&self.store), self.batch(id, record));
-        task::aside(move || store.stage(&batch)).await;
+        task::run_blocking(move || store.stage(&batch)).await;
         self.publish(id, record);
     }
 
@@ -117,7 +117,7 @@ impl Records {
     pub(super) async fn save(&self, id: &EndpointId, record: Option<&Record>) {
         let (store, batch) = (Arc::clone(&self.store), self.batch(id, record));
         // The store logs a failure, and retries.
-        let _ = task::aside(move || store.commit_eventually(&batch)).await;
+        let _ = task::run_blocking(move || store.commit_eventually(&batch)).await;
         self.publish(id, record);
     }
 

@@ -29,8 +29,9 @@ pub(super) struct Found {
 
 /// Reads the default interface of a process from the kernel.
 pub(super) async fn interface_of(pid: u32) -> Result<Option<Found>, AttachError> {
-    let state =
-        task::aside(move || Sandbox::enter(Netns::of_process(pid)?)?.state(DEFAULT_INTERFACE));
+    let state = task::run_blocking(move || {
+        Sandbox::enter(Netns::of_process(pid)?)?.state(DEFAULT_INTERFACE)
+    });
     Ok(state.await?.and_then(|state| {
         let addresses = state
             .addresses

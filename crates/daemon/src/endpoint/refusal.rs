@@ -2,7 +2,7 @@
 
 use ipam::Refusal;
 use ipam::refusal::NoRing;
-use mesh::DEATH_KNOWN_MAX;
+use mesh::FAILURE_DETECTION_MAX;
 use report::health::{Condition, Kind};
 
 /// Returns why a request for addresses is not served, and what the operator can do.
@@ -15,7 +15,7 @@ pub(super) fn explain(refusal: &Refusal) -> String {
         Refusal::AmbiguousPeer { .. } => with_remedy(Kind::PeerAmbiguous),
         Refusal::PeerInReach(_) => {
             let remedy =
-                Kind::PeerReachable.remedy_with(&[("seconds", &DEATH_KNOWN_MAX.as_secs())]);
+                Kind::PeerReachable.remedy_with(&[("seconds", &FAILURE_DETECTION_MAX.as_secs())]);
             format!("{refusal}; {remedy}")
         }
         Refusal::OtherRange { .. } => with_remedy(Kind::OtherRange),
@@ -42,15 +42,15 @@ pub(super) fn explain(refusal: &Refusal) -> String {
 
 #[cfg(test)]
 mod tests {
-    use wire::{Namesake, PeerName, Trace};
+    use wire::{DuplicateEvidence, DuplicatePeer, PeerName};
 
     use super::*;
 
     #[test]
     fn conditions_come_with_what_to_do_about_them() {
-        let taken = || Namesake {
+        let taken = || DuplicatePeer {
             name: PeerName::from_u64(1),
-            trace: Trace::Heard { uid: 2 },
+            evidence: DuplicateEvidence::Heard { uid: 2 },
         };
         let advised = "another machine has our peer name 00:00:00:00:00:01: process 0000000000000002; \
              if this host is the copy, run 'weft reset' and launch it without --name to give it a name of its own; otherwise do that on the other host, and then restart Weft here";

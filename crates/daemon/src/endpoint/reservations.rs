@@ -185,7 +185,7 @@ impl Endpoints {
                 .flat_map(|endpoint| endpoint.addresses);
             return Ok(in_use.all(|cidr| cidr.address() != address));
         }
-        let tags = task::aside(veth::tags).await?;
+        let tags = task::run_blocking(veth::tags).await?;
         Ok(holder.id.is_libnetwork() && tags.iter().all(|tag| tag.id() != holder.id))
     }
 }

@@ -84,7 +84,7 @@ impl Restorer {
             .map_err(HostError::from)?
             .unwrap_or_default();
         let veths = self.veths.clone();
-        let found = task::aside(move || veths.attachments().map(without_unfinished)).await?;
+        let found = task::run_blocking(move || veths.attachments().map(without_unfinished)).await?;
         let found = self.label(found, &old).await;
         if !old.is_empty() {
             store.put_eventually(OLD_TAGS, &BTreeMap::<String, OldTag>::new());
@@ -106,7 +106,7 @@ impl Restorer {
         }
         let exposed = self.host.call(|host| Ok(host.exposed())).await?;
         let veths = self.veths.clone();
-        let (mut in_use, left_out) = task::aside(move || {
+        let (mut in_use, left_out) = task::run_blocking(move || {
             let (mut in_use, mut left_out) = (Vec::new(), 0);
             for (attachment, label) in found {
                 let (believed, rest) = believed(&attachment, &label, &held);
@@ -259,7 +259,7 @@ impl Restorer {
             };
             tokio::time::sleep_until(tokio::time::Instant::from_std(look_at)).await;
             match self.in_use().await {
-                Ok(in_use) => claims.handle_look(&in_use),
+                Ok(in_use) => claims.handle_scan(&in_use),
                 Err(error) => {
                     tracing::warn!(%error, "cannot inspect containers");
                     tokio::time::sleep(PAUSE).await;

@@ -416,12 +416,12 @@ impl Endpoints {
             pid: sandbox.pid,
             addresses: veths.addresses(&sandbox),
         };
-        Ok(task::aside(resolve).await)
+        Ok(task::run_blocking(resolve).await)
     }
 
     /// Returns the host's id for a namespace, for comparison with [`Endpoint::netns_id`]. One without an interface may have none.
     pub(crate) async fn netns_id(sandbox: Sandbox) -> Result<Option<i32>, HostError> {
-        task::aside(move || {
+        task::run_blocking(move || {
             let netns = sandbox::open(&sandbox)?;
             Ok(Netlink::open()?.netns_id(netns.as_fd())?)
         })
@@ -448,7 +448,7 @@ impl Endpoints {
 
     async fn enter(&self, target: &Target) -> Result<Arc<OpenSandbox>, TargetError> {
         let (target, veths) = (target.clone(), self.steps.veths.clone());
-        task::aside(move || OpenSandbox::enter(target, &veths).map(Arc::new)).await
+        task::run_blocking(move || OpenSandbox::enter(target, &veths).map(Arc::new)).await
     }
 
     /// Has an endpoint's worker carry out an operation.

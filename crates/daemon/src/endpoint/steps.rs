@@ -172,7 +172,7 @@ impl Steps {
     ) -> T {
         let turn = Arc::clone(&self.turns).acquire_owned().await;
         let turn = turn.expect("it is never closed");
-        task::aside(move || {
+        task::run_blocking(move || {
             let _turn = turn;
             work()
         })

@@ -110,7 +110,7 @@ impl Table {
     /// Syncs the table, unless that fails. The next sync makes up for a failure.
     pub(super) async fn catch_up(&self) {
         let table = self.clone();
-        if let Err(error) = task::aside(move || table.sync(Reading::Cheap)).await {
+        if let Err(error) = task::run_blocking(move || table.sync(Reading::Cheap)).await {
             tracing::debug!(%error, "cannot read the containers' interfaces");
         }
     }
@@ -126,7 +126,7 @@ impl Table {
     /// endpoint, or all. The result is as current as the kernel, and no namespace is entered for it.
     pub(super) async fn list(&self, only: Option<EndpointId>) -> Result<Vec<Endpoint>, HostError> {
         let table = self.clone();
-        task::aside(move || {
+        task::run_blocking(move || {
             let mut monitor = table.synced(Reading::Exact)?;
             if !monitor.has_bridge() {
                 return Err(BridgeError::NoBridge(table.0.bridge.clone()).into());

@@ -44,7 +44,7 @@ impl Unnamed {
         }
         if has_changed {
             let this = self.clone();
-            task::aside(move || this.store.put_eventually(RECORD, &*this.entries())).await;
+            task::run_blocking(move || this.store.put_eventually(RECORD, &*this.entries())).await;
         }
     }
 

@@ -66,12 +66,14 @@ impl Veths {
     /// Creates a placeholder interface in a sandbox that waits for its address.
     pub(super) fn announce(&self, sandbox: &OpenSandbox) -> Result<(), HostError> {
         let config = self.config(sandbox);
-        Ok(sandbox.lock().announce(&self.containers, &config)?)
+        Ok(sandbox
+            .lock()
+            .create_placeholder(&self.containers, &config)?)
     }
 
     /// Removes the placeholder interface of a sandbox that did not get an address and has none.
     pub(super) fn withdraw(sandbox: &OpenSandbox) -> Result<(), HostError> {
-        Ok(sandbox.lock().withdraw(&sandbox.interface)?)
+        Ok(sandbox.lock().remove_placeholder(&sandbox.interface)?)
     }
 
     /// Returns the configuration of the sandbox's interface, without addresses.

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::pin::Pin;
 use std::time::Duration;
 
-use linux::kernel::Surroundings;
+use linux::kernel::FirewallInputs;
 use tokio::sync::watch;
 
 use super::HostHandle;
@@ -63,9 +63,9 @@ pub(crate) fn follow(
                     .append(&mut runtime.bridges([present.clone(), examined.clone()]).await);
             }
             previous = Some(present);
-            let surroundings = Surroundings {
+            let surroundings = FirewallInputs {
                 peers: counts.addresses.clone(),
-                sure: counts.sure.clone(),
+                confirmed_peers: counts.sure.clone(),
                 engine_bridges,
                 examined_bridges: (!runtimes.is_empty()).then_some(examined),
             };

@@ -4,7 +4,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use linux::netlink::{News, Watch};
+use linux::netlink::{Notifications, Watch};
 use linux::sandbox_reconcile::Containers;
 use plane::Plane;
 
@@ -76,15 +76,17 @@ fn look(host: &HostHandle, plane: &Arc<Plane>) -> Result<Instant, HostError> {
 }
 
 /// Waits for interface and firewall notifications.
-fn wait(links: &Watch, firewall: Option<&Watch>, at_most: Duration) -> [News; 2] {
+fn wait(links: &Watch, firewall: Option<&Watch>, at_most: Duration) -> [Notifications; 2] {
     let told = match firewall {
         Some(firewall) => Watch::wait_for_any([links, firewall], at_most),
-        None => links.wait(at_most).map(|news| [news, News::default()]),
+        None => links
+            .wait(at_most)
+            .map(|news| [news, Notifications::default()]),
     };
     told.unwrap_or_else(|error| {
         tracing::warn!(%error, "cannot monitor the host's network configuration");
         std::thread::sleep(at_most);
-        [News::default(), News::default()]
+        [Notifications::default(), Notifications::default()]
     })
 }
 
@@ -106,15 +108,15 @@ impl Heard {
 }
 
 /// Summarises notifications, and marks each attached container that changed for a check.
-fn hear([links, rules]: [News; 2], containers: &Containers) -> Heard {
+fn hear([links, rules]: [Notifications; 2], containers: &Containers) -> Heard {
     let mut is_inside = false;
-    for &netns_id in links.elsewhere.union(&rules.elsewhere) {
-        is_inside |= containers.hear(netns_id);
+    for &netns_id in links.other_netns_ids.union(&rules.other_netns_ids) {
+        is_inside |= containers.invalidate(netns_id);
     }
     Heard {
-        links: links.here || is_inside,
-        rules: rules.here,
-        is_incomplete: links.anywhere || rules.anywhere,
+        links: links.in_own_netns || is_inside,
+        rules: rules.in_own_netns,
+        is_incomplete: links.overflowed || rules.overflowed,
     }
 }
 
@@ -125,23 +127,23 @@ mod tests {
     #[test]
     fn what_happens_in_namespaces_of_others_is_no_reason_to_look() {
         let containers = Containers::default();
-        let elsewhere = News {
-            elsewhere: [4].into(),
-            ..News::default()
+        let elsewhere = Notifications {
+            other_netns_ids: [4].into(),
+            ..Notifications::default()
         };
         assert!(!hear([elsewhere.clone(), elsewhere], &containers).is_anything());
-        let here = News {
-            here: true,
-            ..News::default()
+        let here = Notifications {
+            in_own_netns: true,
+            ..Notifications::default()
         };
-        let heard = hear([here.clone(), News::default()], &containers);
+        let heard = hear([here.clone(), Notifications::default()], &containers);
         assert!(heard.links && !heard.rules);
-        let heard = hear([News::default(), here], &containers);
+        let heard = hear([Notifications::default(), here], &containers);
         assert!(heard.rules && !heard.links);
-        let lost = News {
-            anywhere: true,
-            ..News::default()
+        let lost = Notifications {
+            overflowed: true,
+            ..Notifications::default()
         };
-        assert!(hear([lost, News::default()], &containers).is_incomplete);
+        assert!(hear([lost, Notifications::default()], &containers).is_incomplete);
     }
 }

@@ -88,7 +88,7 @@ impl From<AddressError> for Refusal {
             AddressError::Refused(ipam::Refusal::NotSaved(_)) => {
                 Self::new(StatusCode::SERVICE_UNAVAILABLE, text)
             }
-            AddressError::Refused(refusal) if !refusal.is_passing() => {
+            AddressError::Refused(refusal) if !refusal.is_retryable() => {
                 Self::new(StatusCode::BAD_REQUEST, text)
             }
             AddressError::NotEnabled => {

@@ -101,7 +101,7 @@ impl Api {
 fn refusal(error: &AddressError, action: &str) -> Response {
     let response = match error {
         AddressError::Refused(ipam::Refusal::NotSaved(_)) => failure(503, error),
-        AddressError::Refused(refusal) if !refusal.is_passing() => {
+        AddressError::Refused(refusal) if !refusal.is_retryable() => {
             failure(400, &format!("{action}{error}"))
         }
         AddressError::OtherPrefix { .. } => failure(400, error),

@@ -94,7 +94,9 @@ pub(crate) async fn bind(address: &str, group: Option<&AdminGroup>) -> io::Resul
         return Ok(Listener::Tcp(TcpListener::from_std(socket.into())?));
     }
     match TcpListener::bind(candidates.as_slice()).await {
-        Err(error) if error.kind() == io::ErrorKind::AddrInUse && inherited::is_borrowed() => {
+        Err(error)
+            if error.kind() == io::ErrorKind::AddrInUse && inherited::is_handover_pending() =>
+        {
             Err(io::Error::other(
                 "the port is in use; if this daemon uses it, a restart is required to change the address",
             ))
@@ -163,7 +165,7 @@ pub(crate) fn serve(
                 let who = |stream: TcpStream| {
                     let connection = Connection::of(&stream);
                     let group = Arc::clone(&group);
-                    let caller = task::aside(move || match connection {
+                    let caller = task::run_blocking(move || match connection {
                         Ok(connection) => Caller::of(&connection, (*group).as_ref()),
                         // The connection is already closed.
                         Err(_) => Caller::Visitor,

@@ -153,11 +153,11 @@ async fn add(
         hostname: hostname.clone(),
         container: container.clone(),
         address,
-        is_given: true,
+        is_manual: true,
     };
     match app.driver.ask(add).await {
-        Ok(Ok(()) | Err(names::Refusal::OutsideDomain { .. })) => {}
-        Ok(Err(names::Refusal::NotSaved(reason))) => return failure(503, &reason),
+        Ok(Ok(()) | Err(names::AddError::OutsideDomain { .. })) => {}
+        Ok(Err(names::AddError::NotSaved(reason))) => return failure(503, &reason),
         Ok(Err(refusal)) => return failure(400, &refusal),
         Err(error) => return failure(503, &error),
     }
@@ -319,7 +319,7 @@ async fn add_names(State(app): Shared, body: Body<NameRequest>) -> Answer<Names>
             hostname: hostname.clone(),
             container: holder.ident.clone(),
             address,
-            is_given: request.hostname.is_some(),
+            is_manual: request.hostname.is_some(),
         };
         let is_own = holder.addresses.contains(&address);
         let added = if is_own {
@@ -329,13 +329,13 @@ async fn add_names(State(app): Shared, body: Body<NameRequest>) -> Answer<Names>
         };
         match added {
             Ok(Ok(())) => answer.count += 1,
-            Ok(Err(refusal @ names::Refusal::OutsideDomain { .. })) => {
+            Ok(Err(refusal @ names::AddError::OutsideDomain { .. })) => {
                 answer
                     .warnings
                     .push(format!("{refusal}, so it was not registered"));
                 break;
             }
-            Ok(Err(names::Refusal::NotSaved(reason))) => return Err(Refusal::not_saved(reason)),
+            Ok(Err(names::AddError::NotSaved(reason))) => return Err(Refusal::not_saved(reason)),
             Ok(Err(refusal)) => return Err(Refusal::bad(refusal.to_string())),
             Err(error) => return Err(Refusal::stopping(&error)),
         }
@@ -359,7 +359,7 @@ async fn remove_names(State(app): Shared, body: Body<NameRequest>) -> Answer<Nam
         };
         match app.driver.ask(remove).await {
             Ok(Ok(removed)) => count += removed,
-            Ok(Err(names::Refusal::NotSaved(reason))) => return Err(Refusal::not_saved(reason)),
+            Ok(Err(names::AddError::NotSaved(reason))) => return Err(Refusal::not_saved(reason)),
             Ok(Err(refusal)) => return Err(Refusal::bad(refusal.to_string())),
             Err(error) => return Err(Refusal::stopping(&error)),
         }

@@ -24,7 +24,7 @@ pub(super) async fn rotate(driver: &Handle, plane: &Plane) -> Result<Rotation, S
     let end = clock::now() + TIME_MAX;
     driver.ask(RotateKeys).await?;
     let snapshot = driver.snapshot().await?;
-    let mesh = task::aside(move || snapshot.status(clock::now()).mesh).await;
+    let mesh = task::run_blocking(move || snapshot.status(clock::now()).mesh).await;
     let topology = Topology::new(&mesh);
     let mut awaited = BTreeMap::new();
     loop {
@@ -41,7 +41,7 @@ pub(super) async fn rotate(driver: &Handle, plane: &Plane) -> Result<Rotation, S
                 continue;
             };
             let awaited = *awaited.entry(tunnel.link).or_insert(keys.awaited);
-            let pairing = tunnel.terms.and_then(|terms| terms.pairing);
+            let pairing = tunnel.paths.and_then(|terms| terms.pairing);
             let shaken = sessions.get(&tunnel.link).and_then(|session| session.key);
             let is_behind = tunnel.name == Kind::Wireguard.name()
                 && shaken.is_none_or(|(number, _)| number < awaited);

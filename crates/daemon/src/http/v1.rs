@@ -52,7 +52,7 @@ async fn status(State(app): Shared) -> Result<Response, Refusal> {
 async fn pulse(State(app): Shared) -> Answer<Pulse> {
     let snapshot = app.driver.snapshot().await;
     let snapshot = snapshot.map_err(|error| Refusal::stopping(&error))?;
-    let status = task::aside(move || snapshot.own_status(clock::now())).await;
+    let status = task::run_blocking(move || snapshot.own_status(clock::now())).await;
     Ok(Json(Pulse {
         addresses: why_addresses_wait(&status),
     }))
@@ -72,7 +72,7 @@ async fn verify_encryption(State(app): Shared) -> Answer<Verification> {
         let node = snapshot.status(clock::now());
         crate::status::verification::verify(&node, &app.plane, &app.bridge)
     };
-    task::aside(verify).await.map(Json).map_err(|error| {
+    task::run_blocking(verify).await.map(Json).map_err(|error| {
         let error = format!("sending and capturing marked frames: {error}");
         Refusal::new(StatusCode::INTERNAL_SERVER_ERROR, error)
     })

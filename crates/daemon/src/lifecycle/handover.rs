@@ -22,10 +22,10 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
+use linux::fd_message::FdMessage;
 use linux::inherited;
-use linux::parcel::Parcel;
 use mesh::Password;
-use overlay::offer::Offer;
+use overlay::offer::PathOffer;
 use plane::Plane;
 use tokio::sync::RwLockWriteGuard;
 use wire::PeerName;
@@ -62,7 +62,7 @@ const PAUSE: Duration = Duration::from_millis(25);
 pub(crate) struct HandoverState<'d> {
     pub(crate) settings: RestartOnlySettings,
     pub(crate) name: PeerName,
-    pub(crate) offer: Option<Offer>,
+    pub(crate) offer: Option<PathOffer>,
     pub(crate) password: Option<Password>,
     pub(crate) lock: &'d Lock,
     pub(crate) store: &'d Store,
@@ -150,8 +150,8 @@ impl<'d> HandoverState<'d> {
             .map(supervise::hand_over)
             .transpose()?;
         let mut successor = Successor::start(&program, input)?;
-        let served = inherited::served().context("listing the daemon's sockets")?;
-        let mut first = Parcel::default();
+        let served = inherited::listening_sockets().context("listing the daemon's sockets")?;
+        let mut first = FdMessage::default();
         self.settings
             .propose(self.name, self.offer, self.lock, &served, &mut first);
         self.plane.hand_over(&mut first);
@@ -160,14 +160,14 @@ impl<'d> HandoverState<'d> {
         *paused = Some(self.commands.pause().await);
         let frozen = frozen.insert(self.freeze().await?);
         self.store.close();
-        let mut second = Parcel::default();
+        let mut second = FdMessage::default();
         second
             .record
             .part(Some(&frozen.record))
             .put(&frozen.links.len());
         for (link, stream, unsent) in &frozen.links {
             second.record.put(link).bytes(unsent);
-            second.enclose(stream);
+            second.push_fd(stream);
         }
         self.store.unsaved().hand_over(&mut second.record);
         successor.exchange(&second, RESUMING_MAX).await?;
@@ -175,10 +175,10 @@ impl<'d> HandoverState<'d> {
         let notice = supervise::successor_notice(successor.id(), &program);
         notify::try_notify(&notice).context("reporting the new daemon to the supervisor")?;
         crate::base::log::write_counts();
-        let (mut last, log) = (Parcel::default(), io::stderr());
-        last.enclose(&log);
-        last.enclose(&client.0);
-        last.record.part(Some(&self.plane.give_way()));
+        let (mut last, log) = (FdMessage::default(), io::stderr());
+        last.push_fd(&log);
+        last.push_fd(&client.0);
+        last.record.part(Some(&self.plane.stop_for_handover()));
         // Exit without running destructors: the resources belong to the successor now.
         std::process::exit(successor.send(&last).is_err().into())
     }
@@ -197,7 +197,7 @@ impl<'d> HandoverState<'d> {
 impl Client {
     async fn program(&self) -> anyhow::Result<PathBuf> {
         let stream = self.0.try_clone()?;
-        let line = task::aside(move || {
+        let line = task::run_blocking(move || {
             stream.set_nonblocking(false)?;
             stream.set_read_timeout(Some(REQUEST_MAX))?;
             let mut line = String::new();

@@ -100,7 +100,7 @@ pub fn enforce_policies(
 /// Returns the lock of the state, or `None` if a daemon has it.
 async fn try_lock(host: &HostOptions) -> anyhow::Result<Option<Lock>> {
     let directory = host.state_dir.clone();
-    match task::aside(move || Lock::take(&directory)).await {
+    match task::run_blocking(move || Lock::take(&directory)).await {
         Ok(lock) => Ok(Some(lock)),
         Err(StoreError::InUse { .. }) => Ok(None),
         Err(error) => Err(error.into()),
@@ -149,7 +149,7 @@ async fn take_place(host: &HostOptions, settings: &Settings) -> anyhow::Result<(
     let (mut was_asked, mut attempts) = (false, 0_u64);
     loop {
         let daemon = Endpoint::Unix(host.run_dir.join(api::SOCKET_NAME));
-        match task::aside(move || daemon.request("POST", GIVE_WAY_ROUTE, None, None)).await {
+        match task::run_blocking(move || daemon.request("POST", GIVE_WAY_ROUTE, None, None)).await {
             Ok(response) if response.status == 404 => {
                 bail!("a Weft daemon runs on this node outside Kubernetes: stop and disable it")
             }
@@ -171,7 +171,8 @@ async fn take_place(host: &HostOptions, settings: &Settings) -> anyhow::Result<(
 /// Returns the peers of the running daemon, one on each line, or `None` if no daemon answers.
 async fn targets_of_daemon(host: &HostOptions) -> Option<String> {
     let daemon = Endpoint::Unix(host.run_dir.join(api::SOCKET_NAME));
-    let targets = task::aside(move || daemon.probe("/status/targets", TARGETS_TIMEOUT)).await;
+    let targets =
+        task::run_blocking(move || daemon.probe("/status/targets", TARGETS_TIMEOUT)).await;
     targets.ok().map(|it| it.body)
 }
 

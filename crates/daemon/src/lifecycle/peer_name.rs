@@ -13,7 +13,9 @@ use api::client::{Endpoint, encode_form};
 use linux::bridge::existing_mac;
 use linux::netlink::{LinkKind, Netlink};
 use linux::netns::Netns;
-use linux::peer_name::{Choice, MachineIdentity, PeerNameSources, Remembered, node_fingerprint};
+use linux::peer_name::{
+    ChosenName, MachineIdentity, PeerNameSources, StoredName, node_fingerprint,
+};
 use wire::PeerName;
 use wire::ethernet::MacAddr;
 
@@ -109,11 +111,11 @@ fn of_running(run_dir: &Path) -> Option<PeerName> {
 /// Chooses the peer name and opens the state that belongs to it. The name is stored only once the start has succeeded.
 pub(crate) fn take(config: &Config, store: Store) -> anyhow::Result<(OwnName, Store)> {
     let (sources, host) = (sources(config, Some(&store))?, &config.host);
-    let Choice { name, is_copy } = sources.choose()?;
+    let ChosenName { name, is_copy } = sources.choose()?;
     refuse_bridge_of_original(&host.bridge, name)?;
     let own = OwnName {
         name: peer(name),
-        machine: sources.identity.mark(),
+        machine: sources.identity.fingerprint(),
         node: sources.node,
     };
     let was = sources.remembered.map(|remembered| peer(remembered.name));
@@ -146,7 +148,7 @@ fn sources(config: &Config, store: Option<&Store>) -> anyhow::Result<PeerNameSou
     let (name, machine, node) = (read(PEER_NAME)?, read(MACHINE)?, read(NODE)?);
     Ok(PeerNameSources {
         given: mesh.name.map(|name| MacAddr(name.to_bytes())),
-        remembered: name.map(|name| Remembered {
+        remembered: name.map(|name| StoredName {
             name,
             machine,
             node,

@@ -20,13 +20,17 @@ pub fn has_state(state_dir: &Path) -> bool {
 pub fn reset(state_dir: &Path, run_dir: &Path) -> Vec<String> {
     let mut failures = Vec::new();
     let bridge = remembered_bridge(state_dir);
-    let own_links = [plane::TAP_NAME, plane::TAP_NAME_BESIDE, plane::SLEEVE_NAME];
+    let own_links = [
+        plane::TAP_NAME,
+        plane::FALLBACK_TAP_NAME,
+        plane::SLEEVE_NAME,
+    ];
     for error in linux::reset::reset(&bridge, &own_links) {
         failures.push(error.to_string());
     }
     if run_dir == Path::new(DEFAULT_RUN_DIR) {
         // The socket is left only by a daemon that was killed.
-        let _ = std::fs::remove_file(plane::usual_socket());
+        let _ = std::fs::remove_file(plane::default_socket());
     }
     for directory in [state_dir, run_dir] {
         remove_files(directory, &mut failures);

@@ -36,7 +36,7 @@ pub fn notice() -> Option<String> {
 pub fn run(config: Config) -> anyhow::Result<()> {
     tracing::info!(options = config.shown_options, "command line options");
     tracing::info!("weave  {}", env!("CARGO_PKG_VERSION"));
-    inherited::take_from_manager();
+    inherited::take_from_systemd();
     take_all_descriptors();
     run_to_its_end(serve(config))
 }

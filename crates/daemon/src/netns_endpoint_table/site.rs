@@ -102,7 +102,7 @@ impl Site {
                 control: 6784,
                 tcp: BTreeSet::from([6783]),
                 udp: BTreeSet::from([6783]),
-                keeps_clients: false,
+                preserves_client_ip: false,
             },
             services: linux::firewall::Services::default(),
         };

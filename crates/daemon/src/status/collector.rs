@@ -63,7 +63,7 @@ impl Collector {
                 return;
             };
             let this = Arc::clone(&self);
-            task::aside(move || {
+            task::run_blocking(move || {
                 let node = snapshot.own_status(clock::now());
                 let conditions = this.sources.conditions(&node);
                 this.log.update(&conditions, at);
@@ -186,7 +186,7 @@ async fn blocking<T: Send + 'static>(
     turn: OwnedSemaphorePermit,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> T {
-    task::aside(move || {
+    task::run_blocking(move || {
         let _turn = turn;
         work()
     })

@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 
 use ipam::refusal::Peer;
 use ipam::status::{IpamStatus, Phase};
-use names::Skew;
+use names::ClockSkew;
 use node::NodeStatus;
-use overlay::switch::Reason;
+use overlay::selector::Reason;
 use report::health::{Condition, Kind, line, listed};
 use wire::PeerName;
 use wire::quote::printable;
@@ -182,7 +182,7 @@ fn of_tunnels(status: &NodeStatus, own_port: u16) -> impl Iterator<Item = (PeerN
 }
 
 /// Returns the condition for a clock skew. Weave Net peers close connections for a smaller one.
-fn of_clock(Skew { peer, theirs, ours }: &Skew) -> Condition {
+fn of_clock(ClockSkew { peer, theirs, ours }: &ClockSkew) -> Condition {
     let [theirs, ours] = [*theirs, *ours].map(|secs| {
         let secs = u64::try_from(secs).unwrap_or_default();
         Calendar::from_unix(Duration::from_secs(secs)).rfc3339()

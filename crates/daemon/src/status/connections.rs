@@ -7,7 +7,7 @@ use mesh::status::{ConnectionStatus, TargetState, TargetStatus};
 use node::NodeStatus;
 use overlay::TunnelStatus;
 use overlay::kind::Kind;
-use plane::{Session, Traffic};
+use plane::{LinkTraffic, Session};
 use wire::{LinkId, PeerName};
 
 use super::topology::Topology;
@@ -75,7 +75,7 @@ impl Connections {
     /// Joins the node's view with the data plane's `traffic` and WireGuard `sessions`.
     pub(crate) fn new(
         node: &NodeStatus,
-        traffic: &[Traffic],
+        traffic: &[LinkTraffic],
         sessions: &BTreeMap<LinkId, Session>,
         now: Instant,
     ) -> Self {
@@ -159,19 +159,19 @@ impl Link {
     fn new(
         connection: &ConnectionStatus,
         tunnel: Option<&TunnelStatus>,
-        traffic: Option<&Traffic>,
+        traffic: Option<&LinkTraffic>,
         session: Option<Session>,
         now: Instant,
     ) -> Self {
         let is_wireguard = |tunnel: &&TunnelStatus| tunnel.name == Kind::Wireguard.name();
         let pairing = tunnel
             .filter(is_wireguard)
-            .and_then(|tunnel| tunnel.terms?.pairing);
+            .and_then(|tunnel| tunnel.paths?.pairing);
         let wireguard = pairing.map(|pairing| WireGuard {
             is_kernel: pairing.is_kernel,
             session,
         });
-        let pulse = tunnel.map(|tunnel| tunnel.pulse).unwrap_or_default();
+        let pulse = tunnel.map(|tunnel| tunnel.liveness).unwrap_or_default();
         let probed = pulse.heard_at.map(|at| now.saturating_duration_since(at));
         let framed = traffic.and_then(|traffic| traffic.silence);
         let keys = match wireguard.and_then(|wireguard| wireguard.session) {

@@ -48,7 +48,7 @@ pub(crate) async fn explain(
     request: &Request,
 ) -> Result<Explanation, ExplainError> {
     let snapshot = peers.driver.snapshot().await?;
-    let node = task::aside(move || snapshot.status(clock::now())).await;
+    let node = task::run_blocking(move || snapshot.status(clock::now())).await;
     let (from, to) = tokio::try_join!(
         resolve(peers, means, &node, &request.from),
         resolve(peers, means, &node, &request.to)

@@ -120,7 +120,7 @@ fn tunnels(text: &mut String, status: &Status) {
     let rtts = Vec::from_iter(
         tunnels
             .iter()
-            .filter_map(|it| Some((it.remote, it.pulse.rtt?))),
+            .filter_map(|it| Some((it.remote, it.liveness.rtt?))),
     );
     if !rtts.is_empty() {
         head(
@@ -411,7 +411,7 @@ mod tests {
         status.runtimes.policy = Some(Default::default());
         status.datapath = datapath::sample();
         status.node = crate::status::tests::node(false);
-        status.node.tunnels[0].pulse.rtt = Some(std::time::Duration::from_millis(1));
+        status.node.tunnels[0].liveness.rtt = Some(std::time::Duration::from_millis(1));
         let peer = status.node.tunnels[0].remote.to_string();
         status.totals.traffic = BTreeMap::from([(peer, datapath::sample())]);
         let text = render(&status);

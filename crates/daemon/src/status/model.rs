@@ -11,7 +11,7 @@ use futures_util::future::BoxFuture;
 use ipam::snapshot::IpamCounts;
 use mesh::status::TargetCounts;
 use node::{ConnectionClass, NodeCounts, NodeStatus};
-use plane::{Plane, Traffic};
+use plane::{LinkTraffic, Plane};
 use report::health::{Condition, Kind};
 use wire::PeerName;
 use wire::ethernet::MacAddr;
@@ -251,7 +251,7 @@ impl Sources {
         runtimes
     }
 
-    pub(super) fn read(&self, node: NodeStatus, traffic: &[Traffic]) -> Status {
+    pub(super) fn read(&self, node: NodeStatus, traffic: &[LinkTraffic]) -> Status {
         Status {
             conditions: self.conditions(&node),
             daemon: self.daemon(),
@@ -338,7 +338,7 @@ impl AllocationTotals {
 }
 
 /// Splits a link's counters into what the kernel forwarded and what the threads did.
-fn carried(traffic: &Traffic) -> Carried {
+fn carried(traffic: &LinkTraffic) -> Carried {
     let mut carried = Carried {
         peer: traffic.peer.to_string(),
         link: traffic.link.number(),

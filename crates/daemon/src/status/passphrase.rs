@@ -1,16 +1,21 @@
 //! Says what comes next in a change of the passphrase, and finds its health conditions.
 
 use api::passphrase::{Change, Host};
-use mesh::progress::{Progress, Stage};
+use mesh::rotation_progress::{RotationProgress, RotationStage};
 use report::health::{Condition, Kind};
 
 /// How many hosts a sentence names.
 const HOSTS_SHOWN: usize = 5;
 /// The stages in the order of the rounds. Round N takes a host from the Nth to the next.
-const ROUNDS: [Stage; 4] = [Stage::Old, Stage::Added, Stage::Swapped, Stage::New];
+const ROUNDS: [RotationStage; 4] = [
+    RotationStage::Old,
+    RotationStage::Added,
+    RotationStage::Swapped,
+    RotationStage::New,
+];
 
 /// Names the hosts at a stage, if there are any.
-fn hosts_at(progress: &Progress, stage: Stage) -> Option<String> {
+fn hosts_at(progress: &RotationProgress, stage: RotationStage) -> Option<String> {
     let hosts = progress.peers.iter().filter(|it| it.2 == stage);
     let hosts = Vec::from_iter(hosts.map(|(name, nickname, _)| format!("{name}({nickname})")));
     let (shown, rest) = hosts.split_at(hosts.len().min(HOSTS_SHOWN));
@@ -19,8 +24,8 @@ fn hosts_at(progress: &Progress, stage: Stage) -> Option<String> {
 }
 
 /// Returns how many rounds the last host and the first have had.
-fn rounds_done(progress: &Progress) -> (usize, usize) {
-    let is_reached = |stage: &Stage| progress.peers.iter().any(|it| it.2 == *stage);
+fn rounds_done(progress: &RotationProgress) -> (usize, usize) {
+    let is_reached = |stage: &RotationStage| progress.peers.iter().any(|it| it.2 == *stage);
     let (least, most) = (
         ROUNDS.iter().position(is_reached),
         ROUNDS.iter().rposition(is_reached),
@@ -28,7 +33,7 @@ fn rounds_done(progress: &Progress) -> (usize, usize) {
     (least.unwrap_or(0), most.unwrap_or(0))
 }
 
-pub(super) fn change(progress: &Progress) -> Change {
+pub(super) fn change(progress: &RotationProgress) -> Change {
     let (least, most) = rounds_done(progress);
     let steps = [
         "add the new passphrase as secondary",
@@ -44,8 +49,8 @@ pub(super) fn change(progress: &Progress) -> Change {
         ))
     });
     let (safe, next) = match (
-        hosts_at(progress, Stage::Different),
-        hosts_at(progress, Stage::Silent),
+        hosts_at(progress, RotationStage::Different),
+        hosts_at(progress, RotationStage::Unreported),
     ) {
         _ if !progress.is_settled => (
             false,
@@ -87,19 +92,19 @@ pub(super) fn change(progress: &Progress) -> Change {
     }
 }
 
-const fn word(stage: Stage) -> &'static str {
+const fn word(stage: RotationStage) -> &'static str {
     match stage {
-        Stage::Old => "old",
-        Stage::Added => "added",
-        Stage::Swapped => "swapped",
-        Stage::New => "new",
-        Stage::Different => "different",
-        Stage::Silent => "unsupported",
+        RotationStage::Old => "old",
+        RotationStage::Added => "added",
+        RotationStage::Swapped => "swapped",
+        RotationStage::New => "new",
+        RotationStage::Different => "different",
+        RotationStage::Unreported => "unsupported",
     }
 }
 
 /// Hosts one round apart are normal, for any length of time. Hosts two rounds apart can connect in one direction at most.
-pub(super) fn conditions(progress: &Progress) -> Vec<Condition> {
+pub(super) fn conditions(progress: &RotationProgress) -> Vec<Condition> {
     if !progress.is_settled {
         return Vec::new();
     }
@@ -111,7 +116,7 @@ pub(super) fn conditions(progress: &Progress) -> Vec<Condition> {
     let missed = ROUNDS.iter().zip(missed).take(most.saturating_sub(1));
     let missed = missed
         .filter_map(|(stage, what)| Some(format!("{} missed {what}", hosts_at(progress, *stage)?)));
-    let different = hosts_at(progress, Stage::Different)
+    let different = hosts_at(progress, RotationStage::Different)
         .map(|hosts| format!("the passphrases of {hosts} differ from those of the other hosts"));
     let different = different.map(|what| Condition::new(Kind::PassphraseSecondaryDiffers, what));
     different
@@ -122,7 +127,7 @@ pub(super) fn conditions(progress: &Progress) -> Vec<Condition> {
 
 #[cfg(test)]
 mod tests {
-    use Stage::{Added, Different, New, Old, Silent, Swapped};
+    use RotationStage::{Added, Different, New, Old, Swapped, Unreported};
 
     use super::*;
 
@@ -156,7 +161,7 @@ mod tests {
             ([New, Added], 2, false, "round 2 is incomplete", 1),
             ([Added, Different], 2, false, "stop", 1),
             (
-                [Added, Silent],
+                [Added, Unreported],
                 2,
                 false,
                 "do not swap: 00:00:00:00:00:01(b)",
@@ -170,7 +175,7 @@ mod tests {
                     stages[n],
                 )
             });
-            let mut progress = Progress {
+            let mut progress = RotationProgress {
                 is_settled: true,
                 peers: peers.into(),
             };

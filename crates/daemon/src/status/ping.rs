@@ -8,13 +8,13 @@ use std::time::{Duration, Instant};
 
 use api::ping::{Container, Link, Ping, Test, Tunnel};
 use linux::netlink::Netlink;
-use linux::path::Frames;
+use linux::path::FrameSockets;
 use mesh::status::{ConnectionStatus, MeshStatus};
 use names::NamesSnapshot;
 use node::{NodeStatus, TestTunnel};
 use overlay::TunnelStatus;
-use overlay::arp_probe::{self, ArpProbe, Found};
-use overlay::pulse::GIVEN_UP_AFTER;
+use overlay::arp_probe::{self, ArpProbe, ArpProbeResult};
+use overlay::liveness::PROBE_TIMEOUT;
 use plane::Plane;
 use wire::quote::printable;
 use wire::{LinkId, PeerName};
@@ -68,7 +68,7 @@ impl Means<'_> {
         let end = clock::now() + TIME_MAX;
         let snapshot = self.driver.snapshot().await?;
         let NodeStatus { mesh, names, .. } =
-            task::aside(move || snapshot.status(clock::now())).await;
+            task::run_blocking(move || snapshot.status(clock::now())).await;
         let topology = Topology::new(&mesh);
         let mut meant = topology.meant_by(word);
         if meant.is_empty() {
@@ -186,7 +186,7 @@ impl Means<'_> {
             });
             Some(Vec::from_iter(found.map(|entry| entry.address))).filter(|all| !all.is_empty())
         };
-        if let Some(all) = task::aside(look_up).await {
+        if let Some(all) = task::run_blocking(look_up).await {
             return Some(all);
         }
         let located = tokio::time::timeout(RUNTIME_TIME_MAX, self.endpoints.locate(word)).await;
@@ -224,7 +224,7 @@ impl Means<'_> {
             if own.iter().any(|(_, own)| own.address() == address) {
                 return Ok(Some((us, None)));
             }
-            let bridge = netlink.need_link(&bridge).map_err(io::Error::other)?;
+            let bridge = netlink.require_link(&bridge).map_err(io::Error::other)?;
             let Some(found) = ask(&bridge, address)? else {
                 return Ok(None);
             };
@@ -240,15 +240,15 @@ impl Means<'_> {
             };
             Ok(Some((place.map_or(us, |place| place.1), Some(container))))
         };
-        task::aside(find).await
+        task::run_blocking(find).await
     }
 
     async fn link(&self, connection: &ConnectionStatus) -> Option<Link> {
         let path = self.driver.path(connection.link).await?;
         Some(Link {
             address: connection.remote_address.to_string(),
-            rtt_min_us: micros(path.least),
-            rtt_smoothed_us: micros(path.smoothed),
+            rtt_min_us: micros(path.min_rtt),
+            rtt_smoothed_us: micros(path.smoothed_rtt),
             mtu_bytes: path.mtu_bytes,
         })
     }
@@ -266,7 +266,7 @@ pub(super) async fn test_tunnel(
     loop {
         if due <= clock::now() {
             driver.ask(TestTunnel(link)).await?;
-            due = clock::now() + GIVEN_UP_AFTER;
+            due = clock::now() + PROBE_TIMEOUT;
         }
         tokio::time::sleep(LOOK_PAUSE).await;
         let counts = driver.counts().await?;
@@ -281,9 +281,9 @@ pub(super) async fn test_tunnel(
 }
 
 /// Runs an ARP and path MTU probe. Blocks until it is done.
-fn ask(bridge: &linux::netlink::Link, address: Ipv4Addr) -> io::Result<Option<Found>> {
+fn ask(bridge: &linux::netlink::Link, address: Ipv4Addr) -> io::Result<Option<ArpProbeResult>> {
     let mac = bridge.mac.ok_or(io::ErrorKind::AddrNotAvailable)?;
-    let frames = Frames::open(bridge.index, arp_probe::NOBODY)?;
+    let frames = FrameSockets::open(bridge.index, arp_probe::DUMMY_SOURCE)?;
     let mut probe = ArpProbe::new(address, mac, bridge.mtu_bytes as usize, clock::now());
     while let Some(due) = probe.poll_timeout() {
         while let Some(frame) = probe.poll_frame() {
@@ -294,14 +294,14 @@ fn ask(bridge: &linux::netlink::Link, address: Ipv4Addr) -> io::Result<Option<Fo
         }
         probe.handle_timeout(clock::now());
     }
-    Ok(probe.found())
+    Ok(probe.result())
 }
 
 /// Describes a tunnel, ignoring measurements from before `start`.
 fn tested_since(status: &TunnelStatus, start: Instant) -> Tunnel {
-    let answered = status.pulse.answered_at >= Some(start);
-    let trip = status.pulse.round_trip.filter(|_| answered);
-    let test = trip.filter(|trip| trip.asked_at >= start).map(|trip| Test {
+    let answered = status.liveness.answered_at >= Some(start);
+    let trip = status.liveness.round_trip.filter(|_| answered);
+    let test = trip.filter(|trip| trip.sent_at >= start).map(|trip| Test {
         rtt_us: micros(trip.took),
         packet_bytes: trip.packet_bytes,
         tested_by: status.tested.to_owned(),

@@ -11,7 +11,7 @@ use api::report::{
     UnicastRoute, VersionCheck,
 };
 use mesh::status::TargetState;
-use overlay::offer::whose;
+use overlay::offer::implementation_name;
 use report::health::Condition;
 use wire::PeerName;
 use wire::topology::{ConnectionSummary, PeerSummary};
@@ -72,7 +72,7 @@ fn router(status: &Status) -> Router {
         protocol: "weave".to_owned(),
         protocol_min_version: mesh.protocol_versions.0,
         protocol_max_version: mesh.protocol_versions.1,
-        protocol_may_be_raised: mesh.all_speak_3 && mesh.protocol_versions.0 < 3,
+        protocol_may_be_raised: mesh.all_use_version_3 && mesh.protocol_versions.0 < 3,
         encryption: mesh.encryption,
         peer_discovery: mesh.discovery,
         sparse: mesh.is_sparse,
@@ -154,9 +154,9 @@ pub(super) fn link(status: &Status, link: &Link) -> Connection {
         (true, false) => "unencrypted ",
     };
     let tunnel = link.tunnel_name();
-    let whose = link
-        .wireguard
-        .map_or_else(String::new, |it| format!(" ({})", whose(it.is_kernel)));
+    let whose = link.wireguard.map_or_else(String::new, |it| {
+        format!(" ({})", implementation_name(it.is_kernel))
+    });
     let (name, nickname) = (connection.remote, &connection.remote_nickname);
     Connection {
         address: connection.remote_address.to_string(),
@@ -173,7 +173,7 @@ pub(super) fn link(status: &Status, link: &Link) -> Connection {
 
 fn attributes(link: &Link) -> Attrs {
     let tunnel = link.tunnel.as_ref();
-    let terms = tunnel.and_then(|tunnel| tunnel.terms);
+    let terms = tunnel.and_then(|tunnel| tunnel.paths);
     let session = link.wireguard.and_then(|wireguard| wireguard.session);
     Attrs {
         encrypted: link.cipher().map(|_| true),
@@ -185,7 +185,9 @@ fn attributes(link: &Link) -> Attrs {
         choice: terms.map(|terms| terms.to_string()),
         wireguard_cost_ns: terms.map(|terms| terms.wireguard_ns),
         sleeve_cost_ns: terms.map(|terms| terms.sleeve_ns),
-        wireguard: link.wireguard.map(|it| whose(it.is_kernel).to_owned()),
+        wireguard: link
+            .wireguard
+            .map(|it| implementation_name(it.is_kernel).to_owned()),
         endpoint: session.and_then(|it| it.endpoint).map(|at| at.to_string()),
         handshake_age_secs: session
             .and_then(|it| it.handshake_age)

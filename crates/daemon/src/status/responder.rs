@@ -99,7 +99,7 @@ impl Responder {
         let bridge = self.bridge.clone();
         let value = match query {
             Query::Locate(addresses) => {
-                let interfaces = task::aside(move || traces::locate(&bridge, addresses))
+                let interfaces = task::run_blocking(move || traces::locate(&bridge, addresses))
                     .await
                     .ok()?;
                 let troubles = if interfaces.iter().all(Vec::is_empty) {
@@ -135,9 +135,10 @@ impl Responder {
                 serde_json::to_value(tested.map(|(tunnel, _)| tunnel))
             }
             Query::Watch(flow) => {
-                let recording = task::aside(move || Recording::at_destination(&bridge, flow))
-                    .await
-                    .ok()?;
+                let recording =
+                    task::run_blocking(move || Recording::at_destination(&bridge, flow))
+                        .await
+                        .ok()?;
                 return self.keep((asker, flow.token), Pending::Flow(recording));
             }
             Query::Listen(token) => {
@@ -152,11 +153,13 @@ impl Responder {
                         ..Recorded::default()
                     },
                 };
-                serde_json::to_value(task::aside(collect).await)
+                serde_json::to_value(task::run_blocking(collect).await)
             }
-            Query::Probe(flow) => {
-                serde_json::to_value(task::aside(move || traces::probe(&bridge, flow)).await.ok())
-            }
+            Query::Probe(flow) => serde_json::to_value(
+                task::run_blocking(move || traces::probe(&bridge, flow))
+                    .await
+                    .ok(),
+            ),
             Query::Pods(addresses) => serde_json::to_value(self.status.pods_at(&addresses)?),
             Query::Summary => {
                 serde_json::to_value(self.status.own(|status| summary(&status)).await.ok()?)
@@ -177,7 +180,7 @@ impl Responder {
             tokio::time::sleep(RECORDING_TIME).await;
             let expired = lock(&recordings).remove(&key);
             // Closing a packet socket blocks.
-            task::aside(move || drop(expired)).await;
+            task::run_blocking(move || drop(expired)).await;
         });
         Some(true.into())
     }

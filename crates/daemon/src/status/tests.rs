@@ -8,7 +8,7 @@ use mesh::status::{ConnectionStatus, MeshStatus, TargetState, TargetStatus};
 use node::NodeStatus;
 use overlay::TunnelStatus;
 use overlay::protection::Cipher;
-use overlay::switch::Reason;
+use overlay::selector::Reason;
 use wire::ethernet::MacAddr;
 use wire::topology::{ConnectionSummary, PeerSummary};
 use wire::{LinkId, PeerName};
@@ -53,9 +53,9 @@ pub(super) fn node(encryption: bool) -> NodeStatus {
             nickname: "host1".to_owned(),
             uid: 7,
             protocol_versions: (1, 2),
-            all_speak_3: false,
+            all_use_version_3: false,
             encryption,
-            is_replaced: false,
+            is_primary_replaced: false,
             is_swapped: None,
             passphrase_change: None,
             discovery: true,
@@ -97,12 +97,12 @@ pub(super) fn node(encryption: bool) -> NodeStatus {
             remote: two,
             name: "sleeve",
             cipher: encryption.then_some(Cipher::Secretbox.name()),
-            terms: None,
+            paths: None,
             keys: None,
             mtu_bytes: if encryption { 1414 } else { 1438 },
             reason: Reason::OnlyCommon,
             refuses_batches: false,
-            pulse: overlay::pulse::Pulse::default(),
+            liveness: overlay::liveness::TunnelLiveness::default(),
             tested: "sleeve",
         }],
         ipam: None,

@@ -33,7 +33,7 @@ fn holders(bridge: &str, addresses: [Ipv4Addr; 2]) -> io::Result<[Vec<Holder>; 2
     let attachments = find_attachments(bridge).map_err(io::Error::other)?;
     let mut netlink = Netlink::open().map_err(io::Error::other)?;
     let exposed = netlink
-        .need_link(bridge)
+        .require_link(bridge)
         .and_then(|link| netlink.addresses(&link));
     let host = (
         Netns::current().map_err(io::Error::other)?,
@@ -71,8 +71,8 @@ impl Holder {
         let read = || {
             let mut netlink = Netlink::open()?;
             Ok::<_, linux::netlink::LinkError>((
-                netlink.need_link(&self.name)?,
-                netlink.way_to(other.into())?,
+                netlink.require_link(&self.name)?,
+                netlink.egress_to(other.into())?,
             ))
         };
         let (link, way) = run_in(&self.netns, read)
@@ -134,7 +134,7 @@ impl Recording {
                 run_in(&holder.netns, || open(0)).map_err(io::Error::other)??,
                 index,
             ),
-            host: [open(0)?, open(plane::LABEL_BYTES as u8)?],
+            host: [open(0)?, open(plane::METADATA_BYTES as u8)?],
         })
     }
 

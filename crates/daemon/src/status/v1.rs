@@ -49,7 +49,7 @@ pub(crate) fn status(status: &Status) -> v1::Status {
         trusted_subnets: mesh.trusted_subnets.clone(),
         ipam: status.node.ipam.as_ref().map(|it| ipam(status, it)),
         dns: status.node.names.as_ref().map(|it| dns(status, it)),
-        passphrase_replaced: mesh.is_replaced,
+        passphrase_replaced: mesh.is_primary_replaced,
         secondary_passphrase: mesh
             .is_swapped
             .map(|is_swapped| if is_swapped { "old" } else { "new" }.to_owned()),

@@ -33,7 +33,7 @@ pub(crate) fn verify(node: &NodeStatus, plane: &Plane, bridge: &str) -> io::Resu
     let used: Vec<_> = node.mesh.connections.iter().filter(is_used).collect();
     let neighbours = neighbours(&used, &topology, plane);
     let mut netlink = Netlink::open().map_err(io::Error::other)?;
-    let bridge = netlink.need_link(bridge).map_err(io::Error::other)?;
+    let bridge = netlink.require_link(bridge).map_err(io::Error::other)?;
     let us = bridge.mac.ok_or(io::ErrorKind::AddrNotAvailable)?;
     let mut watch = Watch {
         tripwire: Tripwire::new(random::bytes()?, us, &neighbours),

@@ -8,7 +8,7 @@ use wire::{Ipv4Cidr, PeerName, Range};
 use super::Ipam;
 use super::ranges::Said;
 use super::waiting::Claim;
-use crate::refusal::Stance;
+use crate::refusal::OwnerResponse;
 use crate::{ANONYMOUS, Answer, IpamOutput, Outcome, Refusal, Ticket};
 
 /// How often the owner of an address may be out of reach before a claim fails. It is asked once
@@ -160,11 +160,16 @@ impl Ipam {
         Some(Err(self.owned_by_other(
             claim,
             owner,
-            Stance::NotAsked { error },
+            OwnerResponse::NotAsked { error },
         )))
     }
 
-    pub(super) fn owned_by_other(&self, claim: &Claim, owner: PeerName, stance: Stance) -> Refusal {
+    pub(super) fn owned_by_other(
+        &self,
+        claim: &Claim,
+        owner: PeerName,
+        stance: OwnerResponse,
+    ) -> Refusal {
         Refusal::OwnedElsewhere {
             cidr: claim.cidr,
             owner: self.mention(owner),
@@ -203,7 +208,7 @@ impl Ipam {
                 self.queues.claims.push(claim);
                 continue;
             }
-            let refusal = self.owned_by_other(&claim.what, from, Stance::Denies);
+            let refusal = self.owned_by_other(&claim.what, from, OwnerResponse::Denies);
             if claim.what.is_recovery {
                 self.recovery_denied(&claim.what, &refusal, now);
             } else {

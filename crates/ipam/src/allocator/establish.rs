@@ -65,7 +65,7 @@ impl Ipam {
         if !self.paxos().update(received) {
             return;
         }
-        if self.paxos().think() {
+        if self.paxos().step() {
             self.effect(IpamOutput::Broadcast);
         }
         self.conclude();

@@ -8,7 +8,7 @@ use wire::{PeerName, Range};
 use super::Ipam;
 use super::waiting::{Allocation, Claim};
 use crate::Refusal;
-use crate::refusal::{Dispute, NoRing, Peer, Share, Stance};
+use crate::refusal::{Dispute, NoRing, OwnerResponse, Peer, Share};
 use crate::ring::RingError;
 use crate::snapshot::{IpamCounts, IpamSnapshot, Shares};
 use crate::status::{ElectionStatus, IpamStatus};
@@ -196,9 +196,9 @@ impl Ipam {
             return dispute.unwrap_or(Dispute::Unlisted { range }).into();
         }
         let stance = if self.mesh.known.contains(&owner) {
-            Stance::Silent
+            OwnerResponse::Silent
         } else {
-            Stance::OutOfReach
+            OwnerResponse::OutOfReach
         };
         self.owned_by_other(claim, owner, stance)
     }

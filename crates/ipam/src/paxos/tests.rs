@@ -35,14 +35,14 @@ fn two_nodes_elect_both_of_them() {
         &Claims::from([(alpha.node(), promised.clone())])
     );
 
-    assert!(beta.update(alpha.gossip_state()) && beta.think());
+    assert!(beta.update(alpha.gossip_state()) && beta.step());
     let both = Claims::from([
         (alpha.node(), promised.clone()),
         (beta.node(), promised.clone()),
     ]);
     assert_eq!(beta.gossip_state(), &both);
 
-    assert!(alpha.update(beta.gossip_state()) && alpha.think());
+    assert!(alpha.update(beta.gossip_state()) && alpha.step());
     let accepted_value = AcceptedValue {
         value: vec![ALPHA, BETA],
         origin: ballot,
@@ -56,9 +56,9 @@ fn two_nodes_elect_both_of_them() {
     assert_eq!(alpha.gossip_state(), &told);
     assert_eq!(alpha.consensus(), None);
 
-    assert!(beta.update(alpha.gossip_state()) && beta.think());
+    assert!(beta.update(alpha.gossip_state()) && beta.step());
     assert_eq!(beta.consensus(), Some(vec![ALPHA, BETA]));
-    assert!(alpha.update(beta.gossip_state()) && !alpha.think());
+    assert!(alpha.update(beta.gossip_state()) && !alpha.step());
     assert_eq!(alpha.consensus(), Some(vec![ALPHA, BETA]));
     assert!(
         !beta.update(alpha.gossip_state()),
@@ -87,7 +87,7 @@ fn a_node_that_restarts_with_its_claims_keeps_its_promise() {
     alpha.propose();
     alpha.propose();
     beta.update(alpha.gossip_state());
-    beta.think();
+    beta.step();
     let saved = Claims::from([(beta.node(), beta.ours().cloned().expect("it promised"))]);
     let mut beta = Paxos::restore(beta.node(), 2, saved);
     beta.propose();
@@ -123,7 +123,7 @@ fn a_round_beyond_reason_is_not_believed() {
         NodeClaims { promise, ..claims }
     )])));
     alpha.propose();
-    assert!(alpha.think() && !alpha.think());
+    assert!(alpha.step() && !alpha.step());
 }
 
 #[test]
@@ -167,7 +167,7 @@ impl Cluster {
             return;
         };
         if self.nodes[to].update(claims) {
-            self.nodes[to].think();
+            self.nodes[to].step();
             self.say(to);
         }
     }

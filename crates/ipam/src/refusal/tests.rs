@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use wire::Trace;
+use wire::DuplicateEvidence;
 
 use super::*;
 
@@ -20,7 +20,7 @@ fn share(number: u64) -> Share {
     }
 }
 
-fn elsewhere(stance: Stance) -> Refusal {
+fn elsewhere(stance: OwnerResponse) -> Refusal {
     Refusal::OwnedElsewhere {
         cidr: "10.32.0.1/12".parse().unwrap(),
         owner: peer(1, "host1"),
@@ -45,9 +45,9 @@ fn lasting() -> Vec<Said> {
             "address allocation is not enabled",
         ),
         (
-            Refusal::NameTaken(Namesake {
+            Refusal::NameTaken(DuplicatePeer {
                 name: PeerName::from_u64(1),
-                trace: Trace::Heard { uid: 2 },
+                evidence: DuplicateEvidence::Heard { uid: 2 },
             }),
             "name-taken",
             "another machine has our peer name 00:00:00:00:00:01: process 0000000000000002",
@@ -74,7 +74,7 @@ fn lasting() -> Vec<Said> {
             "address 10.32.0.1/12 is already owned by a",
         ),
         (
-            elsewhere(Stance::Denies),
+            elsewhere(OwnerResponse::Denies),
             "owned-elsewhere",
             "address 10.32.0.1/12 is owned by other peer 00:00:00:00:00:01 (host1)",
         ),
@@ -211,7 +211,7 @@ fn every_condition_has_a_code_of_its_own_a_text_and_an_outlook() {
     for (all, is_passing) in [(lasting().collect(), false), (passing(), true)] {
         for (refusal, code, text) in all {
             assert_eq!((refusal.code(), &*refusal.to_string()), (code, text));
-            assert_eq!(refusal.is_passing(), is_passing, "{refusal}");
+            assert_eq!(refusal.is_retryable(), is_passing, "{refusal}");
         }
     }
     let all = || lasting().chain(passing());
@@ -223,18 +223,26 @@ fn every_condition_has_a_code_of_its_own_a_text_and_an_outlook() {
 fn what_the_owner_says_decides_whether_a_claim_may_be_granted_later() {
     let error = "unknown relay destination: 1".to_owned();
     for (stance, end, is_passing) in [
-        (Stance::Denies, "(host1)", false),
+        (OwnerResponse::Denies, "(host1)", false),
         (
-            Stance::NotAsked { error },
+            OwnerResponse::NotAsked { error },
             "(host1) - unknown relay destination: 1",
             false,
         ),
-        (Stance::Silent, "(host1) which has not answered yet", true),
-        (Stance::OutOfReach, "(host1) which cannot be reached", true),
+        (
+            OwnerResponse::Silent,
+            "(host1) which has not answered yet",
+            true,
+        ),
+        (
+            OwnerResponse::OutOfReach,
+            "(host1) which cannot be reached",
+            true,
+        ),
     ] {
         let refusal = elsewhere(stance);
         assert!(refusal.to_string().ends_with(end), "{refusal}");
-        assert_eq!(refusal.is_passing(), is_passing, "{refusal}");
+        assert_eq!(refusal.is_retryable(), is_passing, "{refusal}");
     }
 }
 

@@ -15,7 +15,7 @@ use ipam::{
     WaitPolicy, rows,
 };
 use wire::message::Delivery;
-use wire::{Ipv4Cidr, Namesake, PeerName, Trace};
+use wire::{DuplicateEvidence, DuplicatePeer, Ipv4Cidr, PeerName};
 
 /// Most messages one step may cause; more is a storm.
 const MESSAGES_MAX: usize = 10_000;
@@ -38,10 +38,10 @@ pub fn cidr(text: &str) -> Ipv4Cidr {
 }
 
 /// Another machine with the name of a peer.
-pub fn copy_of(n: u8) -> Namesake {
-    Namesake {
+pub fn copy_of(n: u8) -> DuplicatePeer {
+    DuplicatePeer {
         name: name(n),
-        trace: Trace::Heard { uid: 7 },
+        evidence: DuplicateEvidence::Heard { uid: 7 },
     }
 }
 
@@ -73,7 +73,7 @@ pub struct Cluster {
     /// Whether everything else overtakes broadcasts, as on links with bytes that wait.
     pub are_broadcasts_slow: bool,
     /// Whether originals relay between the peers, so that what Wefts alone say to one another is lost.
-    pub has_originals_between: bool,
+    pub has_weave_between: bool,
     /// Peers whose containers may share addresses with others: they were cut off and taken over.
     pub unfenced: BTreeSet<u8>,
 }
@@ -101,7 +101,7 @@ impl Cluster {
             tickets: 0,
             deaf: BTreeSet::new(),
             are_broadcasts_slow: false,
-            has_originals_between: false,
+            has_weave_between: false,
             unfenced: BTreeSet::new(),
         }
     }
@@ -370,7 +370,7 @@ impl Cluster {
                     }
                 }
             }
-            IpamOutput::WeftUnicast { .. } if self.has_originals_between => {}
+            IpamOutput::WeftUnicast { .. } if self.has_weave_between => {}
             IpamOutput::WeftUnicast { to, payload } => {
                 let target = to.to_bytes()[5];
                 self.queue.push_back((n, target, Packet::Weft(payload)));
@@ -560,7 +560,7 @@ pub fn claim_soon(ident: &str, text: &str) -> Request {
 /// The text of a request that was refused for good.
 pub fn refused(outcome: &Outcome) -> String {
     let refusal = outcome.as_ref().expect_err("refused");
-    assert!(!refusal.is_passing(), "{refusal}");
+    assert!(!refusal.is_retryable(), "{refusal}");
     refusal.to_string()
 }
 
@@ -568,7 +568,7 @@ pub fn refused(outcome: &Outcome) -> String {
 pub fn unavailable(outcome: Option<&Outcome>) -> String {
     let outcome = outcome.expect("told why within five seconds");
     let refusal = outcome.as_ref().expect_err("not served");
-    assert!(refusal.is_passing(), "{refusal}");
+    assert!(refusal.is_retryable(), "{refusal}");
     refusal.to_string()
 }
 

@@ -216,14 +216,14 @@ proptest! {
     fn who_lost_its_disk_uses_new_space_meanwhile(
         subnets in gifts(),
         wanted in 1_usize..5,
-        has_originals_between in any::<bool>(),
+        has_weave_between in any::<bool>(),
     ) {
         let (mut c, _) = forget_gifts(&subnets);
-        c.has_originals_between = has_originals_between;
+        c.has_weave_between = has_weave_between;
         for n in 0..wanted {
             c.ask(1, allocate(&format!("new{n}")));
         }
-        c.pass_secs(if has_originals_between { 2 } else { 0 });
+        c.pass_secs(if has_weave_between { 2 } else { 0 });
         prop_assert_eq!(held(&c, 1).len(), wanted);
     }
 
@@ -448,7 +448,7 @@ proptest! {
         is_word_lost in any::<bool>(),
     ) {
         let mut c = cluster();
-        c.has_originals_between = is_word_lost;
+        c.has_weave_between = is_word_lost;
         join(&mut c, 4);
         c.gossip();
         c.crash(3);
@@ -472,7 +472,7 @@ proptest! {
     ) {
         let mut c = Cluster::seeded(4, "10.32.0.0/24");
         c.gossip();
-        c.has_originals_between = true;
+        c.has_weave_between = true;
         c.crash(1);
         c.deaf.extend([3, 4]);
         remove(&mut c, 3, 1);

@@ -105,7 +105,7 @@ fn a_liar_keeps_no_more_addresses_of_a_held_range_than_one_host_may_use() {
 fn a_ring_agrees_to_nothing_that_its_teller_uses() {
     let mut c = Cluster::seeded(5, "10.32.0.0/24");
     c.gossip();
-    c.has_originals_between = true;
+    c.has_weave_between = true;
     c.crash(1);
     c.deaf.insert(4);
     let (peer, is_forced) = ("host1".into(), false);

@@ -661,7 +661,7 @@ fn who_holds_all_it_has_gets_space_through_originals_a_second_later() {
     c.crash(3);
     c.lose_disk(1);
     c.heal();
-    c.has_originals_between = true;
+    c.has_weave_between = true;
     c.ask(1, allocate_soon("x", None));
     assert_eq!(c.held(1), []);
     c.pass_secs(2);

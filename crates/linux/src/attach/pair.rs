@@ -19,7 +19,7 @@ pub(crate) struct Pair {
 }
 
 /// Whether a link of the host is its end of a container's interface that Weft or the original made.
-pub(crate) fn is_ours(link: &Link) -> bool {
+pub(crate) fn is_container_port(link: &Link) -> bool {
     link.kind == LinkKind::Veth && (link.label.is_some() || link.name.starts_with(VETH_PREFIX))
 }
 
@@ -42,7 +42,7 @@ pub(super) fn find(
     // Where no link leads there is none of ours.
     if let Some(netns_id) = netns_id {
         for port in cached_links()? {
-            let leads_there = is_ours(&port) && port.peer_netns_id == Some(netns_id);
+            let leads_there = is_container_port(&port) && port.peer_netns_id == Some(netns_id);
             if !leads_there || !is_meant(&port, interface).unwrap_or(false) {
                 continue;
             }
@@ -80,7 +80,7 @@ fn end_of(
     let Some((index, netns_id)) = index.zip(netns_id) else {
         return Ok(None);
     };
-    let port = host.link_by_index(index)?.filter(is_ours);
+    let port = host.link_by_index(index)?.filter(is_container_port);
     let ends = (Some(inner.index), Some(netns_id));
     let port = port.filter(|port| (port.peer_index, port.peer_netns_id) == ends);
     Ok(port.map(|port| Pair {

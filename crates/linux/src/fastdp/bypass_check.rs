@@ -12,7 +12,7 @@ use crate::{ipsec, nft, wireguard};
 
 /// Why the bridge cannot be bypassed.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Needed {
+pub(super) enum BypassBlocker {
     /// Firewall rules may apply to bridged frames.
     #[error("the firewall's {0} must see bridged traffic")]
     Firewall(String),
@@ -43,10 +43,10 @@ pub(super) struct BypassCheck {
 
 impl BypassCheck {
     /// Checks the bridge that the VXLAN device with this index is a port of.
-    pub(super) fn look(port: u32) -> Result<Self, Needed> {
+    pub(super) fn run(port: u32) -> Result<Self, BypassBlocker> {
         check_firewall()?;
         let mut netlink = Netlink::open()?;
-        let odd = |what: &str| Needed::Interface(what.to_owned());
+        let odd = |what: &str| BypassBlocker::Interface(what.to_owned());
         let port = netlink
             .plain_link(port)?
             .ok_or_else(|| odd("the VXLAN device"))?;
@@ -57,7 +57,9 @@ impl BypassCheck {
             .and_then(|bridge| bridge.mac)
             .ok_or_else(|| odd("the bridge"))?;
         let shaped = netlink.shaped_links()?;
-        if has_programs_of_others(&port).ok_or(Needed::OldKernel)? || shaped.contains(&port.index) {
+        if has_programs_of_others(&port).ok_or(BypassBlocker::OldKernel)?
+            || shaped.contains(&port.index)
+        {
             return Err(odd(&port.name));
         }
         Ok(Self {
@@ -69,7 +71,7 @@ impl BypassCheck {
     }
 
     /// Returns whether an interface is a plain container port of that bridge, and so can be bypassed.
-    pub(super) fn spares(&mut self, index: u32) -> bool {
+    pub(super) fn can_bypass(&mut self, index: u32) -> bool {
         let link = self.netlink.plain_link(index).ok().flatten();
         link.is_some_and(|link| {
             link.kind == LinkKind::Veth
@@ -95,9 +97,9 @@ fn has_programs_of_others(link: &Link) -> Option<bool> {
     )
 }
 
-fn check_firewall() -> Result<(), Needed> {
+fn check_firewall() -> Result<(), BypassBlocker> {
     let read = |path: String| std::fs::read_to_string(path).unwrap_or_default();
-    let passes = |what: &str| Err(Needed::Firewall(what.to_owned()));
+    let passes = |what: &str| Err(BypassBlocker::Firewall(what.to_owned()));
     // With `br_netfilter`, bridged packets traverse the rules for routed ones.
     let is_called =
         |ip: &&str| read(format!("/proc/sys/net/bridge/bridge-nf-call-{ip}tables")).trim() == "1";

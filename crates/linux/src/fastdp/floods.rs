@@ -7,7 +7,7 @@ use aya::maps::{Array, MapData};
 use wire::PeerName;
 
 use super::object::{FastdpError, Table, failed, take};
-use super::values::{Rest, Way, number};
+use super::values::{FloodRemainder, KernelNextHop, number};
 
 /// Places among the copies that are in use at a time. As many others are where the next lists are written.
 const HALF: u32 = 4096;
@@ -20,9 +20,9 @@ type Flood = [u32; 4];
 /// Both tables, and what is in them.
 pub(super) struct Floods {
     floods: Table<u64, Flood>,
-    copies: Array<MapData, Way>,
+    copies: Array<MapData, KernelNextHop>,
     /// The lists in use, and where they begin.
-    written: (Vec<Way>, u32),
+    written: (Vec<KernelNextHop>, u32),
 }
 
 impl Floods {
@@ -38,13 +38,13 @@ impl Floods {
     /// Floods under way still read the half in use, so other lists go into the other.
     pub(super) fn write(
         &mut self,
-        floods: &BTreeMap<PeerName, (Vec<Way>, Rest)>,
+        floods: &BTreeMap<PeerName, (Vec<KernelNextHop>, FloodRemainder)>,
     ) -> Result<(), FastdpError> {
         let (lists, mut floods) = lay_out(floods);
         if lists != self.written.0 {
             let start = HALF - self.written.1;
-            for (at, way) in (start..).zip(&lists) {
-                let done = self.copies.set(at, way, 0);
+            for (at, hop) in (start..).zip(&lists) {
+                let done = self.copies.set(at, hop, 0);
                 done.map_err(|error| failed("copies", error))?;
             }
             self.written = (lists, start);
@@ -60,8 +60,8 @@ impl Floods {
 /// All lists one behind the other, and where each origin finds its own. At a hub each has all neighbours but the one it comes by, so
 /// they share the longest. Equal lists are shared too.
 fn lay_out<'a>(
-    floods: &'a BTreeMap<PeerName, (Vec<Way>, Rest)>,
-) -> (Vec<Way>, BTreeMap<u64, Flood>) {
+    floods: &'a BTreeMap<PeerName, (Vec<KernelNextHop>, FloodRemainder)>,
+) -> (Vec<KernelNextHop>, BTreeMap<u64, Flood>) {
     let fits = |places: usize| places <= HALF as usize;
     let all = floods.values().map(|(copies, _)| copies.as_slice());
     let longest = all
@@ -69,8 +69,8 @@ fn lay_out<'a>(
         .max_by_key(|copies| copies.len());
     let shared = longest.unwrap_or_default();
     let mut lists = shared.to_vec();
-    let mut starts: BTreeMap<&[Way], u32> = BTreeMap::new();
-    let mut place = |copies: &'a [Way], rest: Rest| {
+    let mut starts: BTreeMap<&[KernelNextHop], u32> = BTreeMap::new();
+    let mut place = |copies: &'a [KernelNextHop], rest: FloodRemainder| {
         let same = shared
             .iter()
             .zip(copies)
@@ -88,7 +88,7 @@ fn lay_out<'a>(
             starts.insert(copies, first);
             [first, copies.len() as u32, NOBODY, rest as u32]
         } else {
-            [0, 0, NOBODY, Rest::All as u32]
+            [0, 0, NOBODY, FloodRemainder::All as u32]
         }
     };
     let floods = floods

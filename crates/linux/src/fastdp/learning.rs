@@ -21,20 +21,20 @@ const RECORDS_MAX: usize = 1024;
 const QUESTION_BYTES: usize = 88;
 
 /// `struct place`: the peer, the millisecond when the machine was seen, and what matters to the programs alone.
-pub(super) type Place = [u64; 8];
+pub(super) type MacEntry = [u64; 8];
 
 /// The table of where Ethernet addresses are; cheap to clone.
 #[derive(Clone)]
-pub struct Places(Arc<Mutex<HashMap<MapData, u64, Place>>>);
+pub struct MacMap(Arc<Mutex<HashMap<MapData, u64, MacEntry>>>);
 
-impl Places {
+impl MacMap {
     pub(super) fn of(ebpf: &mut Ebpf) -> Result<Self, FastdpError> {
         let map = HashMap::try_from(take(ebpf, "places"));
         let map = map.map_err(|error| failed("places", error))?;
         Ok(Self(Arc::new(Mutex::new(map))))
     }
 
-    pub(super) fn add(&self, places: BTreeMap<u64, Place>) {
+    pub(super) fn add(&self, places: BTreeMap<u64, MacEntry>) {
         let mut map = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         for (mac, place) in places {
             // Else it is learned again.
@@ -46,7 +46,7 @@ impl Places {
     pub fn all(&self) -> Vec<(MacAddr, PeerName, Duration)> {
         let mut map = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let (now, mut known) = (uptime(), Vec::new());
-        for (mac, [at, seen_millis, ..]) in all_places(&map) {
+        for (mac, [at, seen_millis, ..]) in all_entries(&map) {
             let age = now.saturating_sub(Duration::from_millis(seen_millis));
             if age < EXPIRY {
                 known.push((MacAddr(six_bytes(mac)), peer(at), age));
@@ -60,7 +60,7 @@ impl Places {
 }
 
 /// They change under our hands, and an iteration may begin anew for that.
-pub(super) fn all_places(map: &HashMap<MapData, u64, Place>) -> BTreeMap<u64, Place> {
+pub(super) fn all_entries(map: &HashMap<MapData, u64, MacEntry>) -> BTreeMap<u64, MacEntry> {
     let entries = map.map().info().map_or(0, |info| info.max_entries());
     map.iter()
         .take(entries as usize)
@@ -70,7 +70,7 @@ pub(super) fn all_places(map: &HashMap<MapData, u64, Place>) -> BTreeMap<u64, Pl
 
 /// A machine was seen at another peer for the first time (`struct arrival`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Arrival {
+pub struct LearnedMac {
     /// Its address.
     pub mac: MacAddr,
     /// Where.
@@ -81,7 +81,7 @@ pub struct Arrival {
 
 /// An ARP request or a neighbour solicitation was answered on this host (`struct answer`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Answer {
+pub struct ProxyReply {
     /// What was asked for, as IPv6 has it.
     pub target: [u8; 16],
     /// Who was said to have it.
@@ -89,29 +89,29 @@ pub struct Answer {
     /// When, by the clock of the programs.
     pub time_millis: u64,
     /// The frame that asked, and zeros behind it.
-    pub question: [u8; QUESTION_BYTES],
+    pub request: [u8; QUESTION_BYTES],
 }
 
 /// What the programs tell, through rings. What finds its ring full is not told, and a question is then not answered.
-pub struct News {
-    arrivals: RingBuf<MapData>,
-    busy: RingBuf<MapData>,
+pub struct BpfEvents {
+    learned_macs: RingBuf<MapData>,
+    busy_neighbours: RingBuf<MapData>,
     destinations: RingBuf<MapData>,
-    answers: RingBuf<MapData>,
+    proxy_replies: RingBuf<MapData>,
     /// `struct binding`: the MAC, the millisecond when it said so, flags.
     bindings: HashMap<MapData, [u8; 16], [u64; 3]>,
 }
 
-impl News {
+impl BpfEvents {
     pub(super) fn of(ebpf: &mut Ebpf) -> Result<Self, FastdpError> {
         let bindings = HashMap::try_from(take(ebpf, "bindings"));
         let mut ring =
             |name| RingBuf::try_from(take(ebpf, name)).map_err(|error| failed(name, error));
         Ok(Self {
-            arrivals: ring("arrivals")?,
-            busy: ring("busy_neighbours")?,
+            learned_macs: ring("arrivals")?,
+            busy_neighbours: ring("busy_neighbours")?,
             destinations: ring("destinations")?,
-            answers: ring("answers")?,
+            proxy_replies: ring("answers")?,
             bindings: bindings.map_err(|error| failed("bindings", error))?,
         })
     }
@@ -119,17 +119,17 @@ impl News {
     /// One of these is readable while there are any.
     pub fn descriptors(&self) -> [BorrowedFd<'_>; 4] {
         [
-            &self.arrivals,
-            &self.busy,
+            &self.learned_macs,
+            &self.busy_neighbours,
             &self.destinations,
-            &self.answers,
+            &self.proxy_replies,
         ]
         .map(AsFd::as_fd)
     }
 
     /// Machines that are new or have moved since the last call.
-    pub fn arrivals(&mut self) -> impl Iterator<Item = Arrival> {
-        records(&mut self.arrivals).map(|record: [u8; 24]| Arrival {
+    pub fn learned_macs(&mut self) -> impl Iterator<Item = LearnedMac> {
+        records(&mut self.learned_macs).map(|record: [u8; 24]| LearnedMac {
             mac: MacAddr(six_bytes(word(&record, 0))),
             peer: peer(word(&record, 1)),
             was_at: Some(word(&record, 2)).filter(|was| *was != 0).map(peer),
@@ -137,8 +137,8 @@ impl News {
     }
 
     /// Neighbours that frames went to, floods aside; each is named twice a second for as long as that goes on.
-    pub fn busy(&mut self) -> BTreeSet<PeerName> {
-        records(&mut self.busy)
+    pub fn busy_neighbours(&mut self) -> BTreeSet<PeerName> {
+        records(&mut self.busy_neighbours)
             .map(u64::from_ne_bytes)
             .map(peer)
             .collect()
@@ -152,17 +152,17 @@ impl News {
     }
 
     /// Answers given since the last call.
-    pub fn answers(&mut self) -> impl Iterator<Item = Answer> {
-        records(&mut self.answers).map(|record: [u8; 32 + QUESTION_BYTES]| Answer {
+    pub fn proxy_replies(&mut self) -> impl Iterator<Item = ProxyReply> {
+        records(&mut self.proxy_replies).map(|record: [u8; 32 + QUESTION_BYTES]| ProxyReply {
             target: std::array::from_fn(|at| record[at]),
             mac: MacAddr(six_bytes(word(&record, 2))),
             time_millis: word(&record, 3),
-            question: std::array::from_fn(|at| record[32 + at]),
+            request: std::array::from_fn(|at| record[32 + at]),
         })
     }
 
     /// Who has said since an answer that it has the address.
-    pub fn owner_since(&self, answer: &Answer) -> Option<MacAddr> {
+    pub fn owner_since(&self, answer: &ProxyReply) -> Option<MacAddr> {
         let [mac, stated_millis, _] = self.bindings.get(&answer.target, 0).ok()?;
         (stated_millis >= answer.time_millis).then(|| MacAddr(six_bytes(mac)))
     }

@@ -6,14 +6,14 @@ use aya::maps::{Array, HashMap, Map, MapData, MapInfo};
 use aya::programs::loaded_programs;
 use wire::{Cidr, PeerName};
 
-use super::learning::{Place, all_places};
+use super::learning::{MacEntry, all_entries};
 use super::neighbours::Neighbours;
-use super::values::{NO_SHORT_ID, ReversePath, Settings, Tables, Way, ip_of, peer};
+use super::values::{KernelNextHop, NO_SHORT_ID, ReversePath, Settings, Tables, ip_of, peer};
 
 /// What a killed daemon left running.
 pub(super) struct Leftover {
     pub(super) tables: Tables,
-    pub(super) places: BTreeMap<u64, Place>,
+    pub(super) macs: BTreeMap<u64, MacEntry>,
 }
 
 impl Leftover {
@@ -37,31 +37,34 @@ impl Leftover {
     /// Forgets all neighbours at other addresses.
     pub(super) fn confine_to(&mut self, range: Cidr) {
         self.tables.neighbours.retain(|ip, _| range.contains(*ip));
-        for way in self.tables.ways.values_mut() {
-            if way.vxlan_address().is_some_and(|ip| !range.contains(ip)) {
-                *way = Way::closed(way.short_id());
+        for hop in self.tables.next_hops.values_mut() {
+            if hop.vxlan_address().is_some_and(|ip| !range.contains(ip)) {
+                *hop = KernelNextHop::unreachable(hop.short_id());
             }
         }
     }
 
     fn read(maps: &[u32], our: Settings, us: PeerName) -> Option<Self> {
-        let ways: HashMap<_, u64, Way> =
+        let hops: HashMap<_, u64, KernelNextHop> =
             HashMap::try_from(map_of(maps, "ways", Map::HashMap)?).ok()?;
         let short_ids: Array<_, u64> =
             Array::try_from(map_of(maps, "short_ids", Map::Array)?).ok()?;
         let neighbours = Neighbours::of(map_of(maps, "neighbours", Map::PerCpuHashMap)?).ok()?;
         let known_ids = (0..NO_SHORT_ID).zip(short_ids.iter());
         let known_ids = known_ids.filter_map(|(id, owner)| Some((id, owner.ok()?)));
-        let mut ways: BTreeMap<PeerName, Way> = ways
+        let mut hops: BTreeMap<PeerName, KernelNextHop> = hops
             .iter()
             .filter_map(Result::ok)
-            .map(|(name, way)| (peer(name), way))
+            .map(|(name, hop)| (peer(name), hop))
             .collect();
         let own_id = Some(our.short_id);
-        ways.insert(us, Way::closed(own_id.filter(|id| *id != NO_SHORT_ID)));
+        hops.insert(
+            us,
+            KernelNextHop::unreachable(own_id.filter(|id| *id != NO_SHORT_ID)),
+        );
         let mut tables = Tables {
             us,
-            ways,
+            next_hops: hops,
             short_ids: known_ids
                 .filter(|(_, owner)| *owner != 0)
                 .map(|(id, owner)| (id, peer(owner)))
@@ -77,8 +80,11 @@ impl Leftover {
         tables.parents = parents(maps).unwrap_or_else(|| next_hops(&tables));
         // Another version may keep them in another form: they are learned again.
         let places = map_of(maps, "places", Map::LruHashMap).and_then(|map| map.try_into().ok());
-        let places = places.as_ref().map(all_places).unwrap_or_default();
-        Some(Self { tables, places })
+        let places = places.as_ref().map(all_entries).unwrap_or_default();
+        Some(Self {
+            tables,
+            macs: places,
+        })
     }
 }
 
@@ -97,10 +103,10 @@ fn parents(maps: &[u32]) -> Option<BTreeMap<PeerName, PeerName>> {
 
 /// Returns the next hop to each peer, which is its parent unless there are several shortest paths.
 fn next_hops(tables: &Tables) -> BTreeMap<PeerName, PeerName> {
-    let next_hop = |(peer, way): (&PeerName, &Way)| {
-        Some((*peer, *tables.neighbours.get(&way.vxlan_address()?)?))
+    let next_hop = |(peer, hop): (&PeerName, &KernelNextHop)| {
+        Some((*peer, *tables.neighbours.get(&hop.vxlan_address()?)?))
     };
-    tables.ways.iter().filter_map(next_hop).collect()
+    tables.next_hops.iter().filter_map(next_hop).collect()
 }
 
 /// The one of these maps that is called so.

@@ -36,11 +36,11 @@ const ROOM_PAUSE: Duration = Duration::from_millis(1);
 
 /// What the programs know of the frames of one neighbour, heartbeats aside.
 #[derive(Debug, Default)]
-pub struct Account {
+pub struct NeighbourStats {
     /// What went there and came from there, and what of that was dropped: by a name for each.
     pub counters: BTreeMap<&'static str, u64>,
     /// How long ago the last one came.
-    pub silence: Option<Duration>,
+    pub since_last_frame: Option<Duration>,
 }
 
 /// The table, and who is in it.
@@ -95,16 +95,17 @@ impl Neighbours {
     }
 
     /// What was counted for one; nothing if it is not there.
-    pub(super) fn account(&self, address: &Address) -> Account {
+    pub(super) fn stats(&self, address: &Address) -> NeighbourStats {
         let Ok(each) = self.map.get(address, 0) else {
-            return Account::default();
+            return NeighbourStats::default();
         };
         let sums = (1..).map(|at| each.iter().map(|entry| entry[at]).sum());
         let heard = each.iter().map(|entry| entry[HEARD]).max();
         let heard = heard.filter(|millis| *millis > 0);
-        Account {
+        NeighbourStats {
             counters: COUNTERS.into_iter().zip(sums).collect(),
-            silence: heard.map(|millis| uptime().saturating_sub(Duration::from_millis(millis))),
+            since_last_frame: heard
+                .map(|millis| uptime().saturating_sub(Duration::from_millis(millis))),
         }
     }
 }

@@ -19,7 +19,7 @@ pub enum FastdpError {
     PortTaken(u16),
     /// A daemon runs whose programs ours cannot take the place of.
     #[error("the loaded eBPF programs are from a different build")]
-    Unlike,
+    Incompatible,
     /// The kernel has no VXLAN.
     #[error(transparent)]
     Link(#[from] LinkError),

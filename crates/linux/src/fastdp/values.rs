@@ -17,7 +17,7 @@ pub(super) const NO_SHORT_ID: u16 = u16::MAX;
 /// How frames for a peer leave (`struct way`).
 #[repr(C)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Way {
+pub struct KernelNextHop {
     by: u16,
     pub(super) short_id: u16,
     how: u32,
@@ -25,9 +25,9 @@ pub struct Way {
     local: [u32; 4],
 }
 
-impl Way {
+impl KernelNextHop {
     /// Of a peer that cannot be reached.
-    pub const fn closed(short_id: Option<u16>) -> Self {
+    pub const fn unreachable(short_id: Option<u16>) -> Self {
         Self::by(0, short_id)
     }
 
@@ -57,7 +57,7 @@ impl Way {
     }
 
     /// Whether the peer cannot be reached.
-    pub const fn is_closed(&self) -> bool {
+    pub const fn is_unreachable(&self) -> bool {
         self.by == 0
     }
 
@@ -108,7 +108,7 @@ pub(super) fn ip_of(address: [u32; 4]) -> IpAddr {
 
 /// What the daemon has to do about a flood.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Rest {
+pub enum FloodRemainder {
     /// Nothing.
     Nothing = 0,
     /// Copies to the neighbours that it carries.
@@ -123,11 +123,11 @@ pub struct Tables {
     /// Our own name.
     pub us: PeerName,
     /// How each peer is reached; ourselves for our short id.
-    pub ways: BTreeMap<PeerName, Way>,
+    pub next_hops: BTreeMap<PeerName, KernelNextHop>,
     /// Who has each short id.
     pub short_ids: BTreeMap<u16, PeerName>,
     /// Who gets copies of what a peer floods.
-    pub floods: BTreeMap<PeerName, (Vec<Way>, Rest)>,
+    pub floods: BTreeMap<PeerName, (Vec<KernelNextHop>, FloodRemainder)>,
     /// By origin, the neighbour whose frames are passed on.
     pub parents: BTreeMap<PeerName, PeerName>,
     /// From where packets are taken.
@@ -153,11 +153,11 @@ pub(super) struct Settings {
 }
 
 // SAFETY: structs of integers without padding, of the sizes that the programs state.
-unsafe impl Pod for Way {}
+unsafe impl Pod for KernelNextHop {}
 // SAFETY: as above.
 unsafe impl Pod for Settings {}
 
-const _: () = assert!(size_of::<Way>() == 40 && size_of::<Settings>() == 32);
+const _: () = assert!(size_of::<KernelNextHop>() == 40 && size_of::<Settings>() == 32);
 
 /// The time, as the programs have it.
 pub(super) fn uptime() -> Duration {

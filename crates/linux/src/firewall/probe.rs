@@ -101,14 +101,14 @@ impl Prober {
         let tap = self.port.insert(tap);
         let configure = || -> Result<bool, bridge::BridgeError> {
             let mut netlink = Netlink::open()?;
-            let link = netlink.need_link(PORT)?;
+            let link = netlink.require_link(PORT)?;
             if !link.up || link.hairpin != Some(true) {
                 sysctl::generate_no_addresses(PORT);
-                bridge::plug(bridge, PORT)?;
+                bridge::add_port(bridge, PORT)?;
                 netlink.stop_flooding(&link)?;
                 netlink.set_hairpin(&link, true)?;
             }
-            Ok(netlink.need_link(PORT)?.forwarding == Some(true))
+            Ok(netlink.require_link(PORT)?.forwarding == Some(true))
         };
         if configure().map_err(io::Error::other)? {
             Ok(tap)

@@ -99,7 +99,7 @@ impl Netlink {
     }
 
     /// The link of that name, which has to exist.
-    pub fn need_link(&mut self, name: &str) -> Result<Link, LinkError> {
+    pub fn require_link(&mut self, name: &str) -> Result<Link, LinkError> {
         self.link(name)?
             .ok_or_else(|| LinkError::NotFound(name.to_owned()))
     }

@@ -18,7 +18,7 @@ const USER_FEATURES: u16 = 5;
 const FEATURES: u32 = 3;
 
 /// Whether this kernel has any.
-pub(crate) fn is_known() -> bool {
+pub(crate) fn is_supported() -> bool {
     family("ovs_datapath").is_ok()
 }
 

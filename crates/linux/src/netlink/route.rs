@@ -13,7 +13,7 @@ use wire::Cidr;
 use super::{Link, LinkError, Netlink};
 
 /// Behind all usual routes; by it ours are known.
-const FENCE_METRIC: u32 = u32::from_be_bytes(*b"weft");
+const UNREACHABLE_METRIC: u32 = u32::from_be_bytes(*b"weft");
 
 /// A unicast route.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -137,8 +137,8 @@ impl Netlink {
     }
 
     /// Makes a network unreachable whenever no other route to just that network is there; `false` if it is so.
-    pub(crate) fn add_fence(&mut self, destination: Cidr) -> Result<bool, LinkError> {
-        let message = RouteNetlinkMessage::NewRoute(fence(destination));
+    pub(crate) fn add_unreachable_route(&mut self, destination: Cidr) -> Result<bool, LinkError> {
+        let message = RouteNetlinkMessage::NewRoute(unreachable_route(destination));
         let name = format!("unreachable route {destination}");
         match self.act(message, NLM_F_CREATE | NLM_F_EXCL, "add", &name) {
             Ok(()) => Ok(true),
@@ -148,24 +148,24 @@ impl Netlink {
     }
 
     /// The networks that any daemon of ours did that for.
-    pub(crate) fn fences(&mut self) -> Result<Vec<Cidr>, LinkError> {
+    pub(crate) fn unreachable_routes(&mut self) -> Result<Vec<Cidr>, LinkError> {
         self.main_table(AddressFamily::Inet, RouteType::Unreachable, |reply| {
             let RouteNetlinkMessage::NewRoute(message) = &reply else {
                 return None;
             };
             let is_ours = message
                 .attributes
-                .contains(&RouteAttribute::Priority(FENCE_METRIC));
+                .contains(&RouteAttribute::Priority(UNREACHABLE_METRIC));
             let route = route_of(&reply, RouteType::Unreachable).filter(|_| is_ours)?;
             Some(route.destination)
         })
     }
 
     /// Takes it back.
-    pub(crate) fn delete_fence(&mut self, destination: Cidr) -> Result<(), LinkError> {
+    pub(crate) fn delete_unreachable_route(&mut self, destination: Cidr) -> Result<(), LinkError> {
         let name = format!("unreachable route {destination}");
         self.act(
-            RouteNetlinkMessage::DelRoute(fence(destination)),
+            RouteNetlinkMessage::DelRoute(unreachable_route(destination)),
             0,
             "delete",
             &name,
@@ -173,12 +173,12 @@ impl Netlink {
     }
 
     /// The index of the interface that packets to an address leave by; `None` if there is no way.
-    pub fn way_to(&mut self, ip: IpAddr) -> Result<Option<u32>, LinkError> {
-        self.way_of(lookup(ip), ip)
+    pub fn egress_to(&mut self, ip: IpAddr) -> Result<Option<u32>, LinkError> {
+        self.egress_of(lookup(ip), ip)
     }
 
     /// The same for a TCP connection, which routing rules can send another way by its source address and its ports.
-    pub fn way_between(
+    pub fn egress_between(
         &mut self,
         source: Option<SocketAddr>,
         destination: SocketAddr,
@@ -195,10 +195,10 @@ impl Netlink {
                 RouteAttribute::Sport(source.port()),
             ]);
         }
-        self.way_of(query, destination.ip())
+        self.egress_of(query, destination.ip())
     }
 
-    fn way_of(&mut self, query: RouteMessage, ip: IpAddr) -> Result<Option<u32>, LinkError> {
+    fn egress_of(&mut self, query: RouteMessage, ip: IpAddr) -> Result<Option<u32>, LinkError> {
         let query = RouteNetlinkMessage::GetRoute(query);
         let answer = match self.get(query, "find the route to", &ip.to_string()) {
             Ok(answer) => answer,
@@ -270,11 +270,11 @@ pub(super) fn message_for(link: &Link, destination: Cidr, gateway: Option<IpAddr
     message
 }
 
-fn fence(destination: Cidr) -> RouteMessage {
+fn unreachable_route(destination: Cidr) -> RouteMessage {
     let mut message = message_to(destination, RouteType::Unreachable);
     message
         .attributes
-        .push(RouteAttribute::Priority(FENCE_METRIC));
+        .push(RouteAttribute::Priority(UNREACHABLE_METRIC));
     message
 }
 

@@ -29,20 +29,20 @@ pub struct Watch {
 
 /// Where something changed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct News {
+pub struct Notifications {
     /// In the namespace of the subscription, apart from the tables of network policy.
-    pub here: bool,
+    pub in_own_netns: bool,
     /// The transactions that changed those tables, each by the low bits of its generation.
     pub policy_transactions: BTreeSet<u16>,
     /// In others, by the number this one has for them.
-    pub elsewhere: BTreeSet<i32>,
+    pub other_netns_ids: BTreeSet<i32>,
     /// There was more than the kernel keeps: it may have been anywhere.
-    pub anywhere: bool,
+    pub overflowed: bool,
     /// Links here that were set down, by index. They may be up again.
     pub set_down: BTreeSet<u32>,
 }
 
-impl News {
+impl Notifications {
     /// Whether there are none.
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
@@ -59,12 +59,12 @@ impl News {
                     self.policy_transactions
                         .insert(u16::from_be_bytes([high, low]));
                 }
-                Some(_) | None => self.here = true,
+                Some(_) | None => self.in_own_netns = true,
             }
         }
         // The rest was cut off, and may be about any table.
         if !datagram.is_empty() {
-            (self.here, self.anywhere) = (true, true);
+            (self.in_own_netns, self.overflowed) = (true, true);
         }
     }
 }
@@ -161,15 +161,15 @@ impl Watch {
     }
 
     /// Waits until something changes or the time is up.
-    pub fn wait(&self, at_most: Duration) -> io::Result<News> {
-        Self::wait_for_any([self], at_most).map(|[news]| news)
+    pub fn wait(&self, at_most: Duration) -> io::Result<Notifications> {
+        Self::wait_for_any([self], at_most).map(|[changes]| changes)
     }
 
     /// Waits until one of these has something to tell or the time is up.
     pub fn wait_for_any<const N: usize>(
         watches: [&Self; N],
         at_most: Duration,
-    ) -> io::Result<[News; N]> {
+    ) -> io::Result<[Notifications; N]> {
         let timeout = Timespec {
             tv_sec: i64::try_from(at_most.as_secs()).unwrap_or(i64::MAX),
             tv_nsec: at_most.subsec_nanos().into(),
@@ -180,18 +180,18 @@ impl Watch {
             Err(error) => return Err(error.into()),
         }
         let told = fds.map(|fd| !fd.revents().is_empty());
-        let mut news = watches.map(|_| News::default());
-        for ((watch, is_told), news) in watches.into_iter().zip(told).zip(&mut news) {
+        let mut changes = watches.map(|_| Notifications::default());
+        for ((watch, is_told), changes) in watches.into_iter().zip(told).zip(&mut changes) {
             if is_told {
-                *news = watch.news()?;
+                *changes = watch.drain()?;
             }
         }
-        Ok(news)
+        Ok(changes)
     }
 
     /// All that was told so far.
-    pub fn news(&self) -> io::Result<News> {
-        let mut news = News::default();
+    pub fn drain(&self) -> io::Result<Notifications> {
+        let mut changes = Notifications::default();
         let mut buffer = vec![
             0;
             if self.is_of_firewall {
@@ -202,23 +202,26 @@ impl Watch {
         ];
         for _ in 0..MAX_READ {
             match self.take(&mut buffer) {
-                Ok((None, length)) if self.is_of_firewall => news.read_firewall(&buffer[..length]),
+                Ok((None, length)) if self.is_of_firewall => {
+                    changes.read_firewall(&buffer[..length])
+                }
                 Ok((None, _)) => {
-                    news.here = true;
-                    news.set_down
+                    changes.in_own_netns = true;
+                    changes
+                        .set_down
                         .extend(buffer.first_chunk().and_then(link_set_down));
                 }
                 Ok((Some(netns_id), _)) => {
-                    news.elsewhere.insert(netns_id);
+                    changes.other_netns_ids.insert(netns_id);
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
                 Err(error) if error.raw_os_error() == Some(libc::ENOBUFS) => {
-                    (news.here, news.anywhere) = (true, true);
+                    (changes.in_own_netns, changes.overflowed) = (true, true);
                 }
                 Err(error) => return Err(error),
             }
         }
-        Ok(news)
+        Ok(changes)
     }
 
     /// Takes one datagram, as far as it fits. Returns which namespace it is of (`None` is this one), and its length.

@@ -43,7 +43,7 @@ pub type PrivateKey = Box<Zeroizing<[u8; 32]>>;
 
 /// What becomes of one peer; `None` leaves something as it is.
 #[derive(Default)]
-pub struct PeerChange<'k> {
+pub struct PeerUpdate<'k> {
     /// Its static key.
     pub key: [u8; 32],
     /// Whether it goes.
@@ -58,13 +58,13 @@ pub struct PeerChange<'k> {
 
 /// What the kernel says of one peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct PeerFacts {
+pub struct PeerStatus {
     /// Its static key.
     pub key: [u8; 32],
     /// Where it was heard from last.
     pub endpoint: Option<SocketAddr>,
     /// Time since 1970 of the last handshake.
-    pub shaken: Option<Duration>,
+    pub last_handshake: Option<Duration>,
     /// The first address that is allowed to it.
     pub address: Option<Ipv4Addr>,
 }
@@ -80,7 +80,7 @@ impl Family {
     }
 
     /// Gives an interface its key and port. The same again change nothing.
-    pub(crate) fn set_own(self, index: u32, key: &[u8; 32], port: u16) -> io::Result<()> {
+    pub(crate) fn set_key_and_port(self, index: u32, key: &[u8; 32], port: u16) -> io::Result<()> {
         let all = [
             attribute(INDEX, &index.to_ne_bytes()),
             attribute(PRIVATE_KEY, key),
@@ -90,7 +90,11 @@ impl Family {
     }
 
     /// Its key, if it has one and listens on this port.
-    pub(crate) fn key_on(self, index: u32, port: u16) -> io::Result<Option<PrivateKey>> {
+    pub(crate) fn private_key_if_on_port(
+        self,
+        index: u32,
+        port: u16,
+    ) -> io::Result<Option<PrivateKey>> {
         let mut found = None;
         let which = [attribute(INDEX, &index.to_ne_bytes())];
         ask((self.0, GET_DEVICE), NLM_F_DUMP, &which, |answer| {
@@ -104,27 +108,27 @@ impl Family {
     }
 
     /// Changes its peers, in order.
-    pub(crate) fn change(self, index: u32, changes: &[PeerChange<'_>]) -> io::Result<()> {
+    pub(crate) fn change(self, index: u32, changes: &[PeerUpdate<'_>]) -> io::Result<()> {
         changes.chunks(PEERS_MAX).try_for_each(|some| {
-            let peers: Vec<Bytes> = some.iter().map(PeerChange::encode).collect();
+            let peers: Vec<Bytes> = some.iter().map(PeerUpdate::encode).collect();
             let all = [attribute(INDEX, &index.to_ne_bytes()), nest(PEERS, &peers)];
             ask((self.0, SET_DEVICE), NLM_F_ACK, &all, |_| {})
         })
     }
 
     /// Its peers.
-    pub(crate) fn peers(self, index: u32) -> io::Result<Vec<PeerFacts>> {
+    pub(crate) fn peers(self, index: u32) -> io::Result<Vec<PeerStatus>> {
         let mut all = Vec::new();
         let which = [attribute(INDEX, &index.to_ne_bytes())];
         ask((self.0, GET_DEVICE), NLM_F_DUMP, &which, |answer| {
             let peers = attributes(find(answer, PEERS).unwrap_or_default());
-            all.extend(peers.filter_map(|(_, peer)| PeerFacts::decode(peer)));
+            all.extend(peers.filter_map(|(_, peer)| PeerStatus::decode(peer)));
         })?;
         Ok(all)
     }
 }
 
-impl PeerChange<'_> {
+impl PeerUpdate<'_> {
     fn encode(&self) -> Bytes {
         let flags = (u32::from(self.is_removed) * REMOVE)
             | (u32::from(self.address.is_some()) * REPLACE_ALLOWED_IPS);
@@ -149,12 +153,12 @@ impl PeerChange<'_> {
     }
 }
 
-impl PeerFacts {
+impl PeerStatus {
     /// `None` for the rest of one whose addresses did not fit the message before.
     fn decode(peer: &[u8]) -> Option<Self> {
         let (secs, nanos) = find(peer, LAST_HANDSHAKE)?.split_first_chunk()?;
         let nanos = u64::from_ne_bytes(*nanos.first_chunk()?);
-        let shaken =
+        let last_handshake =
             Duration::from_secs(u64::from_ne_bytes(*secs)).checked_add(Duration::from_nanos(nanos));
         let allowed = attributes(find(peer, ALLOWED_IPS).unwrap_or_default()).next();
         let address = allowed.and_then(|(_, one)| <[u8; 4]>::try_from(find(one, ADDRESS)?).ok());
@@ -162,7 +166,7 @@ impl PeerFacts {
             address: address.map(Ipv4Addr::from),
             key: find(peer, PUBLIC_KEY)?.try_into().ok()?,
             endpoint: find(peer, ENDPOINT).and_then(read_socket_address),
-            shaken: shaken.filter(|time| !time.is_zero()),
+            last_handshake: last_handshake.filter(|time| !time.is_zero()),
         })
     }
 }
@@ -208,22 +212,22 @@ mod tests {
     #[test]
     fn a_peer_is_read_as_it_is_written_and_nothing_cut_short_is() {
         for endpoint in ["192.0.2.1:6785", "[2001:db8::1]:6785"] {
-            let change = PeerChange {
+            let change = PeerUpdate {
                 key: [7; 32],
                 endpoint: endpoint.parse().ok(),
                 address: Some(Some(Ipv4Addr::LOCALHOST)),
-                ..PeerChange::default()
+                ..PeerUpdate::default()
             };
             let time = [5_u64, 6].map(u64::to_ne_bytes).concat();
             let peer = joined(&change.encode()[4..], &[attribute(LAST_HANDSHAKE, &time)]);
-            let expected = PeerFacts {
+            let expected = PeerStatus {
                 key: change.key,
                 endpoint: change.endpoint,
-                shaken: Some(Duration::new(5, 6)),
+                last_handshake: Some(Duration::new(5, 6)),
                 address: change.address.flatten(),
             };
-            assert_eq!(PeerFacts::decode(&peer), Some(expected));
-            assert!((0..peer.len()).all(|bytes| PeerFacts::decode(&peer[..bytes]).is_none()));
+            assert_eq!(PeerStatus::decode(&peer), Some(expected));
+            assert!((0..peer.len()).all(|bytes| PeerStatus::decode(&peer[..bytes]).is_none()));
         }
     }
 }

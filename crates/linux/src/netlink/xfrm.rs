@@ -36,7 +36,7 @@ const AEAD: u16 = 18;
 const MARK: u16 = 21;
 const REPLAY_STATE: u16 = 23;
 /// Value and mask of the original's policies (docs/protocol/fastdp.md 4.4).
-const MARK_OF_ORIGINAL: u32 = 0x2_0000;
+const WEAVE_MARK: u32 = 0x2_0000;
 
 /// One direction between two hosts.
 pub struct Association<'k> {
@@ -126,7 +126,7 @@ impl Association<'_> {
         Ok(Object::association(&state).expect("it is ours"))
     }
 
-    /// What it and [its policy](Self::require) are known by, once the kernel has them.
+    /// What it and [its policy](Self::add_policy) are known by, once the kernel has them.
     pub(crate) fn objects(&self, direction: Direction, udp_port: u16) -> [Object; 2] {
         let policy = Object::policy(&self.policy(direction, udp_port));
         [Object::association(&self.state()), policy].map(|object| object.expect("it is ours"))
@@ -149,7 +149,7 @@ impl Association<'_> {
     }
 
     /// Adds the policy that datagrams to this port, to or from the other host, pass by this association or not at all.
-    pub(crate) fn require(&self, direction: Direction, udp_port: u16) -> io::Result<Object> {
+    pub(crate) fn add_policy(&self, direction: Direction, udp_port: u16) -> io::Result<Object> {
         let body = self.policy(direction, udp_port);
         exchange(NEW_POLICY, NLM_F_ACK, &body, |_| {})?;
         Ok(Object::policy(&body).expect("it is ours"))
@@ -214,9 +214,9 @@ pub(crate) fn objects() -> io::Result<Vec<Object>> {
 
 /// What the original has made there, associations first. Its policies are known by their mark, and its associations by being
 /// of its kind between two hosts that such a policy is for.
-pub(crate) fn of_original() -> io::Result<Vec<Object>> {
+pub(crate) fn weave_objects() -> io::Result<Vec<Object>> {
     let (mut policies, mut pairs, mut all) = (Vec::new(), Vec::new(), Vec::new());
-    let mark = [MARK_OF_ORIGINAL; 2].map(u32::to_ne_bytes).concat();
+    let mark = [WEAVE_MARK; 2].map(u32::to_ne_bytes).concat();
     exchange(GET_POLICY, NLM_F_DUMP, &[], |policy| {
         if policy.get(168..).and_then(|all| find(all, MARK)) == Some(&mark) {
             let id = record(64, &[(0, &policy[..56]), (60, &[policy[160]])]);

@@ -2,13 +2,13 @@
 
 use std::sync::atomic::AtomicU8;
 
-use super::{UdpPair, unwatched};
-use crate::parcel::{Contents, Parcel};
+use super::{UdpSocketGroup, unwatched};
+use crate::fd_message::{FdMessage, FdMessageReader};
 
-impl UdpPair {
+impl UdpSocketGroup {
     /// Puts it into a parcel.
-    pub fn hand_over<'d>(&'d self, parcel: &mut Parcel<'d>) {
-        parcel
+    pub fn hand_over<'d>(&'d self, message: &mut FdMessage<'d>) {
+        message
             .record
             .put(&(self.local, self.takes_batches))
             .put(&self.df.len());
@@ -16,25 +16,25 @@ impl UdpPair {
         self.df
             .iter()
             .chain(senders)
-            .for_each(|socket| parcel.enclose(socket));
+            .for_each(|socket| message.push_fd(socket));
     }
 
     /// Takes it out.
-    pub fn resume(contents: &mut Contents<'_>) -> Option<Self> {
-        let (local, takes_batches) = contents.record.take()?;
-        let threads = contents
+    pub fn resume(reader: &mut FdMessageReader<'_>) -> Option<Self> {
+        let (local, takes_batches) = reader.record.take()?;
+        let threads = reader
             .record
             .take()
             .filter(|threads: &usize| *threads > 0)?;
-        let df = (0..threads).map(|_| contents.descriptor());
+        let df = (0..threads).map(|_| reader.pop_fd());
         let df: Vec<_> = df.collect::<Option<_>>()?;
         Some(Self {
             // Nothing waits in it, so each process has its own.
             unwatched: unwatched(&df[0], local),
             df,
-            non_df: contents.descriptor()?,
-            probing: contents.descriptor()?,
-            unmerged: contents.descriptor()?,
+            non_df: reader.pop_fd()?,
+            probing: reader.pop_fd()?,
+            unmerged: reader.pop_fd()?,
             unmerged_sent: AtomicU8::new(0),
             local,
             takes_batches,

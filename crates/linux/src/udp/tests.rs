@@ -4,20 +4,20 @@ use std::net::Shutdown;
 use std::os::unix::net::UnixStream;
 
 use super::*;
-use crate::parcel::{Arrived, Parcel};
+use crate::fd_message::{FdMessage, ReceivedFdMessage};
 
-fn pairs(address: &str) -> (UdpPair, UdpPair) {
-    let bind = || UdpPair::bind(address.parse().unwrap(), 1).unwrap();
+fn pairs(address: &str) -> (UdpSocketGroup, UdpSocketGroup) {
+    let bind = || UdpSocketGroup::bind(address.parse().unwrap(), 1).unwrap();
     (bind(), bind())
 }
 
 /// As the next process has it.
-fn handed_over(pair: &UdpPair) -> UdpPair {
+fn handed_over(pair: &UdpSocketGroup) -> UdpSocketGroup {
     let (old, new) = UnixStream::pair().unwrap();
-    let mut parcel = Parcel::default();
-    pair.hand_over(&mut parcel);
-    parcel.send(&old).unwrap();
-    UdpPair::resume(&mut Arrived::receive(&new).unwrap().contents()).unwrap()
+    let mut message = FdMessage::default();
+    pair.hand_over(&mut message);
+    message.send(&old).unwrap();
+    UdpSocketGroup::resume(&mut ReceivedFdMessage::receive(&new).unwrap().reader()).unwrap()
 }
 
 #[test]
@@ -30,7 +30,7 @@ fn batches_leave_by_a_socket_that_nobody_waits_for_also_after_a_handover() {
         // What is watched cannot send any more.
         let _ = from.df[0].shutdown(Shutdown::Write);
         let (address, local) = (to.local, None);
-        let to_it = Correspondent { address, local };
+        let to_it = UdpPeer { address, local };
         from.send(Fragmentation::Refused, to_it, &[7; 200], 100)
             .unwrap();
         assert_eq!(receive(&to.df[0]), Some((vec![7; 200], 100, from.local)));
@@ -88,7 +88,7 @@ fn batch_arrives_whole_and_in_order_from_either_sender() {
 fn datagrams_leave_from_the_address_a_peer_knows_as_long_as_it_is_ours() {
     let (a, b) = (pairs("0.0.0.0:0").0, pairs("127.0.0.1:0").0);
     for (local, expected) in [("127.0.0.9", "127.0.0.9"), ("192.0.2.1", "127.0.0.1")] {
-        let peer = Correspondent {
+        let peer = UdpPeer {
             address: b.local_address(),
             local: local.parse().ok(),
         };
@@ -124,7 +124,7 @@ fn threads_share_the_senders_and_each_sender_keeps_its_thread() {
         if address.starts_with('[') && !has_ipv6() {
             continue;
         }
-        let pair = UdpPair::bind(address.parse().unwrap(), 4).unwrap();
+        let pair = UdpSocketGroup::bind(address.parse().unwrap(), 4).unwrap();
         let clients: Vec<_> = (0..64)
             .map(|_| std::net::UdpSocket::bind(address).unwrap())
             .collect();
@@ -151,7 +151,7 @@ fn threads_share_the_senders_and_each_sender_keeps_its_thread() {
 #[test]
 fn port_in_use_is_refused_even_by_a_pair_of_ours() {
     let (a, _) = pairs("127.0.0.1:0");
-    let error = UdpPair::bind(a.local_address(), 1).unwrap_err();
+    let error = UdpSocketGroup::bind(a.local_address(), 1).unwrap_err();
     assert_eq!(error.source.kind(), io::ErrorKind::AddrInUse);
 }
 

@@ -51,7 +51,7 @@ fn an_attached_interface_is_as_specified() {
     assert_eq!(attached.added, config.addresses);
 
     let inner = container
-        .run(|| Netlink::open().unwrap().need_link("ethwe"))
+        .run(|| Netlink::open().unwrap().require_link("ethwe"))
         .unwrap();
     assert!(inner.up);
     assert_eq!(inner.mtu_bytes, 1376);
@@ -431,7 +431,7 @@ fn a_namespace_whose_interface_was_moved_away_gets_no_second_one() {
     }
     let (host, first, second) = (host(), Space::new("c"), Space::new("c"));
     let id = host.run(|| {
-        Sandbox::enter(first.netns.way().follow().unwrap())
+        Sandbox::enter(first.netns.locator().reopen().unwrap())
             .unwrap()
             .id()
     });
@@ -461,7 +461,7 @@ fn each_interface_of_a_container_is_found_by_the_name_it_was_made_with() {
     }
     let (host, container) = (host(), Space::new("c"));
     let id = host.run(|| {
-        Sandbox::enter(container.netns.way().follow().unwrap())
+        Sandbox::enter(container.netns.locator().reopen().unwrap())
             .unwrap()
             .id()
     });
@@ -504,20 +504,21 @@ fn an_interface_that_is_announced_is_down_until_it_is_attached_or_withdrawn() {
     }
     let (host, container) = (host(), Space::new("c"));
     let config = attachment("1", &["10.2.1.1/24"]);
-    let mut sandbox = host.run(|| Sandbox::enter(container.netns.way().follow().unwrap()).unwrap());
+    let mut sandbox =
+        host.run(|| Sandbox::enter(container.netns.locator().reopen().unwrap()).unwrap());
     for _ in 0..2 {
-        host.run(|| sandbox.announce(&Containers::default(), &config))
+        host.run(|| sandbox.create_placeholder(&Containers::default(), &config))
             .unwrap();
         assert!(container.sh("ip link show ethwe").contains("state DOWN"));
     }
-    host.run(|| sandbox.withdraw("ethwe")).unwrap();
+    host.run(|| sandbox.remove_placeholder("ethwe")).unwrap();
     assert_eq!(links(&container), Vec::<String>::new());
-    host.run(|| sandbox.announce(&Containers::default(), &config))
+    host.run(|| sandbox.create_placeholder(&Containers::default(), &config))
         .unwrap();
     let attached = host.run(|| sandbox.attach(&Containers::default(), &config));
     assert!(attached.unwrap().created);
     // One with addresses stays, and one that its container took down.
     container.sh("ip link set ethwe down");
-    host.run(|| sandbox.withdraw("ethwe")).unwrap();
+    host.run(|| sandbox.remove_placeholder("ethwe")).unwrap();
     assert_eq!(links(&container), ["ethwe"]);
 }

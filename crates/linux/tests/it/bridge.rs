@@ -1,7 +1,9 @@
 //! The bridge in a real namespace: made, repaired, refused.
 
 use crate::support::{Space, links, weave};
-use linux::bridge::{BridgeConfig, BridgeError, bridge_state, ensure_bridge, existing_mac, plug};
+use linux::bridge::{
+    BridgeConfig, BridgeError, add_port, bridge_state, ensure_bridge, existing_mac,
+};
 use linux::netlink::{Netlink, Watch};
 use wire::ethernet::MacAddr;
 
@@ -112,7 +114,7 @@ fn a_port_is_plugged_in_and_repaired() {
     host.sh("ip tuntap add dev tap0 mode tap");
     for spoil in ["true", "ip link set tap0 down nomaster mtu 9000"] {
         host.sh(spoil);
-        host.run(|| plug("weave", "tap0")).unwrap();
+        host.run(|| add_port("weave", "tap0")).unwrap();
         let state = host.run(|| bridge_state("weave")).unwrap().unwrap();
         assert_eq!(state.ports.len(), 1);
         let port = &state.ports[0];
@@ -143,7 +145,7 @@ fn a_tap_on_a_bridge_of_the_largest_mtu_gets_as_much_as_it_can_take() {
     })
     .unwrap();
     host.sh("ip tuntap add dev tap0 mode tap");
-    host.run(|| plug("weave", "tap0")).unwrap();
+    host.run(|| add_port("weave", "tap0")).unwrap();
     let state = host.run(|| bridge_state("weave")).unwrap().unwrap();
     assert_eq!(
         (state.link.mtu_bytes, state.ports[0].mtu_bytes),
@@ -160,18 +162,18 @@ fn a_port_of_another_bridge_is_not_taken() {
     host.run(|| ensure_bridge(&weave())).unwrap();
     host.sh("ip link add other type bridge; ip link add p type veth peer name x; ip link set p master other");
     assert!(matches!(
-        host.run(|| plug("weave", "p")),
+        host.run(|| add_port("weave", "p")),
         Err(BridgeError::PortTaken { .. })
     ));
     assert!(matches!(
-        host.run(|| plug("none", "p")),
+        host.run(|| add_port("none", "p")),
         Err(BridgeError::NoBridge(_))
     ));
     let link = host
-        .run(|| Netlink::open().unwrap().need_link("p"))
+        .run(|| Netlink::open().unwrap().require_link("p"))
         .unwrap();
     let other = host
-        .run(|| Netlink::open().unwrap().need_link("other"))
+        .run(|| Netlink::open().unwrap().require_link("other"))
         .unwrap();
     assert_eq!(link.master, Some(other.index));
 }
@@ -229,10 +231,10 @@ fn a_watch_tells_that_the_bridge_went_down() {
     host.run(|| ensure_bridge(&weave())).unwrap();
     let moment = std::time::Duration::from_millis(1);
     let patience = std::time::Duration::from_secs(10);
-    assert!(watch.wait(patience).unwrap().here);
+    assert!(watch.wait(patience).unwrap().in_own_netns);
     while !watch.wait(moment).unwrap().is_empty() {}
     host.sh("ip link set weave down");
-    assert!(watch.wait(patience).unwrap().here);
+    assert!(watch.wait(patience).unwrap().in_own_netns);
     assert!(!host.run(|| bridge_state("weave")).unwrap().unwrap().link.up);
 }
 

@@ -5,7 +5,7 @@ use crate::support::{Space, attach, attachment, cidr, links, weave};
 use linux::attachments::find_attachments;
 use linux::bridge::ensure_bridge;
 use linux::expose::{expose, exposed_addresses, hide};
-use linux::nft::{self, Exposed, Guarded, HostRules};
+use linux::nft::{self, BlockedPorts, Exposed, HostRules};
 use linux::overlap::routes_overlapping;
 use linux::reset::reset;
 
@@ -25,10 +25,10 @@ fn rules(exposed: &[(&str, bool)]) -> HostRules {
         bridge: "weave".to_owned(),
         control_port: 6784,
         docker_bridge: None,
-        guarded: Guarded::default(),
+        guarded: BlockedPorts::default(),
         exposed: exposed.collect(),
         bridged: [].into(),
-        keeps_clients: false,
+        preserves_client_ip: false,
         allocation_subnet: None,
     }
 }
@@ -126,7 +126,7 @@ fn allocated_addresses_change_in_place_and_outlast_a_reload() {
     }
     let host = host();
     let rules = HostRules {
-        keeps_clients: true,
+        preserves_client_ip: true,
         allocation_subnet: Some(cidr("10.2.1.0/24")),
         ..rules(&[("10.2.1.5/24", true)])
     };

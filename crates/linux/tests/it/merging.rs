@@ -4,7 +4,7 @@
 use std::net::SocketAddr;
 
 use crate::support::{Space, sh};
-use linux::udp::{Fragmentation, RECEIVE_BYTES, UdpPair, has_ipv6, receive};
+use linux::udp::{Fragmentation, RECEIVE_BYTES, UdpSocketGroup, has_ipv6, receive};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 /// A wrong choice of socket by the kernel's hash passes unseen with probability 3^-24 at most.
@@ -42,9 +42,9 @@ fn addresses() -> Vec<(&'static str, &'static str)> {
     both
 }
 
-fn bind(host: &Space, address: &str) -> UdpPair {
+fn bind(host: &Space, address: &str) -> UdpSocketGroup {
     let address: SocketAddr = address.parse().unwrap();
-    host.run(|| UdpPair::bind(address, 1)).unwrap()
+    host.run(|| UdpSocketGroup::bind(address, 1)).unwrap()
 }
 
 /// Has packets wait 5 ms for others to be merged with, however threads are scheduled.
@@ -53,7 +53,7 @@ fn gather(host: &Space) {
 }
 
 /// Receives as many bytes; the largest number of datagrams one call gave.
-fn most_merged(pair: &UdpPair, bytes: usize) -> usize {
+fn most_merged(pair: &UdpSocketGroup, bytes: usize) -> usize {
     let mut buffer = vec![0; RECEIVE_BYTES];
     let (mut missing, mut most) = (bytes, 0);
     while missing > 0 {

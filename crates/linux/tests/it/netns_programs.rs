@@ -10,7 +10,7 @@ use std::process::Command;
 
 use aya::programs::{SchedClassifier, TcAttachType};
 use lab::program::{command, output};
-use linux::fastdp::{Fastdp, Rest, Setup, Way};
+use linux::fastdp::{Fastdp, FloodRemainder, KernelNextHop, Setup};
 use linux::tap::{Layer, Tap};
 use rig::{HERE, OUTER_BYTES, Rig, SETUP, crowd, frame, packet, tables};
 use serde_json::Value as Json;
@@ -216,12 +216,12 @@ fn neighbours_that_come_faster_than_the_kernel_makes_room_are_all_taken() {
 fn a_frame_for_a_peer_that_cannot_be_reached_is_counted_against_its_sender() {
     with_rig(|rig| {
         let mut tables = tables(B, &A_AND_C);
-        let closed = Way::closed(Some(A_AND_C[1].0));
-        tables.ways.insert(PeerName::from_u64(2), closed);
+        let closed = KernelNextHop::unreachable(Some(A_AND_C[1].0));
+        tables.next_hops.insert(PeerName::from_u64(2), closed);
         rig.fastdp.program(tables).unwrap();
         rig.cable.send(&live("live-relay-1"));
         assert_eq!(rig.cable.waiting(), None);
-        let account = rig.fastdp.account_of(A_AND_C[0].1.into());
+        let account = rig.fastdp.neighbour_stats(A_AND_C[0].1.into());
         assert_eq!(account.counters["dropped_no_route"], 1);
     });
 }
@@ -235,9 +235,10 @@ fn at_the_hub_of_1000_spokes_the_kernel_floods_for_each_and_leaves_to_the_daemon
         let all = tables.floods[&tables.us].0.clone();
         for at in 0..all.len() {
             let others = [&all[..at], &all[at + 1..]].concat();
-            tables
-                .floods
-                .insert(PeerName::from_u64(at as u64 + 1), (others, Rest::Nothing));
+            tables.floods.insert(
+                PeerName::from_u64(at as u64 + 1),
+                (others, FloodRemainder::Nothing),
+            );
         }
         rig.fastdp.program(tables.clone()).unwrap();
         for at in [0, 500, 999] {
@@ -255,7 +256,9 @@ fn at_the_hub_of_1000_spokes_the_kernel_floods_for_each_and_leaves_to_the_daemon
         rig.fastdp.program(tables).unwrap();
         rig.cable.send(&packet(crowd[900], &frame(900, 9999)));
         let (label, handed) = (rig.daemon.next(), frame(900, 9999));
-        assert!(label.ends_with(&handed) && label[2..4] == (Rest::All as u16).to_ne_bytes());
+        assert!(
+            label.ends_with(&handed) && label[2..4] == (FloodRemainder::All as u16).to_ne_bytes()
+        );
         assert_eq!(rig.cable.waiting(), None);
     });
 }
@@ -271,11 +274,11 @@ fn new_and_moved_machines_and_busy_neighbours_are_told_once_however_many_frames_
             rig.machine.next();
         }
         let [one, two] = [1, 2].map(PeerName::from_u64);
-        let told = rig.news.arrivals().filter(|new| new.mac.0[5] == 2);
+        let told = rig.news.learned_macs().filter(|new| new.mac.0[5] == 2);
         let told: Vec<_> = told.map(|new| (new.peer, new.was_at)).collect();
         assert_eq!(told, [(one, None), (two, Some(one))]);
         (0..100).for_each(|_| rig.machine.send(&frame(1, 2)));
-        assert_eq!(rig.news.busy(), [two].into());
+        assert_eq!(rig.news.busy_neighbours(), [two].into());
         assert_eq!(
             rig.news.destinations().count(),
             0,
@@ -326,7 +329,7 @@ fn a_detached_program_is_put_back_in_front_of_another_products() {
         program.attach("port", TcAttachType::Egress).unwrap();
         let port = linux::netlink::Netlink::open()
             .unwrap()
-            .need_link("port")
+            .require_link("port")
             .unwrap();
         // BPF_PROG_DETACH of whatever is first: target_ifindex, no program, BPF_TCX_EGRESS, BPF_F_BEFORE.
         let words = [port.index, 0, 47, 1 << 3];

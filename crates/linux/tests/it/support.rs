@@ -17,7 +17,7 @@ use wire::Cidr;
 use wire::ethernet::MacAddr;
 
 fn sandbox(netns: &Netns) -> Result<Sandbox, AttachError> {
-    Sandbox::enter(netns.way().follow().expect("it is still there"))
+    Sandbox::enter(netns.locator().reopen().expect("it is still there"))
 }
 
 pub fn attach(netns: &Netns, config: &AttachConfig) -> Result<Attached, AttachError> {

@@ -31,7 +31,7 @@ struct World {
     seed: u64,
 }
 
-impl View for (&World, usize) {
+impl MemberView for (&World, usize) {
     fn has_failed(&self, peer: PeerName) -> bool {
         self.0.hosts[self.1].failed.contains(&index(peer))
     }
@@ -113,7 +113,7 @@ impl World {
         self.hosts[other].links.remove(&one);
     }
 
-    /// The connected parts, found without [`Forest`].
+    /// The connected parts, found without [`SpanningForest`].
     fn parts(&self) -> Vec<Vec<usize>> {
         let mut is_open = Vec::from_iter(self.hosts.iter().map(|host| host.is_up));
         let mut parts = Vec::new();
@@ -134,7 +134,7 @@ impl World {
         let (parts, links) = (self.parts(), self.links());
         let mut wanted = vec![Vec::new(); self.hosts.len()];
         for part in &parts {
-            let circles = Circles::new(&Vec::from_iter(part.iter().map(|n| self.names[*n])));
+            let circles = HashRings::new(&Vec::from_iter(part.iter().map(|n| self.names[*n])));
             for &n in part {
                 wanted[n].extend(
                     circles
@@ -150,7 +150,7 @@ impl World {
                 );
             }
         }
-        let mut forest = Forest::new(&self.names, links.iter().copied());
+        let mut forest = SpanningForest::new(&self.names, links.iter().copied());
         for (one, other) in links {
             if !wanted[one].contains(&other)
                 && !wanted[other].contains(&one)

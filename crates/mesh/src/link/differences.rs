@@ -17,7 +17,7 @@ const PERIOD: Duration = Duration::from_secs(5);
 
 /// The state of one link.
 #[derive(Default)]
-pub(crate) struct Differences {
+pub(crate) struct RingDiffState {
     sent: Vec<u8>,
     received: Vec<u8>,
     is_suspended: bool,
@@ -27,7 +27,7 @@ pub(crate) struct Differences {
 }
 
 /// What a payload of the channel meant.
-pub(crate) enum Arrival {
+pub(crate) enum DiffOutcome {
     /// This message.
     Message(Vec<u8>),
     /// The other end must be asked for a new start.
@@ -43,7 +43,7 @@ pub(crate) fn applies(channel: &str, bytes: usize) -> bool {
     channel == RING && (MESSAGE_BYTES_MIN..=MESSAGE_BYTES_MAX).contains(&bytes)
 }
 
-impl Differences {
+impl RingDiffState {
     /// Returns what to send in place of a message.
     pub(crate) fn encode(&mut self, message: &[u8]) -> Option<Vec<u8>> {
         (!self.is_suspended).then(|| {
@@ -65,7 +65,7 @@ impl Differences {
         !std::mem::replace(&mut self.is_suspended, true)
     }
 
-    pub(crate) fn receive(&mut self, payload: &[u8], now: Instant) -> Arrival {
+    pub(crate) fn receive(&mut self, payload: &[u8], now: Instant) -> DiffOutcome {
         self.is_suspended = false;
         if self.period_end.is_none_or(|end| end <= now) {
             (self.period_end, self.expansion, self.has_restarted) = (Some(now + PERIOD), 0, false);
@@ -74,9 +74,9 @@ impl Differences {
             self.sent = Vec::new();
             let is_repeated = std::mem::replace(&mut self.has_restarted, true);
             return if is_repeated {
-                Arrival::Nothing
+                DiffOutcome::Nothing
             } else {
-                Arrival::Missed(RING)
+                DiffOutcome::Missed(RING)
             };
         }
         let base =
@@ -85,9 +85,9 @@ impl Differences {
             Ok(message) => {
                 self.expansion += message.len().saturating_sub(payload.len());
                 self.received.clone_from(&message);
-                Arrival::Message(message)
+                DiffOutcome::Message(message)
             }
-            Err(_) => Arrival::Unusable,
+            Err(_) => DiffOutcome::Unusable,
         }
     }
 }

@@ -33,13 +33,13 @@ use super::session::{Session, SessionError};
 use crate::config::Credentials;
 use crate::failure::{PROBABLY_WRONG_PASSPHRASE, WRONG_PASSPHRASE};
 use crate::peers::{NICKNAME_BYTES_MAX, truncated};
-use agreement::{Agreement, Disagreement};
+use agreement::{KeyAgreement, KeyAgreementError};
 
 /// The capability word of those who offer version 3. Unlike their header it is sealed.
 pub(crate) const VERSION_3: &str = "link-3";
 
 /// What one end brings to an introduction.
-pub(crate) struct Offer {
+pub(crate) struct HandshakeParams {
     pub(crate) versions: VersionRange,
     /// As sent in version 2; version 1 leaves some out.
     pub(crate) features: Features,
@@ -49,7 +49,7 @@ pub(crate) struct Offer {
     pub(crate) outbound: bool,
 }
 
-impl Offer {
+impl HandshakeParams {
     fn terms<'a>(&'a self, headers: &'a [u8]) -> Terms<'a> {
         let password = self.password.as_ref();
         Terms {
@@ -64,7 +64,7 @@ impl Offer {
 
 /// Why an introduction failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum IntroductionError {
+pub(crate) enum HandshakeFailure {
     /// One of the original's reasons.
     #[error(transparent)]
     Handshake(#[from] HandshakeError),
@@ -81,20 +81,20 @@ pub(crate) enum IntroductionError {
     #[error(
         "both peers support protocol version 3, but the handshake was downgraded to version 2 in transit"
     )]
-    TalkedDown,
+    Downgraded,
 }
 
-impl From<Disagreement> for IntroductionError {
-    fn from(why: Disagreement) -> Self {
+impl From<KeyAgreementError> for HandshakeFailure {
+    fn from(why: KeyAgreementError) -> Self {
         match why {
-            Disagreement::WeakKey(error) => error.into(),
+            KeyAgreementError::WeakKey(error) => error.into(),
             // Users know these words for another passphrase.
-            Disagreement::Unconfirmed => SessionError::Undecryptable.into(),
+            KeyAgreementError::Unconfirmed => SessionError::Undecryptable.into(),
         }
     }
 }
 
-impl IntroductionError {
+impl HandshakeFailure {
     /// Whether the first thing that the other end sealed does not open.
     pub(crate) const fn is_wrong_passphrase(&self) -> bool {
         matches!(self, Self::Session(SessionError::Undecryptable))
@@ -121,7 +121,7 @@ impl IntroductionError {
 }
 
 /// What both ends know of each other afterwards.
-pub(crate) struct Introduction {
+pub(crate) struct HandshakeOutcome {
     pub(crate) version: u8,
     /// Theirs.
     pub(crate) features: Features,
@@ -135,7 +135,7 @@ pub(crate) struct Introduction {
 
 /// An introduction under way.
 pub(crate) struct Handshake {
-    offer: Offer,
+    params: HandshakeParams,
     stage: Stage,
     /// Bytes of the stages before there is a session.
     received: Vec<u8>,
@@ -147,7 +147,7 @@ enum Stage {
     Header,
     Flag,
     Agreement {
-        agreement: Agreement,
+        agreement: KeyAgreement,
         /// The dialler's and the acceptor's.
         headers: Vec<u8>,
     },
@@ -156,16 +156,16 @@ enum Stage {
         session: Box<Session>,
         key: Option<Arc<SessionKey>>,
     },
-    Proof(Box<Introduction>),
+    Proof(Box<HandshakeOutcome>),
     Over,
 }
 
 impl Handshake {
     /// An introduction with our header to be sent.
-    pub(crate) fn new(offer: Offer) -> Self {
-        let output = encode_header(offer.versions.min, offer.versions.max).to_vec();
+    pub(crate) fn new(params: HandshakeParams) -> Self {
+        let output = encode_header(params.versions.min, params.versions.max).to_vec();
         Self {
-            offer,
+            params,
             stage: Stage::Header,
             received: Vec::new(),
             output,
@@ -179,19 +179,19 @@ impl Handshake {
 
     /// Returns the id of the passphrase that it uses.
     pub(crate) fn passphrase(&self) -> Option<Arc<str>> {
-        self.offer.password.as_ref().map(|it| Arc::clone(&it.id))
+        self.params.password.as_ref().map(|it| Arc::clone(&it.id))
     }
 
     /// Our connection id on this link.
     pub(crate) fn conn_id(&self) -> u64 {
-        self.offer.features.conn_id
+        self.params.features.conn_id
     }
 
     /// Bytes received that wait for more.
     pub(crate) fn buffered_bytes(&self) -> usize {
         match &self.stage {
             Stage::Features { session, .. } => session.buffered_bytes(),
-            Stage::Proof(introduction) => introduction.session.buffered_bytes(),
+            Stage::Proof(outcome) => outcome.session.buffered_bytes(),
             Stage::Header | Stage::Flag | Stage::Agreement { .. } | Stage::Over => {
                 self.received.len()
             }
@@ -214,7 +214,7 @@ impl Handshake {
     }
 
     /// The reason to log when the link ended with `error`.
-    pub(crate) fn cut_short(&self, error: &str) -> String {
+    pub(crate) fn close_error_text(&self, error: &str) -> String {
         if matches!(&self.stage, Stage::Agreement { agreement, .. } if agreement.has_confirmed()) {
             return format!("{error} during authentication: {PROBABLY_WRONG_PASSPHRASE}");
         }
@@ -235,10 +235,13 @@ impl Handshake {
 
     /// Takes bytes from the link. `Some` when the introduction is complete. After an error the link
     /// must end.
-    pub(crate) fn push(&mut self, bytes: &[u8]) -> Result<Option<Introduction>, IntroductionError> {
+    pub(crate) fn push(
+        &mut self,
+        bytes: &[u8],
+    ) -> Result<Option<HandshakeOutcome>, HandshakeFailure> {
         match &mut self.stage {
             Stage::Features { session, .. } => session.push(bytes),
-            Stage::Proof(introduction) => introduction.session.push(bytes),
+            Stage::Proof(outcome) => outcome.session.push(bytes),
             Stage::Header | Stage::Flag | Stage::Agreement { .. } | Stage::Over => {
                 self.received.extend_from_slice(bytes)
             }
@@ -247,7 +250,7 @@ impl Handshake {
             && let Some((header, rest)) = self.received.split_first_chunk::<HEADER_BYTES>()
         {
             let header = *header;
-            let version = negotiate(self.offer.versions, parse_header(&header)?)?;
+            let version = negotiate(self.params.versions, parse_header(&header)?)?;
             self.received = rest.to_vec();
             match version {
                 1 => self.start_v1(),
@@ -260,24 +263,24 @@ impl Handshake {
             self.read_flag()?;
         }
         if let Stage::Features { .. } = self.stage
-            && let Some(introduction) = self.read_features()?
+            && let Some(outcome) = self.read_features()?
         {
-            if introduction.version > 1 || introduction.key.is_none() {
-                return Ok(Some(introduction));
+            if outcome.version > 1 || outcome.key.is_none() {
+                return Ok(Some(outcome));
             }
-            self.start_proof(introduction)?;
+            self.start_proof(outcome)?;
         }
         self.read_proof()
     }
 
     fn key_pair(&self) -> KeyPair {
-        KeyPair::from_seed_bytes(*self.offer.key_seed)
+        KeyPair::from_seed_bytes(*self.params.key_seed)
     }
 
     fn start_v1(&mut self) {
-        let mut features = self.offer.features.clone();
+        let mut features = self.params.features.clone();
         features.public_key = self
-            .offer
+            .params
             .password
             .is_some()
             .then(|| self.key_pair().public());
@@ -292,7 +295,7 @@ impl Handshake {
     }
 
     fn start_v2(&mut self) {
-        if self.offer.password.is_some() {
+        if self.params.password.is_some() {
             self.output.push(FLAG_ENCRYPTED);
             self.output.extend(self.key_pair().public());
         } else {
@@ -302,28 +305,28 @@ impl Handshake {
     }
 
     fn start_v3(&mut self, theirs: [u8; HEADER_BYTES]) {
-        let Offer {
+        let HandshakeParams {
             versions, outbound, ..
-        } = self.offer;
+        } = self.params;
         let mut headers = [encode_header(versions.min, versions.max), theirs];
         if !outbound {
             headers.reverse();
         }
         let headers = headers.concat();
-        let agreement = Agreement::new(self.offer.terms(&headers), outbound, &mut self.output);
+        let agreement = KeyAgreement::new(self.params.terms(&headers), outbound, &mut self.output);
         self.stage = Stage::Agreement { agreement, headers };
     }
 
-    fn read_agreement(&mut self) -> Result<(), IntroductionError> {
+    fn read_agreement(&mut self) -> Result<(), HandshakeFailure> {
         let Stage::Agreement { agreement, headers } = &mut self.stage else {
             return Ok(());
         };
-        let terms = self.offer.terms(headers);
+        let terms = self.params.terms(headers);
         let Some(keys) = agreement.read(terms, &mut self.received, &mut self.output)? else {
             return Ok(());
         };
         let mut session = Box::new(Session::new(3));
-        session.encrypt(&keys.link, self.offer.outbound);
+        session.encrypt(&keys.link, self.params.outbound);
         session.push(&std::mem::take(&mut self.received));
         self.seal_features(&mut session)?;
         self.stage = Stage::Features {
@@ -334,13 +337,13 @@ impl Handshake {
         Ok(())
     }
 
-    fn read_flag(&mut self) -> Result<(), IntroductionError> {
+    fn read_flag(&mut self) -> Result<(), HandshakeFailure> {
         let Some((flag, rest)) = self.received.split_first() else {
             return Ok(());
         };
         let mut session = Box::new(Session::new(2));
         let mut key = None;
-        if check_flag(*flag, self.offer.password.is_some())? {
+        if check_flag(*flag, self.params.password.is_some())? {
             let Some((public, rest)) = rest.split_first_chunk::<PUBLIC_KEY_BYTES>() else {
                 return Ok(());
             };
@@ -350,7 +353,7 @@ impl Handshake {
             session.push(rest);
         }
         if let Some(key) = &key {
-            session.encrypt(key, self.offer.outbound);
+            session.encrypt(key, self.params.outbound);
         }
         if !self.waits_for_proof() {
             self.seal_features(&mut session)?;
@@ -367,19 +370,19 @@ impl Handshake {
     /// Whether in versions 1 and 2 the other end has to show that it knows the password before we seal anything. Who plays
     /// an original, as only tests do, does not wait.
     const fn waits_for_proof(&self) -> bool {
-        self.offer.password.is_some() && self.offer.features.weft.is_some()
+        self.params.password.is_some() && self.params.features.weft.is_some()
     }
 
     fn seal_features(&mut self, session: &mut Session) -> Result<(), SessionError> {
-        let features = self.offer.features.encode_v2();
+        let features = self.params.features.encode_v2();
         let frame = session.seal(&features).map_err(SessionError::Frame)?;
         self.output.extend(frame);
         Ok(())
     }
 
-    fn session_key(&self, public: &[u8; 32]) -> Result<Arc<SessionKey>, IntroductionError> {
+    fn session_key(&self, public: &[u8; 32]) -> Result<Arc<SessionKey>, HandshakeFailure> {
         let password = self
-            .offer
+            .params
             .password
             .as_ref()
             .expect("asked for only with a password");
@@ -390,7 +393,7 @@ impl Handshake {
         )?))
     }
 
-    fn read_features(&mut self) -> Result<Option<Introduction>, IntroductionError> {
+    fn read_features(&mut self) -> Result<Option<HandshakeOutcome>, HandshakeFailure> {
         let stage = std::mem::replace(&mut self.stage, Stage::Over);
         let Stage::Features {
             version,
@@ -428,19 +431,19 @@ impl Handshake {
             return Ok(None);
         };
         if features.name.is_unknown() {
-            return Err(IntroductionError::ReservedName(features.name));
+            return Err(HandshakeFailure::ReservedName(features.name));
         }
         features.nickname = truncated(&features.nickname, NICKNAME_BYTES_MAX);
         if version == 1 {
             key = self.v1_key(&features)?;
             if let Some(key) = &key {
-                session.encrypt(key, self.offer.outbound);
+                session.encrypt(key, self.params.outbound);
             }
         }
-        Ok(Some(Introduction {
+        Ok(Some(HandshakeOutcome {
             version,
             features,
-            our_features: self.offer.features.clone(),
+            our_features: self.params.features.clone(),
             session: *session,
             key,
         }))
@@ -450,15 +453,15 @@ impl Handshake {
         &mut self,
         theirs: &Features,
         session: &mut Session,
-    ) -> Result<(), IntroductionError> {
+    ) -> Result<(), HandshakeFailure> {
         let offers_3 = |features: &Features| {
             features
                 .weft
                 .as_ref()
                 .is_some_and(|weft| weft.has(VERSION_3))
         };
-        if offers_3(theirs) && offers_3(&self.offer.features) {
-            return Err(IntroductionError::TalkedDown);
+        if offers_3(theirs) && offers_3(&self.params.features) {
+            return Err(HandshakeFailure::Downgraded);
         }
         if self.waits_for_proof() {
             self.seal_features(session)?;
@@ -466,11 +469,11 @@ impl Handshake {
         Ok(())
     }
 
-    fn start_proof(&mut self, mut introduction: Introduction) -> Result<(), IntroductionError> {
+    fn start_proof(&mut self, mut outcome: HandshakeOutcome) -> Result<(), HandshakeFailure> {
         if !self.waits_for_proof() {
-            self.seal_heartbeat(&mut introduction.session)?;
+            self.seal_heartbeat(&mut outcome.session)?;
         }
-        self.stage = Stage::Proof(Box::new(introduction));
+        self.stage = Stage::Proof(Box::new(outcome));
         Ok(())
     }
 
@@ -481,30 +484,30 @@ impl Handshake {
     }
 
     /// Whether the other end has shown that it knows the password.
-    fn read_proof(&mut self) -> Result<Option<Introduction>, IntroductionError> {
+    fn read_proof(&mut self) -> Result<Option<HandshakeOutcome>, HandshakeFailure> {
         let stage = std::mem::replace(&mut self.stage, Stage::Over);
-        let Stage::Proof(mut introduction) = stage else {
+        let Stage::Proof(mut outcome) = stage else {
             self.stage = stage;
             return Ok(None);
         };
-        let session = &mut introduction.session;
+        let session = &mut outcome.session;
         let Some(message) = session.next_message()?.map(Cow::into_owned) else {
             check_buffered(session)?;
-            self.stage = Stage::Proof(introduction);
+            self.stage = Stage::Proof(outcome);
             return Ok(None);
         };
-        if !is_beginning(&message) {
+        if !is_valid_first_message(&message) {
             return Err(SessionError::Undecryptable.into());
         }
         session.put_back(message);
         if self.waits_for_proof() {
             self.seal_heartbeat(session)?;
         }
-        Ok(Some(*introduction))
+        Ok(Some(*outcome))
     }
 
-    fn v1_key(&self, theirs: &Features) -> Result<Option<Arc<SessionKey>>, IntroductionError> {
-        match (&self.offer.password, &theirs.public_key) {
+    fn v1_key(&self, theirs: &Features) -> Result<Option<Arc<SessionKey>>, HandshakeFailure> {
+        match (&self.params.password, &theirs.public_key) {
             (None, None) => Ok(None),
             (Some(_), Some(public)) => Ok(Some(self.session_key(public)?)),
             (Some(_), None) => Err(HandshakeError::PlaintextOffered.into()),
@@ -515,7 +518,7 @@ impl Handshake {
 
 /// Whether a peer would begin with this message. One that was made to open under many keys is nonsense under each, and
 /// long, so that a heartbeat has to be nothing else.
-fn is_beginning(message: &[u8]) -> bool {
+fn is_valid_first_message(message: &[u8]) -> bool {
     match Message::decode(message) {
         Ok(Message::Heartbeat) => message.len() == 1,
         Ok(
@@ -528,7 +531,7 @@ fn is_beginning(message: &[u8]) -> bool {
 }
 
 /// Nobody may make us buffer a whole message's worth before being introduced.
-fn check_buffered(session: &Session) -> Result<(), IntroductionError> {
+fn check_buffered(session: &Session) -> Result<(), HandshakeFailure> {
     let waiting = session.buffered_bytes();
     if waiting > FEATURES_BYTES_MAX {
         return Err(HandshakeError::TooLarge(waiting).into());

@@ -3,14 +3,14 @@
 use std::time::Instant;
 
 use wire::handshake::Features;
-use wire::reach::{Interest, SPARSE, Wish};
+use wire::reach::{Interest, LinkPreference, SPARSE};
 
 /// The wishes for one link, and what came of them.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Listing {
     /// What we last told the other end.
-    pub(crate) ours: Wish,
-    pub(crate) theirs: Wish,
+    pub(crate) ours: LinkPreference,
+    pub(crate) theirs: LinkPreference,
     /// Whether our entry lists the link, which then carries gossip, floods and the frames of others.
     pub(crate) is_listed: bool,
     /// Since when neither end wants it.
@@ -18,7 +18,7 @@ pub(crate) struct Listing {
 }
 
 impl Listing {
-    pub(crate) fn new(ours: Wish, theirs: Wish) -> Self {
+    pub(crate) fn new(ours: LinkPreference, theirs: LinkPreference) -> Self {
         let is_listed = ours.interest.max(theirs.interest) == Interest::Listed;
         Self {
             ours,
@@ -30,9 +30,9 @@ impl Listing {
 
     /// Returns the state after a handshake. Only a link between two peers of a sparse mesh begins unlisted.
     pub(crate) fn initial(ours: &Features, theirs: &Features) -> Self {
-        let wish = |end: &Features| {
+        let preference = |end: &Features| {
             let is_sparse = end.weft.as_ref().is_some_and(|weft| weft.has(SPARSE));
-            Wish {
+            LinkPreference {
                 interest: if is_sparse {
                     Interest::None
                 } else {
@@ -41,7 +41,7 @@ impl Listing {
                 is_established: false,
             }
         };
-        Self::new(wish(ours), wish(theirs))
+        Self::new(preference(ours), preference(theirs))
     }
 
     pub(crate) fn interest(&self) -> Interest {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use wire::PeerName;
 
-use crate::peers::Changes;
+use crate::peers::ChangedEntries;
 
 /// Most bytes of payloads waiting on one link; the largest frame fits.
 pub(crate) const BYTES_MAX: usize = 16 << 20;
@@ -42,9 +42,9 @@ pub(crate) enum Item {
     /// The complete state of the channel at the time it is sent.
     State,
     /// Topology: what the table says about these at the time it is sent.
-    Names(BTreeSet<PeerName>),
+    Entries(BTreeSet<PeerName>),
     /// Topology for those who understand deltas: what became of these at the time it is sent.
-    Changes(Changes),
+    EntryDeltas(ChangedEntries),
     /// These messages.
     Payloads(VecDeque<Arc<[u8]>>),
 }
@@ -57,8 +57,8 @@ impl Item {
     fn weight(&self) -> usize {
         match self {
             Self::State => 0,
-            Self::Names(names) => names.len() * OVERHEAD_BYTES,
-            Self::Changes(changes) => changes.len() * OVERHEAD_BYTES,
+            Self::Entries(names) => names.len() * OVERHEAD_BYTES,
+            Self::EntryDeltas(changes) => changes.len() * OVERHEAD_BYTES,
             Self::Payloads(payloads) => payloads.iter().map(|p| p.len() + OVERHEAD_BYTES).sum(),
         }
     }
@@ -66,10 +66,10 @@ impl Item {
     fn merge(&mut self, new: Self) {
         match (&mut *self, new) {
             (Self::State, _) => {}
-            (Self::Names(names), Self::Names(more)) => names.extend(more),
-            (Self::Changes(changes), Self::Changes(more)) => {
+            (Self::Entries(names), Self::Entries(more)) => names.extend(more),
+            (Self::EntryDeltas(changes), Self::EntryDeltas(more)) => {
                 for (name, base) in more {
-                    let merged = changes.get(&name).map_or(base, |old| old.meet(base));
+                    let merged = changes.get(&name).map_or(base, |old| old.common_base(base));
                     changes.insert(name, merged);
                 }
             }
@@ -111,7 +111,7 @@ impl Outbox {
             kept = false;
             let lost = match &mut item {
                 Item::Payloads(payloads) => payloads.pop_front(),
-                Item::State | Item::Names(_) | Item::Changes(_) => None,
+                Item::State | Item::Entries(_) | Item::EntryDeltas(_) => None,
             };
             if lost.is_none() {
                 return false;
@@ -154,11 +154,11 @@ mod tests {
     #[test]
     fn name_sets_unite_and_a_request_for_everything_absorbs_them() {
         let mut outbox = Outbox::default();
-        let names = |n: u64| Item::Names(BTreeSet::from([PeerName::from_u64(n)]));
+        let names = |n: u64| Item::Entries(BTreeSet::from([PeerName::from_u64(n)]));
         outbox.add(topic("topology"), names(1), true);
         outbox.add(topic("topology"), names(2), true);
         let united = BTreeSet::from([PeerName::from_u64(1), PeerName::from_u64(2)]);
-        assert_eq!(outbox.items[&topic("topology")], Item::Names(united));
+        assert_eq!(outbox.items[&topic("topology")], Item::Entries(united));
         outbox.add(topic("topology"), Item::State, true);
         outbox.add(topic("topology"), names(3), true);
         assert_eq!(outbox.take()[&topic("topology")], Item::State);

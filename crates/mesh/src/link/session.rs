@@ -110,7 +110,7 @@ impl Session {
     }
 
     /// Whether messages are sealed.
-    pub(crate) const fn is_sealed(&self) -> bool {
+    pub(crate) const fn is_encrypted(&self) -> bool {
         self.keys.is_some()
     }
 

@@ -12,17 +12,17 @@
 use std::time::{Duration, Instant};
 
 use tracing::{debug, info, warn};
-use wire::delta::TopologyNews;
+use wire::delta::TopologyMessage;
 use wire::identity::{Age, CHANNEL, Claimant, Content, Message, Standing};
 use wire::message::{FRAME_BYTES_MAX, Message as LinkMessage};
 use wire::quote::printable;
-use wire::{LinkId, Namesake, PeerName, Trace};
+use wire::{DuplicateEvidence, DuplicatePeer, LinkId, PeerName};
 
-use super::links::{Links, Progress};
-use super::news::NEWS;
-use super::seniority::Check;
+use super::delta_gossip::DELTA_CHANNEL;
+use super::links::{LinkProgress, Links};
+use super::name_claim::Check;
+use crate::dial_scheduler::CloseReason;
 use crate::link::{Admission, CONGESTED_BYTES};
-use crate::maker::Ending;
 
 /// The most links that are held at once. Further ones are closed, and their peers dial again.
 pub(super) const HELD_MAX: usize = 64;
@@ -40,21 +40,21 @@ const ITS_NAME_IS_TAKEN: &str = "another machine already has its peer name";
 
 impl Links<'_> {
     /// Admits, holds or refuses a link whose handshake is complete.
-    pub(super) fn screen(&mut self, id: LinkId, now: Instant) -> Progress {
-        if self.seniority.age(now).standing == Standing::Refused {
+    pub(super) fn screen(&mut self, id: LinkId, now: Instant) -> LinkProgress {
+        if self.claim.age(now).standing == Standing::Refused {
             // The link only serves to learn whether the name is still taken.
             self.turn_away(id, OUR_NAME_IS_TAKEN, now);
-            return Progress::Messages;
+            return LinkProgress::Messages;
         }
         let Some((check, next_hop)) = self.plan_check(id, now) else {
             return self.admit_unless_refused(id, now);
         };
-        if self.seniority.checks.len() >= HELD_MAX {
+        if self.claim.checks.len() >= HELD_MAX {
             let error = "too many peer names are being checked";
-            self.end(id, error, Ending::Ordinary, now);
-            return Progress::Awaited;
+            self.end(id, error, CloseReason::Ordinary, now);
+            return LinkProgress::Pending;
         }
-        let link = self.table.introduced(id);
+        let link = self.table.ready(id);
         let ends = (self.config.name, link.remote());
         // A handshake from the holder's own address may be the last words of its predecessor, delayed by a partition.
         let claimant = self.claimant(id);
@@ -65,14 +65,14 @@ impl Links<'_> {
         if check.connection.is_some() && self.may_ignore_check(next_hop) {
             self.provoke_reply(next_hop);
         }
-        self.table.introduced_mut(id).admission = Admission::Held;
-        self.seniority.checks.insert(id, check);
-        Progress::Awaited
+        self.table.ready_mut(id).admission = Admission::Held;
+        self.claim.checks.insert(id, check);
+        LinkProgress::Pending
     }
 
     /// Returns the check that a link needs and the link to send it on, if another daemon may have its name and can be asked.
     fn plan_check(&mut self, id: LinkId, now: Instant) -> Option<(Check, LinkId)> {
-        let link = self.table.introduced(id);
+        let link = self.table.ready(id);
         let (name, uid) = (link.remote(), link.features.uid);
         let connection = self.table.connection_to(name);
         let holder = match connection {
@@ -89,13 +89,13 @@ impl Links<'_> {
                 }
             }
         };
-        if holder.uid == uid || !link.is_name_proved() {
+        if holder.uid == uid || !link.is_name_authentic() {
             return None;
         }
         let next_hop = self.identity_hop(name)?;
         let check = Check {
             holder,
-            connection: connection.map(|old| (old, self.table.introduced(old).received)),
+            connection: connection.map(|old| (old, self.table.ready(old).received)),
             deadline: now + CHECK_TIMEOUT,
             is_taken: None,
         };
@@ -104,7 +104,7 @@ impl Links<'_> {
 
     /// Returns the daemon at the other end of a link.
     fn claimant(&self, id: LinkId) -> Claimant {
-        let features = &self.table.introduced(id).features;
+        let features = &self.table.ready(id).features;
         Claimant {
             uid: features.uid,
             nickname: printable(&features.nickname),
@@ -114,48 +114,48 @@ impl Links<'_> {
 
     /// Returns whether a neighbour announced no age: it runs an older release, or the link comes from a handover.
     fn may_ignore_check(&self, id: LinkId) -> bool {
-        Age::announced(&self.table.introduced(id).features).is_none()
+        Age::announced(&self.table.ready(id).features).is_none()
     }
 
     /// Sends a topology digest that does not match, to which every Weft release replies.
     fn provoke_reply(&mut self, id: LinkId) {
-        if self.table.understands_news(id) {
+        if self.table.understands_deltas(id) {
             let message = LinkMessage::GossipNeighbour {
-                channel: NEWS.to_owned(),
+                channel: DELTA_CHANNEL.to_owned(),
                 sender: self.config.name,
-                payload: TopologyNews::Digest(u64::MAX).encode(),
+                payload: TopologyMessage::Digest(u64::MAX).encode(),
             };
             self.table.send_message(id, &message, self.outputs);
         }
     }
 
     /// Admits a link, unless its daemon says that it stays outside.
-    fn admit_unless_refused(&mut self, id: LinkId, now: Instant) -> Progress {
-        let age = Age::announced(&self.table.introduced(id).features);
+    fn admit_unless_refused(&mut self, id: LinkId, now: Instant) -> LinkProgress {
+        let age = Age::announced(&self.table.ready(id).features);
         if age.is_some_and(|age| age.standing == Standing::Refused) {
-            self.end(id, ITS_NAME_IS_TAKEN, Ending::NameCollision, now);
-            return Progress::Awaited;
+            self.end(id, ITS_NAME_IS_TAKEN, CloseReason::NameCollision, now);
+            return LinkProgress::Pending;
         }
         self.admit(id, now)
     }
 
     /// Ends a link in a moment. Until then it is read only for a refusal of our name.
     fn turn_away(&mut self, id: LinkId, error: &str, now: Instant) {
-        self.table.introduced_mut(id).admission = Admission::Denied;
-        self.end_soon(id, error.to_owned(), Ending::NameCollision, now);
+        self.table.ready_mut(id).admission = Admission::Denied;
+        self.end_soon(id, error.to_owned(), CloseReason::NameCollision, now);
     }
 
     /// Ends a held link that has sent more than a connection may have unread.
     pub(super) fn limit_held(&mut self, id: LinkId, now: Instant) {
-        if self.table.introduced(id).session.buffered_bytes() > FRAME_BYTES_MAX {
+        if self.table.ready(id).session.buffered_bytes() > FRAME_BYTES_MAX {
             let error = "too much data arrived while the peer name was checked";
-            self.end(id, error, Ending::Ordinary, now);
+            self.end(id, error, CloseReason::Ordinary, now);
         }
     }
 
     /// Concludes one check that is over. Returns its link, and what became of it.
-    pub(super) fn conclude_check(&mut self, now: Instant) -> Option<(LinkId, Progress)> {
-        let (table, checks) = (&*self.table, &mut self.seniority.checks);
+    pub(super) fn conclude_check(&mut self, now: Instant) -> Option<(LinkId, LinkProgress)> {
+        let (table, checks) = (&*self.table, &mut self.claim.checks);
         checks.retain(|id, _| table.get(*id).is_some());
         let is_over = |check: &Check| {
             let is_gone = |(old, _)| table.get(old).is_none();
@@ -165,10 +165,10 @@ impl Links<'_> {
         };
         let (id, check) = checks.extract_if(.., |_, check| is_over(check)).next()?;
         let has_replied = check.connection.is_some_and(|(old, received)| {
-            let link = self.table.find_introduced(old);
+            let link = self.table.find_ready(old);
             link.is_some_and(|it| it.received > received) && self.may_ignore_check(old)
         });
-        let link = self.table.introduced_mut(id);
+        let link = self.table.ready_mut(id);
         link.admission = Admission::Open;
         let (name, uid, age) = (
             link.remote(),
@@ -183,8 +183,8 @@ impl Links<'_> {
         // A holder that only replied has not compared the ages, so a daemon that others have accepted may be the older one.
         if age.is_none_or(|age| check.is_taken.is_none() && age.standing == Standing::Accepted) {
             // A link that lasted would be dialled again every second.
-            self.end(id, ITS_NAME_IS_TAKEN, Ending::NameCollision, now);
-            return Some((id, Progress::Awaited));
+            self.end(id, ITS_NAME_IS_TAKEN, CloseReason::NameCollision, now);
+            return Some((id, LinkProgress::Pending));
         }
         self.send_identity(
             id,
@@ -193,7 +193,7 @@ impl Links<'_> {
             Content::Taken(check.holder),
         );
         self.turn_away(id, ITS_NAME_IS_TAKEN, now);
-        Some((id, Progress::Messages))
+        Some((id, LinkProgress::Messages))
     }
 
     /// Looks at each message first. Returns whether it is left for the rest of the mesh.
@@ -203,8 +203,8 @@ impl Links<'_> {
         message: Option<&LinkMessage>,
         now: Instant,
     ) -> bool {
-        let link = self.table.introduced(id);
-        let (is_first, is_added) = (link.received == 1, link.added);
+        let link = self.table.ready(id);
+        let (is_first, is_added) = (link.received == 1, link.is_connection);
         let is_denied = link.admission == Admission::Denied;
         let identity = match message {
             Some(LinkMessage::GossipUnicast {
@@ -228,21 +228,21 @@ impl Links<'_> {
             let announced = link.our_age.map(|age| age.standing);
             if is_first
                 && announced != Some(Standing::Accepted)
-                && self.seniority.age(now).standing == Standing::Accepted
+                && self.claim.age(now).standing == Standing::Accepted
             {
                 // Each of two daemons that start together may have lost with an outdated age. The next dial has the current one.
-                self.end(id, OUR_NAME_IS_TAKEN, Ending::Ordinary, now);
+                self.end(id, OUR_NAME_IS_TAKEN, CloseReason::Ordinary, now);
             } else if is_first {
-                self.step_aside(trace(holder), now);
+                self.yield_name(evidence_of(holder), now);
             }
             return false;
         }
         // A peer sends nothing else on a link until it has accepted us.
-        if is_added && self.seniority.age(now).standing == Standing::New {
-            if self.seniority.was_refused() && self.clones.namesake().is_some() {
-                self.clones.forget(self.config.name);
+        if is_added && self.claim.age(now).standing == Standing::New {
+            if self.claim.was_refused() && self.duplicates.duplicate_peer().is_some() {
+                self.duplicates.forget(self.config.name);
             }
-            self.seniority.set(Standing::Accepted, now);
+            self.claim.set(Standing::Accepted, now);
         }
         match identity {
             Some((ends, Ok(message))) if is_added => self.receive_identity(id, ends, message, now),
@@ -271,7 +271,7 @@ impl Links<'_> {
             Content::Check(newcomer, age) => {
                 let (name, uid) = (destination, newcomer.uid);
                 let is_other = name == us && uid != self.topology.peers.own().uid;
-                let ours = self.seniority.age(now);
+                let ours = self.claim.age(now);
                 let own_addresses = &self.dials.searches.addresses;
                 let is_predecessor = newcomer
                     .address
@@ -290,8 +290,8 @@ impl Links<'_> {
                 uid,
                 is_taken,
             } if destination == us => {
-                for (held, check) in &mut self.seniority.checks {
-                    let link = self.table.find_introduced(*held);
+                for (held, check) in &mut self.claim.checks {
+                    let link = self.table.find_ready(*held);
                     if link.is_some_and(|it| it.remote() == name && it.features.uid == uid) {
                         check.is_taken = Some(is_taken);
                     }
@@ -312,16 +312,16 @@ impl Links<'_> {
         if theirs
             .is_some_and(|theirs| outranks((theirs, uid), (ours, self.topology.peers.own().uid)))
         {
-            self.step_aside(trace(other), now);
+            self.yield_name(evidence_of(other), now);
             return false;
         }
-        if self.seniority.was_refused() {
+        if self.claim.was_refused() {
             return true;
         }
-        if self.seniority.note_copy(uid, now) {
-            let whom = Namesake {
+        if self.claim.note_copy(uid, now) {
+            let whom = DuplicatePeer {
                 name,
-                trace: trace(other),
+                evidence: evidence_of(other),
             }
             .whom();
             warn!(
@@ -330,51 +330,59 @@ impl Links<'_> {
             );
         }
         if self
-            .clones
-            .namesake()
-            .is_some_and(|it| it.trace == Trace::Heard { uid })
+            .duplicates
+            .duplicate_peer()
+            .is_some_and(|it| it.evidence == DuplicateEvidence::Heard { uid })
         {
-            self.clones.forget(name);
+            self.duplicates.forget(name);
         }
         true
     }
 
     /// Leaves our name to another daemon: ends all connections, and makes no new ones for a while.
-    fn step_aside(&mut self, trace: Trace, now: Instant) {
-        self.seniority.set(Standing::Refused, now);
-        self.find_clone(trace, now);
-        let held = std::mem::take(&mut self.seniority.checks).into_keys();
+    fn yield_name(&mut self, evidence: DuplicateEvidence, now: Instant) {
+        self.claim.set(Standing::Refused, now);
+        self.record_duplicate_peer(evidence, now);
+        let held = std::mem::take(&mut self.claim.checks).into_keys();
         let links = Vec::from_iter(self.table.connections().map(|(_, id)| id).chain(held));
         for id in links {
-            self.end(id, OUR_NAME_IS_TAKEN, Ending::NameCollision, now);
+            self.end(id, OUR_NAME_IS_TAKEN, CloseReason::NameCollision, now);
         }
     }
 
     /// A link introduced itself with our name, and it is not us.
-    pub(super) fn meet_clone(&mut self, id: LinkId, now: Instant) {
-        let (link, other) = (self.table.introduced(id), self.claimant(id));
+    pub(super) fn handle_duplicate_peer(&mut self, id: LinkId, now: Instant) {
+        let (link, other) = (self.table.ready(id), self.claimant(id));
         // Both ends compare the ages of the handshake, so they reach the same result.
         match link.our_age.zip(Age::announced(&link.features)) {
             Some((ours, theirs)) => {
                 self.contend(other, (ours, Some(theirs)), now);
             }
-            None => self.find_clone(trace(other), now),
+            None => self.record_duplicate_peer(evidence_of(other), now),
         }
     }
 
     /// Looks at what the topology said about our name since last time.
-    pub(super) fn judge_rivals(&mut self, now: Instant) {
-        if let Some(rival) = self.topology.peers.take_rival()
-            && self.seniority.copy() != Some(rival.uid)
-            && self.clones.hear(rival, now)
+    pub(super) fn check_newer_own_entry(&mut self, now: Instant) {
+        if let Some(newer_entry) = self.topology.peers.take_newer_own_entry()
+            && self.claim.copy() != Some(newer_entry.uid)
+            && self.duplicates.observe(newer_entry, now)
         {
-            self.find_clone(Trace::Heard { uid: rival.uid }, now);
+            self.record_duplicate_peer(
+                DuplicateEvidence::Heard {
+                    uid: newer_entry.uid,
+                },
+                now,
+            );
         }
     }
 
-    fn find_clone(&mut self, trace: Trace, now: Instant) {
+    fn record_duplicate_peer(&mut self, evidence: DuplicateEvidence, now: Instant) {
         let name = self.config.name;
-        if self.clones.find(Namesake { name, trace }, now) {
+        if self
+            .duplicates
+            .record(DuplicatePeer { name, evidence }, now)
+        {
             // Those who cannot tell us apart shall hear what we are.
             self.topology.announce_soon(now);
         }
@@ -387,7 +395,7 @@ impl Links<'_> {
             let hop = hop.or_else(|| self.topology.gossip_unicast().get(&to).copied())?;
             self.table.connection_to(hop)
         });
-        link.filter(|id| self.table.may_hear(*id, CHANNEL))
+        link.filter(|id| self.table.may_receive(*id, CHANNEL))
     }
 
     fn send_identity(
@@ -420,15 +428,14 @@ fn outranks(one: (Age, u64), other: (Age, u64)) -> bool {
     if is_tie { one.1 > other.1 } else { one > other }
 }
 
-fn trace(
+fn evidence_of(
     Claimant {
         uid,
         nickname,
         address,
     }: Claimant,
-) -> Trace {
-    address.map_or(Trace::Heard { uid }, |address| Trace::Met {
-        nickname,
-        address,
+) -> DuplicateEvidence {
+    address.map_or(DuplicateEvidence::Heard { uid }, |address| {
+        DuplicateEvidence::Met { nickname, address }
     })
 }

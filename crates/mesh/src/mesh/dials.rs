@@ -9,10 +9,10 @@ use tracing::info;
 use wire::{LinkId, PeerName};
 
 use super::outputs::Outputs;
+use crate::dial_scheduler::{Attempt, DialScheduler};
 use crate::failure::Rejections;
-use crate::maker::{Attempt, Maker};
-use crate::search::Searches;
-use crate::sparse::Sparse;
+use crate::search::PathSearches;
+use crate::sparse::SparseState;
 use crate::status::{no_answer, with_next_try};
 use crate::{DirectPeer, MeshOutput};
 
@@ -25,12 +25,12 @@ const GIVES_WAY_AFTER: Duration = Duration::from_secs(2);
 
 /// The connection maker and what it has under way.
 pub(super) struct Dials {
-    pub(super) maker: Maker,
+    pub(super) scheduler: DialScheduler,
     /// Handshakes that ended because the other end has another passphrase, whoever dialled.
     pub(super) wrong_passphrases: u64,
     pub(super) rejections: Rejections,
-    pub(super) searches: Searches,
-    pub(super) sparse: Sparse,
+    pub(super) searches: PathSearches,
+    pub(super) sparse: SparseState,
     /// The newcomers that were turned away at the connection limit, the latest first.
     pub(super) visitors: VecDeque<PeerName>,
     /// Number of the next link we dial.
@@ -38,7 +38,7 @@ pub(super) struct Dials {
     pending: BTreeMap<LinkId, Dial>,
     /// Links that were accepted by somebody who has not said its header yet, and since when. The kernel of a frozen daemon
     /// accepts too, so they give way as dials do.
-    mute: BTreeMap<LinkId, Instant>,
+    awaiting_header: BTreeMap<LinkId, Instant>,
     /// Whether the maker must look again.
     is_stale: bool,
 }
@@ -51,23 +51,23 @@ struct Dial {
 }
 
 impl Dials {
-    pub(super) fn new(maker: Maker, now: Instant) -> Self {
+    pub(super) fn new(scheduler: DialScheduler, now: Instant) -> Self {
         Self {
-            maker,
+            scheduler,
             wrong_passphrases: 0,
             rejections: Rejections::default(),
-            searches: Searches::new(now),
-            sparse: Sparse::new(now),
+            searches: PathSearches::new(now),
+            sparse: SparseState::new(now),
             visitors: VecDeque::new(),
             next: 0,
             pending: BTreeMap::new(),
-            mute: BTreeMap::new(),
+            awaiting_header: BTreeMap::new(),
             is_stale: false,
         }
     }
 
     /// Something the maker decides by changed.
-    pub(super) fn look_again(&mut self) {
+    pub(super) fn request_scan(&mut self) {
         self.is_stale = true;
     }
 
@@ -79,7 +79,7 @@ impl Dials {
     /// When the first dial is given up.
     pub(super) fn deadline(&self) -> Option<Instant> {
         let oldest = self.unanswered().map(|(since, _)| since).min()?;
-        let crowded_at = self.maker.crowd().min();
+        let crowded_at = self.scheduler.blocked_due_times().min();
         let gives_way = crowded_at.map(|at| at.max(oldest + GIVES_WAY_AFTER));
         [Some(oldest + DIAL_DEADLINE), gives_way]
             .into_iter()
@@ -90,17 +90,21 @@ impl Dials {
     /// Since when each dial, and each link that is mute, waits for a word.
     fn unanswered(&self) -> impl Iterator<Item = (Instant, LinkId)> {
         let pending = self.pending.iter().map(|(link, dial)| (dial.since, *link));
-        pending.chain(self.mute.iter().map(|(link, since)| (*since, *link)))
+        pending.chain(
+            self.awaiting_header
+                .iter()
+                .map(|(link, since)| (*since, *link)),
+        )
     }
 
     /// A link stands, and the header of its other end is awaited.
     pub(super) fn await_header(&mut self, link: LinkId, now: Instant) {
-        self.mute.insert(link, now);
+        self.awaiting_header.insert(link, now);
     }
 
     /// It came, or the link ended.
     pub(super) fn stop_awaiting(&mut self, link: LinkId) {
-        self.mute.remove(&link);
+        self.awaiting_header.remove(&link);
     }
 
     pub(super) fn len(&self) -> usize {
@@ -135,10 +139,10 @@ impl Dials {
     }
 
     /// Returns how many such dials are under way.
-    pub(super) fn introduced_count(&self) -> usize {
+    pub(super) fn introduction_dial_count(&self) -> usize {
         let pending = self.pending.values();
         pending
-            .filter(|dial| dial.attempt.welcome.is_introduced())
+            .filter(|dial| dial.attempt.expected.is_from_introduction())
             .count()
     }
 
@@ -168,7 +172,7 @@ impl Dials {
     }
 
     /// There is such a link already: no dial gets its number.
-    pub(super) fn pass(&mut self, link: LinkId) {
+    pub(super) fn reserve_id(&mut self, link: LinkId) {
         self.next = self.next.max(link.next());
     }
 
@@ -180,7 +184,7 @@ impl Dials {
     /// A dial failed.
     pub(super) fn fail(&mut self, link: LinkId, error: &str, now: Instant, rng: &mut StdRng) {
         match self.take(link) {
-            Some(Attempt { address, welcome }) if welcome.is_introduced() => {
+            Some(Attempt { address, expected }) if expected.is_from_introduction() => {
                 info!(conn = %format!("->[{address}]"), error, "no direct path at this address");
             }
             Some(attempt) => self.note_failure(attempt.address, error, now, rng),
@@ -197,8 +201,8 @@ impl Dials {
         rng: &mut StdRng,
     ) {
         let conn = format!("->[{address}]");
-        self.maker.attempt_failed(address, error, now, rng);
-        let error = with_next_try(address, error, self.maker.wait_of(address, now));
+        self.scheduler.attempt_failed(address, error, now, rng);
+        let error = with_next_try(address, error, self.scheduler.time_until_due(address, now));
         info!(%conn, error, "error during connection attempt");
     }
 
@@ -210,10 +214,14 @@ impl Dials {
         rng: &mut StdRng,
         outputs: &mut Outputs,
     ) -> Vec<LinkId> {
-        let mut crowd = self.maker.crowd().filter(|at| *at <= now).count();
+        let mut crowd = self
+            .scheduler
+            .blocked_due_times()
+            .filter(|at| *at <= now)
+            .count();
         let mut oldest: Vec<(Instant, LinkId)> = self.unanswered().collect();
         // Who accepted may live and be busy.
-        oldest.sort_by_key(|(since, link)| (self.mute.contains_key(link), *since));
+        oldest.sort_by_key(|(since, link)| (self.awaiting_header.contains_key(link), *since));
         let mut gives_way = |since: Instant| {
             let gives_way = crowd > 0 && since + GIVES_WAY_AFTER <= now;
             crowd -= usize::from(gives_way);
@@ -221,21 +229,21 @@ impl Dials {
         };
         oldest.retain(|(since, _)| *since + DIAL_DEADLINE <= now || gives_way(*since));
         let overdue = oldest.into_iter().map(|(_, link)| link);
-        let (mute, pending) = overdue.partition(|link| self.mute.contains_key(link));
+        let (mute, pending) = overdue.partition(|link| self.awaiting_header.contains_key(link));
         self.end(pending, no_answer, now, rng, outputs);
         mute
     }
 
     /// The operator names these peers. Whoever is there by now would not be asked by what is under way for long: the
     /// kernel repeats itself ever more rarely. The caller has them dialled at once.
-    pub(super) fn begin_anew(
+    pub(super) fn cancel_old_dials(
         &mut self,
         peers: &[DirectPeer],
         now: Instant,
         rng: &mut StdRng,
         outputs: &mut Outputs,
     ) {
-        let named = self.maker.addresses_of(peers);
+        let named = self.scheduler.addresses_of(peers);
         let is_old = |dial: &Dial| dial.since + GIVES_WAY_AFTER <= now;
         let pending = self.pending.iter();
         let old = pending.filter(|(_, dial)| named.contains(&dial.attempt.address) && is_old(dial));
@@ -251,8 +259,8 @@ impl Dials {
         rng: &mut StdRng,
         outputs: &mut Outputs,
     ) {
-        self.maker.attempt_answered(address, now);
-        let others = self.maker.other_addresses(address);
+        self.scheduler.attempt_answered(address, now);
+        let others = self.scheduler.other_addresses(address);
         let pending = self.pending.iter();
         let needless = pending.filter(|(_, dial)| others.contains(&dial.attempt.address));
         let needless = needless.map(|(id, _)| *id).collect();
@@ -284,7 +292,7 @@ mod tests {
     use rand::SeedableRng;
 
     use super::*;
-    use crate::maker::{ATTEMPTS_MAX, Welcome};
+    use crate::dial_scheduler::{ATTEMPTS_MAX, ExpectedPeer};
     use crate::peers::PeerTable;
     use crate::testing::base;
 
@@ -294,7 +302,7 @@ mod tests {
         let start = base();
         let mut rng = StdRng::from_seed([1; 32]);
         let mut outputs = Outputs::default();
-        let mut dials = Dials::new(Maker::new(6783, true, ATTEMPTS_MAX), base());
+        let mut dials = Dials::new(DialScheduler::new(6783, true, ATTEMPTS_MAX), base());
         let peers = (1..=1001_u32).map(|n| {
             DirectPeer::new(
                 n.to_string(),
@@ -302,19 +310,22 @@ mod tests {
                 None,
             )
         });
-        dials.maker.connect(peers.collect(), false, start);
+        dials.scheduler.connect(peers.collect(), false, start);
         let living = SocketAddr::from(([10, 99, 3, 233], 6783));
         let known = PeerTable::new(PeerName::from_u64(1), "us", 1, 1);
         let mut now = start;
         loop {
-            for attempt in dials.maker.choose(&known, now) {
+            for attempt in dials.scheduler.take_due_attempts(&known, now) {
                 if attempt.address == living {
                     assert!(now - start <= Duration::from_secs(7), "{:?}", now - start);
                     return;
                 }
                 dials.start(attempt, now, &mut outputs);
             }
-            let next = dials.deadline().into_iter().chain(dials.maker.next_due());
+            let next = dials
+                .deadline()
+                .into_iter()
+                .chain(dials.scheduler.next_due());
             now = next.min().expect("something is under way").max(now);
             dials.give_up(now, &mut rng, &mut outputs);
         }
@@ -326,15 +337,15 @@ mod tests {
         let start = base();
         let mut rng = StdRng::from_seed([1; 32]);
         let mut outputs = Outputs::default();
-        let mut dials = Dials::new(Maker::new(6783, true, ATTEMPTS_MAX), base());
+        let mut dials = Dials::new(DialScheduler::new(6783, true, ATTEMPTS_MAX), base());
         let peers = || vec![DirectPeer::new("10.0.0.1", [10, 0, 0, 1].into(), None)];
         let known = PeerTable::new(PeerName::from_u64(1), "us", 1, 1);
         let mut started = 0;
         for (seconds, is_begun) in [(0, true), (1, false), (16, true), (17, false)] {
             let now = start + Duration::from_secs(seconds);
-            dials.begin_anew(&peers(), now, &mut rng, &mut outputs);
-            dials.maker.connect(peers(), false, now);
-            for attempt in dials.maker.choose(&known, now) {
+            dials.cancel_old_dials(&peers(), now, &mut rng, &mut outputs);
+            dials.scheduler.connect(peers(), false, now);
+            for attempt in dials.scheduler.take_due_attempts(&known, now) {
                 dials.start(attempt, now, &mut outputs);
                 started += 1;
             }
@@ -350,7 +361,7 @@ mod tests {
         let start = base();
         let mut rng = StdRng::from_seed([1; 32]);
         let mut outputs = Outputs::default();
-        let mut dials = Dials::new(Maker::new(6783, true, ATTEMPTS_MAX), base());
+        let mut dials = Dials::new(DialScheduler::new(6783, true, ATTEMPTS_MAX), base());
         let addresses = ["10.0.0.1:0", "[fd00::1]:0", "10.0.0.2:0"];
         let addresses = addresses.map(|text| text.parse().expect("an address"));
         let text = "name".to_owned();
@@ -359,11 +370,11 @@ mod tests {
             addresses: addresses.to_vec(),
         };
         let other = DirectPeer::new("10.0.0.3", [10, 0, 0, 3].into(), None);
-        dials.maker.connect(vec![peer, other], false, start);
+        dials.scheduler.connect(vec![peer, other], false, start);
         let known = PeerTable::new(PeerName::from_u64(1), "us", 1, 1);
         let later = start + Duration::from_secs(1);
         for now in [start, later] {
-            for attempt in dials.maker.choose(&known, now) {
+            for attempt in dials.scheduler.take_due_attempts(&known, now) {
                 dials.start(attempt, now, &mut outputs);
             }
         }
@@ -389,11 +400,11 @@ mod tests {
         let start = base();
         let mut rng = StdRng::from_seed([1; 32]);
         let mut outputs = Outputs::default();
-        let mut dials = Dials::new(Maker::new(6783, true, 1), base());
+        let mut dials = Dials::new(DialScheduler::new(6783, true, 1), base());
         for n in 1..=2 {
             let attempt = Attempt {
                 address: SocketAddr::from(([10, 0, 0, n], 6783)),
-                welcome: Welcome::Anybody,
+                expected: ExpectedPeer::Any,
             };
             dials.start(attempt, start, &mut outputs);
         }

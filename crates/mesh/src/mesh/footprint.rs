@@ -5,14 +5,14 @@ use std::time::Instant;
 
 use super::Mesh;
 use super::admission::HELD_MAX;
-use super::duplicates::SUPERSEDED_MAX;
-use super::links::{FAREWELLS_MAX, INBOUND_HANDSHAKES_MAX, Links};
+use super::duplicate_links::SUPERSEDED_MAX;
+use super::links::{INBOUND_HANDSHAKES_MAX, Links, REJECTIONS_MAX};
+use crate::dial_scheduler::{CloseReason, DISCOVERED_MAX, URGENT_MAX};
 use crate::gossip::{
     ALL_REMEMBERED_BYTES_MAX, REMEMBERED_BYTES_MAX, REMEMBERED_MAX, SURROGATES_MAX,
 };
 use crate::link::CONGESTED_BYTES;
 use crate::link::outbox::{BYTES_MAX, ITEMS_MAX};
-use crate::maker::{DISCOVERED_MAX, Ending, URGENT_MAX};
 use crate::peers::{ADJACENCIES_MAX, PEERS_MAX};
 use crate::search::DIALS_BURST;
 use crate::sparse::UNLISTED_MAX;
@@ -30,20 +30,20 @@ const UNREAD_SHARE_BYTES: usize = 512 << 10;
 impl Links<'_> {
     /// Bytes have arrived on a link. Ends the one with the most unread bytes if all together have too many.
     pub(super) fn limit_unread(&mut self, id: LinkId, now: Instant) {
-        let link = self.table.find_introduced(id);
+        let link = self.table.find_ready(id);
         if link.is_none_or(|link| link.session.buffered_bytes() <= UNREAD_SHARE_BYTES) {
             return;
         }
         let links = self.table.iter();
         let unread = Vec::from_iter(
-            links.filter_map(|(id, link)| Some((link.introduced()?.session.buffered_bytes(), id))),
+            links.filter_map(|(id, link)| Some((link.ready()?.session.buffered_bytes(), id))),
         );
         let total: usize = unread.iter().map(|(bytes, _)| bytes).sum();
         if let Some((_, largest)) = unread.into_iter().max()
             && total > ALL_UNREAD_BYTES_MAX
         {
             let error = "too many large messages are arriving at once";
-            self.end(largest, error, Ending::Ordinary, now);
+            self.end(largest, error, CloseReason::Ordinary, now);
         }
     }
 }
@@ -54,10 +54,10 @@ impl Mesh {
         let peers = &self.topology.peers;
         let mut footprint = Footprint {
             dials: self.dials.len(),
-            discovered_targets: self.dials.maker.discovered_count(),
+            discovered_targets: self.dials.scheduler.discovered_count(),
             peers: peers.len(),
             adjacencies: peers.adjacency_count(),
-            doubts: peers.doubt_count(),
+            doubts: peers.conflict_count(),
             superseded: self.superseded.len(),
             outputs: self.outputs.len(),
             ..Footprint::default()
@@ -85,7 +85,7 @@ impl Mesh {
         let handshakes = INBOUND_HANDSHAKES_MAX + attempts;
         let peers = PEERS_MAX.saturating_add(connections);
         Footprint {
-            links: (handshakes + HELD_MAX + FAREWELLS_MAX).saturating_add(connections),
+            links: (handshakes + HELD_MAX + REJECTIONS_MAX).saturating_add(connections),
             inbound_handshakes: INBOUND_HANDSHAKES_MAX,
             outbound_handshakes: attempts,
             connections,

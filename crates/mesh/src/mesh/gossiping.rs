@@ -12,7 +12,7 @@ use wire::gob::GobError;
 use wire::message::{Delivery, Message};
 use wire::{LinkId, PeerName};
 
-use super::news::{NEWS, Spread};
+use super::delta_gossip::{DELTA_CHANNEL, DeltaQueue};
 use super::outputs::Outputs;
 use super::table::LinkTable;
 use super::topology::Topology;
@@ -20,14 +20,14 @@ use crate::MeshOutput;
 use crate::gossip::{Channels, GOSSIP_INTERVAL, TOPOLOGY, choose_neighbours};
 use crate::link::CONGESTED_BYTES;
 use crate::link::outbox::{Item, Topic};
-use crate::peers::{Changes, EncodedLately, Merged, Novelty, Teller};
+use crate::peers::{CacheLookup, ChangedEntries, EncodeCache, GossipSource, MergeResult};
 
 /// What gossip keeps from one input to the next.
 pub(super) struct GossipState {
     pub(super) channels: Channels,
-    encoded_lately: EncodedLately,
+    encode_cache: EncodeCache,
     /// News for those who understand deltas.
-    pub(super) spread: Spread,
+    pub(super) deltas: DeltaQueue,
     /// When every channel's complete state goes to some neighbours.
     next_round: Instant,
 }
@@ -37,8 +37,8 @@ impl GossipState {
     pub(super) fn new(now: Instant) -> Self {
         Self {
             channels: Channels::default(),
-            encoded_lately: EncodedLately::default(),
-            spread: Spread::default(),
+            encode_cache: EncodeCache::default(),
+            deltas: DeltaQueue::default(),
             next_round: now + GOSSIP_INTERVAL,
         }
     }
@@ -49,8 +49,8 @@ impl GossipState {
     }
 
     /// When topology news are passed on or compared next.
-    pub(super) fn news_due(&self) -> Option<Instant> {
-        self.spread.due()
+    pub(super) fn deltas_due(&self) -> Option<Instant> {
+        self.deltas.due()
     }
 }
 
@@ -73,7 +73,7 @@ pub(super) enum Malformed {
     Gob(#[from] GobError),
     /// Topology news.
     #[error("topology update: {0}")]
-    News(#[from] CompactError),
+    Delta(#[from] CompactError),
 }
 
 /// What to gossip on a channel.
@@ -111,7 +111,7 @@ impl From<GossipContent> for Item {
 impl Gossip<'_> {
     /// The state of a channel, from its owner, for everybody who is to get it.
     pub(super) fn provide_state(&mut self, channel: &str, state: Option<&[u8]>) {
-        let wanted = self.state.channels.take_wanted(channel);
+        let wanted = self.state.channels.take_state_requests(channel);
         if let Some(state) = state {
             for (link, topic) in wanted {
                 self.send_gossip(link, &topic, state);
@@ -136,8 +136,8 @@ impl Gossip<'_> {
     }
 
     /// A link became a connection. Both ends tell everything if it may be news.
-    pub(super) fn welcome(&mut self, id: LinkId, is_news: bool) {
-        let understands_news = self.links.understands_news(id);
+    pub(super) fn sync_new_link(&mut self, id: LinkId, is_news: bool) {
+        let understands_news = self.links.understands_deltas(id);
         if is_news {
             for channel in self.all_channels() {
                 if &*channel != TOPOLOGY || !understands_news {
@@ -152,8 +152,8 @@ impl Gossip<'_> {
 
     /// Tells the other end of a link that is refused what we know of its name, which another
     /// incarnation told. Nothing if that name is ours.
-    pub(super) fn tell_of_itself(&mut self, id: LinkId) {
-        let name = self.links.introduced(id).remote();
+    pub(super) fn send_remote_entry(&mut self, id: LinkId) {
+        let name = self.links.ready(id).remote();
         if name != self.us {
             let topic = Topic::Neighbour(TOPOLOGY.into());
             self.send_topology(id, &topic, &BTreeSet::from([name]));
@@ -161,7 +161,7 @@ impl Gossip<'_> {
     }
 
     /// Sends the whole topology to a newcomer that cannot stay.
-    pub(super) fn tell_of_all(&mut self, id: LinkId) {
+    pub(super) fn send_full_topology(&mut self, id: LinkId) {
         self.send_item(id, Topic::Neighbour(TOPOLOGY.into()), Item::State);
     }
 
@@ -180,11 +180,11 @@ impl Gossip<'_> {
         else {
             return Ok(());
         };
-        if name == self.us || channel != TOPOLOGY && channel != NEWS {
+        if name == self.us || channel != TOPOLOGY && channel != DELTA_CHANNEL {
             return Ok(());
         }
         self.receive_neighbour(id, channel, payload, now)?;
-        let uid = self.links.introduced(id).features.uid;
+        let uid = self.links.ready(id).features.uid;
         let entry = self.topology.peers.get(name);
         if let Some(survivor) = self.links.connection_to(name)
             && entry.is_some_and(|entry| entry.uid == uid)
@@ -208,10 +208,10 @@ impl Gossip<'_> {
         };
         if channel == TOPOLOGY {
             self.receive_topology(id, neighbour, &payload, now)?;
-        } else if channel == NEWS && self.links.understands_news(id) {
-            self.receive_news(id, &payload, now)?;
+        } else if channel == DELTA_CHANNEL && self.links.understands_deltas(id) {
+            self.receive_deltas(id, &payload, now)?;
         } else if self.state.channels.is_owned(&channel) {
-            self.hand_over(id, channel, Delivery::Neighbour(neighbour), payload);
+            self.deliver(id, channel, Delivery::Neighbour(neighbour), payload);
         } else {
             let payload: Arc<[u8]> = payload.into();
             let surrogate = self.state.channels.surrogate(&channel, now);
@@ -235,21 +235,21 @@ impl Gossip<'_> {
         payload: &[u8],
         now: Instant,
     ) -> Result<(), Malformed> {
-        let novelty = self.topology.merged_lately.look_up(payload, neighbour);
-        if novelty == Novelty::None {
+        let novelty = self.topology.merge_cache.look_up(payload, neighbour);
+        if novelty == CacheLookup::None {
             self.topology.collect_soon(now);
             return Ok(());
         }
         let (merged, improved) = self.merge_topology(id, payload, now)?;
-        if novelty == Novelty::New {
-            self.topology.merged_lately.contest(merged.contested);
+        if novelty == CacheLookup::New {
+            self.topology.merge_cache.set_contested(merged.contested);
         }
         if !improved.is_empty() {
             self.pass_on(improved, Some(neighbour), now);
         }
-        if !merged.outdated.is_empty() && !self.links.understands_news(id) {
+        if !merged.outdated.is_empty() && !self.links.understands_deltas(id) {
             // Chance may leave it out for minutes, and what it goes on saying would win in the end.
-            let outdated = Item::Names(merged.outdated);
+            let outdated = Item::Entries(merged.outdated);
             self.queue(id, Topic::Neighbour(TOPOLOGY.into()), outdated);
         }
         Ok(())
@@ -271,7 +271,7 @@ impl Gossip<'_> {
         } else if channel == TOPOLOGY {
             info!(%source, bytes = payload.len(), "unexpected topology gossip unicast");
         } else if self.state.channels.is_owned(&channel) {
-            self.hand_over(id, channel, Delivery::Unicast(source), payload);
+            self.deliver(id, channel, Delivery::Unicast(source), payload);
         }
     }
 
@@ -289,11 +289,11 @@ impl Gossip<'_> {
         } else if channel == TOPOLOGY {
             let (merged, _) = self.merge_topology(id, &payload, now)?;
             if !merged.received.is_empty() {
-                let received = Item::Names(merged.received);
+                let received = Item::Entries(merged.received);
                 self.queue_broadcast(&channel.into(), source, &received);
             }
         } else if self.state.channels.is_owned(&channel) {
-            self.hand_over(id, channel, Delivery::Broadcast(source), payload);
+            self.deliver(id, channel, Delivery::Broadcast(source), payload);
         } else if let Some((channel, _, is_new)) = self.state.channels.surrogate(&channel, now) {
             log_surrogate(&channel, is_new);
             self.queue_broadcast(&channel, source, &Item::payload(payload.into()));
@@ -302,7 +302,7 @@ impl Gossip<'_> {
     }
 
     /// Gossip of a channel for its owner.
-    fn hand_over(&mut self, link: LinkId, channel: String, delivery: Delivery, payload: Vec<u8>) {
+    fn deliver(&mut self, link: LinkId, channel: String, delivery: Delivery, payload: Vec<u8>) {
         self.outputs.push(MeshOutput::Gossip {
             link,
             channel,
@@ -317,19 +317,19 @@ impl Gossip<'_> {
         id: LinkId,
         payload: &[u8],
         now: Instant,
-    ) -> Result<(Merged, Changes), Malformed> {
+    ) -> Result<(MergeResult, ChangedEntries), Malformed> {
         let update = wire::topology::decode(payload)?;
-        let teller = self.teller(id);
+        let source = self.source_of(id);
         let topology = &mut *self.topology;
         let names = update.iter().map(|summary| summary.name);
-        let before = topology.peers.bases(names);
-        let merged = topology.peers.merge_from(teller, &update, now);
-        if merged.outran {
+        let before = topology.peers.entry_versions(names);
+        let merged = topology.peers.merge_from(source, &update, now);
+        if merged.bumped_own {
             topology.announce_soon(now);
         }
         if !merged.improved.is_empty() {
             topology.request_routes(now);
-            topology.use_directly(teller.name, now);
+            topology.use_directly(source.name, now);
         }
         topology.contest_short_id(now, self.rng);
         topology.collect_soon(now);
@@ -340,9 +340,9 @@ impl Gossip<'_> {
     }
 
     /// Who the other end of a link says it is.
-    pub(super) fn teller(&self, id: LinkId) -> Teller {
-        let features = &self.links.introduced(id).features;
-        Teller {
+    pub(super) fn source_of(&self, id: LinkId) -> GossipSource {
+        let features = &self.links.ready(id).features;
+        GossipSource {
             name: features.name,
             uid: features.uid,
         }
@@ -369,7 +369,7 @@ impl Gossip<'_> {
         let next_hop = next_hop.filter(|hop| !hop.is_unknown());
         let next_hop = next_hop.ok_or(UnicastError::UnknownDestination(destination))?;
         let link = self.links.connection_to(next_hop);
-        let link = link.filter(|link| self.links.may_hear(*link, channel));
+        let link = link.filter(|link| self.links.may_receive(*link, channel));
         let link = link.ok_or(UnicastError::NoConnection(next_hop))?;
         if self.is_congested(link) {
             return Err(UnicastError::Congested(next_hop));
@@ -385,39 +385,39 @@ impl Gossip<'_> {
     }
 
     /// Every channel's complete state to some neighbours.
-    pub(super) fn spread_everything(&mut self, now: Instant) {
+    pub(super) fn gossip_full_state(&mut self, now: Instant) {
         self.state.next_round = now + GOSSIP_INTERVAL;
         // Who goes on saying what we did not believe shall be heard again.
-        self.topology.merged_lately.clear();
-        self.state.spread.offered.clear();
+        self.topology.merge_cache.clear();
+        self.state.deltas.offered.clear();
         let next_hops = self.topology.gossip_unicast().clone();
-        self.topology.peers.doubts().follow(next_hops);
+        self.topology.peers.conflicts().set_next_hops(next_hops);
         for channel in self.all_channels() {
             if &*channel != TOPOLOGY {
                 self.queue_subset(&channel, None, &Item::State);
             }
         }
         for (_, link) in self.chosen_links() {
-            if self.links.understands_news(link) {
+            if self.links.understands_deltas(link) {
                 self.send_digest_of_all(link);
             } else {
                 self.queue(link, Topic::Neighbour(TOPOLOGY.into()), Item::State);
             }
         }
-        self.insist(now);
+        self.repeat_conflict_winners(now);
     }
 
     /// Entries that won against a greater version, to all who cannot ask by a digest. They believe only what
     /// is said without a pause, and chance leaves a neighbour out of several rounds in a row.
-    fn insist(&mut self, now: Instant) {
-        let names = self.topology.peers.doubts().overruled(now);
+    fn repeat_conflict_winners(&mut self, now: Instant) {
+        let names = self.topology.peers.conflicts().overruled(now);
         if names.is_empty() {
             return;
         }
         let links: Vec<LinkId> = self.links.connections().map(|(_, id)| id).collect();
         for link in links {
-            if !self.links.understands_news(link) {
-                let names = Item::Names(names.clone());
+            if !self.links.understands_deltas(link) {
+                let names = Item::Entries(names.clone());
                 self.queue(link, Topic::Neighbour(TOPOLOGY.into()), names);
             }
         }
@@ -427,8 +427,8 @@ impl Gossip<'_> {
     pub(super) fn announce(&mut self) {
         let names = self.topology.take_announced();
         for (_, link) in self.chosen_links() {
-            if !self.links.understands_news(link) {
-                let names = Item::Names(names.clone());
+            if !self.links.understands_deltas(link) {
+                let names = Item::Entries(names.clone());
                 self.queue(link, Topic::Neighbour(TOPOLOGY.into()), names);
             }
         }
@@ -436,12 +436,12 @@ impl Gossip<'_> {
     }
 
     /// Our own entry to the other end of one connection, which carries traffic once both of us say so.
-    pub(super) fn tell_of_us(&mut self, id: LinkId) {
-        if self.links.understands_news(id) {
+    pub(super) fn send_own_entry(&mut self, id: LinkId) {
+        if self.links.understands_deltas(id) {
             let changes = self.own_change();
             self.queue_changes(id, changes);
         } else {
-            let names = Item::Names(BTreeSet::from([self.us]));
+            let names = Item::Entries(BTreeSet::from([self.us]));
             self.queue(id, Topic::Neighbour(TOPOLOGY.into()), names);
         }
     }
@@ -465,7 +465,7 @@ impl Gossip<'_> {
             all.shuffle(self.rng);
             let (wefts, others): (Vec<_>, Vec<_>) = all
                 .into_iter()
-                .partition(|(_, id)| self.links.understands_news(*id));
+                .partition(|(_, id)| self.links.understands_deltas(*id));
             return wefts
                 .into_iter()
                 .chain(others.into_iter().take(OTHERS_MAX))
@@ -508,7 +508,7 @@ impl Gossip<'_> {
 
     pub(super) fn queue(&mut self, id: LinkId, topic: Topic, item: Item) {
         let channel = topic.channel();
-        if !self.links.may_hear(id, channel) {
+        if !self.links.may_receive(id, channel) {
             return;
         }
         let has_state = &**channel == TOPOLOGY || self.state.channels.is_owned(channel);
@@ -531,15 +531,15 @@ impl Gossip<'_> {
                     self.send_gossip(id, &topic, &payload);
                 }
             }
-            Item::Names(names) => self.send_topology(id, &topic, &names),
-            Item::Changes(changes) => self.send_changes(id, &topic, changes),
+            Item::Entries(names) => self.send_topology(id, &topic, &names),
+            Item::EntryDeltas(changes) => self.send_changes(id, &topic, changes),
             Item::State if &**topic.channel() == TOPOLOGY => {
                 let names = self.topology.peers.names().collect();
                 self.send_topology(id, &topic, &names);
             }
             Item::State => {
                 let channel = topic.channel().to_string();
-                if self.state.channels.want_state(id, topic) {
+                if self.state.channels.request_state(id, topic) {
                     self.outputs
                         .push(MeshOutput::ChannelStateWanted { channel });
                 }
@@ -548,7 +548,7 @@ impl Gossip<'_> {
     }
 
     fn send_topology(&mut self, id: LinkId, topic: &Topic, names: &BTreeSet<PeerName>) {
-        let encoded = &mut self.state.encoded_lately;
+        let encoded = &mut self.state.encode_cache;
         for payload in encoded.encode(&self.topology.peers, names) {
             self.send_gossip(id, topic, &payload);
         }

@@ -8,18 +8,18 @@ use std::time::{Duration, Instant};
 use wire::handover::{Reader, Writer};
 use wire::handshake::Features;
 use wire::identity::Standing;
-use wire::reach::{Interest, Wish};
-use wire::{LinkId, Namesake, Trace, topology};
+use wire::reach::{Interest, LinkPreference};
+use wire::{DuplicateEvidence, DuplicatePeer, LinkId, topology};
 
 use super::Mesh;
 use super::links::announced_words;
 use super::topology::Topology;
-use crate::link::differences::Differences;
+use crate::dial_scheduler::ExpectedPeer;
+use crate::link::differences::RingDiffState;
 use crate::link::listing::Listing;
 use crate::link::outbox::Outbox;
 use crate::link::session::Session;
-use crate::link::{Admission, HEARTBEAT_INTERVAL, Introduced, Link, Phase, READ_DEADLINE};
-use crate::maker::Welcome;
+use crate::link::{Admission, HEARTBEAT_INTERVAL, Link, Phase, READ_DEADLINE, ReadyLink};
 use crate::peers::{Peer, PeerTable, SHORT_IDS};
 use crate::{Connection, MeshConfig};
 
@@ -61,17 +61,17 @@ impl Mesh {
     /// All of a connection's link, unless it cannot go on elsewhere.
     pub fn hand_over_link(&self, id: LinkId) -> Option<Writer> {
         let link = self.table.get(id)?;
-        let introduced = link.introduced().filter(|introduced| introduced.added)?;
-        let session = introduced.session.hand_over()?;
-        let (is_established, listing) = (introduced.is_established, introduced.listing);
+        let ready = link.ready().filter(|ready| ready.is_connection)?;
+        let session = ready.session.hand_over()?;
+        let (is_established, listing) = (ready.is_established, ready.listing);
         // A successor that knows no unlisted links must not take over one that the other end may unlist.
         let is_optional = |word: &mut String| {
             let may_go_to_first_release = listing.ours.interest == Interest::Listed
-                || !introduced.understands(wire::reach::CAPABILITY);
+                || !ready.understands(wire::reach::CAPABILITY);
             word == wire::names::RUNS_CAPABILITY
                 || (OPTIONAL.contains(&word.as_str()) && may_go_to_first_release)
         };
-        let mut features = in_common(&introduced.features, &self.config);
+        let mut features = in_common(&ready.features, &self.config);
         let words = features.weft.iter_mut().map(|weft| &mut weft.capabilities);
         let optional = words.flat_map(|words| words.extract_if(.., is_optional));
         let optional: Vec<String> = optional.collect();
@@ -79,17 +79,17 @@ impl Mesh {
         out.put(&(link.local, link.remote))
             .bytes(&features.encode_v2())
             .part(Some(&session))
-            .put(&introduced.version)
-            .put(&introduced.uid)
-            .put(&introduced.mutually_trusted)
-            .put(&introduced.between_wefts)
-            .put(&introduced.uses_control_index)
+            .put(&ready.version)
+            .put(&ready.uid)
+            .put(&ready.mutually_trusted)
+            .put(&ready.between_wefts)
+            .put(&ready.uses_control_index)
             .put(&is_established)
             .put(&link.passphrase.as_deref().map(str::to_owned))
             .put(&optional)
-            .put(&introduced.punched)
+            .put(&ready.punched_port)
             .put(&(listing.ours.to_byte(), listing.theirs.to_byte()))
-            .put(&self.dials.sparse.has_traffic(introduced.remote()));
+            .put(&self.dials.sparse.has_traffic(ready.remote()));
         Some(out)
     }
 
@@ -110,8 +110,8 @@ impl Mesh {
         if !is_new || in_common(&features, &self.config) != features {
             return None;
         }
-        let mut introduced = Introduced {
-            is_sealed: session.is_sealed(),
+        let mut ready = ReadyLink {
+            is_encrypted: session.is_encrypted(),
             session,
             version: from.take()?,
             features: Arc::new(features),
@@ -120,68 +120,66 @@ impl Mesh {
             mutually_trusted: from.take()?,
             between_wefts: from.take()?,
             uses_control_index: from.take()?,
-            added: false,
+            is_connection: false,
             admission: Admission::Open,
             our_age: None,
             // Only the first message of a link can refuse our name.
             received: 1,
-            listing: Listing::new(Wish::default(), Wish::default()),
+            listing: Listing::new(LinkPreference::default(), LinkPreference::default()),
             is_established: false,
             // The last may have been almost a whole interval ago.
             heartbeat_at: now + HEARTBEAT_INTERVAL / 10,
             blocked_at: None,
             udp_address: None,
-            punched: None,
+            punched_port: None,
             reached_limit: None,
-            differences: Differences::default(),
+            differences: RingDiffState::default(),
         };
         let is_established = from.take()?;
         let passphrase = from.take::<Option<String>>().unwrap_or_else(|| {
             let own = || self.config.password.as_ref().map(|it| it.id.to_string());
             self.config.former_passphrase.clone().or_else(own)
         });
-        self.resume_extensions(&mut introduced, &mut from, now);
-        if introduced.is_sealed != self.config.password.is_some() {
+        self.resume_extensions(&mut ready, &mut from, now);
+        if ready.is_encrypted != self.config.password.is_some() {
             return None;
         }
-        self.topology.peers.hold(&introduced.features);
+        self.topology.peers.hold(&ready.features);
         let link = Link {
             local,
             remote,
-            welcome: Welcome::Anybody,
-            passphrase: passphrase.filter(|_| introduced.is_sealed).map(Arc::from),
-            phase: Phase::Introduced(Box::new(introduced)),
+            expected: ExpectedPeer::Any,
+            passphrase: passphrase.filter(|_| ready.is_encrypted).map(Arc::from),
+            phase: Phase::ReadyLink(Box::new(ready)),
             deadline: now + READ_DEADLINE,
             outbox: Outbox::default(),
             unflushed_bytes: 0,
-            farewell: None,
+            rejection: None,
         };
         self.table.insert(id, link);
-        self.dials.pass(id);
+        self.dials.reserve_id(id);
         let connection = self.links().join(id, now);
         self.links().set_established(id, is_established, now);
         Some(connection)
     }
 
     /// Reads the end of a link's record, which release 0.1.0 does not write.
-    fn resume_extensions(
-        &mut self,
-        introduced: &mut Introduced,
-        from: &mut Reader<'_>,
-        now: Instant,
-    ) {
+    fn resume_extensions(&mut self, ready: &mut ReadyLink, from: &mut Reader<'_>, now: Instant) {
         let optional = from.take::<Vec<String>>().unwrap_or_default();
-        if let Some(weft) = &mut Arc::make_mut(&mut introduced.features).weft {
+        if let Some(weft) = &mut Arc::make_mut(&mut ready.features).weft {
             let ours = announced_words(&self.config);
             weft.capabilities
                 .extend(optional.into_iter().filter(|word| ours.contains(word)));
         }
-        introduced.punched = from.take().flatten();
+        ready.punched_port = from.take().flatten();
         if let Some((ours, theirs)) = from.take() {
-            introduced.listing = Listing::new(Wish::from_byte(ours), Wish::from_byte(theirs));
+            ready.listing = Listing::new(
+                LinkPreference::from_byte(ours),
+                LinkPreference::from_byte(theirs),
+            );
         }
         if from.take() == Some(true) {
-            self.note_traffic(introduced.remote(), now);
+            self.note_traffic(ready.remote(), now);
         }
     }
 
@@ -211,12 +209,12 @@ impl Mesh {
     }
 
     /// Our claim to our name, and the machine that we have left it to. It follows the state of a sparse mesh in the record.
-    pub fn hand_over_seniority(&self, out: &mut Writer, now: Instant) {
-        let age = self.seniority.age(now);
-        let other = self.namesake().filter(|_| self.seniority.was_refused());
-        let (met, heard) = match other.map(|it| it.trace.clone()) {
-            Some(Trace::Met { nickname, address }) => (Some((nickname, address)), None),
-            Some(Trace::Heard { uid }) => (None, Some(uid)),
+    pub fn hand_over_name_claim(&self, out: &mut Writer, now: Instant) {
+        let age = self.claim.age(now);
+        let other = self.duplicate_peer().filter(|_| self.claim.was_refused());
+        let (met, heard) = match other.map(|it| it.evidence.clone()) {
+            Some(DuplicateEvidence::Met { nickname, address }) => (Some((nickname, address)), None),
+            Some(DuplicateEvidence::Heard { uid }) => (None, Some(uid)),
             None => (None, None),
         };
         out.put(&(age.standing as u8, age.millis))
@@ -224,42 +222,41 @@ impl Mesh {
     }
 
     /// Takes that over. Releases up to 0.2.0 do not write it, so their successor counts as accepted if it has a connection.
-    pub fn resume_seniority(&mut self, from: &mut Reader<'_>, now: Instant) {
+    pub fn resume_name_claim(&mut self, from: &mut Reader<'_>, now: Instant) {
         let age = from.take::<(u8, u64)>();
         match age.and_then(|(standing, millis)| Some((Standing::from_byte(standing)?, millis))) {
             Some((standing, millis)) => {
                 let since = now.checked_sub(Duration::from_millis(millis));
-                self.seniority.set(standing, since.unwrap_or(now));
+                self.claim.set(standing, since.unwrap_or(now));
             }
-            None if self.table.connection_count() > 0 => {
-                self.seniority.set(Standing::Accepted, now)
-            }
+            None if self.table.connection_count() > 0 => self.claim.set(Standing::Accepted, now),
             None => {}
         }
-        let trace = match from.take() {
-            Some((Some((nickname, address)), _)) => Trace::Met { nickname, address },
-            Some((None, Some(uid))) => Trace::Heard { uid },
+        let evidence = match from.take() {
+            Some((Some((nickname, address)), _)) => DuplicateEvidence::Met { nickname, address },
+            Some((None, Some(uid))) => DuplicateEvidence::Heard { uid },
             Some((None, None)) | None => return,
         };
         let name = self.config.name;
-        self.clones.find(Namesake { name, trace }, now);
+        self.duplicates
+            .record(DuplicatePeer { name, evidence }, now);
     }
 
     /// All links are there: routes are as they were, and neighbours hear of us. Returns the links that have ended because
     /// their passphrase is gone.
     pub fn finish_resuming(&mut self, version: u64, now: Instant) -> Vec<LinkId> {
         let peers = &mut self.topology.peers;
-        peers.rise_above(version.max(peers.own().version));
+        peers.bump_version(version.max(peers.own().version));
         let outdated = self.links().end_outdated(now);
         self.topology.announce_soon(now);
         self.topology.collect_soon(now);
         self.calculate_routes(now);
         for (_, link) in Vec::from_iter(self.table.listed()) {
-            self.gossip().welcome(link, true);
+            self.gossip().sync_new_link(link, true);
             self.gossip().restart_differences(link);
         }
         self.links().greet_after_upgrade();
-        self.change().resume(now);
+        self.rotation().resume(now);
         self.settle(now);
         outdated.into_iter().map(|(link, _)| link).collect()
     }

@@ -19,8 +19,8 @@ use wire::{LinkId, PeerName};
 
 use super::links::Links;
 use crate::MeshOutput;
+use crate::dial_scheduler::{Attempt, CloseReason, ExpectedPeer};
 use crate::link::CONGESTED_BYTES;
-use crate::maker::{Attempt, Ending, Welcome};
 use crate::search::{DIALS_BURST, is_routable};
 use crate::status::RelayReason;
 
@@ -35,17 +35,18 @@ impl Links<'_> {
     pub(super) fn follow_unconnected(&mut self, now: Instant) {
         let (peers, us) = (&self.topology.peers, self.config.name);
         if self.topology.is_sparse {
-            return self
-                .dials
-                .searches
-                .follow(us, self.dials.sparse.sought.keys().copied(), now);
+            return self.dials.searches.set_peers(
+                us,
+                self.dials.sparse.sought.keys().copied(),
+                now,
+            );
         }
         let own = &peers.own().adjacencies;
         let is_wanted =
             |peer: &PeerName| *peer != us && own.get(peer).is_none_or(|it| !it.established);
         self.dials
             .searches
-            .follow(us, peers.names().filter(is_wanted), now);
+            .set_peers(us, peers.names().filter(is_wanted), now);
     }
 
     /// Asks for the introductions that are due.
@@ -54,8 +55,8 @@ impl Links<'_> {
         let table = &*self.table;
         let is_paused = !self.topology.is_sparse && self.is_restricted();
         let must_wait = |peer| {
-            let link = table.connection_to(peer).map(|id| table.introduced(id));
-            is_paused || link.is_some_and(|it| it.punched.is_none() || it.blocked_at.is_none())
+            let link = table.connection_to(peer).map(|id| table.ready(id));
+            is_paused || link.is_some_and(|it| it.punched_port.is_none() || it.blocked_at.is_none())
         };
         for peer in self
             .dials
@@ -72,7 +73,7 @@ impl Links<'_> {
     pub(super) fn greet_after_upgrade(&mut self) {
         let links: Vec<LinkId> = self.table.connections().map(|(_, id)| id).collect();
         for id in links {
-            let link = self.table.introduced(id);
+            let link = self.table.ready(id);
             if link.between_wefts && !link.understands(CAPABILITY) {
                 self.send_reach(id, &Message::Hello);
             }
@@ -80,10 +81,7 @@ impl Links<'_> {
     }
 
     fn receive_hello(&mut self, id: LinkId) {
-        let link = self
-            .table
-            .get_mut(id)
-            .and_then(|link| link.introduced_mut());
+        let link = self.table.get_mut(id).and_then(|link| link.ready_mut());
         let link = link.filter(|it| it.between_wefts && !it.understands(CAPABILITY));
         if let Some(weft) = link.and_then(|it| Arc::make_mut(&mut it.features).weft.as_mut()) {
             weft.capabilities.push(CAPABILITY.to_owned());
@@ -99,14 +97,14 @@ impl Links<'_> {
         }
         let sender = self
             .table
-            .find_introduced(id)
+            .find_ready(id)
             .filter(|it| it.understands(CAPABILITY));
         let Some(sender) = sender.map(|it| it.remote()) else {
             return;
         };
         match message {
             Ok(Message::Hello) => {}
-            Ok(Message::Wish(wish)) => self.receive_wish(id, wish, now),
+            Ok(Message::LinkPreference(preference)) => self.receive_preference(id, preference, now),
             Ok(Message::Relayed(relayed)) => {
                 self.pass_offer_on(relayed);
             }
@@ -192,7 +190,7 @@ impl Links<'_> {
         };
         let udp = self
             .table
-            .introduced(id)
+            .ready(id)
             .udp_address
             .filter(|udp| udp.ip() == theirs);
         let relayed = Relayed {
@@ -241,14 +239,14 @@ impl Links<'_> {
         now: Instant,
     ) {
         if let Some(id) = self.table.connection_to(peer) {
-            let link = self.table.introduced(id);
-            if link.punched.is_none() || link.blocked_at.is_none() {
+            let link = self.table.ready(id);
+            if link.punched_port.is_none() || link.blocked_at.is_none() {
                 return;
             }
             self.end(
                 id,
                 "the path through NAT has stopped working",
-                Ending::Ordinary,
+                CloseReason::Ordinary,
                 now,
             );
         }
@@ -357,8 +355,8 @@ impl Links<'_> {
         let shaking = self
             .table
             .iter()
-            .filter(|(_, link)| link.welcome.is_introduced() && link.introduced().is_none());
-        shaking.count() + self.dials.introduced_count() < DIALS_BURST as usize
+            .filter(|(_, link)| link.expected.is_from_introduction() && link.ready().is_none());
+        shaking.count() + self.dials.introduction_dial_count() < DIALS_BURST as usize
             && self.dials.searches.may_dial(peer, ip, now)
     }
 
@@ -371,7 +369,7 @@ impl Links<'_> {
     /// Returns our connection to a peer, if that understands the channel.
     pub(super) fn able_link_to(&self, peer: PeerName) -> Option<LinkId> {
         let link = self.table.connection_to(peer);
-        link.filter(|id| self.table.introduced(*id).understands(CAPABILITY))
+        link.filter(|id| self.table.ready(*id).understands(CAPABILITY))
     }
 
     pub(super) fn send_reach(&mut self, id: LinkId, message: &Message) {
@@ -391,7 +389,7 @@ impl Links<'_> {
 const fn attempt(peer: PeerName, address: SocketAddr) -> Attempt {
     Attempt {
         address,
-        welcome: Welcome::Exactly(peer),
+        expected: ExpectedPeer::Exactly(peer),
     }
 }
 

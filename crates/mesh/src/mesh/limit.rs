@@ -11,8 +11,8 @@ use wire::reach::{Interest, Message};
 use wire::{LinkId, PeerName};
 
 use super::links::Links;
+use crate::dial_scheduler::CloseReason;
 use crate::failure::{Cause, FULL_HERE};
-use crate::maker::Ending;
 use crate::sparse::UNLISTED_MAX;
 
 impl Links<'_> {
@@ -51,13 +51,13 @@ impl Links<'_> {
 
     /// Returns whether gossip cannot reach the peer of a new link in any other way.
     pub(super) fn is_newcomer(&mut self, id: LinkId) -> bool {
-        let name = self.table.introduced(id).remote();
+        let name = self.table.ready(id).remote();
         !self.topology.gossip_unicast().contains_key(&name)
     }
 
     /// Ends a redundant connection for a newcomer that has visited before. Returns whether it did.
     pub(super) fn evict_for(&mut self, id: LinkId, now: Instant) -> bool {
-        let name = self.table.introduced(id).remote();
+        let name = self.table.ready(id).remote();
         let has_visited = self.dials.visitors.contains(&name);
         let victim = (has_visited && self.is_newcomer(id)).then(|| self.most_redundant());
         let Some(victim) = victim.flatten() else {
@@ -67,14 +67,14 @@ impl Links<'_> {
         info!(conn = %self.table.label(victim), "closing a redundant connection to make room for a new peer");
         self.say_full(victim);
         let error = format!("{FULL_HERE} ({})", self.config.conn_limit);
-        self.end(victim, &error, Ending::Full, now);
+        self.end(victim, &error, CloseReason::ConnLimit, now);
         true
     }
 
     /// Remembers a newcomer that is let in for a moment only.
     pub(super) fn note_visit(&mut self, id: LinkId) {
         const VISITORS_MAX: usize = 256;
-        let (name, visitors) = (self.table.introduced(id).remote(), &mut self.dials.visitors);
+        let (name, visitors) = (self.table.ready(id).remote(), &mut self.dials.visitors);
         visitors.retain(|visitor| *visitor != name);
         visitors.truncate(VISITORS_MAX - 1);
         visitors.push_front(name);
@@ -85,7 +85,7 @@ impl Links<'_> {
         if let Some(link) = self.table.get(id).filter(|_| !id.is_outbound()) {
             self.dials
                 .rejections
-                .insert(link.remote, Cause::FullHere, now);
+                .insert(link.remote, Cause::LocalConnLimit, now);
         }
     }
 
@@ -96,19 +96,18 @@ impl Links<'_> {
 
     /// The other end of a link is about to close it for this limit.
     pub(super) fn note_full(&mut self, id: LinkId, limit: u32) {
-        if let Some(introduced) = self
-            .table
-            .get_mut(id)
-            .and_then(|link| link.introduced_mut())
-        {
-            introduced.reached_limit = Some(limit);
+        if let Some(ready) = self.table.get_mut(id).and_then(|link| link.ready_mut()) {
+            ready.reached_limit = Some(limit);
         }
     }
 
     /// Returns a connection to a Weft that other neighbours lead to as well, and of those the one that most of them are
     /// connected to. Peers that the operator named are kept.
     fn most_redundant(&self) -> Option<LinkId> {
-        let (peers, named) = (&self.topology.peers, self.dials.maker.direct_addresses());
+        let (peers, named) = (
+            &self.topology.peers,
+            self.dials.scheduler.direct_addresses(),
+        );
         let works = |from: PeerName, to: PeerName| {
             let adjacency = peers.get(from).and_then(|peer| peer.adjacencies.get(&to));
             adjacency.is_some_and(|it| it.established)
@@ -145,7 +144,7 @@ impl Links<'_> {
         let candidates = self.table.listed().filter_map(|(name, id)| {
             let is_in_use = self.topology.is_sparse
                 && (self.dials.sparse.has_traffic(name)
-                    || self.table.introduced(id).listing.theirs.interest == Interest::Traffic);
+                    || self.table.ready(id).listing.theirs.interest == Interest::Traffic);
             let ip = self.table.get(id)?.remote.ip();
             let is_named = named.iter().any(|address| address.ip() == ip);
             let link = self

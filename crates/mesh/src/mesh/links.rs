@@ -12,31 +12,31 @@ use wire::quote::{printable, quote};
 use wire::reach::{Interest, SPARSE};
 use wire::{LinkId, PeerName, canonical};
 
-use super::clones::Clones;
 use super::dials::Dials;
-use super::duplicates::{Superseded, Survivor};
+use super::duplicate_links::{Superseded, Survivor};
+use super::duplicate_peers::DuplicateDetector;
 use super::listing::UNUSED;
+use super::name_claim::NameClaim;
 use super::outputs::Outputs;
-use super::seniority::Seniority;
 use super::table::LinkTable;
 use super::topology::Topology;
+use crate::dial_scheduler::{Attempt, CloseReason, ExpectedPeer};
 use crate::failure::{Cause, FULL_THERE};
 use crate::keys::{KeySource, LinkSeed};
-use crate::link::handshake::{Handshake, Introduction, Offer, VERSION_3};
+use crate::link::handshake::{Handshake, HandshakeOutcome, HandshakeParams, VERSION_3};
 use crate::link::{
-    Admission, DELTA, Farewell, Introduced, Link, PROOF_DEADLINE, Phase, READ_DEADLINE,
+    Admission, DELTA, Link, PROOF_DEADLINE, PendingRejection, Phase, READ_DEADLINE, ReadyLink,
 };
-use crate::maker::{Attempt, Ending, Welcome};
 use crate::peers::{Adjacency, PEERS_MAX, peer_label};
 use crate::{Connection, MeshConfig, MeshOutput};
 
 /// Most accepted links whose introduction is under way; the oldest makes room for the newest.
 pub(super) const INBOUND_HANDSHAKES_MAX: usize = 256;
 /// Most links that are refused and being told why.
-pub(super) const FAREWELLS_MAX: usize = 16;
+pub(super) const REJECTIONS_MAX: usize = 16;
 /// How long a link that is refused stays to read what it is told: longer than its other end waits
 /// before it announces what became of it.
-const FAREWELL: Duration = Duration::from_secs(2);
+const REJECTION_LINGER: Duration = Duration::from_secs(2);
 /// Format version of the `Weft` feature we send.
 const WEFT_FEATURE_VERSION: u32 = 1;
 
@@ -46,8 +46,8 @@ pub(super) struct Links<'a> {
     pub(super) topology: &'a mut Topology,
     pub(super) table: &'a mut LinkTable,
     pub(super) dials: &'a mut Dials,
-    pub(super) clones: &'a mut Clones,
-    pub(super) seniority: &'a mut Seniority,
+    pub(super) duplicates: &'a mut DuplicateDetector,
+    pub(super) claim: &'a mut NameClaim,
     pub(super) superseded: &'a mut Superseded,
     pub(super) keys: &'a mut KeySource,
     pub(super) rng: &'a mut StdRng,
@@ -56,9 +56,9 @@ pub(super) struct Links<'a> {
 
 /// What bytes made of a link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Progress {
+pub(super) enum LinkProgress {
     /// Its introduction goes on, or it ended.
-    Awaited,
+    Pending,
     /// It was introduced before, or carries no gossip: there may be messages.
     Messages,
     /// It became our connection to a peer.
@@ -67,25 +67,25 @@ pub(super) enum Progress {
         is_news: bool,
     },
     /// It is refused, and stays a moment to be told who has its name.
-    Parting,
+    Rejected,
     /// It is refused at the connection limit, and stays a moment to be told of the other peers.
-    Visiting,
+    RejectedAtLimit,
 }
 
 /// Why a connection did not become one of ours.
 struct Refused {
-    ending: Ending,
+    reason: CloseReason,
     error: String,
     /// Whether its name is that of another live machine: it stays a moment to learn so.
-    is_clone: bool,
+    is_duplicate: bool,
 }
 
 impl From<String> for Refused {
     fn from(error: String) -> Self {
         Self {
-            ending: Ending::Ordinary,
+            reason: CloseReason::Ordinary,
             error,
-            is_clone: false,
+            is_duplicate: false,
         }
     }
 }
@@ -104,18 +104,17 @@ impl Links<'_> {
             "the shell numbers accepted links as inbound"
         );
         assert!(self.table.get(id).is_none(), "link numbers are used once");
-        let is_new =
-            |(id, link): &(LinkId, &Link)| !id.is_outbound() && link.introduced().is_none();
+        let is_new = |(id, link): &(LinkId, &Link)| !id.is_outbound() && link.ready().is_none();
         let strangers = || self.table.iter().filter(is_new);
         if strangers().count() >= INBOUND_HANDSHAKES_MAX {
             let oldest = strangers().next().map(|(id, _)| id);
             let oldest = oldest.expect("there are that many");
             let error = "too many connections in handshake";
-            self.end(oldest, error, Ending::Ordinary, now);
+            self.end(oldest, error, CloseReason::Ordinary, now);
         }
         let addresses = (canonical(local), canonical(remote));
-        let offer = self.offer(id, addresses.1, seed, false, now);
-        self.start(id, addresses, Welcome::Anybody, offer, now);
+        let params = self.params(id, addresses.1, seed, false, now);
+        self.start(id, addresses, ExpectedPeer::Any, params, now);
         let conn = self.table.label(id);
         info!(%conn, "connection accepted");
     }
@@ -139,53 +138,61 @@ impl Links<'_> {
         self.dials.await_header(id, now);
         // Everybody is told the address that was dialled, and its target is found by it.
         let addresses = (canonical(local), attempt.address);
-        let offer = self.offer(id, addresses.1, seed, with_secondary, now);
-        self.start(id, addresses, attempt.welcome, offer, now);
+        let params = self.params(id, addresses.1, seed, with_secondary, now);
+        self.start(id, addresses, attempt.expected, params, now);
     }
 
     /// A link ended: end of file (`EOF`) or an error.
-    pub(super) fn closed(&mut self, id: LinkId, error: &str, ending: Ending, now: Instant) {
+    pub(super) fn closed(&mut self, id: LinkId, error: &str, reason: CloseReason, now: Instant) {
         let Some(link) = self.table.get(id) else {
             return;
         };
-        if let Some(limit) = link.introduced().and_then(|it| it.reached_limit) {
-            return self.forget(id, &format!("{FULL_THERE} ({limit})"), Ending::Full, now);
+        if let Some(limit) = link.ready().and_then(|it| it.reached_limit) {
+            return self.forget(
+                id,
+                &format!("{FULL_THERE} ({limit})"),
+                CloseReason::ConnLimit,
+                now,
+            );
         }
-        let unwanted = link
-            .introduced()
-            .filter(|it| it.added && it.is_established && it.listing.interest() == Interest::None);
+        let unwanted = link.ready().filter(|it| {
+            it.is_connection && it.is_established && it.listing.interest() == Interest::None
+        });
         if unwanted.is_some() {
-            return self.forget(id, UNUSED, Ending::Unused, now);
+            return self.forget(id, UNUSED, CloseReason::Unused, now);
         }
-        let (error, ending) = match &link.farewell {
-            Some(farewell) => (farewell.error.clone(), farewell.ending),
-            None if self.clones.namesake().is_some() => {
-                let error = link.end_text(error);
+        let (error, reason) = match &link.rejection {
+            Some(rejection) => (rejection.error.clone(), rejection.reason),
+            None if self.duplicates.duplicate_peer().is_some() => {
+                let error = link.close_error_text(error);
                 let error = format!("{error}; another machine has our peer name");
                 // Displacing each other every second would keep the whole mesh busy.
-                if self.clones.knows_well(now) {
-                    (error, Ending::NameCollision)
+                if self.duplicates.is_past_notice(now) {
+                    (error, CloseReason::NameCollision)
                 } else {
-                    (error, Ending::Ordinary)
+                    (error, CloseReason::Ordinary)
                 }
             }
-            None => (link.end_text(error), ending),
+            None => (link.close_error_text(error), reason),
         };
         let is_by_secondary = link
             .passphrase
             .as_ref()
             .and_then(|id| self.config.is_secondary(id))
             == Some(true);
-        let ending = match link.introduced().filter(|it| it.added && is_by_secondary) {
+        let reason = match link
+            .ready()
+            .filter(|it| it.is_connection && is_by_secondary)
+        {
             // The other end has probably removed that passphrase. A connection that it refuses is not dialled in a loop.
             Some(connection)
-                if ending == Ending::Ordinary && self.dials.maker.has_lasted(id, now) =>
+                if reason == CloseReason::Ordinary && self.dials.scheduler.has_lasted(id, now) =>
             {
-                Ending::Outdated(connection.remote())
+                CloseReason::PassphraseRemoved(connection.remote())
             }
-            Some(_) | None => ending,
+            Some(_) | None => reason,
         };
-        self.forget(id, &error, ending, now);
+        self.forget(id, &error, reason, now);
     }
 
     /// The overlay says whether the path of a connection works; whether that changes our entry.
@@ -196,11 +203,11 @@ impl Links<'_> {
             debug!(link = id.number(), "Cannot set unknown connection active");
             return false;
         };
-        let introduced = self.table.introduced_mut(id);
-        if std::mem::replace(&mut introduced.is_established, established) == established {
+        let ready = self.table.ready_mut(id);
+        if std::mem::replace(&mut ready.is_established, established) == established {
             return false;
         }
-        introduced.blocked_at = (!established).then_some(now);
+        ready.blocked_at = (!established).then_some(now);
         let conn = self.table.label(id);
         if established {
             info!(%conn, "connection fully established");
@@ -230,7 +237,7 @@ impl Links<'_> {
     /// Ends links that were silent too long, sends heartbeats.
     pub(super) fn tend(&mut self, now: Instant) {
         self.time_out(self.table.overdue(now), now);
-        self.table.beat(now, self.outputs);
+        self.table.send_heartbeats(now, self.outputs);
     }
 
     /// Ends attempts that nobody answers, for the sake of targets that wait.
@@ -243,18 +250,25 @@ impl Links<'_> {
         for id in links {
             let link = self.table.get(id);
             let link = link.expect("ending one link leaves the others");
-            let (error, ending) = match &link.farewell {
-                Some(farewell) => (farewell.error.clone(), farewell.ending),
-                None => (link.end_text(&link.timeout_text()), Ending::Ordinary),
+            let (error, reason) = match &link.rejection {
+                Some(rejection) => (rejection.error.clone(), rejection.reason),
+                None => (
+                    link.close_error_text(&link.timeout_text()),
+                    CloseReason::Ordinary,
+                ),
             };
-            self.end(id, &error, ending, now);
+            self.end(id, &error, reason, now);
         }
     }
 
     /// Asks the shell for the connections the maker wants.
     pub(super) fn dial(&mut self, now: Instant) {
-        self.dials.maker.restriction = self.restriction();
-        for attempt in self.dials.maker.choose(&self.topology.peers, now) {
+        self.dials.scheduler.restriction = self.restriction();
+        for attempt in self
+            .dials
+            .scheduler
+            .take_due_attempts(&self.topology.peers, now)
+        {
             let conn = format!("->[{}]", attempt.address);
             info!(%conn, "attempting connection");
             match self.check_room() {
@@ -267,19 +281,19 @@ impl Links<'_> {
     }
 
     /// Bytes arrived on a link, cut anywhere.
-    pub(super) fn push(&mut self, id: LinkId, bytes: &[u8], now: Instant) -> Progress {
+    pub(super) fn push(&mut self, id: LinkId, bytes: &[u8], now: Instant) -> LinkProgress {
         let Some(link) = self.table.get_mut(id) else {
-            return Progress::Awaited;
+            return LinkProgress::Pending;
         };
-        let welcome = link.welcome;
+        let expected = link.expected;
         let handshake = match &mut link.phase {
-            Phase::Introduced(introduced) => {
-                introduced.session.push(bytes);
-                if introduced.admission == Admission::Held {
+            Phase::ReadyLink(ready) => {
+                ready.session.push(bytes);
+                if ready.admission == Admission::Held {
                     self.limit_held(id, now);
                 }
                 self.limit_unread(id, now);
-                return Progress::Messages;
+                return LinkProgress::Messages;
             }
             Phase::Handshake(handshake) => handshake,
         };
@@ -296,16 +310,16 @@ impl Links<'_> {
         }
         self.table.send(id, output, self.outputs);
         match progress {
-            Ok(None) => Progress::Awaited,
-            Ok(Some(introduction)) => self.introduce(id, introduction, now),
+            Ok(None) => LinkProgress::Pending,
+            Ok(Some(outcome)) => self.finish_handshake(id, outcome, now),
             Err(error) => {
                 // A stranger at a private address says nothing about this network's passphrase.
-                let is_wrong = error.is_wrong_passphrase() && !welcome.is_introduced();
+                let is_wrong = error.is_wrong_passphrase() && !expected.is_from_introduction();
                 self.dials.wrong_passphrases += u64::from(is_wrong);
                 let remedy = error.remedy().map(|remedy| format!(": {remedy}"));
                 let error = format!("{error}{}", remedy.unwrap_or_default());
-                self.end(id, &error, Ending::Ordinary, now);
-                Progress::Awaited
+                self.end(id, &error, CloseReason::Ordinary, now);
+                LinkProgress::Pending
             }
         }
     }
@@ -318,17 +332,17 @@ impl Links<'_> {
             .iter()
             .filter(|(_, link)| link.passphrase.as_ref().is_some_and(is_removed));
         let peer = |link: &Link| {
-            link.introduced()
-                .filter(|it| it.added)
-                .map(Introduced::remote)
+            link.ready()
+                .filter(|it| it.is_connection)
+                .map(ReadyLink::remote)
         };
         let outdated = Vec::from_iter(outdated.map(|(id, link)| (id, peer(link))));
         for &(id, peer) in &outdated {
-            let ending = peer.map_or(Ending::Ordinary, Ending::Outdated);
+            let reason = peer.map_or(CloseReason::Ordinary, CloseReason::PassphraseRemoved);
             self.end(
                 id,
                 "this host no longer has the passphrase of the connection",
-                ending,
+                reason,
                 now,
             );
         }
@@ -339,9 +353,9 @@ impl Links<'_> {
     }
 
     /// Ends a link from our side.
-    pub(super) fn end(&mut self, id: LinkId, error: &str, ending: Ending, now: Instant) {
+    pub(super) fn end(&mut self, id: LinkId, error: &str, reason: CloseReason, now: Instant) {
         if self.table.get(id).is_some() {
-            self.forget(id, error, ending, now);
+            self.forget(id, error, reason, now);
             self.outputs.push(MeshOutput::Close { link: id });
         }
     }
@@ -350,31 +364,31 @@ impl Links<'_> {
         &mut self,
         id: LinkId,
         addresses: (SocketAddr, SocketAddr),
-        welcome: Welcome,
-        offer: Offer,
+        expected: ExpectedPeer,
+        params: HandshakeParams,
         now: Instant,
     ) {
-        let mut handshake = Handshake::new(offer);
+        let mut handshake = Handshake::new(params);
         let header = handshake.take_output();
-        let link = Link::new(addresses, welcome, handshake, now);
+        let link = Link::new(addresses, expected, handshake, now);
         self.table.insert(id, link);
         self.table.send(id, header, self.outputs);
     }
 
     /// What we say about ourselves on a new link.
-    fn offer(
+    fn params(
         &mut self,
         id: LinkId,
         remote: SocketAddr,
         seed: LinkSeed,
         with_secondary: bool,
         now: Instant,
-    ) -> Offer {
+    ) -> HandshakeParams {
         let config = self.config;
         let own = self.topology.peers.own();
         let versions = config.versions();
         let mut capabilities = announced_words(config);
-        capabilities.push(self.seniority.age(now).word());
+        capabilities.push(self.claim.age(now).word());
         capabilities.extend(self.topology.is_sparse.then(|| SPARSE.to_owned()));
         capabilities.sort_unstable();
         let weft = WeftFeature {
@@ -382,7 +396,7 @@ impl Links<'_> {
             capabilities,
         };
         let (key_seed, conn_id) = self.keys.draw(seed);
-        Offer {
+        HandshakeParams {
             versions,
             features: Features {
                 name: config.name,
@@ -402,43 +416,48 @@ impl Links<'_> {
     }
 
     /// Everything between the introduction and the first message (docs/protocol/mesh.md 3.5).
-    fn introduce(&mut self, id: LinkId, introduction: Introduction, now: Instant) -> Progress {
+    fn finish_handshake(
+        &mut self,
+        id: LinkId,
+        outcome: HandshakeOutcome,
+        now: Instant,
+    ) -> LinkProgress {
         let link = self.table.get_mut(id);
         let link = link.expect("the caller has just used it");
         self.dials.rejections.forget(link.remote);
-        let name = introduction.features.name;
-        if let Welcome::Exactly(meant) = link.welcome
+        let name = outcome.features.name;
+        if let ExpectedPeer::Exactly(meant) = link.expected
             && meant != name
         {
             let error = format!("expected {meant} at this address, but found {name}");
-            self.end(id, &error, Ending::Ordinary, now);
-            return Progress::Awaited;
+            self.end(id, &error, CloseReason::Ordinary, now);
+            return LinkProgress::Pending;
         }
         let known = self.topology.peers.get(name);
-        if known.is_none() && !link.welcome.is_for(name) {
+        if known.is_none() && !link.expected.admits_unknown(name) {
             let error = format!("Found unknown remote name: {name} at {}", link.remote);
-            self.end(id, &error, Ending::Ordinary, now);
-            return Progress::Awaited;
+            self.end(id, &error, CloseReason::Ordinary, now);
+            return LinkProgress::Pending;
         }
-        self.topology.peers.hold(&introduction.features);
+        self.topology.peers.hold(&outcome.features);
         link.deadline = now + READ_DEADLINE;
-        let mut introduced = Introduced::new(introduction, now);
-        introduced.punched = self.dials.searches.punched(name, link.remote);
-        link.phase = Phase::Introduced(Box::new(introduced));
+        let mut ready = ReadyLink::new(outcome, now);
+        ready.punched_port = self.dials.searches.punched(name, link.remote);
+        link.phase = Phase::ReadyLink(Box::new(ready));
         if let Err(refused) = self.check_identity(id) {
-            if refused.is_clone {
-                self.meet_clone(id, now);
+            if refused.is_duplicate {
+                self.handle_duplicate_peer(id, now);
                 return self.refuse(id, refused, now);
             }
             self.end_with_twin(id, &refused, now);
-            return Progress::Awaited;
+            return LinkProgress::Pending;
         }
         self.screen(id, now)
     }
 
     /// Makes a link whose peer name is not in dispute a connection, unless something else is wrong with it.
-    pub(super) fn admit(&mut self, id: LinkId, now: Instant) -> Progress {
-        let (link, conn) = (self.table.introduced(id), self.table.label(id));
+    pub(super) fn admit(&mut self, id: LinkId, now: Instant) -> LinkProgress {
+        let (link, conn) = (self.table.ready(id), self.table.label(id));
         let (name, version) = (link.remote(), link.version);
         let known = self.topology.peers.get(name);
         let is_restarted = known.is_some_and(|known| known.uid != link.features.uid);
@@ -446,9 +465,9 @@ impl Links<'_> {
         if let Err(refused) = self.add_connection(id, now) {
             return self.refuse(id, refused, now);
         }
-        if !self.table.introduced(id).listing.is_listed {
+        if !self.table.ready(id).listing.is_listed {
             info!(%conn, "connection added");
-            return Progress::Messages;
+            return LinkProgress::Messages;
         }
         let is_new = !self.topology.has_established_route(name);
         match (is_new, is_restarted) {
@@ -456,35 +475,35 @@ impl Links<'_> {
             (false, true) => info!(%conn, "connection added (restarted peer)"),
             (false, false) => info!(%conn, "connection added"),
         }
-        Progress::Joined {
+        LinkProgress::Joined {
             is_news: is_new || is_restarted,
         }
     }
 
     /// Ends a link; that of a clone or of a newcomer at the connection limit in a moment.
-    fn refuse(&mut self, id: LinkId, refused: Refused, now: Instant) -> Progress {
+    fn refuse(&mut self, id: LinkId, refused: Refused, now: Instant) -> LinkProgress {
         let Refused {
-            ending,
+            reason,
             error,
-            is_clone,
+            is_duplicate,
         } = refused;
-        let is_visitor = ending == Ending::Full && self.is_newcomer(id);
+        let is_visitor = reason == CloseReason::ConnLimit && self.is_newcomer(id);
         if is_visitor {
             self.note_visit(id);
         }
-        if !(is_clone || is_visitor) {
-            self.end(id, &error, ending, now);
-            return Progress::Awaited;
+        if !(is_duplicate || is_visitor) {
+            self.end(id, &error, reason, now);
+            return LinkProgress::Pending;
         }
         // It ends a little later, so that the other end reads why: our entry of its name, which
         // another incarnation of it told.
-        if !self.end_soon(id, error, ending, now) {
-            return Progress::Awaited;
+        if !self.end_soon(id, error, reason, now) {
+            return LinkProgress::Pending;
         }
         if is_visitor {
-            Progress::Visiting
+            LinkProgress::RejectedAtLimit
         } else {
-            Progress::Parting
+            LinkProgress::Rejected
         }
     }
 
@@ -493,18 +512,18 @@ impl Links<'_> {
         &mut self,
         id: LinkId,
         error: String,
-        ending: Ending,
+        reason: CloseReason,
         now: Instant,
     ) -> bool {
-        let is_leaving = |(_, link): &(LinkId, &Link)| link.farewell.is_some();
-        if self.table.iter().filter(is_leaving).count() >= FAREWELLS_MAX {
-            self.end(id, &error, ending, now);
+        let is_leaving = |(_, link): &(LinkId, &Link)| link.rejection.is_some();
+        if self.table.iter().filter(is_leaving).count() >= REJECTIONS_MAX {
+            self.end(id, &error, reason, now);
             return false;
         }
         let link = self.table.get_mut(id);
         let link = link.expect("the caller has just used it");
-        link.farewell = Some(Farewell { error, ending });
-        link.deadline = now + FAREWELL;
+        link.rejection = Some(PendingRejection { error, reason });
+        link.deadline = now + REJECTION_LINGER;
         let due = link.due();
         self.table.due_at(due);
         true
@@ -513,26 +532,26 @@ impl Links<'_> {
     /// Ends a link, and if it leads to ourselves its other end too: else whichever end is told of a
     /// closed connection first would not learn why, and dial again.
     fn end_with_twin(&mut self, id: LinkId, refused: &Refused, now: Instant) {
-        let their_conn_id = self.table.introduced(id).features.conn_id;
-        self.end(id, &refused.error, refused.ending, now);
+        let their_conn_id = self.table.ready(id).features.conn_id;
+        self.end(id, &refused.error, refused.reason, now);
         let is_twin = |link: &Link| match &link.phase {
             Phase::Handshake(handshake) => handshake.conn_id() == their_conn_id,
-            Phase::Introduced(_) => false,
+            Phase::ReadyLink(_) => false,
         };
         let twin = self.table.iter().find(|(_, link)| is_twin(link));
         let twin = twin.map(|(id, _)| id);
-        if let Some(twin) = twin.filter(|_| refused.ending == Ending::SelfConnection) {
-            self.end(twin, &refused.error, refused.ending, now);
+        if let Some(twin) = twin.filter(|_| refused.reason == CloseReason::SelfConnection) {
+            self.end(twin, &refused.error, refused.reason, now);
         }
     }
 
     fn check_identity(&self, id: LinkId) -> Result<(), Refused> {
-        let introduced = self.table.introduced(id);
-        let theirs = &introduced.features;
+        let ready = self.table.ready(id);
+        let theirs = &ready.features;
         if theirs.name != self.config.name {
             return Ok(());
         }
-        if !introduced.is_name_proved() {
+        if !ready.is_name_authentic() {
             return Err(format!(
                 "a peer with an old protocol version has our name {}",
                 theirs.name
@@ -543,29 +562,28 @@ impl Links<'_> {
         if theirs.uid == own.uid {
             let error = "cannot connect to ourself".to_owned();
             return Err(Refused {
-                ending: Ending::SelfConnection,
+                reason: CloseReason::SelfConnection,
                 error,
-                is_clone: false,
+                is_duplicate: false,
             });
         }
         let local = quote(&peer_label(self.config.name, &own.nickname));
         let remote = quote(&peer_label(theirs.name, &theirs.nickname));
         let error = format!("local {local} and remote {remote} peer names collision");
         Err(Refused {
-            ending: Ending::NameCollision,
+            reason: CloseReason::NameCollision,
             error,
-            is_clone: true,
+            is_duplicate: true,
         })
     }
 
     /// Makes an introduced link one of our connections, unless it is one too many.
     fn add_connection(&mut self, id: LinkId, now: Instant) -> Result<(), Refused> {
         self.check_overlays(id)?;
-        let name = self.table.introduced(id).remote();
+        let name = self.table.ready(id).remote();
         match self.table.connection_to(name) {
             Some(old) => {
-                if [old, id].map(|it| self.table.introduced(it).listing.is_listed) == [false, true]
-                {
+                if [old, id].map(|it| self.table.ready(it).listing.is_listed) == [false, true] {
                     self.find_room(id, now)?;
                 }
                 self.settle_duplicate(old, id, now)?;
@@ -579,48 +597,49 @@ impl Links<'_> {
 
     /// Makes an introduced link our connection to a peer that we have none to. Returns what the overlay is told.
     pub(super) fn join(&mut self, id: LinkId, now: Instant) -> Connection {
-        let name = self.table.introduced(id).remote();
+        let name = self.table.ready(id).remote();
         let link = self.table.get(id).expect("the caller has just used it");
-        self.dials.maker.connection_created(id, link.remote, now);
+        self.dials
+            .scheduler
+            .connection_created(id, link.remote, now);
         self.table.join(name, id);
-        if self.table.introduced(id).listing.is_listed {
+        if self.table.ready(id).listing.is_listed {
             self.list(id, now);
         } else {
             self.topology.peers.release(name);
             self.topology.collect_soon(now);
             self.dials.sparse.review_by(now);
         }
-        self.dials.look_again();
+        self.dials.request_scan();
         self.describe(id)
     }
 
     /// There is a connection to the peer of a new link: ends one of the two.
     fn settle_duplicate(&mut self, old: LinkId, new: LinkId, now: Instant) -> Result<(), Refused> {
         let table = &mut *self.table;
-        let name = table.introduced(new).remote();
+        let name = table.ready(new).remote();
         let peers = &self.topology.peers;
         let labels = (peers.label(name), peers.label(self.config.name));
         let error = format!("Multiple connections to {} added to {}", labels.0, labels.1);
         let old_link = table.get(old).expect("our connections have links");
-        match self.superseded.judge(old_link, table.introduced(new), now) {
+        match self.superseded.judge(old_link, table.ready(new), now) {
             Survivor::New => {
                 // The next review decides about the new link. Until then it keeps the place of the old one in our entry.
-                table.introduced_mut(new).listing.is_listed |=
-                    table.introduced(old).listing.is_listed;
+                table.ready_mut(new).listing.is_listed |= table.ready(old).listing.is_listed;
                 self.replace(old, &error, now);
                 Ok(())
             }
             Survivor::Old => {
                 // If it is dead in truth, this makes the other end's kernel say so.
                 table.send_message(old, &Message::Heartbeat, self.outputs);
-                let uids = [old, new].map(|id| table.introduced(id).features.uid);
+                let uids = [old, new].map(|id| table.ready(id).features.uid);
                 Err(Refused {
-                    is_clone: table.introduced(new).is_name_proved() && uids[0] != uids[1],
+                    is_duplicate: table.ready(new).is_name_authentic() && uids[0] != uids[1],
                     ..error.into()
                 })
             }
             Survivor::Neither => {
-                self.end(old, &error, Ending::Ordinary, now);
+                self.end(old, &error, CloseReason::Ordinary, now);
                 Err(error.into())
             }
         }
@@ -628,7 +647,7 @@ impl Links<'_> {
 
     /// Refuses a link beyond the connection limit, unless it is worth another.
     fn find_room(&mut self, id: LinkId, now: Instant) -> Result<(), Refused> {
-        let room = if self.table.introduced(id).listing.is_listed {
+        let room = if self.table.ready(id).listing.is_listed {
             self.check_limit()
         } else {
             self.check_room()
@@ -636,10 +655,7 @@ impl Links<'_> {
         let Err(error) = room else {
             return Ok(());
         };
-        let is_able = self
-            .table
-            .introduced(id)
-            .understands(wire::reach::CAPABILITY);
+        let is_able = self.table.ready(id).understands(wire::reach::CAPABILITY);
         if is_able && self.evict_for(id, now) {
             return Ok(());
         }
@@ -649,14 +665,14 @@ impl Links<'_> {
         }
         self.say_full(id);
         Err(Refused {
-            ending: Ending::Full,
+            reason: CloseReason::ConnLimit,
             ..error.into()
         })
     }
 
     fn check_overlays(&self, id: LinkId) -> Result<(), Refused> {
         let ours = &self.config.overlays;
-        let in_common = match &self.table.introduced(id).features.overlays {
+        let in_common = match &self.table.ready(id).features.overlays {
             Some(theirs) => ours.is_empty() || ours.iter().any(|name| theirs.contains(name)),
             None => ours.is_empty() || ours.iter().any(|name| name == "sleeve"),
         };
@@ -666,46 +682,46 @@ impl Links<'_> {
 
     /// What the overlay is told, once.
     fn describe(&mut self, id: LinkId) -> Connection {
-        let introduced = self.table.get_mut(id).and_then(Link::introduced_mut);
-        let key = introduced.and_then(|introduced| introduced.key.take());
+        let ready = self.table.get_mut(id).and_then(Link::ready_mut);
+        let key = ready.and_then(|ready| ready.key.take());
         let link = self.table.get(id).expect("only called for live links");
-        let introduced = self.table.introduced(id);
+        let ready = self.table.ready(id);
         Connection {
             link: id,
-            remote: introduced.remote(),
-            remote_nickname: printable(&introduced.features.nickname),
+            remote: ready.remote(),
+            remote_nickname: printable(&ready.features.nickname),
             local_address: link.local,
             remote_address: link.remote,
-            uid: introduced.uid,
-            data_key: key.filter(|_| introduced.encrypts_data()),
-            link_encrypted: introduced.is_sealed,
-            features: Features::clone(&introduced.features),
-            punched: introduced.punched,
+            uid: ready.uid,
+            data_key: key.filter(|_| ready.encrypts_data()),
+            link_encrypted: ready.is_encrypted,
+            features: Features::clone(&ready.features),
+            punched_port: ready.punched_port,
         }
     }
 
     /// Ends an old connection to a peer whose new one takes its place in our entry.
     fn replace(&mut self, id: LinkId, error: &str, now: Instant) {
-        let link = self.drop_link(id, error, Ending::Ordinary, now);
-        let introduced = link.introduced();
-        let introduced = introduced.expect("only connections are replaced");
-        if introduced.listing.is_listed {
-            self.topology.peers.release(introduced.remote());
+        let link = self.drop_link(id, error, CloseReason::Ordinary, now);
+        let ready = link.ready();
+        let ready = ready.expect("only connections are replaced");
+        if ready.listing.is_listed {
+            self.topology.peers.release(ready.remote());
         }
         self.topology.request_routes(now);
         self.outputs.push(MeshOutput::Close { link: id });
     }
 
     /// A link is gone: so is what we built on it.
-    fn forget(&mut self, id: LinkId, error: &str, ending: Ending, now: Instant) {
-        let link = self.drop_link(id, error, ending, now);
-        self.dials.look_again();
-        let Some(introduced) = link.introduced() else {
+    fn forget(&mut self, id: LinkId, error: &str, reason: CloseReason, now: Instant) {
+        let link = self.drop_link(id, error, reason, now);
+        self.dials.request_scan();
+        let Some(ready) = link.ready() else {
             return;
         };
-        let remote = introduced.remote();
+        let remote = ready.remote();
         let topology = &mut *self.topology;
-        if !introduced.added {
+        if !ready.is_connection {
             topology.peers.release(remote);
             // Its introduction may have left an entry nobody needs.
             if topology.peers.len() > PEERS_MAX {
@@ -724,7 +740,7 @@ impl Links<'_> {
         let conn = link.label();
         info!(%conn, "connection deleted");
         topology.request_routes(now);
-        if introduced.listing.is_listed {
+        if ready.listing.is_listed {
             topology.peers.release(remote);
             self.unlist(remote, now);
             self.note_loss(id, &link, now);
@@ -732,12 +748,12 @@ impl Links<'_> {
         }
     }
 
-    fn drop_link(&mut self, id: LinkId, error: &str, ending: Ending, now: Instant) -> Link {
+    fn drop_link(&mut self, id: LinkId, error: &str, reason: CloseReason, now: Instant) -> Link {
         let link = self.table.remove(id).expect("the caller has just seen it");
         let conn = link.label();
         self.dials.stop_awaiting(id);
         let is_refused = id.is_outbound()
-            && link.introduced().is_none()
+            && link.ready().is_none()
             && Cause::of(error) == Some(Cause::WrongPassphrase);
         let is_by_primary = || {
             link.passphrase
@@ -749,32 +765,32 @@ impl Links<'_> {
             info!(%conn, "the peer refused the primary passphrase; trying the secondary");
             let attempt = Attempt {
                 address: link.remote,
-                welcome: link.welcome,
+                expected: link.expected,
             };
             self.dials.retry_with_secondary(attempt, now, self.outputs);
             return link;
         }
-        match link.introduced() {
+        match link.ready() {
             None => info!(%conn, error, "connection shutting down due to error during handshake"),
-            Some(_) if ending == Ending::Unused => info!(%conn, "connection closing: {error}"),
+            Some(_) if reason == CloseReason::Unused => info!(%conn, "connection closing: {error}"),
             Some(_) => info!(%conn, error, "connection shutting down due to error"),
         }
-        if link.introduced().is_some_and(|introduced| introduced.added) {
+        if link.ready().is_some_and(|ready| ready.is_connection) {
             self.outputs
                 .push(MeshOutput::ConnectionRemoved { link: id });
         }
-        if !id.is_outbound() && link.introduced().is_none() {
+        if !id.is_outbound() && link.ready().is_none() {
             self.dials.rejections.record(link.remote, error, now);
         }
-        if let (Welcome::Exactly(peer), None) = (link.welcome, link.introduced()) {
+        if let (ExpectedPeer::Exactly(peer), None) = (link.expected, link.ready()) {
             // It is no target. A simultaneous open can fail for other reasons than a stranger.
             if self.dials.searches.punched(peer, link.remote).is_none() {
-                self.dials.searches.note_wrong(peer, link.remote.ip());
+                self.dials.searches.note_wrong_peer(peer, link.remote.ip());
             }
             return link;
         }
-        let maker = &mut self.dials.maker;
-        maker.connection_ended(id, link.remote, ending, error, now, self.rng);
+        let scheduler = &mut self.dials.scheduler;
+        scheduler.connection_ended(id, link.remote, reason, error, now, self.rng);
         link
     }
 }

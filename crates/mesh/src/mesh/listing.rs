@@ -12,16 +12,16 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use tracing::info;
-use wire::reach::{CAPABILITY, Interest, Message, Wish};
+use wire::reach::{CAPABILITY, Interest, LinkPreference, Message};
 use wire::{LinkId, PeerName};
 
 use super::limit::no_direct_room;
 use super::links::Links;
-use crate::backbone::{FULL_MESH_MAX, Forest};
+use crate::backbone::{FULL_MESH_MAX, SpanningForest};
+use crate::dial_scheduler::{CloseReason, DialRestriction};
 use crate::link::{HEARTBEAT_INTERVAL, Link};
-use crate::maker::{Ending, Restriction};
 use crate::peers::Adjacency;
-use crate::sparse::{Connected, Situation, UNLISTED_MAX};
+use crate::sparse::{Connected, NetworkState, UNLISTED_MAX};
 
 /// How long a link stays after both ends have given it up. Peers whose routes are outdated still send through it.
 const LINGER: Duration = Duration::from_secs(10);
@@ -35,7 +35,7 @@ impl Links<'_> {
     pub(super) fn review(&mut self, now: Instant) -> Vec<(LinkId, bool)> {
         let members = self.follow_size(now);
         if self.dials.sparse.is_sparse() {
-            let state = |(peer, id)| (peer, self.table.introduced(id).is_established);
+            let state = |(peer, id)| (peer, self.table.ready(id).is_established);
             let (connected, room) = (
                 Connected::from_iter(self.table.connections().map(state)),
                 self.table.unlisted_room(),
@@ -59,7 +59,7 @@ impl Links<'_> {
             .filter_map(|(id, interest)| self.apply(id, interest, now))
             .collect();
         self.follow_unconnected(now);
-        self.dials.look_again();
+        self.dials.request_scan();
         listed
     }
 
@@ -81,7 +81,7 @@ impl Links<'_> {
         let members = (0..graph.names.len())
             .filter(|peer| graph.is_member[*peer] && (is_outside || is_reached[*peer]));
         let members = Vec::from_iter(members.map(|peer| graph.names[peer]));
-        sparse.follow_size(
+        sparse.update_mode(
             &topology.peers,
             self.config.may_be_sparse().then_some(members.len()),
             now,
@@ -104,35 +104,35 @@ impl Links<'_> {
             self.dials.sparse.healing.note_lost(peer, address, now);
         }
         let outbound = self.table.connections().filter(|(_, id)| id.is_outbound());
-        let situation = Situation {
+        let situation = NetworkState {
             peers: &self.topology.peers,
             routes: self.topology.established().unicast(),
-            named: self.dials.maker.direct_addresses(),
-            met: outbound
+            named: self.dials.scheduler.direct_addresses(),
+            outbound_peers: outbound
                 .filter_map(|(peer, id)| Some((self.table.get(id)?.remote, peer)))
                 .collect(),
             port: self.config.port,
             is_sparse: self.topology.is_sparse,
         };
-        for (address, welcome) in self.dials.sparse.healing.review(&situation, now, self.rng) {
-            self.dials.maker.recall_at(address, welcome, now);
+        for (address, expected) in self.dials.sparse.healing.review(&situation, now, self.rng) {
+            self.dials.scheduler.dial_once_at(address, expected, now);
         }
     }
 
     /// Remembers the peer of a listed link that has ended in silence.
     pub(super) fn note_loss(&mut self, id: LinkId, link: &Link, now: Instant) {
-        let is_silent = link.is_deserted(now) || link.silence(now) > HEARTBEAT_INTERVAL;
-        if let Some(introduced) = link
-            .introduced()
+        let is_silent = link.is_silent_since_blocked(now) || link.silence(now) > HEARTBEAT_INTERVAL;
+        if let Some(ready) = link
+            .ready()
             .filter(|_| is_silent && self.topology.is_sparse)
         {
-            let port = if id.is_outbound() && introduced.punched.is_none() {
+            let port = if id.is_outbound() && ready.punched_port.is_none() {
                 link.remote.port()
             } else {
                 self.config.port
             };
             self.dials.sparse.healing.note_lost(
-                introduced.remote(),
+                ready.remote(),
                 SocketAddr::new(link.remote.ip(), port),
                 now,
             );
@@ -145,7 +145,7 @@ impl Links<'_> {
     }
 
     /// Returns what the connection maker may dial.
-    pub(super) fn restriction(&self) -> Restriction {
+    pub(super) fn restriction(&self) -> DialRestriction {
         let (sparse, peers) = (&self.dials.sparse, &self.topology.peers);
         let missing = sparse
             .dialled
@@ -154,18 +154,23 @@ impl Links<'_> {
         let addresses = missing.flat_map(|peer| {
             let all = peers
                 .links_to(*peer)
-                .filter_map(|link| link.listener(self.config.port));
+                .filter_map(|link| link.listen_address(self.config.port));
             BTreeSet::from_iter(all).into_iter().take(ADDRESSES_MAX)
         });
-        Restriction {
+        DialRestriction {
             discovered: self.is_restricted().then(|| addresses.collect()),
-            spared: sparse.healing.spared.clone(),
+            skipped: sparse.healing.skipped.clone(),
         }
     }
 
     /// Returns what we want of a link.
-    fn interest(&mut self, peer: PeerName, id: LinkId, forest: &mut Option<Forest>) -> Interest {
-        let (sparse, link) = (&self.dials.sparse, self.table.introduced(id));
+    fn interest(
+        &mut self,
+        peer: PeerName,
+        id: LinkId,
+        forest: &mut Option<SpanningForest>,
+    ) -> Interest {
+        let (sparse, link) = (&self.dials.sparse, self.table.ready(id));
         if !sparse.is_sparse() || !link.understands(CAPABILITY) {
             return Interest::Listed;
         }
@@ -182,9 +187,9 @@ impl Links<'_> {
         // The members stay connected among themselves, because other peers do not relay all their messages.
         let forest = forest.get_or_insert_with(|| {
             let (is_member, edges) = (&graph.is_member, graph.working());
-            let links =
-                (0..edges.len()).flat_map(|one| edges.of(one).map(move |other| (one, other)));
-            Forest::new(
+            let links = (0..edges.len())
+                .flat_map(|one| edges.neighbours_of(one).map(move |other| (one, other)));
+            SpanningForest::new(
                 &graph.names,
                 links.filter(|(one, other)| one < other && is_member[*one] && is_member[*other]),
             )
@@ -204,10 +209,10 @@ impl Links<'_> {
 
     /// Tells the other end what we want, and lists, unlists or ends the link. Returns as [`Self::review`] does.
     fn apply(&mut self, id: LinkId, interest: Interest, now: Instant) -> Option<(LinkId, bool)> {
-        let link = self.table.introduced(id);
+        let link = self.table.ready(id);
         let (peer, before) = (link.remote(), link.listing);
         let mut listing = before;
-        listing.ours = Wish {
+        listing.ours = LinkPreference {
             interest,
             is_established: link.is_established && self.topology.is_sparse,
         };
@@ -220,7 +225,7 @@ impl Links<'_> {
             && let Err(error) = self.check_limit()
         {
             self.say_full(id);
-            self.end(id, &error, Ending::Full, now);
+            self.end(id, &error, CloseReason::ConnLimit, now);
             return None;
         }
         let is_fresh = !listing.is_listed
@@ -233,7 +238,7 @@ impl Links<'_> {
                 > UNLISTED_MAX
         {
             self.say_full(id);
-            self.end(id, &no_direct_room(), Ending::Full, now);
+            self.end(id, &no_direct_room(), CloseReason::ConnLimit, now);
             return None;
         }
         if listing.ours != before.ours && link.understands(CAPABILITY) {
@@ -241,26 +246,24 @@ impl Links<'_> {
             self.table.send_to_neighbour(
                 id,
                 from,
-                Message::Wish(listing.ours).encode(),
+                Message::LinkPreference(listing.ours).encode(),
                 self.outputs,
             );
         }
-        self.table.introduced_mut(id).listing = listing;
+        self.table.ready_mut(id).listing = listing;
         if is_new {
-            self.topology
-                .peers
-                .hold(&self.table.introduced(id).features);
+            self.topology.peers.hold(&self.table.ready(id).features);
             self.list(id, now);
         } else if before.is_listed && !listing.is_listed {
             self.topology.peers.release(peer);
-            self.table.introduced_mut(id).differences.forget_bases();
+            self.table.ready_mut(id).differences.forget_bases();
             self.unlist(peer, now);
         }
         if listing
             .unwanted_since
-            .is_some_and(|since| self.dials.sparse.has_come(since + LINGER, now))
+            .is_some_and(|since| self.dials.sparse.check_deadline(since + LINGER, now))
         {
-            self.end(id, UNUSED, Ending::Unused, now);
+            self.end(id, UNUSED, CloseReason::Unused, now);
         }
         is_new.then(|| {
             (
@@ -272,22 +275,22 @@ impl Links<'_> {
 
     /// Adds a connection to our entry.
     pub(super) fn list(&mut self, id: LinkId, now: Instant) {
-        let (link, introduced) = (
+        let (link, ready) = (
             self.table.get(id).expect("our connections have links"),
-            self.table.introduced(id),
+            self.table.ready(id),
         );
         // Others would dial the remote port of an outbound link, and after a simultaneous open nobody listens there.
-        let is_dialled = id.is_outbound() && introduced.punched.is_none();
+        let is_dialled = id.is_outbound() && ready.punched_port.is_none();
         let adjacency = Adjacency {
-            established: introduced.is_established,
+            established: ready.is_established,
             ..Adjacency::new(link.remote, is_dialled)
         };
         self.topology.withhold_short_id(now);
         self.topology
             .peers
             .change_own()
-            .set_adjacency(introduced.remote(), adjacency);
-        self.topology.announce_with_us(introduced.remote());
+            .set_adjacency(ready.remote(), adjacency);
+        self.topology.announce_with_us(ready.remote());
         self.topology.request_routes(now);
         self.topology.announce_soon(now);
     }
@@ -300,12 +303,17 @@ impl Links<'_> {
     }
 
     /// The other end says what it wants of a link.
-    pub(super) fn receive_wish(&mut self, id: LinkId, wish: Wish, now: Instant) {
-        let before = std::mem::replace(&mut self.table.introduced_mut(id).listing.theirs, wish);
-        if before.is_established != wish.is_established {
+    pub(super) fn receive_preference(
+        &mut self,
+        id: LinkId,
+        preference: LinkPreference,
+        now: Instant,
+    ) {
+        let before = std::mem::replace(&mut self.table.ready_mut(id).listing.theirs, preference);
+        if before.is_established != preference.is_established {
             self.topology.request_routes(now);
         }
-        if before != wish {
+        if before != preference {
             self.dials.sparse.review_by(now);
         }
     }

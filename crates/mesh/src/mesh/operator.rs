@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Instant;
 
-use wire::{LinkId, Namesake, PeerName};
+use wire::{DuplicatePeer, LinkId, PeerName};
 
 use super::Mesh;
 use super::snapshot::{MeshSnapshot, SharedConnection};
@@ -18,27 +18,27 @@ impl Mesh {
     /// dialled at once.
     pub fn connect(&mut self, peers: Vec<DirectPeer>, replace: bool, now: Instant) {
         let (rng, outputs) = (&mut self.rng, &mut self.outputs);
-        self.dials.begin_anew(&peers, now, rng, outputs);
-        let changed = self.dials.maker.connect(peers, replace, now);
+        self.dials.cancel_old_dials(&peers, now, rng, outputs);
+        let changed = self.dials.scheduler.connect(peers, replace, now);
         self.direct_peers_touched(changed, now);
     }
 
     /// Direct peers have these addresses now. Those nobody wants any more are left out.
-    pub fn readdress(&mut self, peers: Vec<DirectPeer>, now: Instant) {
-        self.dials.maker.readdress(peers);
+    pub fn update_addresses(&mut self, peers: Vec<DirectPeer>, now: Instant) {
+        self.dials.scheduler.update_addresses(peers);
         self.direct_peers_touched(false, now);
     }
 
     /// Removes direct peers by the text they were given as. Connections stay. Returns what no direct peer was given as.
     pub fn forget(&mut self, peers: &[String], now: Instant) -> Vec<String> {
-        let unknown = self.dials.maker.forget(peers);
+        let unknown = self.dials.scheduler.forget(peers);
         self.direct_peers_touched(unknown.len() < peers.len(), now);
         unknown
     }
 
     fn direct_peers_touched(&mut self, changed: bool, now: Instant) {
         if changed {
-            let texts = self.dials.maker.direct_peers();
+            let texts = self.dials.scheduler.direct_peers();
             self.outputs.push(MeshOutput::DirectPeersChanged(texts));
         }
         self.review(now);
@@ -46,18 +46,18 @@ impl Mesh {
     }
 
     /// Another live machine with our name, unless we know that we had the name first.
-    pub fn namesake(&self) -> Option<&Namesake> {
-        self.clones.namesake()
+    pub fn duplicate_peer(&self) -> Option<&DuplicatePeer> {
+        self.duplicates.duplicate_peer()
     }
 
     /// Whether a machine with our name has recently been refused because we had the name first.
     pub fn has_refused_copy(&self) -> bool {
-        self.seniority.copy().is_some()
+        self.claim.copy().is_some()
     }
 
     /// Whether this daemon has just reached its first peer, which may still say that our name is taken.
     pub fn awaits_admission(&self) -> bool {
-        self.seniority.paused_until().is_some()
+        self.claim.paused_until().is_some()
     }
 
     /// Our own name.
@@ -99,14 +99,14 @@ impl Mesh {
 
     /// How many addresses the user asked for that are dialled or would be again (docs/protocol/ipam.md 4).
     pub fn active_targets(&self) -> usize {
-        self.dials.maker.active_direct_count()
+        self.dials.scheduler.active_direct_count()
     }
 
     /// The neighbours with which comparisons are narrowed down by buckets ([`wire::digest`]).
     pub fn bucket_neighbours(&self) -> BTreeSet<PeerName> {
         self.table
             .listed()
-            .filter(|(_, id)| self.topology.uses_buckets(self.table.introduced(*id)))
+            .filter(|(_, id)| self.topology.uses_buckets(self.table.ready(*id)))
             .map(|(name, _)| name)
             .collect()
     }
@@ -115,7 +115,7 @@ impl Mesh {
     pub fn neighbours_with(&self, capability: &str) -> BTreeSet<PeerName> {
         self.table
             .listed()
-            .filter(|(_, id)| self.table.introduced(*id).understands(capability))
+            .filter(|(_, id)| self.table.ready(*id).understands(capability))
             .map(|(name, _)| name)
             .collect()
     }
@@ -185,13 +185,13 @@ impl Mesh {
             is_swapped: config
                 .secondary
                 .as_ref()
-                .map(|it| it.is_swapped || self.change.is_swapped()),
-            is_replaced: config.former_passphrase.as_ref().is_some_and(|id| {
+                .map(|it| it.is_swapped || self.rotation.is_swapped()),
+            is_primary_replaced: config.former_passphrase.as_ref().is_some_and(|id| {
                 config.password.is_some() && config.is_secondary(id) != Some(false)
             }),
-            reports: Arc::clone(&self.change.reports),
+            reports: Arc::clone(&self.rotation.reports),
             discovery: config.discovery,
-            unsought: self.is_sparse().then(|| {
+            default_relay_reason: self.is_sparse().then(|| {
                 if self.table.unlisted_room() == 0 {
                     RelayReason::DirectLimit
                 } else {
@@ -202,12 +202,12 @@ impl Mesh {
             connections: connections
                 .map(|(_, id)| self.shared_connection(id))
                 .collect(),
-            targets: self.dials.maker.snapshot(),
-            direct_peers: self.dials.maker.direct_peers(),
-            resolved: self.dials.maker.resolved(),
+            targets: self.dials.scheduler.snapshot(),
+            direct_peers: self.dials.scheduler.direct_peers(),
+            resolved: self.dials.scheduler.resolved(),
             rejections: self.dials.rejections.clone(),
-            unresolved: self.dials.maker.unresolved(),
-            termination_count: self.dials.maker.termination_count(),
+            unresolved: self.dials.scheduler.unresolved(),
+            termination_count: self.dials.scheduler.termination_count(),
             relay_reasons: self.dials.searches.reasons().collect(),
             trusted_subnets: config.trusted_subnets.clone(),
         }
@@ -217,13 +217,13 @@ impl Mesh {
     pub fn counts(&self) -> MeshCounts {
         let connections = self.table.connections();
         let met = self.met_addresses();
-        let mut told: BTreeSet<SocketAddr> = self.dials.maker.addresses().collect();
+        let mut told: BTreeSet<SocketAddr> = self.dials.scheduler.addresses().collect();
         if self.is_sparse() {
             // The firewall must also guard the peers that are not dialled.
             let all = self
                 .topology
                 .peers
-                .listeners(self.config.port)
+                .listen_addresses(self.config.port)
                 .filter(|(_, peer)| *peer != self.config.name);
             told.extend(
                 BTreeSet::from_iter(all.map(|(address, _)| address))
@@ -235,14 +235,14 @@ impl Mesh {
         MeshCounts {
             peers: self.topology.peers.len(),
             connections: connections
-                .map(|(_, id)| (id, self.table.introduced(id).is_established))
+                .map(|(_, id)| (id, self.table.ready(id).is_established))
                 .collect(),
-            targets: self.dials.maker.counts(),
-            termination_count: self.dials.maker.termination_count(),
+            targets: self.dials.scheduler.counts(),
+            termination_count: self.dials.scheduler.termination_count(),
             wrong_passphrases: self.dials.wrong_passphrases,
             addresses: met.iter().chain(on_our_port).copied().collect(),
-            sure: met.iter().map(SocketAddr::ip).collect(),
-            told: told.iter().map(SocketAddr::ip).collect(),
+            confirmed_ips: met.iter().map(SocketAddr::ip).collect(),
+            target_ips: told.iter().map(SocketAddr::ip).collect(),
         }
     }
 
@@ -251,27 +251,27 @@ impl Mesh {
         let connected = self.table.connections().filter_map(|(_, id)| {
             let remote = self.table.get(id)?.remote;
             // Who dialled us did so from any port.
-            let port = if id.is_outbound() && self.table.introduced(id).punched.is_none() {
+            let port = if id.is_outbound() && self.table.ready(id).punched_port.is_none() {
                 remote.port()
             } else {
                 self.config.port
             };
             Some(SocketAddr::new(remote.ip(), port))
         });
-        let given = self.dials.maker.direct_addresses();
+        let given = self.dials.scheduler.direct_addresses();
         connected.chain(given).collect()
     }
 
     fn shared_connection(&self, id: LinkId) -> SharedConnection {
         let link = self.table.get(id).expect("our connections have links");
-        let introduced = link.introduced().expect("our connections are introduced");
+        let ready = link.ready().expect("our connections are ready");
         SharedConnection {
             link: id,
-            features: Arc::clone(&introduced.features),
+            features: Arc::clone(&ready.features),
             remote_address: link.remote,
-            established: introduced.is_established,
-            data_encrypted: introduced.encrypts_data(),
-            protocol_version: introduced.version,
+            established: ready.is_established,
+            data_encrypted: ready.encrypts_data(),
+            protocol_version: ready.version,
         }
     }
 }

@@ -8,7 +8,7 @@ use wire::message::Message;
 
 use super::gossiping::Gossip;
 use crate::link::Received;
-use crate::link::differences::{Arrival, Differences, applies};
+use crate::link::differences::{DiffOutcome, RingDiffState, applies};
 use crate::link::outbox::{Item, Topic};
 
 impl Gossip<'_> {
@@ -30,7 +30,7 @@ impl Gossip<'_> {
         received: Received,
         now: Instant,
     ) -> Option<Received> {
-        if received.is_large_ring && self.differences(id).is_some_and(Differences::suspend) {
+        if received.is_large_ring && self.differences(id).is_some_and(RingDiffState::suspend) {
             self.restart_differences(id);
         }
         let payload = match &received.message {
@@ -41,19 +41,19 @@ impl Gossip<'_> {
         };
         let arrival = self.differences(id)?.receive(payload, now);
         // Only links within the connection limit may cost us a base.
-        let link = self.links.introduced_mut(id);
-        if !link.added || link.listing.interest() != wire::reach::Interest::Listed {
+        let link = self.links.ready_mut(id);
+        if !link.is_connection || link.listing.interest() != wire::reach::Interest::Listed {
             link.differences.forget_bases();
         }
         match arrival {
-            Arrival::Message(bytes) => {
+            DiffOutcome::Message(bytes) => {
                 return Some(Received::decode(bytes.into())).filter(|it| it.is_large_ring);
             }
-            Arrival::Unusable => self.restart_differences(id),
-            Arrival::Missed(channel) => {
+            DiffOutcome::Unusable => self.restart_differences(id),
+            DiffOutcome::Missed(channel) => {
                 self.queue(id, Topic::Neighbour(channel.into()), Item::State)
             }
-            Arrival::Nothing => {}
+            DiffOutcome::Nothing => {}
         }
         None
     }
@@ -65,8 +65,8 @@ impl Gossip<'_> {
         }
     }
 
-    fn differences(&mut self, id: LinkId) -> Option<&mut Differences> {
-        let link = self.links.get_mut(id)?.introduced_mut()?;
+    fn differences(&mut self, id: LinkId) -> Option<&mut RingDiffState> {
+        let link = self.links.get_mut(id)?.ready_mut()?;
         link.understands(wire::reach::CAPABILITY)
             .then_some(&mut link.differences)
     }

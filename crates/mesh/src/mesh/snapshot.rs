@@ -12,8 +12,8 @@ use wire::quote::printable;
 use wire::topology::PeerSummary;
 use wire::{Cidr, LinkId, PeerName};
 
+use crate::dial_scheduler::Target;
 use crate::failure::Rejections;
-use crate::maker::Target;
 use crate::peers::Peer;
 use crate::status::{ConnectionStatus, MeshStatus, RelayReason, TargetStatus};
 
@@ -23,12 +23,12 @@ pub struct MeshSnapshot {
     pub(crate) name: PeerName,
     pub(crate) protocol_versions: (u8, u8),
     pub(crate) encryption: bool,
-    pub(crate) is_replaced: bool,
+    pub(crate) is_primary_replaced: bool,
     pub(crate) is_swapped: Option<bool>,
-    pub(crate) reports: Arc<crate::progress::Reports>,
+    pub(crate) reports: Arc<crate::rotation_progress::Reports>,
     pub(crate) discovery: bool,
     /// In a sparse mesh, why no direct path to most peers is sought.
-    pub(crate) unsought: Option<RelayReason>,
+    pub(crate) default_relay_reason: Option<RelayReason>,
     /// Ascending by name, ourselves included.
     pub(crate) peers: Vec<(PeerName, Arc<Peer>)>,
     pub(crate) connections: Vec<SharedConnection>,
@@ -86,9 +86,9 @@ impl MeshSnapshot {
             nickname: own.nickname.clone(),
             uid: own.uid,
             protocol_versions: self.protocol_versions,
-            all_speak_3: self.peers.len() > 1 && by_3.count() == self.peers.len() - 1,
+            all_use_version_3: self.peers.len() > 1 && by_3.count() == self.peers.len() - 1,
             encryption: self.encryption,
-            is_replaced: self.is_replaced,
+            is_primary_replaced: self.is_primary_replaced,
             is_swapped: self.is_swapped,
             passphrase_change: self.reports.progress(
                 self.peers
@@ -97,7 +97,7 @@ impl MeshSnapshot {
                 now,
             ),
             discovery: self.discovery,
-            is_sparse: self.unsought.is_some(),
+            is_sparse: self.default_relay_reason.is_some(),
             peers: Vec::new(),
             unicast_routes: Vec::new(),
             broadcast_routes: Vec::new(),
@@ -108,7 +108,7 @@ impl MeshSnapshot {
                 .targets
                 .iter()
                 .filter_map(|(address, target)| {
-                    let state = target.shown(now)?;
+                    let state = target.status(now)?;
                     let address = *address;
                     Some(TargetStatus { address, state })
                 })
@@ -129,8 +129,9 @@ impl MeshSnapshot {
 
     fn relay_reasons(&self) -> BTreeMap<PeerName, RelayReason> {
         let others = self.peers.iter().filter(|(peer, _)| *peer != self.name);
-        let mut reasons =
-            BTreeMap::from_iter(others.filter_map(|(peer, _)| Some((*peer, self.unsought?))));
+        let mut reasons = BTreeMap::from_iter(
+            others.filter_map(|(peer, _)| Some((*peer, self.default_relay_reason?))),
+        );
         for &(peer, reason) in &self.relay_reasons {
             reasons.insert(
                 peer,
@@ -142,7 +143,7 @@ impl MeshSnapshot {
             );
         }
         for link in &self.connections {
-            if link.established && self.unsought.is_some() {
+            if link.established && self.default_relay_reason.is_some() {
                 reasons.remove(&link.features.name);
             }
             reasons

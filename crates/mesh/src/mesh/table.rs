@@ -11,10 +11,10 @@ use wire::{LinkId, PeerName};
 
 use super::outputs::Outputs;
 use crate::link::outbox::{Item, Topic};
-use crate::link::{DELTA, HEARTBEAT_INTERVAL, Introduced, Link, Phase};
+use crate::link::{DELTA, HEARTBEAT_INTERVAL, Link, Phase, ReadyLink};
 use crate::sparse::UNLISTED_MAX;
 use crate::status::Footprint;
-use crate::{Dialect, MeshOutput};
+use crate::{ExtendedChannel, MeshOutput};
 
 /// Links by number, and connections by the peer at their other end.
 #[derive(Default)]
@@ -28,7 +28,7 @@ pub(super) struct LinkTable {
     /// Links something was queued for since outboxes were last looked at.
     queued: BTreeSet<LinkId>,
     /// Channels that Wefts speak differently.
-    dialects: Vec<Dialect>,
+    extended_channels: Vec<ExtendedChannel>,
 }
 
 impl LinkTable {
@@ -54,26 +54,26 @@ impl LinkTable {
         self.links.iter().map(|(id, link)| (*id, link))
     }
 
-    /// What is known of a link whose introduction is over.
-    pub(super) fn introduced(&self, id: LinkId) -> &Introduced {
-        let introduced = self.find_introduced(id);
-        introduced.expect("only called for links whose introduction is over")
+    /// What is known of a link whose handshake is complete.
+    pub(super) fn ready(&self, id: LinkId) -> &ReadyLink {
+        let ready = self.find_ready(id);
+        ready.expect("only called for links whose handshake is complete")
     }
 
     /// The same, to be changed.
-    pub(super) fn introduced_mut(&mut self, id: LinkId) -> &mut Introduced {
-        let introduced = self.links.get_mut(&id).and_then(Link::introduced_mut);
-        introduced.expect("only called for links whose introduction is over")
+    pub(super) fn ready_mut(&mut self, id: LinkId) -> &mut ReadyLink {
+        let ready = self.links.get_mut(&id).and_then(Link::ready_mut);
+        ready.expect("only called for links whose handshake is complete")
     }
 
     /// The same, if there is such a link.
-    pub(super) fn find_introduced(&self, id: LinkId) -> Option<&Introduced> {
-        self.links.get(&id).and_then(Link::introduced)
+    pub(super) fn find_ready(&self, id: LinkId) -> Option<&ReadyLink> {
+        self.links.get(&id).and_then(Link::ready)
     }
 
     /// The other end of a link, once it is known.
     pub(super) fn remote(&self, id: LinkId) -> Option<PeerName> {
-        self.find_introduced(id).map(Introduced::remote)
+        self.find_ready(id).map(ReadyLink::remote)
     }
 
     /// How log lines name a link; empty for one that ended.
@@ -84,7 +84,7 @@ impl LinkTable {
     /// Makes a link the connection to a peer.
     pub(super) fn join(&mut self, name: PeerName, id: LinkId) {
         self.connections.insert(name, id);
-        self.introduced_mut(id).added = true;
+        self.ready_mut(id).is_connection = true;
     }
 
     /// There is no more connection to a peer.
@@ -105,7 +105,7 @@ impl LinkTable {
     /// The connections that our entry lists, and that carry gossip.
     pub(super) fn listed(&self) -> impl Iterator<Item = (PeerName, LinkId)> + '_ {
         self.connections()
-            .filter(|(_, id)| self.introduced(*id).listing.is_listed)
+            .filter(|(_, id)| self.ready(*id).listing.is_listed)
     }
 
     /// How many more connections there may be that are not listed.
@@ -115,9 +115,9 @@ impl LinkTable {
 
     /// The peers of the connections that both ends have called established to each other, listed or not.
     pub(super) fn confirmed(&self) -> impl Iterator<Item = PeerName> + '_ {
-        let all = self.connections.values().map(|id| self.introduced(*id));
+        let all = self.connections.values().map(|id| self.ready(*id));
         all.filter(|it| it.is_established && it.listing.theirs.is_established)
-            .map(Introduced::remote)
+            .map(ReadyLink::remote)
     }
 
     /// The connection that follows the one to a peer, the first one following the last.
@@ -134,41 +134,40 @@ impl LinkTable {
 
     /// Who a link leads to that is refused already. Only what it says about the topology still
     /// counts, and nothing if it has our name.
-    pub(super) fn parting(&self, id: LinkId) -> Option<PeerName> {
+    pub(super) fn rejected_peer(&self, id: LinkId) -> Option<PeerName> {
         let link = self.links.get(&id)?;
-        link.farewell.as_ref()?;
-        link.introduced().map(Introduced::remote)
+        link.rejection.as_ref()?;
+        link.ready().map(ReadyLink::remote)
     }
 
     /// Whether the other end of a link understands topology news.
-    pub(super) fn understands_news(&self, id: LinkId) -> bool {
+    pub(super) fn understands_deltas(&self, id: LinkId) -> bool {
         self.understands(id, DELTA)
     }
 
     fn understands(&self, id: LinkId, word: &str) -> bool {
-        let introduced = self.find_introduced(id);
-        introduced.is_some_and(|introduced| introduced.understands(word))
+        let ready = self.find_ready(id);
+        ready.is_some_and(|ready| ready.understands(word))
     }
 
     /// Whether the other end of a link may get gossip of a channel: originals never see ours, and of a
     /// channel with a dialect each gets the form it understands best.
-    pub(super) fn may_hear(&self, id: LinkId, channel: &str) -> bool {
-        for dialect in &self.dialects {
-            if channel == dialect.weft {
-                return self.understands(id, dialect.word);
+    pub(super) fn may_receive(&self, id: LinkId, channel: &str) -> bool {
+        for extended in &self.extended_channels {
+            if channel == extended.weft_name {
+                return self.understands(id, extended.capability);
             }
-            if channel == dialect.common {
-                return !self.understands(id, dialect.word);
+            if channel == extended.weave_name {
+                return !self.understands(id, extended.capability);
             }
         }
-        let introduced = self.find_introduced(id);
-        !crate::link::is_for_wefts(channel)
-            || introduced.is_some_and(|introduced| introduced.between_wefts)
+        let ready = self.find_ready(id);
+        !crate::link::is_weft_channel(channel) || ready.is_some_and(|ready| ready.between_wefts)
     }
 
     /// Has a channel spoken differently among Wefts.
-    pub(super) fn add_dialect(&mut self, dialect: Dialect) {
-        self.dialects.push(dialect);
+    pub(super) fn add_extended_channel(&mut self, extended: ExtendedChannel) {
+        self.extended_channels.push(extended);
     }
 
     /// When a link misses its deadline or needs a heartbeat; not too late, maybe too early.
@@ -188,13 +187,13 @@ impl LinkTable {
     }
 
     /// Sends the heartbeats that are due, and looks when the next ones are.
-    pub(super) fn beat(&mut self, now: Instant, outputs: &mut Outputs) {
+    pub(super) fn send_heartbeats(&mut self, now: Instant, outputs: &mut Outputs) {
         let mut due = Vec::new();
         for (id, link) in &mut self.links {
-            if let Some(introduced) = link.introduced_mut()
-                && introduced.heartbeat_at <= now
+            if let Some(ready) = link.ready_mut()
+                && ready.heartbeat_at <= now
             {
-                introduced.heartbeat_at = now + HEARTBEAT_INTERVAL;
+                ready.heartbeat_at = now + HEARTBEAT_INTERVAL;
                 due.push(*id);
             }
         }
@@ -256,18 +255,18 @@ impl LinkTable {
         let message = Message::GossipUnicast {
             channel: channel.to_owned(),
             source,
-            destination: self.introduced(id).remote(),
+            destination: self.ready(id).remote(),
             payload,
         };
         self.send_message(id, &message, outputs);
     }
 
     pub(super) fn send_encoded(&mut self, id: LinkId, message: &[u8], outputs: &mut Outputs) {
-        let introduced = self.links.get_mut(&id).and_then(Link::introduced_mut);
-        let Some(introduced) = introduced else {
+        let ready = self.links.get_mut(&id).and_then(Link::ready_mut);
+        let Some(ready) = ready else {
             return;
         };
-        match introduced.session.seal(message) {
+        match ready.session.seal(message) {
             Ok(frame) => self.send(id, frame, outputs),
             Err(error) => {
                 let conn = self.label(id);
@@ -294,8 +293,8 @@ impl LinkTable {
         control: OverlayControl,
         outputs: &mut Outputs,
     ) {
-        let introduced = self.find_introduced(id);
-        if introduced.is_some_and(|i| i.uses_control_index == control.index.is_some()) {
+        let ready = self.find_ready(id);
+        if ready.is_some_and(|i| i.uses_control_index == control.index.is_some()) {
             outputs.push(MeshOutput::OverlayControl { link: id, control });
         } else {
             let tag = control.index.map_or(control.tag, |_| 7);
@@ -321,9 +320,9 @@ impl LinkTable {
                     let bytes = &mut footprint.handshake_bytes_max;
                     *bytes = handshake.buffered_bytes().max(*bytes);
                 }
-                Phase::Introduced(introduced) => {
+                Phase::ReadyLink(ready) => {
                     let bytes = &mut footprint.receive_bytes_max;
-                    *bytes = introduced.session.buffered_bytes().max(*bytes);
+                    *bytes = ready.session.buffered_bytes().max(*bytes);
                 }
             }
             let (items, bytes) = link.outbox.footprint();

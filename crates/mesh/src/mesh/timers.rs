@@ -2,40 +2,40 @@
 
 use std::time::Instant;
 
-use super::change::ChangeState;
-use super::clones::Clones;
 use super::dials::Dials;
+use super::duplicate_peers::DuplicateDetector;
 use super::gossiping::GossipState;
-use super::roll_call::RollCall;
-use super::seniority::Seniority;
+use super::name_claim::NameClaim;
+use super::passphrase_rotation::RotationState;
+use super::stale_link_probe::StaleLinkProbe;
 use super::table::LinkTable;
 use super::topology::Topology;
 
 /// The deadlines of all parts of the mesh, to be read.
 pub(super) struct Timers<'a> {
     pub(super) links: &'a LinkTable,
-    pub(super) roll_call: &'a RollCall,
+    pub(super) stale_probe: &'a StaleLinkProbe,
     pub(super) dials: &'a Dials,
-    pub(super) clones: &'a Clones,
-    pub(super) seniority: &'a Seniority,
+    pub(super) duplicates: &'a DuplicateDetector,
+    pub(super) claim: &'a NameClaim,
     pub(super) topology: &'a Topology,
     pub(super) gossip: &'a GossipState,
-    pub(super) change: &'a ChangeState,
+    pub(super) rotation: &'a RotationState,
 }
 
 /// What can be due.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Duty {
+pub(super) enum TimerKind {
     /// Links that were silent too long, and heartbeats.
     Links,
     /// The link whose turn it is to show that it is not stale.
-    RollCall,
+    StaleProbe,
     /// Dials nobody answered.
     Dials,
     /// A clone there was no sign of.
-    Clone,
+    DuplicatePeer,
     /// Checks of peer names.
-    Seniority,
+    NameClaim,
     /// Routes of the data plane.
     Routes,
     /// Which links a large network needs.
@@ -47,7 +47,7 @@ pub(super) enum Duty {
     /// What changed in our own entry.
     Announcement,
     /// Topology news for those who understand them.
-    News,
+    Deltas,
     /// Complete state of all channels.
     Gossip,
     /// Addresses to be dialled.
@@ -55,47 +55,47 @@ pub(super) enum Duty {
     /// Introductions to peers that are reached only through others.
     Searches,
     /// Comparisons and reports during a change of the passphrase.
-    Change,
+    Rotation,
 }
 
-impl Duty {
+impl TimerKind {
     /// All of them, in the order in which they are done.
     pub(super) const ALL: [Self; 15] = [
         Self::Links,
-        Self::RollCall,
+        Self::StaleProbe,
         Self::Dials,
-        Self::Clone,
-        Self::Seniority,
+        Self::DuplicatePeer,
+        Self::NameClaim,
         Self::Routes,
         Self::Review,
         Self::Collection,
         Self::ShortId,
         Self::Announcement,
-        Self::News,
+        Self::Deltas,
         Self::Gossip,
         Self::Targets,
         Self::Searches,
-        Self::Change,
+        Self::Rotation,
     ];
 
     /// What the shell's log says it woke up for.
     fn reason(self) -> &'static str {
         match self {
             Self::Links => "heartbeat or deadline of a link",
-            Self::RollCall => "roll call",
+            Self::StaleProbe => "roll call",
             Self::Dials => "dial deadline",
-            Self::Clone => "a clone that is gone",
-            Self::Seniority => "check of a peer name",
+            Self::DuplicatePeer => "a clone that is gone",
+            Self::NameClaim => "check of a peer name",
             Self::Routes => "route calculation",
             Self::Review => "review of links",
             Self::Collection => "garbage collection",
             Self::ShortId => "claim of a short id",
             Self::Announcement => "topology announcement",
-            Self::News => "topology news",
+            Self::Deltas => "topology news",
             Self::Gossip => "gossip",
             Self::Targets => "dial",
             Self::Searches => "search for a direct path",
-            Self::Change => "change of the passphrase",
+            Self::Rotation => "change of the passphrase",
         }
     }
 }
@@ -103,34 +103,34 @@ impl Duty {
 impl Timers<'_> {
     /// When the next duty is due, and what it is.
     pub(super) fn next(&self) -> Option<(Instant, &'static str)> {
-        let all = Duty::ALL.into_iter();
-        let all = all.filter_map(|duty| Some((self.at(duty)?, duty.reason())));
+        let all = TimerKind::ALL.into_iter();
+        let all = all.filter_map(|timer| Some((self.at(timer)?, timer.reason())));
         all.min_by_key(|(at, _)| *at)
     }
 
     /// Whether the time of a duty has come.
-    pub(super) fn is_due(&self, duty: Duty, now: Instant) -> bool {
-        self.at(duty).is_some_and(|at| at <= now)
+    pub(super) fn is_due(&self, timer: TimerKind, now: Instant) -> bool {
+        self.at(timer).is_some_and(|at| at <= now)
     }
 
-    fn at(&self, duty: Duty) -> Option<Instant> {
+    fn at(&self, timer: TimerKind) -> Option<Instant> {
         let topology = self.topology.due();
-        match duty {
-            Duty::Links => self.links.due(),
-            Duty::RollCall => self.roll_call.due(),
-            Duty::Dials => self.dials.deadline(),
-            Duty::Clone => self.clones.due(self.links.connection_count() == 0),
-            Duty::Seniority => self.seniority.due(),
-            Duty::Routes => topology.routes,
-            Duty::Review => self.dials.sparse.due(),
-            Duty::Collection => topology.collection,
-            Duty::ShortId => topology.short_id,
-            Duty::Announcement => topology.announcement,
-            Duty::News => self.gossip.news_due(),
-            Duty::Gossip => Some(self.gossip.round_due()),
-            Duty::Targets => self.dials.maker.next_due(),
-            Duty::Searches => self.dials.searches.due(),
-            Duty::Change => self.change.due(),
+        match timer {
+            TimerKind::Links => self.links.due(),
+            TimerKind::StaleProbe => self.stale_probe.due(),
+            TimerKind::Dials => self.dials.deadline(),
+            TimerKind::DuplicatePeer => self.duplicates.due(self.links.connection_count() == 0),
+            TimerKind::NameClaim => self.claim.due(),
+            TimerKind::Routes => topology.routes,
+            TimerKind::Review => self.dials.sparse.due(),
+            TimerKind::Collection => topology.collection,
+            TimerKind::ShortId => topology.short_id,
+            TimerKind::Announcement => topology.announcement,
+            TimerKind::Deltas => self.gossip.deltas_due(),
+            TimerKind::Gossip => Some(self.gossip.round_due()),
+            TimerKind::Targets => self.dials.scheduler.next_due(),
+            TimerKind::Searches => self.dials.searches.due(),
+            TimerKind::Rotation => self.rotation.due(),
         }
     }
 }

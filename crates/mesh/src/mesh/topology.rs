@@ -12,8 +12,8 @@ use wire::PeerName;
 
 use super::outputs::Outputs;
 use crate::MeshOutput;
-use crate::link::Introduced;
-use crate::peers::{Changes, MergedLately, PeerTable};
+use crate::link::ReadyLink;
+use crate::peers::{ChangedEntries, MergeCache, PeerTable};
 use crate::routes::{Routes, gossip_broadcast, has_established_route, next_hops};
 
 /// How long after a change of ours it is announced, so that several go together.
@@ -34,7 +34,7 @@ const CLAIM_DELAY_MAX: Duration = Duration::from_secs(3);
 /// What we know of the mesh, and what is to be done about it when.
 pub(super) struct Topology {
     pub(super) peers: PeerTable,
-    pub(super) merged_lately: MergedLately,
+    pub(super) merge_cache: MergeCache,
     /// Routes of the data plane, as of when they were last calculated.
     established: Routes,
     /// When the last or the pending calculation is due.
@@ -73,7 +73,7 @@ impl Topology {
         Self {
             established: Routes::calculate(peers.graph()),
             peers,
-            merged_lately: MergedLately::new(rng.random()),
+            merge_cache: MergeCache::new(rng.random()),
             gossip_unicast: None,
             member_unicast: None,
             routes_planned_at: None,
@@ -182,9 +182,9 @@ impl Topology {
 
     /// In a sparse mesh, takes the new entries of unreachable peers out of some news. Hosts forget such entries at different
     /// moments, and would otherwise tell them to each other for ever.
-    pub(super) fn take_unreachable(&mut self, changes: &mut Changes) -> Changes {
+    pub(super) fn take_unreachable(&mut self, changes: &mut ChangedEntries) -> ChangedEntries {
         if !self.is_sparse {
-            return Changes::new();
+            return ChangedEntries::new();
         }
         changes
             .extract_if(.., |name, base| {
@@ -194,7 +194,7 @@ impl Topology {
     }
 
     /// Returns whether a comparison with a neighbour is narrowed down by buckets. Members understand that.
-    pub(super) fn uses_buckets(&self, link: &Introduced) -> bool {
+    pub(super) fn uses_buckets(&self, link: &ReadyLink) -> bool {
         link.understands(wire::reach::CAPABILITY) && self.peers.is_member(link.remote())
     }
 
@@ -241,7 +241,7 @@ impl Topology {
         if removed.is_empty() {
             return;
         }
-        self.merged_lately.clear();
+        self.merge_cache.clear();
         for (_, label) in &removed {
             info!("Removed unreachable peer {label}");
         }
@@ -268,7 +268,7 @@ impl Topology {
                     self.peers
                         .links_to(peer)
                         .find(|link| link.outbound)?
-                        .listener(0)?,
+                        .listen_address(0)?,
                 ))
             };
             self.lost_majority = lost.into_iter().filter_map(way).take(SAMPLE).collect();

@@ -7,22 +7,22 @@ use wire::digest::mix;
 use wire::topology::ConnectionSummary;
 
 use super::address::RemoteAddress;
-use super::doubts::PLAUSIBLE_VERSIONS;
+use super::conflicts::PLAUSIBLE_VERSIONS;
 use super::entry::{Adjacency, Peer};
-use super::history::Base;
+use super::history::EntryVersion;
 use super::shortid::SHORT_IDS;
 
 impl Peer {
     /// Which version this is.
-    pub(crate) fn base(&self) -> Base {
-        Base {
+    pub(crate) fn entry_version(&self) -> EntryVersion {
+        EntryVersion {
             uid: self.uid,
             version: self.version,
         }
     }
 
     /// Notes what became different since the entry this one replaces, unless that was done.
-    pub(crate) fn date(&mut self, old: Option<&Self>) {
+    pub(crate) fn record_changes(&mut self, old: Option<&Self>) {
         if self.history.is_dated() {
             return;
         }
@@ -39,7 +39,7 @@ impl Peer {
         for (remote, adjacency) in &mut self.adjacencies {
             let before = old.adjacencies.get(remote);
             adjacency.changed_at = before
-                .filter(|before| before.says(adjacency))
+                .filter(|before| before.matches(adjacency))
                 .map_or(version, |before| before.changed_at);
         }
         for remote in old.adjacencies.keys() {
@@ -64,8 +64,8 @@ impl Peer {
     }
 
     /// What somebody who knows a version has to be told, if anything.
-    pub(super) fn news_since(&self, name: PeerName, base: Base) -> Option<EntryNews> {
-        if self.version == 0 || base == self.base() {
+    pub(super) fn delta_since(&self, name: PeerName, base: EntryVersion) -> Option<EntryNews> {
+        if self.version == 0 || base == self.entry_version() {
             return None;
         }
         // Nothing was made from a version out of all reason, and it is not ahead of ours either.
@@ -76,7 +76,7 @@ impl Peer {
             }
             EntryContent::Change {
                 base: base.version,
-                check: self.check(),
+                check: self.checksum(),
                 connections: self.connections(|adjacency| adjacency.changed_at > base.version),
                 removed: self.history.removed_since(base.version),
             }
@@ -101,7 +101,7 @@ impl Peer {
     }
 
     /// A hash over the nickname and all connections, the same in every process.
-    pub(crate) fn check(&self) -> u32 {
+    pub(crate) fn checksum(&self) -> u32 {
         let all = self.adjacencies.iter();
         let start = mix_bytes(self.nickname.as_bytes());
         let sum = all.fold(start, |sum, (remote, adjacency)| {
@@ -120,19 +120,19 @@ impl Peer {
 
     /// Whether an entry of the same version, with this check and short id, says nothing else.
     pub(super) fn agrees(&self, check: u32, short_id: Option<u16>) -> bool {
-        self.check() == check && (short_id.is_none() || short_id == self.short_id)
+        self.checksum() == check && (short_id.is_none() || short_id == self.short_id)
     }
 
     /// A hash over all that twins may differ in.
     pub(super) fn hash_content(&self) -> u64 {
-        u64::from(self.check()) << 16 | u64::from(self.short_id.unwrap_or(SHORT_IDS))
+        u64::from(self.checksum()) << 16 | u64::from(self.short_id.unwrap_or(SHORT_IDS))
     }
 
     /// A change of nothing, by whose check the holder of a twin knows that it is one.
     pub(super) fn unchanged(&self, name: PeerName) -> EntryNews {
         let content = EntryContent::Change {
             base: self.version,
-            check: self.check(),
+            check: self.checksum(),
             connections: Vec::new(),
             removed: Vec::new(),
         };

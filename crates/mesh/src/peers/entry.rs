@@ -74,7 +74,7 @@ impl Adjacency {
 
 impl Adjacency {
     /// Returns where the other end listens, if that can be dialled. For an inbound connection our own `port` is assumed.
-    pub(crate) fn listener(&self, port: u16) -> Option<SocketAddr> {
+    pub(crate) fn listen_address(&self, port: u16) -> Option<SocketAddr> {
         let address = self.remote_address.parsed()?;
         let (ip, port) = (
             address.ip(),
@@ -85,7 +85,7 @@ impl Adjacency {
     }
 
     /// Whether another one says the same, whenever it was said.
-    pub(crate) fn says(&self, other: &Self) -> bool {
+    pub(crate) fn matches(&self, other: &Self) -> bool {
         (self.outbound, self.established) == (other.outbound, other.established)
             && self.remote_address == other.remote_address
     }
@@ -137,7 +137,7 @@ impl Peer {
     }
 
     /// Whether the peer itself tells all its neighbours that understand deltas of this version.
-    pub(crate) fn is_told(&self) -> bool {
+    pub(crate) fn is_announced_by_owner(&self) -> bool {
         self.history.told
     }
 
@@ -152,7 +152,7 @@ impl Peer {
     }
 
     /// Whether an entry from gossip lists the same connections in the same states.
-    pub(crate) fn says(&self, summary: &PeerSummary) -> bool {
+    pub(crate) fn matches(&self, summary: &PeerSummary) -> bool {
         let theirs: BTreeSet<_> = summary
             .connections
             .iter()
@@ -164,7 +164,7 @@ impl Peer {
     }
 
     /// Whether an entry from gossip is this one.
-    pub(crate) fn is_as_told(&self, summary: &PeerSummary) -> bool {
+    pub(crate) fn equals_summary(&self, summary: &PeerSummary) -> bool {
         let is_there = |told: &ConnectionSummary| {
             self.adjacencies.get(&told.remote).is_some_and(|ours| {
                 (ours.outbound, ours.established) == (told.outbound, told.established)

@@ -8,20 +8,20 @@ use wire::delta::{EntryContent, EntryNews, KnownEntry};
 use wire::digest::{Row, Scope, digest, mix};
 use wire::topology::PeerSummary;
 
-use super::doubts::{Teller, age};
+use super::conflicts::{GossipSource, precedence};
 use super::entry::Peer;
-use super::history::{Base, Changes};
+use super::history::{ChangedEntries, EntryVersion};
 use super::table::PeerTable;
 
 /// What news brought.
 #[derive(Debug, Default)]
-pub(crate) struct Applied {
+pub(crate) struct DeltaResult {
     /// Entries we knew an older version of, or none.
-    pub(crate) improved: Changes,
+    pub(crate) improved: ChangedEntries,
     /// Entries of which we know too little to make use of the difference.
     pub(crate) wanted: Vec<KnownEntry>,
     /// Whether we outran an entry left over from an earlier run of ours.
-    pub(crate) outran: bool,
+    pub(crate) bumped_own: bool,
 }
 
 impl PeerTable {
@@ -59,7 +59,7 @@ impl PeerTable {
     }
 
     /// The checks of all entries, for a neighbour whose digest differs although its versions do not.
-    pub(crate) fn checks(&self, scope: Scope) -> Vec<EntryNews> {
+    pub(crate) fn checksums(&self, scope: Scope) -> Vec<EntryNews> {
         let entries = self.entries(scope);
         entries.map(|(name, peer)| peer.unchanged(name)).collect()
     }
@@ -76,16 +76,16 @@ impl PeerTable {
     }
 
     /// Which versions of some entries we have.
-    pub(crate) fn bases(&self, names: impl Iterator<Item = PeerName>) -> Changes {
-        let known = names.filter_map(|name| Some((name, self.get(name)?.base())));
+    pub(crate) fn entry_versions(&self, names: impl Iterator<Item = PeerName>) -> ChangedEntries {
+        let known = names.filter_map(|name| Some((name, self.get(name)?.entry_version())));
         known.collect()
     }
 
     /// What those who know these versions have to be told.
-    pub(crate) fn news_since(&self, changes: &Changes) -> Vec<EntryNews> {
+    pub(crate) fn deltas_since(&self, changes: &ChangedEntries) -> Vec<EntryNews> {
         let news = changes
             .iter()
-            .filter_map(|(name, base)| self.get(*name)?.news_since(*name, *base));
+            .filter_map(|(name, base)| self.get(*name)?.delta_since(*name, *base));
         news.collect()
     }
 
@@ -93,23 +93,28 @@ impl PeerTable {
     /// is the scope in which it has no other entries.
     pub(crate) fn compare(
         &mut self,
-        teller: Teller,
+        source: GossipSource,
         theirs: &[KnownEntry],
         complete: Option<Scope>,
         now: Instant,
-    ) -> (Changes, Applied) {
-        let mut lacking = Changes::new();
-        let mut applied = Applied::default();
+    ) -> (ChangedEntries, DeltaResult) {
+        let mut lacking = ChangedEntries::new();
+        let mut applied = DeltaResult::default();
         if let Some(scope) = complete {
             let ours = self.entries(scope);
-            lacking.extend(ours.map(|(name, _)| (name, Base::default())));
+            lacking.extend(ours.map(|(name, _)| (name, EntryVersion::default())));
         }
         for entry in theirs.iter().filter(|entry| !entry.name.is_unknown()) {
-            let known = self.get(entry.name).map(Peer::base).unwrap_or_default();
-            let (our_age, their_age) =
-                (age(known.version, known.uid), age(entry.version, entry.uid));
+            let known = self
+                .get(entry.name)
+                .map(Peer::entry_version)
+                .unwrap_or_default();
+            let (our_age, their_age) = (
+                precedence(known.version, known.uid),
+                precedence(entry.version, entry.uid),
+            );
             if our_age > their_age {
-                let base = Base {
+                let base = EntryVersion {
                     uid: entry.uid,
                     version: entry.version,
                 };
@@ -118,9 +123,9 @@ impl PeerTable {
                 lacking.remove(&entry.name);
             }
             if entry.name == self.us() {
-                applied.outran |= self.outrun_known(entry);
+                applied.bumped_own |= self.bump_version_past_seen(entry);
             } else if complete.is_some()
-                && (our_age < their_age || self.is_doubted(teller, entry, now))
+                && (our_age < their_age || self.is_overruled_by(source, entry, now))
             {
                 // What contradicts ours is wanted whole: it is judged like any gossip.
                 let version = if our_age < their_age {
@@ -139,10 +144,18 @@ impl PeerTable {
     }
 
     /// Takes over what a neighbour tells.
-    pub(crate) fn apply(&mut self, teller: Teller, news: Vec<EntryNews>, now: Instant) -> Applied {
-        let mut applied = Applied::default();
+    pub(crate) fn apply(
+        &mut self,
+        source: GossipSource,
+        news: Vec<EntryNews>,
+        now: Instant,
+    ) -> DeltaResult {
+        let mut applied = DeltaResult::default();
         for entry in news {
-            let before = self.get(entry.name).map(Peer::base).unwrap_or_default();
+            let before = self
+                .get(entry.name)
+                .map(Peer::entry_version)
+                .unwrap_or_default();
             let (name, told) = (entry.name, entry.told);
             let improved = match entry.content {
                 EntryContent::Whole {
@@ -157,29 +170,29 @@ impl PeerTable {
                         short_id: entry.short_id,
                         connections,
                     };
-                    let merged = self.merge_from(teller, &[summary], now);
-                    applied.outran |= merged.outran;
+                    let merged = self.merge_from(source, &[summary], now);
+                    applied.bumped_own |= merged.bumped_own;
                     merged.improved.contains(&name)
                 }
                 EntryContent::Change { .. } if name == self.us() => {
-                    applied.outran |= self.outrun_known(&KnownEntry {
+                    applied.bumped_own |= self.bump_version_past_seen(&KnownEntry {
                         name,
                         uid: entry.uid,
                         version: entry.version,
                     });
                     continue;
                 }
-                EntryContent::Change { .. } => match self.judge_change(teller, &entry) {
-                    Change::Useless => continue,
-                    Change::Unusable(wanted) => {
+                EntryContent::Change { .. } => match self.judge_change(source, &entry) {
+                    DeltaVerdict::Useless => continue,
+                    DeltaVerdict::Unusable(wanted) => {
                         applied.wanted.push(wanted);
                         continue;
                     }
-                    Change::Usable(new) => self.take_change(teller, name, new, now),
+                    DeltaVerdict::Usable(new) => self.apply_delta(source, name, new, now),
                 },
             };
             if improved {
-                self.set_told(name, told);
+                self.set_announced_by_owner(name, told);
                 applied.improved.insert(name, before);
             }
         }
@@ -188,7 +201,7 @@ impl PeerTable {
 }
 
 /// What can be done with a change of an entry.
-enum Change {
+enum DeltaVerdict {
     /// We know as much.
     Useless,
     /// We do not know what it was made from: this has to be asked for.
@@ -198,7 +211,7 @@ enum Change {
 }
 
 impl PeerTable {
-    fn judge_change(&mut self, teller: Teller, news: &EntryNews) -> Change {
+    fn judge_change(&mut self, source: GossipSource, news: &EntryNews) -> DeltaVerdict {
         let EntryContent::Change {
             base,
             check,
@@ -206,21 +219,24 @@ impl PeerTable {
             removed,
         } = &news.content
         else {
-            return Change::Useless;
+            return DeltaVerdict::Useless;
         };
         let name = news.name;
-        let is_upstream = self.is_upstream(teller, name);
+        let is_upstream = self.is_upstream(source, name);
         let known = self.get(name);
-        let before = known.map(Peer::base).unwrap_or_default();
+        let before = known.map(Peer::entry_version).unwrap_or_default();
         let ask_since = |version| {
-            Change::Unusable(KnownEntry {
+            DeltaVerdict::Unusable(KnownEntry {
                 name,
                 uid: before.uid,
                 version,
             })
         };
-        let (age_now, age_then) = (age(news.version, news.uid), age(before.version, before.uid));
-        let is_first_hand = teller.name == name && teller.uid == news.uid;
+        let (age_now, age_then) = (
+            precedence(news.version, news.uid),
+            precedence(before.version, before.uid),
+        );
+        let is_first_hand = source.name == name && source.uid == news.uid;
         if age_now <= age_then {
             // What it says of itself is wanted whole if what we were told is something else, and so
             // is a twin that wins.
@@ -233,7 +249,7 @@ impl PeerTable {
             return if is_contradiction {
                 ask_since(0)
             } else {
-                Change::Useless
+                DeltaVerdict::Useless
             };
         }
         let is_usable = before.uid == news.uid && (*base..news.version).contains(&before.version);
@@ -241,8 +257,8 @@ impl PeerTable {
             return ask_since(before.version);
         };
         let new = known.changed(news, connections, removed);
-        if new.check() == *check {
-            Change::Usable(new)
+        if new.checksum() == *check {
+            DeltaVerdict::Usable(new)
         } else {
             ask_since(0)
         }

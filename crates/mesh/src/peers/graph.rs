@@ -9,12 +9,12 @@ use super::entry::Peer;
 
 /// For each peer, the indexes of its neighbours in ascending order.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Rows {
+pub(crate) struct AdjacencyLists {
     ends: Vec<usize>,
     neighbours: Vec<u32>,
 }
 
-impl Rows {
+impl AdjacencyLists {
     pub(crate) fn push(&mut self, row: impl Iterator<Item = usize>) {
         self.neighbours.extend(row.map(|index| index as u32));
         self.ends.push(self.neighbours.len());
@@ -24,7 +24,7 @@ impl Rows {
         self.ends.len()
     }
 
-    pub(crate) fn of(&self, peer: usize) -> impl Iterator<Item = usize> + '_ {
+    pub(crate) fn neighbours_of(&self, peer: usize) -> impl Iterator<Item = usize> + '_ {
         let start = peer.checked_sub(1).map_or(0, |before| self.ends[before]);
         self.neighbours[start..self.ends[peer]]
             .iter()
@@ -51,7 +51,7 @@ impl Rows {
                 if missing == 0 {
                     return;
                 }
-                for found in self.of(finder) {
+                for found in self.neighbours_of(finder) {
                     if !std::mem::replace(&mut is_found[found], true) {
                         missing -= 1;
                         level.extend(visit(finder, found).then_some(found));
@@ -80,13 +80,13 @@ impl Rows {
             |from: usize, to: usize| ((from * size + to) / 64, 1 << ((from * size + to) % 64));
         let mut matrix = vec![0_u64; (size * size).div_ceil(64)];
         for from in 0..size {
-            self.of(from)
+            self.neighbours_of(from)
                 .map(|to| place(to, from))
                 .for_each(|(word, bit)| matrix[word] |= bit);
         }
         let mut rows = Self::default();
         for from in 0..size {
-            rows.push(self.of(from).filter(|to| {
+            rows.push(self.neighbours_of(from).filter(|to| {
                 let (word, bit) = place(from, *to);
                 matrix[word] & bit != 0
             }));
@@ -102,10 +102,10 @@ pub(crate) struct Graph {
     pub(crate) names: Vec<PeerName>,
     pub(crate) us: usize,
     /// Whom each peer lists, in any state.
-    pub(crate) listed: Rows,
+    pub(crate) listed: AdjacencyLists,
     /// Whom each peer lists as established, whatever the other end says.
-    established: Rows,
-    working: OnceLock<Rows>,
+    established: AdjacencyLists,
+    working: OnceLock<AdjacencyLists>,
     /// Whether each peer takes part in the backbone.
     pub(crate) is_member: Vec<bool>,
     /// Whether each peer lists only peers that have an entry.
@@ -119,7 +119,7 @@ impl Graph {
     }
 
     /// The links that both ends list as established.
-    pub(crate) fn working(&self) -> &Rows {
+    pub(crate) fn working(&self) -> &AdjacencyLists {
         self.working.get_or_init(|| self.established.symmetric())
     }
 
@@ -146,9 +146,12 @@ impl Graph {
                 old.filter(|old| self.is_complete[*old] && Some(peer.revision) <= self.revision)
             {
                 new.listed
-                    .push(self.listed.of(old).filter_map(|it| to_new[it]));
-                new.established
-                    .push(self.established.of(old).filter_map(|it| to_new[it]));
+                    .push(self.listed.neighbours_of(old).filter_map(|it| to_new[it]));
+                new.established.push(
+                    self.established
+                        .neighbours_of(old)
+                        .filter_map(|it| to_new[it]),
+                );
             } else {
                 let row = peer.adjacencies.iter();
                 let row = Vec::from_iter(row.filter_map(|(name, it)| {

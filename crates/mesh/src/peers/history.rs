@@ -72,14 +72,14 @@ impl History {
 
 /// An earlier version of an entry; of incarnation 0 if there was none worth mentioning.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Base {
+pub(crate) struct EntryVersion {
     pub(crate) uid: u64,
     pub(crate) version: u64,
 }
 
-impl Base {
+impl EntryVersion {
     /// The base from which both differences can be told.
-    pub(crate) fn meet(self, other: Self) -> Self {
+    pub(crate) fn common_base(self, other: Self) -> Self {
         if self.uid != other.uid {
             return Self::default();
         }
@@ -91,4 +91,4 @@ impl Base {
 }
 
 /// Names of entries that changed, and what they were before.
-pub(crate) type Changes = BTreeMap<PeerName, Base>;
+pub(crate) type ChangedEntries = BTreeMap<PeerName, EntryVersion>;

@@ -18,7 +18,7 @@ const PEER_BYTES: usize = 64;
 /// Payloads merged lately. A flood brings the same one from many neighbours; merging it again would
 /// change nothing, unless it comes from somebody whose own word it is about itself.
 #[derive(Debug)]
-pub(crate) struct MergedLately {
+pub(crate) struct MergeCache {
     /// Makes the hashes unpredictable: nobody can make us take a new payload for an old one.
     secret: u64,
     payloads: VecDeque<MergedPayload>,
@@ -26,11 +26,11 @@ pub(crate) struct MergedLately {
 
 /// What a payload may change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Novelty {
+pub(crate) enum CacheLookup {
     /// Anything.
     New,
     /// What we hold of the neighbour who sent it: others sent it before.
-    OwnWord,
+    SenderEntryOnly,
     /// Nothing.
     None,
 }
@@ -42,7 +42,7 @@ struct MergedPayload {
     contested: Vec<PeerName>,
 }
 
-impl MergedLately {
+impl MergeCache {
     /// How many payloads are remembered.
     const MAX: usize = 256;
     /// How many contested neighbours of each; others have to wait until it is forgotten.
@@ -57,24 +57,24 @@ impl MergedLately {
     }
 
     /// What a payload from a neighbour may change. It counts as merged from now on.
-    pub(crate) fn look_up(&mut self, payload: &[u8], teller: PeerName) -> Novelty {
+    pub(crate) fn look_up(&mut self, payload: &[u8], source: PeerName) -> CacheLookup {
         let hash = self.hash(payload);
         let Some(known) = self.payloads.iter_mut().find(|known| known.hash == hash) else {
             self.payloads.truncate(Self::MAX - 1);
             let contested = Vec::new();
             self.payloads.push_front(MergedPayload { hash, contested });
-            return Novelty::New;
+            return CacheLookup::New;
         };
-        let Some(own) = known.contested.iter().position(|name| *name == teller) else {
-            return Novelty::None;
+        let Some(own) = known.contested.iter().position(|name| *name == source) else {
+            return CacheLookup::None;
         };
         known.contested.swap_remove(own);
-        Novelty::OwnWord
+        CacheLookup::SenderEntryOnly
     }
 
     /// Notes about whom the payload that was new last says something else than we hold, except the
     /// neighbour who sent it.
-    pub(crate) fn contest(&mut self, mut contested: Vec<PeerName>) {
+    pub(crate) fn set_contested(&mut self, mut contested: Vec<PeerName>) {
         contested.truncate(Self::CONTESTED_MAX);
         if let Some(newest) = self.payloads.front_mut() {
             newest.contested = contested;
@@ -96,13 +96,13 @@ impl MergedLately {
 
 /// The last topology payloads encoded. What goes to several neighbours is encoded once.
 #[derive(Debug, Default)]
-pub(crate) struct EncodedLately {
+pub(crate) struct EncodeCache {
     revision: u64,
     names: BTreeSet<PeerName>,
     payloads: Vec<Arc<[u8]>>,
 }
 
-impl EncodedLately {
+impl EncodeCache {
     /// The named entries, as they are now, as payloads of bounded size.
     pub(crate) fn encode(
         &mut self,
@@ -194,9 +194,9 @@ mod tests {
 
     #[test]
     fn a_payload_merged_lately_is_recognised_until_something_was_dropped() {
-        let mut lately = MergedLately::new(1);
-        let is_new = |lately: &mut MergedLately, payload: &[u8]| {
-            lately.look_up(payload, PeerName::from_u64(0x9999)) == Novelty::New
+        let mut lately = MergeCache::new(1);
+        let is_new = |lately: &mut MergeCache, payload: &[u8]| {
+            lately.look_up(payload, PeerName::from_u64(0x9999)) == CacheLookup::New
         };
         assert!(is_new(&mut lately, b"one"));
         assert!(!is_new(&mut lately, b"one"));
@@ -210,19 +210,23 @@ mod tests {
 
     #[test]
     fn a_payload_is_merged_once_more_for_each_neighbour_it_contests() {
-        let mut lately = MergedLately::new(1);
+        let mut lately = MergeCache::new(1);
         let names: Vec<PeerName> = (1..=100).map(PeerName::from_u64).collect();
-        assert_eq!(lately.look_up(b"one", names[0]), Novelty::New);
-        lately.contest(names[1..].to_vec());
-        let novelties: Vec<Novelty> = names.iter().map(|n| lately.look_up(b"one", *n)).collect();
-        let own_words = novelties.iter().filter(|n| **n == Novelty::OwnWord).count();
+        assert_eq!(lately.look_up(b"one", names[0]), CacheLookup::New);
+        lately.set_contested(names[1..].to_vec());
+        let novelties: Vec<CacheLookup> =
+            names.iter().map(|n| lately.look_up(b"one", *n)).collect();
+        let own_words = novelties
+            .iter()
+            .filter(|n| **n == CacheLookup::SenderEntryOnly)
+            .count();
         assert_eq!(
             (novelties[0], novelties[1]),
-            (Novelty::None, Novelty::OwnWord)
+            (CacheLookup::None, CacheLookup::SenderEntryOnly)
         );
-        assert_eq!(own_words, MergedLately::CONTESTED_MAX);
+        assert_eq!(own_words, MergeCache::CONTESTED_MAX);
         for name in names {
-            assert_eq!(lately.look_up(b"one", name), Novelty::None);
+            assert_eq!(lately.look_up(b"one", name), CacheLookup::None);
         }
     }
 
@@ -230,7 +234,7 @@ mod tests {
     fn what_is_encoded_once_is_encoded_again_after_a_change() {
         let mut table = PeerTable::new(PeerName::from_u64(0x0200_0000_0a01), "alpha", 9, 1);
         let names = table.names().collect();
-        let mut lately = EncodedLately::default();
+        let mut lately = EncodeCache::default();
         let first = lately.encode(&table, &names);
         assert_eq!(*lately.encode(&table, &names), *first);
         table.change_own();

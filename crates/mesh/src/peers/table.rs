@@ -11,7 +11,7 @@ use wire::PeerName;
 use wire::handshake::Features;
 use wire::topology::PeerSummary;
 
-use super::doubts::Doubts;
+use super::conflicts::EntryConflicts;
 use super::entry::{Adjacency, MEMBER_STEP, NICKNAME_BYTES_MAX, Peer, peer_label, truncated};
 use super::graph::Graph;
 use super::shortid::{SHORT_IDS, ShortIds};
@@ -23,7 +23,7 @@ pub(crate) const PEERS_MAX: usize = 4096;
 pub(crate) const ADJACENCIES_MAX: usize = 131_072;
 /// An entry of our name that another incarnation tells, greater than ours.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Rival {
+pub(crate) struct NewerOwnEntry {
     /// Its incarnation.
     pub(crate) uid: u64,
     /// Its version.
@@ -37,7 +37,7 @@ pub(crate) struct PeerTable {
     /// Shared with the snapshots made of it: an entry is copied only if it changes while one is kept.
     peers: BTreeMap<PeerName, Arc<Peer>>,
     short_ids: ShortIds,
-    doubts: Doubts,
+    conflicts: EntryConflicts,
     /// Sum over all peers but ourselves.
     adjacency_count: usize,
     /// The step between the versions of our entry.
@@ -45,7 +45,7 @@ pub(crate) struct PeerTable {
     /// Counts changes of entries.
     revision: u64,
     /// The greatest entry of our name that another incarnation told since last asked.
-    rival: Option<Rival>,
+    newer_own_entry: Option<NewerOwnEntry>,
     /// As of when it was last asked for.
     graph: Arc<Graph>,
 }
@@ -68,11 +68,11 @@ impl PeerTable {
             us,
             peers: BTreeMap::from([(us, Arc::new(own))]),
             short_ids,
-            doubts: Doubts::default(),
+            conflicts: EntryConflicts::default(),
             adjacency_count: 0,
             version_step: 1,
             revision: 0,
-            rival: None,
+            newer_own_entry: None,
             graph: Arc::default(),
         }
     }
@@ -88,15 +88,18 @@ impl PeerTable {
     }
 
     /// Somebody else tells an entry of our name that was greater than ours.
-    pub(crate) fn note_rival(&mut self, rival: Rival) {
-        if self.rival.is_none_or(|known| known.version < rival.version) {
-            self.rival = Some(rival);
+    pub(crate) fn note_newer_own_entry(&mut self, newer_entry: NewerOwnEntry) {
+        if self
+            .newer_own_entry
+            .is_none_or(|known| known.version < newer_entry.version)
+        {
+            self.newer_own_entry = Some(newer_entry);
         }
     }
 
     /// What was noted since last asked.
-    pub(crate) fn take_rival(&mut self) -> Option<Rival> {
-        self.rival.take()
+    pub(crate) fn take_newer_own_entry(&mut self) -> Option<NewerOwnEntry> {
+        self.newer_own_entry.take()
     }
 
     /// Changes whenever an entry does.
@@ -144,9 +147,12 @@ impl PeerTable {
     }
 
     /// Returns where the peers listen, once for each connection to them. `port` is ours.
-    pub(crate) fn listeners(&self, port: u16) -> impl Iterator<Item = (SocketAddr, PeerName)> {
+    pub(crate) fn listen_addresses(
+        &self,
+        port: u16,
+    ) -> impl Iterator<Item = (SocketAddr, PeerName)> {
         let links = self.peers.values().flat_map(|peer| &peer.adjacencies);
-        links.filter_map(move |(name, link)| Some((link.listener(port)?, *name)))
+        links.filter_map(move |(name, link)| Some((link.listen_address(port)?, *name)))
     }
 
     /// The entry of a peer.
@@ -183,8 +189,8 @@ impl PeerTable {
     }
 
     /// What is doubtful about the entries.
-    pub(crate) fn doubts(&mut self) -> &mut Doubts {
-        &mut self.doubts
+    pub(crate) fn conflicts(&mut self) -> &mut EntryConflicts {
+        &mut self.conflicts
     }
 
     /// Every short id in use and its owner.
@@ -240,7 +246,7 @@ impl PeerTable {
         assert_ne!(name, self.us, "our entry changes only by what we do");
         self.revision += 1;
         self.adjacency_count += entry.adjacencies.len();
-        entry.date(self.get(name));
+        entry.record_changes(self.get(name));
         entry.revision = self.revision;
         entry.content_hash = entry.hash_content();
         if let Some(old) = self.peers.get(&name) {
@@ -260,7 +266,7 @@ impl PeerTable {
     }
 
     /// Notes whether a peer itself tells all its neighbours of the present version.
-    pub(crate) fn set_told(&mut self, name: PeerName, told: bool) {
+    pub(crate) fn set_announced_by_owner(&mut self, name: PeerName, told: bool) {
         let entry = self.peers.get_mut(&name);
         if let Some(entry) = entry.filter(|entry| entry.history.told != told) {
             Arc::make_mut(entry).history.told = told;
@@ -357,7 +363,7 @@ impl PeerTable {
         self.revision += u64::from(!doomed.is_empty());
         for (name, _) in &doomed {
             let entry = self.peers.remove(name).expect("was just listed");
-            self.doubts.forget(*name);
+            self.conflicts.forget(*name);
             self.short_ids.set_tentative(*name, None);
             self.adjacency_count -= entry.adjacencies.len();
             if let Some(id) = entry.short_id {
@@ -381,8 +387,8 @@ impl PeerTable {
     }
 
     /// How many doubts about entries are remembered.
-    pub(crate) fn doubt_count(&self) -> usize {
-        self.doubts.len()
+    pub(crate) fn conflict_count(&self) -> usize {
+        self.conflicts.len()
     }
 
     /// The named entries in the form that travels. Names without an entry are left out.

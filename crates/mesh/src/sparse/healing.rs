@@ -13,7 +13,7 @@ use rand::seq::SliceRandom;
 use wire::PeerName;
 
 use crate::backbone::FULL_MESH_MAX;
-use crate::maker::Welcome;
+use crate::dial_scheduler::ExpectedPeer;
 use crate::peers::PeerTable;
 
 /// The mean interval between two rounds of dials.
@@ -37,13 +37,13 @@ const TABLE_WAIT: Duration = Duration::from_secs(3);
 
 /// What is remembered between reviews.
 #[derive(Debug, Default)]
-pub(crate) struct Healing {
+pub(crate) struct PartitionRepair {
     /// The neighbours that went silent, with their addresses and since when. The next to be dialled is first.
     lost: VecDeque<(PeerName, SocketAddr, Instant)>,
     /// The peer at each named address of a short list, as far as it is known.
     owners: BTreeMap<SocketAddr, PeerName>,
     /// The named addresses that are not dialled.
-    pub(crate) spared: BTreeSet<SocketAddr>,
+    pub(crate) skipped: BTreeSet<SocketAddr>,
     thinned_at: Option<Instant>,
     /// How many addresses of a long list have been released, and when the next are.
     released: usize,
@@ -53,18 +53,18 @@ pub(crate) struct Healing {
 }
 
 /// The network as a review finds it.
-pub(crate) struct Situation<'a> {
+pub(crate) struct NetworkState<'a> {
     pub(crate) peers: &'a PeerTable,
     /// The peers that frames can reach, with their next hops.
     pub(crate) routes: &'a BTreeMap<PeerName, PeerName>,
     pub(crate) named: BTreeSet<SocketAddr>,
     /// The peers at the addresses of our outbound connections.
-    pub(crate) met: BTreeMap<SocketAddr, PeerName>,
+    pub(crate) outbound_peers: BTreeMap<SocketAddr, PeerName>,
     pub(crate) port: u16,
     pub(crate) is_sparse: bool,
 }
 
-impl Healing {
+impl PartitionRepair {
     pub(crate) fn due(&self) -> Option<Instant> {
         self.next_round.into_iter().chain(self.next_step).min()
     }
@@ -88,16 +88,16 @@ impl Healing {
     pub(crate) fn keeps(&self, peer: PeerName) -> bool {
         self.owners
             .iter()
-            .any(|(address, owner)| *owner == peer && !self.spared.contains(address))
+            .any(|(address, owner)| *owner == peer && !self.skipped.contains(address))
     }
 
     /// Decides which named addresses are spared. Returns the addresses to dial once.
     pub(crate) fn review(
         &mut self,
-        at: &Situation<'_>,
+        at: &NetworkState<'_>,
         now: Instant,
         rng: &mut StdRng,
-    ) -> Vec<(SocketAddr, Welcome)> {
+    ) -> Vec<(SocketAddr, ExpectedPeer)> {
         let is_round = self.next_round.take_if(|due| *due <= now).is_some();
         let is_long = at.named.len() > FULL_MESH_MAX;
         self.owners
@@ -106,11 +106,11 @@ impl Healing {
         self.thinned_at.take_if(|_| !at.is_sparse);
         let mut dials = Vec::new();
         match (at.is_sparse, is_long) {
-            (false, false) => self.spared.clear(),
+            (false, false) => self.skipped.clear(),
             (false, true) => self.release_in_steps(at, now, rng),
             (true, false) => self.spare_reached(at, is_round, now),
             (true, true) => {
-                self.spared.clone_from(&at.named);
+                self.skipped.clone_from(&at.named);
                 self.released = 0;
                 dials.extend(
                     is_round
@@ -123,14 +123,14 @@ impl Healing {
         if is_round {
             dials.extend(self.take_turns(at, now));
         }
-        if !self.lost.is_empty() || at.is_sparse && !self.spared.is_empty() {
+        if !self.lost.is_empty() || at.is_sparse && !self.skipped.is_empty() {
             self.next_round
                 .get_or_insert_with(|| now + INTERVAL.mul_f64(rng.random_range(0.5..1.5)));
         }
         dials
     }
 
-    fn spare_reached(&mut self, at: &Situation<'_>, is_round: bool, now: Instant) {
+    fn spare_reached(&mut self, at: &NetworkState<'_>, is_round: bool, now: Instant) {
         let thinning = if at.peers.own().adjacencies.len() > CROWD {
             THINNING
         } else {
@@ -142,10 +142,10 @@ impl Healing {
             .retain(|_, owner| at.peers.get(*owner).is_some());
         if self.owners.len() < at.named.len() {
             self.owners
-                .extend(at.peers.listeners(at.port).filter(is_named));
+                .extend(at.peers.listen_addresses(at.port).filter(is_named));
         }
         self.owners.extend(
-            at.met
+            at.outbound_peers
                 .iter()
                 .map(|(address, peer)| (*address, *peer))
                 .filter(is_named),
@@ -156,7 +156,7 @@ impl Healing {
                 .get(address)
                 .is_some_and(|it| at.routes.contains_key(it))
         };
-        self.spared
+        self.skipped
             .retain(|address| at.named.contains(address) && (!is_round || is_reached(address)));
         for (address, owner) in self
             .owners
@@ -168,16 +168,16 @@ impl Healing {
                     .peers
                     .get(*owner)
                     .is_some_and(|it| it.adjacencies.len() > CROWD);
-            self.spared
+            self.skipped
                 .extend((is_crowded || at.named.len() > KEPT_MAX).then_some(*address));
         }
     }
 
-    fn release_in_steps(&mut self, at: &Situation<'_>, now: Instant, rng: &mut StdRng) {
+    fn release_in_steps(&mut self, at: &NetworkState<'_>, now: Instant, rng: &mut StdRng) {
         if self.released == 0 {
-            self.spared.clone_from(&at.named);
+            self.skipped.clone_from(&at.named);
         }
-        if self.spared.is_empty() || self.next_step.is_some_and(|due| now < due) {
+        if self.skipped.is_empty() || self.next_step.is_some_and(|due| now < due) {
             return;
         }
         if at.peers.len() > 1 && !std::mem::replace(&mut self.has_waited, true) {
@@ -185,15 +185,19 @@ impl Healing {
             return;
         }
         let count = FIRST_STEP.max(3 * self.released);
-        let mut waiting = Vec::from_iter(std::mem::take(&mut self.spared));
+        let mut waiting = Vec::from_iter(std::mem::take(&mut self.skipped));
         waiting.shuffle(rng);
-        self.spared.extend(waiting.into_iter().skip(count));
+        self.skipped.extend(waiting.into_iter().skip(count));
         self.released += count;
-        self.next_step = (!self.spared.is_empty()).then_some(now + STEP_INTERVAL);
+        self.next_step = (!self.skipped.is_empty()).then_some(now + STEP_INTERVAL);
     }
 
     /// Returns the lost neighbours whose turn it is: one, or several if we are alone.
-    fn take_turns(&mut self, at: &Situation<'_>, now: Instant) -> Vec<(SocketAddr, Welcome)> {
+    fn take_turns(
+        &mut self,
+        at: &NetworkState<'_>,
+        now: Instant,
+    ) -> Vec<(SocketAddr, ExpectedPeer)> {
         let is_back = |peer: &PeerName| at.routes.contains_key(peer);
         self.lost.retain(|(peer, _, since)| {
             now < *since
@@ -214,15 +218,15 @@ impl Healing {
         self.lost.retain(|it| !due.contains(it));
         self.lost.extend(&due);
         due.into_iter()
-            .map(|(peer, address, _)| (address, Welcome::Only(peer)))
+            .map(|(peer, address, _)| (address, ExpectedPeer::KnownOr(peer)))
             .collect()
     }
 }
 
 /// Returns this member's share of the named addresses at which no peer is reached.
-fn sample_missing(at: &Situation<'_>, rng: &mut StdRng) -> Vec<(SocketAddr, Welcome)> {
+fn sample_missing(at: &NetworkState<'_>, rng: &mut StdRng) -> Vec<(SocketAddr, ExpectedPeer)> {
     let mut missing = at.named.clone();
-    for (address, peer) in at.peers.listeners(at.port) {
+    for (address, peer) in at.peers.listen_addresses(at.port) {
         if missing.contains(&address) && at.routes.contains_key(&peer) {
             missing.remove(&address);
         }
@@ -233,6 +237,6 @@ fn sample_missing(at: &Situation<'_>, rng: &mut StdRng) -> Vec<(SocketAddr, Welc
     missing
         .iter()
         .take(count.min(CALLERS / 2))
-        .map(|address| (*address, Welcome::Anybody))
+        .map(|address| (*address, ExpectedPeer::Any))
         .collect()
 }

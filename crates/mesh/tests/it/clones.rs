@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::net::{Net, Stranger, config, direct, encrypted, ip, name, original, secs};
+use crate::net::{Net, Stranger, config, direct, encrypted, ip, name, secs, weave_peer};
 use mesh::MeshConfig;
 use wire::handshake::Features;
 use wire::message::Message;
@@ -13,7 +13,7 @@ fn copy() -> MeshConfig {
 }
 
 fn is_told(net: &Net, n: usize) -> bool {
-    net.meshes[n].namesake().is_some()
+    net.meshes[n].duplicate_peer().is_some()
 }
 
 /// A chain of peers that has run for a minute. Only with `discovery` does it become a full mesh.
@@ -59,7 +59,7 @@ fn a_copy_stays_outside_whomever_it_meets_and_whoever_dials() {
                 net.connect(copy, met);
             }
             assert_kept_out(&mut net, copy, 1000);
-            let text = net.meshes[copy].namesake().unwrap().to_string();
+            let text = net.meshes[copy].duplicate_peer().unwrap().to_string();
             assert!(text.ends_with("01(peer0) at 10.0.0.1"), "{text}");
             assert!((0..4).all(|n| net.seen[n].gossip.is_empty()));
             assert_eq!(net.seen[0].removed, []);
@@ -171,7 +171,7 @@ fn a_late_handshake_of_its_predecessor_does_not_displace_a_restarted_host() {
         ..Stranger::weft_features(&["age:2:86400000"])
     };
     let link = net.accept_stranger(1, &format!("{}:50000", ip(0)));
-    net.inject(1, link, &Stranger::introduction(&features));
+    net.inject(1, link, &Stranger::handshake_bytes(&features));
     net.run(secs(5));
     assert_eq!(net.neighbours(0), [(name(1), true)]);
     assert!(!is_told(&net, 0) && !net.meshes[0].has_refused_copy());
@@ -206,14 +206,14 @@ fn a_host_that_lost_power_is_accepted_at_another_address_within_two_seconds() {
 fn an_original_of_an_older_release_is_kept_if_it_answers_a_digest() {
     for is_alive in [true, false] {
         let mut net = Net::new(vec![config(0)]);
-        let original = Stranger::introduce(&mut net, 0, &Stranger::weft_features(&[]));
+        let holder = Stranger::handshake(&mut net, 0, &Stranger::weft_features(&[]));
         let copy = net.add(MeshConfig::new(name(100), "copy"));
         net.connect(copy, 0);
         if is_alive {
-            original.say(&mut net, &Message::Heartbeat);
+            holder.say(&mut net, &Message::Heartbeat);
         }
         net.run(secs(2));
-        assert_eq!(original.is_closed(&net), !is_alive);
+        assert_eq!(holder.is_closed(&net), !is_alive);
         assert_eq!(is_told(&net, copy), is_alive);
     }
 }
@@ -221,7 +221,7 @@ fn an_original_of_an_older_release_is_kept_if_it_answers_a_digest() {
 #[test]
 fn a_copy_that_cannot_be_told_why_it_is_refused_backs_off() {
     let mut net = chain(2, true);
-    let copy = net.add(original(2, copy()));
+    let copy = net.add(weave_peer(2, copy()));
     net.connect(copy, 1);
     net.run(secs(300));
     assert!(net.seen[copy].dials < 20, "{}", net.seen[copy].dials);
@@ -234,7 +234,7 @@ fn a_new_daemon_awaits_the_first_word_of_its_first_peer_for_at_most_three_second
     for is_answered in [true, false] {
         let mut net = Net::new(vec![config(0)]);
         assert!(!net.meshes[0].awaits_admission());
-        let peer = Stranger::introduce(&mut net, 0, &Stranger::weft_features(&[]));
+        let peer = Stranger::handshake(&mut net, 0, &Stranger::weft_features(&[]));
         net.run(secs(2));
         assert!(net.meshes[0].awaits_admission());
         if is_answered {
@@ -251,7 +251,7 @@ fn a_new_daemon_awaits_the_first_word_of_its_first_peer_for_at_most_three_second
 fn namesakes_with_only_weave_net_between_them_hear_of_each_other_by_the_topology() {
     let mut told = 0;
     for draw in 0..20 {
-        let mut net = Net::new(vec![config(0), original(2, config(1)), copy()]);
+        let mut net = Net::new(vec![config(0), weave_peer(2, config(1)), copy()]);
         net.restart(0, config(0), 100 + draw);
         net.connect(0, 1);
         net.run(secs(60));

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::net::{Net, config, direct, encrypted, ip, name, original, secs};
+use crate::net::{Net, config, direct, encrypted, ip, name, secs, weave_peer};
 use mesh::status::TargetState;
 use mesh::{DirectPeer, MeshConfig};
 use wire::{Cidr, PeerName};
@@ -12,7 +12,7 @@ fn speaking(version: u8, config: MeshConfig) -> MeshConfig {
     if version == 3 {
         config
     } else {
-        original(version, config)
+        weave_peer(version, config)
     }
 }
 
@@ -48,7 +48,7 @@ fn check_pair(mut net: Net, version: u8, is_encrypted: bool) {
     assert!(
         status
             .iter()
-            .all(|status| status.all_speak_3 == (version == 3))
+            .all(|status| status.all_use_version_3 == (version == 3))
     );
     net.assert_agreement();
     net.run(secs(600));
@@ -488,7 +488,7 @@ fn wefts_that_have_only_older_versions_in_common_give_up_after_five_seconds_and_
 
 #[test]
 fn who_asks_for_version_3_keeps_originals_and_peers_without_a_passphrase_out() {
-    for theirs in [original(2, encrypted(1)), config(1)] {
+    for theirs in [weave_peer(2, encrypted(1)), config(1)] {
         let ours = MeshConfig {
             min_protocol_version: 3,
             ..encrypted(0)

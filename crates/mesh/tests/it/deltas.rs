@@ -6,7 +6,7 @@ use std::time::Instant;
 use crate::net;
 use crate::net::{Net, Stranger, config, direct, name, secs};
 use mesh::{Mesh, MeshConfig, MeshOutput};
-use wire::delta::{EntryContent, EntryNews, KnownEntry, TopologyNews};
+use wire::delta::{EntryContent, EntryNews, KnownEntry, TopologyMessage};
 use wire::handshake::{FLAG_PLAIN, HEADER_BYTES, WeftFeature};
 use wire::message::{Message, encode_frame};
 use wire::{LinkId, PeerName};
@@ -86,7 +86,7 @@ impl Talk {
             .handle_link_accepted(talk.link, local, remote, net::seed(0), now);
         let mut features = Stranger::features();
         features.weft = weft;
-        talk.feed(&Stranger::introduction(&features));
+        talk.feed(&Stranger::handshake_bytes(&features));
         assert_eq!(talk.received[HEADER_BYTES], FLAG_PLAIN);
         talk
     }
@@ -148,11 +148,11 @@ impl Talk {
         frames[1..].iter().filter_map(payload).collect()
     }
 
-    fn heard_news(&self) -> Vec<TopologyNews> {
+    fn heard_news(&self) -> Vec<TopologyMessage> {
         let payloads = self.heard(SHORT);
         payloads
             .iter()
-            .map(|payload| TopologyNews::decode(payload).unwrap())
+            .map(|payload| TopologyMessage::decode(payload).unwrap())
             .collect()
     }
 }
@@ -180,8 +180,8 @@ fn an_original_hears_the_long_form_only_and_is_not_believed_to_speak_the_short_o
     for weft in [None, WeftFeature::parse("1"), WeftFeature::parse("1 other")] {
         let mut talk = Talk::new(weft);
         talk.wait(1);
-        talk.say(SHORT, TopologyNews::Entries(vec![entry(77, 3)]).encode());
-        talk.say(SHORT, TopologyNews::Digest(1).encode());
+        talk.say(SHORT, TopologyMessage::Entries(vec![entry(77, 3)]).encode());
+        talk.say(SHORT, TopologyMessage::Digest(1).encode());
         talk.wait(70);
         assert_eq!(talk.heard(SHORT), Vec::<Vec<u8>>::new());
         assert!(talk.heard(LONG).len() >= 3);
@@ -195,8 +195,10 @@ fn who_understands_differences_gets_nothing_else() {
     talk.wait(50);
     assert_eq!(talk.heard(LONG), Vec::<Vec<u8>>::new());
     let news = talk.heard_news();
-    assert!(matches!(&news[0], TopologyNews::Entries(entries) if entries[0].name == name(0)));
-    let digests = news.iter().filter(|n| matches!(n, TopologyNews::Digest(_)));
+    assert!(matches!(&news[0], TopologyMessage::Entries(entries) if entries[0].name == name(0)));
+    let digests = news
+        .iter()
+        .filter(|n| matches!(n, TopologyMessage::Digest(_)));
     assert_eq!(digests.count(), 1, "one per gossip interval");
 }
 
@@ -204,9 +206,9 @@ fn who_understands_differences_gets_nothing_else() {
 fn who_has_another_digest_is_told_what_we_have_and_then_what_it_lacks() {
     let mut talk = Talk::new(delta());
     talk.wait(2);
-    talk.say(SHORT, TopologyNews::Digest(1).encode());
+    talk.say(SHORT, TopologyMessage::Digest(1).encode());
     let have = talk.heard_news().pop();
-    let Some(TopologyNews::Have {
+    let Some(TopologyMessage::Have {
         complete: Some(wire::digest::Scope::ALL),
         entries,
     }) = have
@@ -214,7 +216,7 @@ fn who_has_another_digest_is_told_what_we_have_and_then_what_it_lacks() {
         panic!("{have:?}")
     };
     assert_eq!(entries.len(), 1, "nobody told of the stranger yet");
-    let nothing = TopologyNews::Have {
+    let nothing = TopologyMessage::Have {
         complete: Some(wire::digest::Scope::ALL),
         entries: vec![KnownEntry {
             name: PeerName::from_u64(88),
@@ -226,8 +228,8 @@ fn who_has_another_digest_is_told_what_we_have_and_then_what_it_lacks() {
     let news = talk.heard_news();
     let [
         ..,
-        TopologyNews::Have { complete, entries },
-        TopologyNews::Entries(told),
+        TopologyMessage::Have { complete, entries },
+        TopologyMessage::Entries(told),
     ] = &news[..]
     else {
         panic!("{news:?}")

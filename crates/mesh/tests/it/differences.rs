@@ -4,7 +4,7 @@ use mesh::GossipContent;
 use wire::diff;
 use wire::message::Message;
 
-use crate::net::{Net, Stranger, config, name, original, secs};
+use crate::net::{Net, Stranger, config, name, secs, weave_peer};
 
 const RING: &str = "IPallocation";
 
@@ -41,7 +41,7 @@ fn with_rings(configs: Vec<mesh::MeshConfig>) -> Net {
 fn a_changed_ring_costs_few_bytes_between_weft_peers_and_arrives_whole() {
     for (other, cost) in [
         (config(1), 1..100),
-        (original(2, config(1)), 40_000..41_000),
+        (weave_peer(2, config(1)), 40_000..41_000),
     ] {
         let mut net = with_rings(vec![config(0), other]);
         gossip(&mut net, 1);
@@ -72,7 +72,7 @@ fn a_receiver_that_has_reloaded_gets_the_ring_again() {
 #[test]
 fn a_neighbour_that_was_downgraded_gets_whole_rings() {
     let mut net = with_rings(vec![config(0)]);
-    let stranger = Stranger::introduce(&mut net, 0, &Stranger::weft_features(&[]));
+    let stranger = Stranger::handshake(&mut net, 0, &Stranger::weft_features(&[]));
     gossip(&mut net, 1);
     assert!(gossip(&mut net, 2) < 100);
     stranger.gossip(&mut net, RING, ring(2));
@@ -83,7 +83,7 @@ fn a_neighbour_that_was_downgraded_gets_whole_rings() {
 fn lies_about_differences_cost_a_bounded_amount() {
     let mut net = with_rings(vec![config(0)]);
     net.states.insert((0, RING.to_owned()), ring(0));
-    let liar = Stranger::introduce(&mut net, 0, &Stranger::weft_features(&[]));
+    let liar = Stranger::handshake(&mut net, 0, &Stranger::weft_features(&[]));
     let before = net.sent_bytes[0];
     (0..1000).for_each(|_| liar.tell(&mut net, diff::CHANNEL, Vec::new()));
     assert!(

@@ -101,7 +101,7 @@ fn thousands_of_names_leave_nothing_behind() {
             short_id: Some(u16::try_from(n % 4096).unwrap()),
             ..Stranger::features()
         };
-        let stranger = Stranger::introduce(&mut net, 0, &features);
+        let stranger = Stranger::handshake(&mut net, 0, &features);
         if n % 3 > 0 {
             net.meshes[0].handle_link_closed(stranger.link, "EOF", net.now);
             net.settle();
@@ -123,7 +123,7 @@ fn thousands_of_names_leave_nothing_behind() {
 /// Slow loris: a byte now and then puts no deadline off.
 #[test]
 fn whoever_says_a_byte_at_a_time_is_ended_on_time() {
-    let introduction = Stranger::introduction(&Stranger::features());
+    let handshake = Stranger::handshake_bytes(&Stranger::features());
     for has_password in [false, true] {
         for interval in [1, 3, 9] {
             let config = if has_password {
@@ -134,7 +134,7 @@ fn whoever_says_a_byte_at_a_time_is_ended_on_time() {
             let mut net = Net::new(vec![config]);
             let link = net.accept_stranger(0, "10.9.9.9:50000");
             let mut waited = 0;
-            for byte in introduction.iter().cycle() {
+            for byte in handshake.iter().cycle() {
                 if net.seen[0].closed.contains(&link) {
                     break;
                 }
@@ -170,7 +170,7 @@ fn a_crowd_of_slow_lorises_does_not_keep_a_good_peer_out() {
 #[test]
 fn a_message_that_never_ends_costs_one_message() {
     let mut net = Net::new(vec![net::config(0)]);
-    let slow = Stranger::introduce(&mut net, 0, &Stranger::features());
+    let slow = Stranger::handshake(&mut net, 0, &Stranger::features());
     net.inject(0, slow.link, &10_485_760_u32.to_be_bytes());
     for _ in 0..1024 {
         net.inject(0, slow.link, &[4; 10_000]);
@@ -181,7 +181,7 @@ fn a_message_that_never_ends_costs_one_message() {
     assert!(slow.is_closed(&net));
     assert_eq!(net.meshes[0].footprint().receive_bytes_max, 0);
     // The largest message there may be is taken; one byte more is not.
-    let large = Stranger::introduce(&mut net, 0, &Stranger::features());
+    let large = Stranger::handshake(&mut net, 0, &Stranger::features());
     net.inject(0, large.link, &encode_frame(&vec![99; 10 << 20]).unwrap());
     assert!(!large.is_closed(&net));
     net.inject(0, large.link, &10_485_761_u32.to_be_bytes());
@@ -226,7 +226,7 @@ fn unfinished_messages_of_all_links_together_are_limited() {
             name: name(n),
             ..Stranger::features()
         };
-        let stranger = Stranger::introduce(&mut net, 0, &features);
+        let stranger = Stranger::handshake(&mut net, 0, &features);
         net.inject(0, stranger.link, &unfinished);
         stranger
     }));

@@ -1,7 +1,7 @@
 //! What owners of channels can rely on, and what happens to channels nobody here owns.
 
 use crate::net::{Net, Stranger, config, name, secs};
-use mesh::{Dialect, GossipContent, MeshConfig, UnicastError};
+use mesh::{ExtendedChannel, GossipContent, MeshConfig, UnicastError};
 use wire::PeerName;
 use wire::message::{Delivery, Message};
 
@@ -139,7 +139,7 @@ fn state_is_asked_for_and_sent_on_connection_and_every_half_minute() {
 #[test]
 fn an_unknown_channel_floods_through_us_once_per_payload() {
     let mut net = line(3, |n| n == 2);
-    let stranger = Stranger::introduce(&mut net, 0, &Stranger::features());
+    let stranger = Stranger::handshake(&mut net, 0, &Stranger::features());
     for _ in 0..3 {
         stranger.gossip(&mut net, CHANNEL, b"same".to_vec());
     }
@@ -165,7 +165,7 @@ fn an_unknown_channel_floods_through_us_once_per_payload() {
 #[test]
 fn a_unicast_on_an_unknown_channel_is_relayed_unchanged_and_dropped_at_its_end() {
     let mut net = line(3, |n| n == 2);
-    let stranger = Stranger::introduce(&mut net, 0, &Stranger::features());
+    let stranger = Stranger::handshake(&mut net, 0, &Stranger::features());
     for destination in [name(2), name(1), name(0), name(77)] {
         stranger.say(
             &mut net,
@@ -184,7 +184,7 @@ fn a_unicast_on_an_unknown_channel_is_relayed_unchanged_and_dropped_at_its_end()
 #[test]
 fn our_own_broadcast_coming_back_is_not_spread_again() {
     let mut net = line(3, |n| n == 2);
-    let stranger = Stranger::introduce(&mut net, 0, &Stranger::features());
+    let stranger = Stranger::handshake(&mut net, 0, &Stranger::features());
     stranger.say(
         &mut net,
         &Message::GossipBroadcast {
@@ -239,7 +239,7 @@ fn relaying_into_a_congested_link_is_refused() {
 fn the_owner_of_a_channel_can_end_the_link_that_brought_nonsense() {
     let mut net = Net::new(vec![config(0)]);
     net.meshes[0].register_channel(CHANNEL);
-    let stranger = Stranger::introduce(&mut net, 0, &Stranger::features());
+    let stranger = Stranger::handshake(&mut net, 0, &Stranger::features());
     stranger.gossip(&mut net, CHANNEL, b"nonsense".to_vec());
     net.meshes[0].connection_failed(stranger.link, "gob: unexpected end of data", net.now);
     net.settle();
@@ -257,7 +257,7 @@ fn a_channel_has_one_owner() {
 #[test]
 fn channels_nobody_owns_cost_a_bounded_amount_of_memory() {
     let mut net = line(2, |_| true);
-    let stranger = Stranger::introduce(&mut net, 0, &Stranger::features());
+    let stranger = Stranger::handshake(&mut net, 0, &Stranger::features());
     net.stuck.insert(0);
     for n in 0..2000 {
         stranger.gossip(&mut net, &format!("channel{n}"), vec![1; 50_000]);
@@ -276,24 +276,24 @@ fn channels_nobody_owns_cost_a_bounded_amount_of_memory() {
 /// Peer 0 is next to one that understands the dialect, one that does not, and an original.
 #[test]
 fn of_a_channel_with_a_dialect_each_neighbour_gets_the_form_it_understands() {
-    const DIALECT: Dialect = Dialect {
-        common: "common",
-        weft: "weft-dialect",
-        word: "dialect",
+    const DIALECT: ExtendedChannel = ExtendedChannel {
+        weave_name: "common",
+        weft_name: "weft-dialect",
+        capability: "dialect",
     };
     let configs = (0..4).map(|n| MeshConfig {
         discovery: false,
         announce_weft: n != 3,
         weft_capabilities: (n < 2)
-            .then(|| DIALECT.word.to_owned())
+            .then(|| DIALECT.capability.to_owned())
             .into_iter()
             .collect(),
         ..config(n)
     });
     let mut net = Net::new(configs.collect());
     for n in 0..4 {
-        net.meshes[n].register_dialect(DIALECT);
-        for channel in [DIALECT.common, DIALECT.weft] {
+        net.meshes[n].register_extended_channel(DIALECT);
+        for channel in [DIALECT.weave_name, DIALECT.weft_name] {
             let state = format!("state on {channel}").into_bytes();
             net.states.insert((n, channel.to_owned()), state);
         }
@@ -303,17 +303,21 @@ fn of_a_channel_with_a_dialect_each_neighbour_gets_the_form_it_understands() {
     }
     net.run(secs(5));
     let now = net.now;
-    for channel in [DIALECT.common, DIALECT.weft] {
+    for channel in [DIALECT.weave_name, DIALECT.weft_name] {
         let news = || payload(&format!("news on {channel}"));
         net.meshes[0].gossip_broadcast(channel, name(0), news(), now);
         net.meshes[0].gossip_neighbour_subset(channel, None, news(), now);
         assert_eq!(
-            net.meshes[0].listeners(channel),
+            net.meshes[0].recipient_count(channel),
             if channel == "common" { 2 } else { 1 }
         );
     }
     net.settle();
-    for (n, expected) in [(1, DIALECT.weft), (2, DIALECT.common), (3, DIALECT.common)] {
+    for (n, expected) in [
+        (1, DIALECT.weft_name),
+        (2, DIALECT.weave_name),
+        (3, DIALECT.weave_name),
+    ] {
         let heard = net.seen[n].gossip.iter();
         let heard: Vec<_> = heard.map(|(channel, ..)| channel.as_str()).collect();
         assert_eq!(heard, [expected; 3], "a state and twice news for {n}");

@@ -24,7 +24,7 @@ fn line(discovery: bool) -> (Net, Stranger) {
         }),
         ..Stranger::features()
     };
-    let liar = Stranger::introduce(&mut net, 0, &features);
+    let liar = Stranger::handshake(&mut net, 0, &features);
     net.run(secs(1));
     (net, liar)
 }

@@ -193,7 +193,7 @@ fn between_two() -> (Net, [Stranger; 2]) {
             conn_id: n as u64,
             ..Stranger::features()
         };
-        Stranger::introduce(&mut net, 0, &features)
+        Stranger::handshake(&mut net, 0, &features)
     });
     (net, neighbours)
 }
@@ -378,7 +378,7 @@ fn whoever_pretends_to_be_another_peer_does_not_keep_it_out_for_ever() {
             conn_id: n,
             ..Stranger::features()
         };
-        let impostor = Stranger::introduce(&mut net, 0, &features);
+        let impostor = Stranger::handshake(&mut net, 0, &features);
         let forged = entry(name(2), features.uid, 1 << 30, &[name(0)]);
         impostor.gossip(&mut net, "topology", encode(&[forged]));
         net.run(secs(3));
@@ -401,7 +401,7 @@ fn floods_of_gossip_on_strange_channels_leave_a_bounded_amount() {
     net.connect(1, 0);
     net.connect(2, 0);
     net.stuck.insert(0);
-    let flood = Stranger::introduce(&mut net, 0, &Stranger::features());
+    let flood = Stranger::handshake(&mut net, 0, &Stranger::features());
     for n in 0..3000_usize {
         let channel = ["x".repeat(n % 300), format!("y\u{1b}[{n}m")][n % 2].clone();
         let payload =
@@ -449,7 +449,7 @@ fn a_liar_takes_no_port_but_ours_from_containers() {
     net.meshes[0].connect(vec![given(70, 7001)], false, now);
     net.meshes[2].connect(vec![given(0, 6783), given(1, 7000)], false, now);
     net.run(secs(10));
-    let liar = Stranger::introduce(&mut net, 0, &Stranger::features());
+    let liar = Stranger::handshake(&mut net, 0, &Stranger::features());
     let ghosts = ["8.8.8.8:53", "8.8.4.4:6783"].map(|address| ConnectionSummary {
         remote_address: address.to_owned(),
         ..link_to(PeerName::from_u64(address.len() as u64), true)

@@ -10,7 +10,7 @@ use wire::topology::{ConnectionSummary, PeerSummary};
 
 fn stranger() -> (Net, Stranger) {
     let mut net = Net::new(vec![config(0)]);
-    let stranger = Stranger::introduce(&mut net, 0, &Stranger::features());
+    let stranger = Stranger::handshake(&mut net, 0, &Stranger::features());
     assert_eq!(net.seen[0].added, 1);
     (net, stranger)
 }
@@ -81,7 +81,7 @@ fn overlay_control_is_passed_on_in_the_form_that_was_agreed() {
         overlays: None,
         ..Stranger::features()
     };
-    let old = Stranger::introduce(&mut net, 0, &old);
+    let old = Stranger::handshake(&mut net, 0, &old);
     old.say_raw(&mut net, &[7, 0, 3, 5]);
     old.say_raw(&mut net, &[1, 5]);
     assert_eq!(net.seen[0].controls, [(old.link, control(None, 1))]);
@@ -153,7 +153,7 @@ fn a_frame_beyond_the_limit_ends_the_link() {
 fn a_discovered_address_may_not_introduce_an_unknown_peer() {
     // The stranger claims that a peer lives where really another one listens.
     let mut net = Net::new(vec![config(0), config(1)]);
-    let stranger = Stranger::introduce(&mut net, 0, &Stranger::features());
+    let stranger = Stranger::handshake(&mut net, 0, &Stranger::features());
     let claim = PeerSummary {
         name: name(100),
         nickname: String::new(),
@@ -252,7 +252,7 @@ fn a_version_1_peer_gets_only_what_it_understands() {
 
 /// Everything the stranger's side of a short, rich conversation says.
 fn conversation() -> Vec<u8> {
-    let mut bytes = Stranger::introduction(&Stranger::features());
+    let mut bytes = Stranger::handshake_bytes(&Stranger::features());
     let topology = wire::topology::encode(&[PeerSummary {
         name: name(100),
         nickname: "stranger".to_owned(),
@@ -345,7 +345,7 @@ proptest! {
             0..8,
         ),
     ) {
-        let mut bytes = Stranger::introduction(&Stranger::features());
+        let mut bytes = Stranger::handshake_bytes(&Stranger::features());
         for (tag, mut body) in messages {
             body.insert(0, tag);
             bytes.extend(encode_frame(&body).unwrap());
@@ -360,7 +360,7 @@ proptest! {
             0..8,
         ),
     ) {
-        let mut bytes = Stranger::introduction(&Stranger::features());
+        let mut bytes = Stranger::handshake_bytes(&Stranger::features());
         for (channel, kind, payload) in payloads {
             let channel = ["topology", "x", ""][channel].to_owned();
             let message = match kind {

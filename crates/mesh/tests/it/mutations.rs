@@ -236,7 +236,10 @@ impl Recording {
     fn check(&self, end: &End) {
         assert!(end.outputs < 64 && end.sent.len() < 64 << 10);
         let footprint = end.mesh.footprint();
-        assert_eq!(footprint.excess(&end.mesh.footprint_limits()), None);
+        assert_eq!(
+            footprint.first_limit_exceeded(&end.mesh.footprint_limits()),
+            None
+        );
         assert!(footprint.peers <= 64);
         if end.closed {
             let reason = LAST_END.with_borrow(Clone::clone).expect("a reason");

@@ -62,7 +62,7 @@ pub(crate) fn encrypted(n: usize) -> MeshConfig {
 }
 
 /// The same as an original that speaks no later version than this one.
-pub(crate) fn original(max_protocol_version: u8, config: MeshConfig) -> MeshConfig {
+pub(crate) fn weave_peer(max_protocol_version: u8, config: MeshConfig) -> MeshConfig {
     MeshConfig {
         max_protocol_version,
         announce_weft: false,
@@ -220,10 +220,10 @@ impl Net {
         }
         let mut record = Writer::default();
         self.meshes[n].hand_over_sparse(&mut record, self.now);
-        self.meshes[n].hand_over_seniority(&mut record, self.now);
+        self.meshes[n].hand_over_name_claim(&mut record, self.now);
         let mut rest = Reader::new(record.expose_bytes());
         new.resume_sparse(&mut rest, self.now);
-        new.resume_seniority(&mut rest, self.now);
+        new.resume_name_claim(&mut rest, self.now);
         new.finish_resuming(version, self.now);
         self.meshes[n] = new;
     }
@@ -247,7 +247,9 @@ impl Net {
     /// Fails if a mesh keeps more than it may, or shows anything that drives a terminal.
     pub(crate) fn assert_bounded(&self, n: usize) {
         let mesh = &self.meshes[n];
-        let excess = mesh.footprint().excess(&mesh.footprint_limits());
+        let excess = mesh
+            .footprint()
+            .first_limit_exceeded(&mesh.footprint_limits());
         assert_eq!(excess, None, "what, how much, and how much it may be");
     }
 
@@ -593,14 +595,14 @@ impl Stranger {
     }
 
     /// Connects to a mesh and is introduced.
-    pub(crate) fn introduce(net: &mut Net, n: usize, features: &Features) -> Self {
+    pub(crate) fn handshake(net: &mut Net, n: usize, features: &Features) -> Self {
         let link = net.accept_stranger(n, "10.9.9.9:50000");
-        net.inject(n, link, &Self::introduction(features));
+        net.inject(n, link, &Self::handshake_bytes(features));
         Self { n, link }
     }
 
     /// The bytes of an introduction.
-    pub(crate) fn introduction(features: &Features) -> Vec<u8> {
+    pub(crate) fn handshake_bytes(features: &Features) -> Vec<u8> {
         let mut bytes = encode_header(1, 2).to_vec();
         bytes.push(FLAG_PLAIN);
         bytes.extend(encode_frame(&features.encode_v2()).unwrap());

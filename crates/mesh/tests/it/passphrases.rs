@@ -2,26 +2,28 @@
 
 use std::time::Duration;
 
-use mesh::progress::Stage::{self, Added, Different, New, Old, Silent, Swapped};
-use mesh::{Credentials, MeshConfig, Secondary};
+use mesh::rotation_progress::RotationStage::{
+    self, Added, Different, New, Old, Swapped, Unreported,
+};
+use mesh::{Credentials, MeshConfig, SecondaryPassphrase};
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 use rand::{RngExt, SeedableRng};
 
-use crate::net::{Net, config, name, original, secs};
+use crate::net::{Net, config, name, secs, weave_peer};
 
 /// Long enough for the comparisons and reports to settle.
 const SETTLED: Duration = secs(6);
 
-fn at(stage: Stage, n: usize) -> MeshConfig {
+fn at(stage: RotationStage, n: usize) -> MeshConfig {
     let (primary, secondary) = match stage {
-        Old | Silent => ("old", ""),
+        Old | Unreported => ("old", ""),
         Added => ("old", "new"),
         Swapped => ("new", "old"),
         New => ("new", ""),
         Different => ("old", "nwe"),
     };
-    let secondary = Credentials::simulated(secondary).map(|credentials| Secondary {
+    let secondary = Credentials::simulated(secondary).map(|credentials| SecondaryPassphrase {
         credentials,
         is_swapped: stage == Swapped,
     });
@@ -30,21 +32,21 @@ fn at(stage: Stage, n: usize) -> MeshConfig {
         secondary,
         ..config(n)
     };
-    if stage == Silent {
-        original(2, config)
+    if stage == Unreported {
+        weave_peer(2, config)
     } else {
         config
     }
 }
 
-fn set(net: &mut Net, n: usize, stage: Stage) {
+fn set(net: &mut Net, n: usize, stage: RotationStage) {
     let config = at(stage, n);
     net.meshes[n].set_passphrases(config.password.unwrap(), config.secondary, net.now);
     net.settle();
 }
 
 /// Returns a full mesh whose last peer can only dial out.
-fn network(stages: &[Stage]) -> Net {
+fn network(stages: &[RotationStage]) -> Net {
     let mut net = Net::new(
         stages
             .iter()
@@ -59,7 +61,7 @@ fn network(stages: &[Stage]) -> Net {
 }
 
 /// Returns the stages as one peer sees them, or nothing if it knows of no change.
-fn stages(net: &Net, n: usize) -> Vec<Stage> {
+fn stages(net: &Net, n: usize) -> Vec<RotationStage> {
     let progress = net.meshes[n].status(net.now).passphrase_change;
     assert!(progress.as_ref().is_none_or(|it| it.is_settled));
     progress
@@ -163,8 +165,8 @@ fn progress_crosses_hosts_that_are_not_neighbours() {
 
 #[test]
 fn a_peer_with_one_passphrase_is_named_and_can_still_be_dialled_after_the_swap() {
-    let mut net = network(&[Silent, Added, Added]);
-    assert_eq!(stages(&net, 1), [Silent, Added, Added]);
+    let mut net = network(&[Unreported, Added, Added]);
+    assert_eq!(stages(&net, 1), [Unreported, Added, Added]);
     net.restart(2, at(Swapped, 2), 99);
     net.connect(2, 0);
     net.run(secs(30));

@@ -98,7 +98,7 @@ fn a_live_link_is_not_displaced_by_one_with_a_larger_uid() {
         let mut net = Net::new(vec![config(0)]);
         net.restart(0, config(0), 100 + draw);
         let features = Stranger::features();
-        let first = Stranger::introduce(&mut net, 0, &features);
+        let first = Stranger::handshake(&mut net, 0, &features);
         let uid = |net: &Net| net.seen[0].connections[&net.only_link(0)].uid;
         let first_uid = uid(&net);
         net.run(secs(10));
@@ -107,7 +107,7 @@ fn a_live_link_is_not_displaced_by_one_with_a_larger_uid() {
             conn_id: 43,
             ..features
         };
-        let second = Stranger::introduce(&mut net, 0, &features);
+        let second = Stranger::handshake(&mut net, 0, &features);
         assert_ne!(first.is_closed(&net), second.is_closed(&net));
         if second.is_closed(&net) {
             refused += 1;
@@ -129,11 +129,11 @@ fn two_live_peers_of_one_name_do_not_displace_each_other_for_ever() {
     };
     let mut displaced = 0;
     let mut draw = 0x9e37_79b9_7f4a_7c15_u64;
-    let mut owner = Stranger::introduce(&mut net, 0, &clone(1, draw));
+    let mut owner = Stranger::handshake(&mut net, 0, &clone(1, draw));
     for round in 1..400 {
         draw = draw.wrapping_mul(0x5851_f42d_4c95_7f2d).wrapping_add(round);
         let uid = 1 + (round & 1);
-        let challenger = Stranger::introduce(&mut net, 0, &clone(uid, draw));
+        let challenger = Stranger::handshake(&mut net, 0, &clone(uid, draw));
         if owner.is_closed(&net) {
             displaced += 1;
             owner = challenger;

@@ -2,7 +2,7 @@
 
 use mesh::MeshConfig;
 use wire::handshake::Features;
-use wire::reach::{self, Interest, Observed, Offer, Wish};
+use wire::reach::{self, Interest, LinkPreference, Observed, Offer};
 use wire::topology::{ConnectionSummary, PeerSummary};
 
 use crate::net::{Net, Stranger, config, ip, name, secs};
@@ -59,7 +59,7 @@ fn the_mesh_is_full_up_to_64_peers_and_a_reload_keeps_or_changes_the_choice() {
 fn among_invented_members() -> (Net, Stranger) {
     let mut net = Net::new(vec![config(0)]);
     net.meshes[0].set_addresses(vec![ip(0)]);
-    let liar = Stranger::introduce(&mut net, 0, &Stranger::weft_features(&[]));
+    let liar = Stranger::handshake(&mut net, 0, &Stranger::weft_features(&[]));
     let link = |n: usize| ConnectionSummary {
         remote: name(n),
         remote_address: format!("10.1.{}.{}:6783", n / 250, n % 250 + 1),
@@ -131,11 +131,11 @@ fn links_beyond_the_limits_are_refused_and_none_in_use_makes_room() {
                 name: name(n),
                 ..Stranger::weft_features(&[reach::SPARSE])
             };
-            let asker = Stranger::introduce(&mut net, 0, &features);
+            let asker = Stranger::handshake(&mut net, 0, &features);
             asker.tell(
                 &mut net,
                 reach::CHANNEL,
-                reach::Message::Wish(Wish {
+                reach::Message::LinkPreference(LinkPreference {
                     interest,
                     is_established: true,
                 })
@@ -164,7 +164,7 @@ fn a_duplicate_of_an_unlisted_link_does_not_pass_the_connection_limit() {
     let (mut net, _) = among_invented_members();
     for n in 101..351 {
         for (uid, words) in [(4711, &[reach::SPARSE][..]), (2, &[])] {
-            Stranger::introduce(
+            Stranger::handshake(
                 &mut net,
                 0,
                 &Features {

@@ -43,7 +43,11 @@ fn settings(n: usize, is_encrypted: bool) -> MeshConfig {
     } else {
         config(n)
     };
-    if n == 3 { net::original(1, base) } else { base }
+    if n == 3 {
+        net::weave_peer(1, base)
+    } else {
+        base
+    }
 }
 
 fn obey(net: &mut Net, act: &Act, is_encrypted: bool) {

@@ -12,7 +12,7 @@ use domain::rdata::AllRecordData;
 use proptest::prelude::*;
 
 use super::*;
-use crate::{Change, Live};
+use crate::{AddressRecord, ZoneChange};
 
 /// A question as a client would send it.
 fn question(name: &str, kind: Rtype, datagram_bytes: Option<u16>) -> Vec<u8> {
@@ -82,27 +82,27 @@ fn show(reply: &[u8]) -> String {
 
 struct Story {
     zone: Zone,
-    answerer: Answerer,
+    answerer: Responder,
 }
 
 impl Story {
     fn new() -> Self {
         Self {
             zone: Zone::new(Hostname::parse("weave.local").expect("a name")),
-            answerer: Answerer::new(1, [7; 32]),
+            answerer: Responder::new(1, [7; 32]),
         }
     }
 
     fn change(&mut self, line: &str) -> Option<()> {
         let mut words = line.split_whitespace();
         let (sign, name, address) = (words.next()?, words.next()?, words.next()?);
-        let live = Live {
+        let live = AddressRecord {
             hostname: Hostname::parse(name).expect("a name"),
             address: address.parse().expect("an address"),
         };
         self.zone.apply(match sign {
-            "+" => Change::Appeared(live),
-            _ => Change::Vanished(live),
+            "+" => ZoneChange::Added(live),
+            _ => ZoneChange::Removed(live),
         });
         Some(())
     }
@@ -118,9 +118,9 @@ impl Story {
         let kind = words[1].parse().expect("a type");
         let message = question(words[2], kind, way.parse().ok());
         match self.answerer.answer(&self.zone, &message, transport) {
-            Answer::Reply(reply) => show(reply),
-            Answer::Forward { limit } => format!("  forwarded, at most {limit} bytes back\n"),
-            Answer::Ignore => "  ignored\n".to_owned(),
+            Action::Reply(reply) => show(reply),
+            Action::Forward { limit } => format!("  forwarded, at most {limit} bytes back\n"),
+            Action::Ignore => "  ignored\n".to_owned(),
         }
     }
 }
@@ -157,7 +157,7 @@ fn each_of_three_addresses_comes_first_a_third_of_the_time() {
         let answer = story
             .answerer
             .answer(&story.zone, &asked, Transport::Datagram);
-        let Answer::Reply(reply) = answer else {
+        let Action::Reply(reply) = answer else {
             panic!("{answer:?}");
         };
         // The address of the first record stands behind question and head of the record.
@@ -180,8 +180,8 @@ fn messages_that_are_no_questions_are_ignored_or_refused() {
             .answerer
             .answer(&story.zone, &message, Transport::Datagram)
         {
-            Answer::Reply(reply) => show(reply),
-            other @ (Answer::Forward { .. } | Answer::Ignore) => format!("{other:?}"),
+            Action::Reply(reply) => show(reply),
+            other @ (Action::Forward { .. } | Action::Ignore) => format!("{other:?}"),
         }
     };
     assert_eq!(answer(&|message| message.truncate(11)), "Ignore");
@@ -228,7 +228,7 @@ proptest! {
         };
         let transport = if is_stream { Transport::Stream } else { Transport::Datagram };
         let answer = story.answerer.answer(&story.zone, &asked, transport);
-        let Answer::Reply(reply) = answer else {
+        let Action::Reply(reply) = answer else {
             panic!("{answer:?}");
         };
         prop_assert!(reply.len() <= limit);
@@ -249,7 +249,7 @@ proptest! {
         }
         let mut story = Story::new();
         let answer = story.answerer.answer(&story.zone, &bytes, Transport::Datagram);
-        if let Answer::Reply(reply) = answer {
+        if let Action::Reply(reply) = answer {
             prop_assert!(reply.len() <= 512 && reply[..2] == bytes[..2]);
         }
     }

@@ -6,7 +6,7 @@ use domain::base::iana::Rcode;
 use domain::base::{Message, MessageBuilder, Rtype};
 use domain::rdata::A;
 
-use super::{DATAGRAM_BYTES_MAX, is_answer, wire_name};
+use super::{DATAGRAM_BYTES_MAX, is_response_to, wire_name};
 use crate::Hostname;
 
 /// A question for the addresses of a name.
@@ -23,7 +23,7 @@ pub enum LookupError {
     Unrelated,
     /// The reply is the beginning of one that has to be asked for on a stream.
     #[error("truncated DNS response")]
-    CutOff,
+    Truncated,
     /// Nobody has the name.
     #[error("no such name")]
     NoSuchName,
@@ -47,12 +47,12 @@ impl Lookup {
 
     /// The addresses in a reply, in its order.
     pub fn addresses(&self, reply: &[u8]) -> Result<Vec<Ipv4Addr>, LookupError> {
-        if reply.get(..2) != self.message.get(..2) || !is_answer(reply, &self.message) {
+        if reply.get(..2) != self.message.get(..2) || !is_response_to(reply, &self.message) {
             return Err(LookupError::Unrelated);
         }
         let reply = Message::from_slice(reply).map_err(|_| LookupError::Unrelated)?;
         match reply.header().rcode() {
-            Rcode::NOERROR if reply.header().tc() => return Err(LookupError::CutOff),
+            Rcode::NOERROR if reply.header().tc() => return Err(LookupError::Truncated),
             Rcode::NOERROR => {}
             Rcode::NXDOMAIN => return Err(LookupError::NoSuchName),
             _ => return Err(LookupError::Failed),
@@ -64,7 +64,7 @@ impl Lookup {
 }
 
 /// A question for a text record of this name, with zero for its number.
-pub(crate) fn text_question(name: &str) -> Vec<u8> {
+pub(crate) fn txt_query(name: &str) -> Vec<u8> {
     let name = Hostname::parse(name).expect("our own names are names");
     question(&name, Rtype::TXT)
 }
@@ -87,9 +87,9 @@ fn question(name: &Hostname, kind: Rtype) -> Vec<u8> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::answer::{Answer, Answerer};
+    use crate::answer::{Action, Responder};
     use crate::zone::Zone;
-    use crate::{Change, Live, Transport};
+    use crate::{AddressRecord, Transport, ZoneChange};
 
     fn name(text: &str) -> Hostname {
         Hostname::parse(text).expect("a name")
@@ -98,7 +98,7 @@ mod tests {
     #[test]
     fn a_lookup_reads_what_the_zone_answers() {
         let mut zone = Zone::new(name("weave.local"));
-        let mut answerer = Answerer::new(1, [7; 32]);
+        let mut answerer = Responder::new(1, [7; 32]);
         for last in 0..300_u32 {
             let hostname = name(if last == 0 {
                 "one.weave.local"
@@ -106,12 +106,12 @@ mod tests {
                 "many.weave.local"
             });
             let address = (0x0a20_0000 + last).into();
-            zone.apply(Change::Appeared(Live { hostname, address }));
+            zone.apply(ZoneChange::Added(AddressRecord { hostname, address }));
         }
         let mut ask = |text: &str, transport| {
             let lookup = Lookup::new(&name(text), 5);
             let answer = answerer.answer(&zone, lookup.message(), transport);
-            let Answer::Reply(reply) = answer else {
+            let Action::Reply(reply) = answer else {
                 panic!("{answer:?}");
             };
             let other = Lookup::new(&name(text), 6).addresses(reply);
@@ -121,7 +121,7 @@ mod tests {
         let one = [Ipv4Addr::new(10, 32, 0, 0)];
         assert_eq!(ask("ONE", Transport::Datagram).as_deref(), Ok(&one[..]));
         let many = ask("many.weave.local", Transport::Datagram);
-        assert_eq!(many, Err(LookupError::CutOff));
+        assert_eq!(many, Err(LookupError::Truncated));
         let many = ask("many.weave.local", Transport::Stream);
         assert_eq!(many.map(|addresses| addresses.len()), Ok(299));
         let nobody = ask("nobody", Transport::Datagram);

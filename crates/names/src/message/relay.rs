@@ -4,28 +4,28 @@ use domain::base::Message;
 use domain::base::header::{Header, HeaderCounts};
 use domain::base::iana::Rcode;
 
-use super::{HEADER_BYTES, OPT_BYTES, QUESTION_BYTES_MAX};
+use super::{HEADER_BYTES, OPT_BYTES, QUERY_BYTES_MAX};
 
 /// An OPT record that says how much we take: the root's name, type 41, that size, no code, version and flags,
 /// no options.
 const OWN_OPT: [u8; OPT_BYTES] = {
-    let [high, low] = QUESTION_BYTES_MAX.to_be_bytes();
+    let [high, low] = QUERY_BYTES_MAX.to_be_bytes();
     [0, 0, 41, high, low, 0, 0, 0, 0, 0, 0]
 };
 
 /// What a reply of another resolver is worth.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Content {
+pub(crate) enum ResponseKind {
     /// An answer, also that there is no such name.
     Answer,
     /// The beginning of one that was too large.
-    CutOff,
+    Truncated,
     /// It cannot or will not say; another one may.
     Refusal,
 }
 
 /// Whether a message replies to this question. Its number was looked at already.
-pub(crate) fn is_answer(reply: &[u8], question: &[u8]) -> bool {
+pub(crate) fn is_response_to(reply: &[u8], question: &[u8]) -> bool {
     let read = Message::from_slice;
     let (Ok(reply), Ok(question)) = (read(reply), read(question)) else {
         return false;
@@ -39,13 +39,13 @@ pub(crate) fn is_answer(reply: &[u8], question: &[u8]) -> bool {
 }
 
 /// What a reply is worth.
-pub(crate) fn content(reply: &[u8]) -> Content {
+pub(crate) fn classify(reply: &[u8]) -> ResponseKind {
     let header = Message::from_slice(reply).map(|reply| reply.header());
     match header {
-        Ok(header) if is_refusal(header.rcode()) => Content::Refusal,
-        Ok(header) if header.tc() => Content::CutOff,
-        Ok(_) => Content::Answer,
-        Err(_) => Content::Refusal,
+        Ok(header) if is_refusal(header.rcode()) => ResponseKind::Refusal,
+        Ok(header) if header.tc() => ResponseKind::Truncated,
+        Ok(_) => ResponseKind::Answer,
+        Err(_) => ResponseKind::Refusal,
     }
 }
 

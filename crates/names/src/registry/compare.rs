@@ -20,13 +20,13 @@ use tracing::warn;
 use wire::PeerName;
 use wire::digest::{Narrowing, Next, Row, Scope, digest};
 use wire::message::Delivery;
-use wire::names::{Digest, Marks, NamesNews, Shelf as ShelfDigest};
+use wire::names::{Digest, EntryDigests, NamesMessage, OriginDigest};
 use wire::nameserver::Entry;
 
-use super::gossip::{BATCH, Teller, Worth};
-use super::{Registry, SHELVES_MAX, to_wire};
+use super::gossip::{BATCH, EntrySource, Freshness};
+use super::{Registry, TABLES_MAX, to_wire};
 use crate::NamesOutput;
-use crate::shelf::Shelf;
+use crate::origin_table::OriginTable;
 
 /// How long a comparison may be silent before it is given up.
 const SILENCE_MAX: Duration = Duration::from_secs(2);
@@ -40,13 +40,13 @@ const SHOW_AFTER_BROADCASTS: Duration = Duration::from_secs(2);
 const DIFFERING_MAX: usize = 1024;
 
 /// Entries as a payload of [`WEFT_CHANNEL`](crate::WEFT_CHANNEL).
-pub fn for_wefts(entries: Vec<Entry>) -> Vec<u8> {
-    NamesNews::Entries(entries).encode()
+pub fn encode_for_weft(entries: Vec<Entry>) -> Vec<u8> {
+    NamesMessage::Entries(entries).encode()
 }
 
 /// How far we are with whom.
 #[derive(Debug, Default)]
-pub(super) struct Comparing {
+pub(super) struct AntiEntropy {
     with: Option<Partner>,
     /// Neighbours that know something else, as of when they last said so.
     differing: BTreeSet<PeerName>,
@@ -66,7 +66,7 @@ struct Partner {
     wanted: usize,
 }
 
-impl Comparing {
+impl AntiEntropy {
     /// When there is something to do.
     pub(super) fn due(&self) -> Option<Instant> {
         let given_up = self.with.as_ref().map(|partner| partner.until);
@@ -77,45 +77,47 @@ impl Comparing {
 
 impl Registry {
     /// Gossip of [`WEFT_CHANNEL`](crate::WEFT_CHANNEL). Hostile bytes change nothing.
-    pub fn handle_weft(&mut self, delivery: Delivery, payload: &[u8], now: Instant) {
+    pub fn handle_weft_gossip(&mut self, delivery: Delivery, payload: &[u8], now: Instant) {
         let from = delivery.sender();
-        let news = match NamesNews::decode(payload) {
+        let news = match NamesMessage::decode(payload) {
             Ok(news) => news,
             Err(error) => return warn!(%from, %error, "cannot decode DNS update from a Weft peer"),
         };
         match (delivery, news) {
-            (Delivery::Broadcast(origin), NamesNews::Entries(entries)) => {
-                let heard = self.hear(entries, Teller::Origin(origin), now);
+            (Delivery::Broadcast(origin), NamesMessage::Entries(entries)) => {
+                let heard = self.merge_entries(entries, EntrySource::Origin(origin), now);
                 // It registered anew what others still know as deleted: it insists once it hears so.
-                let better = heard.of(|worth| matches!(worth, Worth::Outdated | Worth::LongDead));
+                let better =
+                    heard.of(|worth| matches!(worth, Freshness::Outdated | Freshness::LongDeleted));
                 self.tell_entries(origin, &better);
                 self.relay(origin, heard.all());
             }
             // Only changes are broadcast.
             (Delivery::Broadcast(_), _) => {}
-            (_, NamesNews::Digest(digest)) => self.hear_digest(from, digest, now),
+            (_, NamesMessage::Digest(digest)) => self.hear_digest(from, digest, now),
             (
                 _,
-                NamesNews::Shelves {
+                NamesMessage::OriginDigests {
                     scope,
                     known,
                     hidden,
                 },
             ) => self.answer(from, scope, &known, &hidden),
-            (_, NamesNews::Narrowing(step)) => self.narrow(from, step.follow(self.rows())),
-            (_, NamesNews::Have(shelves)) => self.settle(from, shelves, now),
-            (_, NamesNews::Want(shelves)) => {
-                let wanted = by_origin(shelves).into_iter();
+            (_, NamesMessage::Narrowing(step)) => self.narrow(from, step.follow(self.rows())),
+            (_, NamesMessage::Have(tables)) => self.settle(from, tables, now),
+            (_, NamesMessage::Want(tables)) => {
+                let wanted = by_origin(tables).into_iter();
                 let entries = wanted.flat_map(|(origin, marks)| self.marked(origin, &marks));
                 let entries: Vec<Entry> = entries.collect();
                 self.tell_entries(from, &entries);
             }
-            (_, NamesNews::Entries(entries)) => {
-                let (entries, count) = self.of_current_runs(entries);
-                let heard = self.hear(entries, Teller::Weft, now);
-                let better = heard.of(|worth| matches!(worth, Worth::Outdated | Worth::LongDead));
+            (_, NamesMessage::Entries(entries)) => {
+                let (entries, count) = self.retain_current(entries);
+                let heard = self.merge_entries(entries, EntrySource::Weft, now);
+                let better =
+                    heard.of(|worth| matches!(worth, Freshness::Outdated | Freshness::LongDeleted));
                 self.tell_entries(from, &better);
-                self.pass_on(heard.of(|worth| worth == Worth::News), None, now);
+                self.pass_on(heard.of(|worth| worth == Freshness::Newer), None, now);
                 self.progress(from, count, now);
             }
         }
@@ -124,12 +126,12 @@ impl Registry {
 
     /// The state of [`WEFT_CHANNEL`](crate::WEFT_CHANNEL): a digest.
     pub fn weft_state(&self, now: Instant) -> Vec<u8> {
-        NamesNews::Digest(self.digest(false, now)).encode()
+        NamesMessage::Digest(self.digest(false, now)).encode()
     }
 
     /// Others may know less than we do by now.
-    pub(super) fn show_soon(&mut self, now: Instant) {
-        if self.mesh.wefts > 0 {
+    pub(super) fn schedule_digest(&mut self, now: Instant) {
+        if self.mesh.weft_neighbours > 0 {
             let delay = if self.mesh.is_sparse {
                 SHOW_AFTER_BROADCASTS
             } else {
@@ -144,7 +146,7 @@ impl Registry {
         let is_due = |at: Option<Instant>| at.is_some_and(|at| at <= now);
         if is_due(self.comparing.show_at) {
             self.comparing.show_at = None;
-            self.outputs.push_back(NamesOutput::Compare);
+            self.outputs.push_back(NamesOutput::GossipDigest);
         }
         if is_due(self.comparing.with.as_ref().map(|partner| partner.until)) {
             // The rest may have been too much for the link at once.
@@ -155,7 +157,7 @@ impl Registry {
         if is_due(self.comparing.ask_at) {
             self.comparing.ask_at = None;
             for name in std::mem::take(&mut self.comparing.differing) {
-                self.tell(name, &NamesNews::Digest(self.digest(false, now)));
+                self.tell(name, &NamesMessage::Digest(self.digest(false, now)));
             }
         }
     }
@@ -164,30 +166,30 @@ impl Registry {
         Digest {
             hash: digest(self.rows()),
             clock: self.clock.unix(now),
-            neighbours: self.mesh.wefts as u64,
+            neighbours: self.mesh.weft_neighbours as u64,
             is_answer,
         }
     }
 
     /// A hash of the live names of each peer.
     fn rows(&self) -> impl Iterator<Item = Row> {
-        let full = self.seen().filter(|(_, shelf)| shelf.live_count() > 0);
-        full.map(|(name, shelf)| (name, shelf.hash()))
+        let full = self.seen().filter(|(_, table)| table.live_count() > 0);
+        full.map(|(name, table)| (name, table.hash()))
     }
 
     fn hear_digest(&mut self, from: PeerName, theirs: Digest, now: Instant) {
         if self.mesh.peers.contains_key(&from) {
-            self.clock.hear(from, theirs.clock, now);
+            self.clock.observe_clock(from, theirs.clock, now);
         }
         if theirs.hash == digest(self.rows()) {
             self.comparing.differing.remove(&from);
             return;
         }
-        let ours = (self.mesh.wefts as u64, self.us);
+        let ours = (self.mesh.weft_neighbours as u64, self.us);
         if theirs.is_answer || ours < (theirs.neighbours, from) {
             self.lead(from, now);
         } else {
-            self.tell(from, &NamesNews::Digest(self.digest(true, now)));
+            self.tell(from, &NamesMessage::Digest(self.digest(true, now)));
         }
     }
 
@@ -212,26 +214,26 @@ impl Registry {
 
     fn narrow(&mut self, name: PeerName, next: Next) {
         let scope = match next {
-            Next::Send(step) => return self.tell(name, &NamesNews::Narrowing(step)),
+            Next::Send(step) => return self.tell(name, &NamesMessage::Narrowing(step)),
             Next::List(scope) => scope,
         };
         let digests = |is_hidden: bool| {
-            let shelves = self
-                .shelves
+            let tables = self
+                .tables
                 .iter()
                 .filter(|(origin, _)| scope.contains(**origin));
-            let shelves = shelves.filter(|(_, held)| held.hidden_since.is_some() == is_hidden);
-            let full = shelves.filter(|(_, held)| held.shelf.live_count() > 0);
-            let digests = full.map(|(name, held)| ShelfDigest {
+            let tables = tables.filter(|(_, held)| held.hidden_since.is_some() == is_hidden);
+            let full = tables.filter(|(_, held)| held.table.live_count() > 0);
+            let digests = full.map(|(name, held)| OriginDigest {
                 origin: *name,
-                hash: held.shelf.hash(),
+                hash: held.table.hash(),
             });
             digests.collect()
         };
         let (known, hidden) = (digests(false), digests(true));
         self.tell(
             name,
-            &NamesNews::Shelves {
+            &NamesMessage::OriginDigests {
                 scope,
                 known,
                 hidden,
@@ -244,61 +246,64 @@ impl Registry {
         &mut self,
         from: PeerName,
         scope: Scope,
-        known: &[ShelfDigest],
-        hidden: &[ShelfDigest],
+        known: &[OriginDigest],
+        hidden: &[OriginDigest],
     ) {
-        let [known, hidden] = [known, hidden].map(|all| &all[..all.len().min(SHELVES_MAX)]);
+        let [known, hidden] = [known, hidden].map(|all| &all[..all.len().min(TABLES_MAX)]);
         let listed = known.iter().chain(hidden);
         let listed: BTreeMap<PeerName, u64> = listed.map(|of| (of.origin, of.hash)).collect();
         let (mut lacking, mut have) = (Vec::new(), Vec::new());
         let mut seen = BTreeSet::new();
-        for (name, shelf) in self
+        for (name, table) in self
             .seen()
-            .filter(|(name, shelf)| scope.contains(*name) && shelf.live_count() > 0)
+            .filter(|(name, table)| scope.contains(*name) && table.live_count() > 0)
         {
             seen.insert(name);
             match listed.get(&name) {
-                Some(hash) if *hash == shelf.hash() => {}
-                Some(_) => have.push(marks(name, shelf)),
-                None => lacking.extend(live_entries(name, shelf)),
+                Some(hash) if *hash == table.hash() => {}
+                Some(_) => have.push(marks(name, table)),
+                None => lacking.extend(live_entries(name, table)),
             }
         }
         // Of whom it knows and we do not, we may hear soon.
         for of in known.iter().filter(|of| !seen.contains(&of.origin)) {
-            let held = self.shelves.get(&of.origin);
-            match held.map(|held| &held.shelf) {
-                Some(shelf) if shelf.hash() == of.hash => {}
-                Some(shelf) => have.push(marks(of.origin, shelf)),
-                None => have.push(Marks {
+            let held = self.tables.get(&of.origin);
+            match held.map(|held| &held.table) {
+                Some(table) if table.hash() == of.hash => {}
+                Some(table) => have.push(marks(of.origin, table)),
+                None => have.push(EntryDigests {
                     origin: of.origin,
-                    marks: Vec::new(),
+                    digests: Vec::new(),
                 }),
             }
         }
         self.tell_entries(from, &lacking);
-        self.tell(from, &NamesNews::Have(have));
+        self.tell(from, &NamesMessage::Have(have));
     }
 
     /// Our partner said what it has: each gets what it lacks.
-    fn settle(&mut self, from: PeerName, theirs: Vec<Marks>, now: Instant) {
+    fn settle(&mut self, from: PeerName, theirs: Vec<EntryDigests>, now: Instant) {
         let (mut want, mut lacking) = (Vec::new(), Vec::new());
-        let nothing = Shelf::default();
+        let nothing = OriginTable::default();
         for (origin, mut theirs) in by_origin(theirs) {
-            let held = self.shelves.get(&origin);
-            let shelf = held.map_or(&nothing, |held| &held.shelf);
-            for (key, state) in shelf.live() {
-                if !theirs.remove(&state.mark) {
-                    lacking.push(to_wire(origin, key, state.told));
+            let held = self.tables.get(&origin);
+            let table = held.map_or(&nothing, |held| &held.table);
+            for (key, state) in table.live() {
+                if !theirs.remove(&state.digest) {
+                    lacking.push(to_wire(origin, key, state.revision));
                 }
             }
             if !theirs.is_empty() {
                 let marks = theirs.into_iter().collect();
-                want.push(Marks { origin, marks });
+                want.push(EntryDigests {
+                    origin,
+                    digests: marks,
+                });
             }
         }
-        let wanted = want.iter().map(|of| of.marks.len()).sum();
+        let wanted = want.iter().map(|of| of.digests.len()).sum();
         if wanted > 0 {
-            self.tell(from, &NamesNews::Want(want));
+            self.tell(from, &NamesMessage::Want(want));
         }
         self.tell_entries(from, &lacking);
         let with = self.comparing.with.as_mut();
@@ -331,40 +336,50 @@ impl Registry {
 
     /// The live entries that bear these marks.
     fn marked(&self, origin: PeerName, marks: &BTreeSet<u64>) -> Vec<Entry> {
-        let held = self.shelves.get(&origin).into_iter();
-        let live = held.flat_map(|held| held.shelf.live());
-        let live = live.filter(|(_, state)| marks.contains(&state.mark));
-        live.map(|(key, state)| to_wire(origin, key, state.told))
+        let held = self.tables.get(&origin).into_iter();
+        let live = held.flat_map(|held| held.table.live());
+        let live = live.filter(|(_, state)| marks.contains(&state.digest));
+        live.map(|(key, state)| to_wire(origin, key, state.revision))
             .collect()
     }
 
     fn tell_entries(&mut self, to: PeerName, entries: &[Entry]) {
         for entries in entries.chunks(BATCH) {
-            self.tell(to, &NamesNews::Entries(self.with_runs(to, entries)));
+            self.tell(
+                to,
+                &NamesMessage::Entries(self.with_incarnations(to, entries)),
+            );
         }
     }
 
-    fn tell(&mut self, to: PeerName, news: &NamesNews) {
+    fn tell(&mut self, to: PeerName, news: &NamesMessage) {
         let payload = news.encode();
-        self.outputs.push_back(NamesOutput::Tell { to, payload });
+        self.outputs.push_back(NamesOutput::Unicast { to, payload });
     }
 }
 
 /// What somebody says of each shelf, however often it names one: to look at one takes time.
-fn by_origin(shelves: Vec<Marks>) -> BTreeMap<PeerName, BTreeSet<u64>> {
+fn by_origin(tables: Vec<EntryDigests>) -> BTreeMap<PeerName, BTreeSet<u64>> {
     let mut all: BTreeMap<PeerName, BTreeSet<u64>> = BTreeMap::new();
-    for Marks { origin, marks } in shelves {
+    for EntryDigests {
+        origin,
+        digests: marks,
+    } in tables
+    {
         all.entry(origin).or_default().extend(marks);
     }
     all
 }
 
-fn marks(origin: PeerName, shelf: &Shelf) -> Marks {
-    let marks = shelf.live().map(|(_, state)| state.mark).collect();
-    Marks { origin, marks }
+fn marks(origin: PeerName, table: &OriginTable) -> EntryDigests {
+    let marks = table.live().map(|(_, state)| state.digest).collect();
+    EntryDigests {
+        origin,
+        digests: marks,
+    }
 }
 
-fn live_entries(origin: PeerName, shelf: &Shelf) -> impl Iterator<Item = Entry> {
-    let live = shelf.live();
-    live.map(move |(key, state)| to_wire(origin, key, state.told))
+fn live_entries(origin: PeerName, table: &OriginTable) -> impl Iterator<Item = Entry> {
+    let live = table.live();
+    live.map(move |(key, state)| to_wire(origin, key, state.revision))
 }

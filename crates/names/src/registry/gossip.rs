@@ -9,10 +9,10 @@ use wire::PeerName;
 use wire::message::Delivery;
 use wire::nameserver::{self, Entry};
 
-use super::{Held, Owed, Registry, UNSEEN_MAX, from_wire, to_wire};
+use super::{Deferred, OriginState, Registry, UNSEEN_MAX, from_wire, to_wire};
 use crate::clock::WINDOW_SECS;
-use crate::shelf::{Key, Merged, State, Told};
-use crate::{NamesOutput, shelf};
+use crate::origin_table::{EntryKey, EntryState, MergeOutcome, Revision};
+use crate::{NamesOutput, origin_table};
 
 /// Entries of one message, at most: it stays far below what a frame takes.
 pub(super) const BATCH: usize = 4096;
@@ -28,40 +28,40 @@ const ENTRY_BYTES: usize = 48;
 /// Who tells us of entries. Of a peer that was gone some know no names but those it has told since it is
 /// back: itself, and originals, which forget at once. A Weft may still hold what was before.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Teller {
+pub(super) enum EntrySource {
     /// The peer that broadcast them.
     Origin(PeerName),
     /// An original next to us.
-    Original,
+    Weave,
     /// A Weft next to us.
     Weft,
 }
 
 /// What an entry somebody told was to us. It is kept as we have it now.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Worth {
+pub(super) enum Freshness {
     /// News.
-    News,
+    Newer,
     /// Nothing new.
-    Nothing,
+    Same,
     /// Less than we know.
     Outdated,
     /// Alive, though it was deleted so long ago that we tell nobody any more.
-    LongDead,
+    LongDeleted,
 }
 
 /// What somebody told, without what makes no sense.
 #[derive(Debug, Default)]
-pub(super) struct Heard(Vec<(Worth, Entry)>);
+pub(super) struct MergedEntries(Vec<(Freshness, Entry)>);
 
-impl Heard {
+impl MergedEntries {
     /// All of it.
     pub(super) fn all(self) -> Vec<Entry> {
         self.0.into_iter().map(|(_, entry)| entry).collect()
     }
 
     /// What was worth this.
-    pub(super) fn of(&self, is_meant: impl Fn(Worth) -> bool) -> Vec<Entry> {
+    pub(super) fn of(&self, is_meant: impl Fn(Freshness) -> bool) -> Vec<Entry> {
         let meant = self.0.iter().filter(|(worth, _)| is_meant(*worth));
         meant.map(|(_, entry)| entry.clone()).collect()
     }
@@ -77,14 +77,14 @@ impl Registry {
         };
         match delivery {
             Delivery::Neighbour(from) => {
-                self.clock.hear_original(from, gossip.timestamp, now);
-                let heard = self.hear(gossip.entries, Teller::Original, now);
-                self.pass_on(heard.of(|worth| worth == Worth::News), Some(from), now);
+                self.clock.observe_weave_clock(from, gossip.timestamp, now);
+                let heard = self.merge_entries(gossip.entries, EntrySource::Weave, now);
+                self.pass_on(heard.of(|worth| worth == Freshness::Newer), Some(from), now);
                 // Nobody else may be left to say so.
-                self.spread(&heard.of(|worth| worth == Worth::LongDead), None);
+                self.spread(&heard.of(|worth| worth == Freshness::LongDeleted), None);
             }
             Delivery::Broadcast(origin) => {
-                let heard = self.hear(gossip.entries, Teller::Origin(origin), now);
+                let heard = self.merge_entries(gossip.entries, EntrySource::Origin(origin), now);
                 self.relay(origin, heard.all());
             }
             // Originals do not listen to these either.
@@ -94,20 +94,20 @@ impl Registry {
     }
 
     /// Originals are to get the state of [`CHANNEL`](crate::CHANNEL): it comes out as
-    /// [`NamesOutput::State`], at once if we know how to date it.
+    /// [`NamesOutput::EntryState`], at once if we know how to date it.
     pub fn handle_state_wanted(&mut self, now: Instant) {
-        self.owed.state = true;
+        self.deferred.state = true;
         self.finish(now);
     }
 
     /// Entries as a payload of [`CHANNEL`](crate::CHANNEL), dated so that originals accept it. `None` while
     /// we do not know how to: they are told later.
-    pub fn for_originals(&mut self, mut entries: Vec<Entry>, now: Instant) -> Option<Vec<u8>> {
-        if !self.may_speak() {
-            self.owed.news = true;
+    pub fn encode_for_weave(&mut self, mut entries: Vec<Entry>, now: Instant) -> Option<Vec<u8>> {
+        if !self.may_send_to_weave() {
+            self.deferred.news = true;
             return None;
         }
-        let common = self.clock.common(now);
+        let common = self.clock.weave_time(now);
         for entry in &mut entries {
             entry.tombstone = dated(entry.tombstone, common);
         }
@@ -117,18 +117,18 @@ impl Registry {
     /// Whether originals will accept what we say, as far as we know: one that is told a wrong time ends the
     /// link. When everybody contradicts our clock we wait until one of them has told us its own, but not for
     /// ever.
-    fn may_speak(&self) -> bool {
-        let is_trusted = !self.clock.is_alone() || self.due.doubt.is_none();
-        let is_sure = self.due.hush.is_none() && is_trusted;
-        self.clock.knows_originals() || is_sure
+    fn may_send_to_weave(&self) -> bool {
+        let is_trusted = !self.clock.disagrees_with_all() || self.due.long_clock_wait.is_none();
+        let is_sure = self.due.clock_wait.is_none() && is_trusted;
+        self.clock.knows_weave_time() || is_sure
     }
 
     /// Tells originals what was held back, if we may.
-    pub(super) fn speak_up(&mut self, now: Instant) {
-        if !self.may_speak() {
+    pub(super) fn send_deferred(&mut self, now: Instant) {
+        if !self.may_send_to_weave() {
             return;
         }
-        let Owed { state, news } = std::mem::take(&mut self.owed);
+        let Deferred { state, news } = std::mem::take(&mut self.deferred);
         if !state && !news {
             return;
         }
@@ -136,17 +136,17 @@ impl Registry {
         if news {
             self.spread(&told, None);
         }
-        if state && let Some(state) = self.for_originals(told, now) {
-            self.outputs.push_back(NamesOutput::State(state));
+        if state && let Some(state) = self.encode_for_weave(told, now) {
+            self.outputs.push_back(NamesOutput::WeaveState(state));
         }
     }
 
     /// The table as originals are told it: as much of it as fits, beginning where the last one ended.
     fn told_entries(&mut self, now: Instant) -> Vec<Entry> {
-        let (shelves, zero) = (self.seen(), self.common_zero(now));
-        let told = shelves.flat_map(|(name, shelf)| told_of(name, shelf, zero));
+        let (tables, zero) = (self.seen(), self.common_zero(now));
+        let told = tables.flat_map(|(name, table)| entries_for_weave(name, table, zero));
         let mut told: Vec<Entry> = told.collect();
-        let begin = self.told_until % told.len().max(1);
+        let begin = self.state_offset % told.len().max(1);
         told.rotate_left(begin);
         let mut bytes = 0;
         let fitting = told.iter().take_while(|entry| {
@@ -154,7 +154,7 @@ impl Registry {
             bytes <= STATE_BYTES_MAX
         });
         let fitting = fitting.count();
-        self.told_until = if fitting < told.len() {
+        self.state_offset = if fitting < told.len() {
             begin + fitting
         } else {
             0
@@ -174,80 +174,85 @@ impl Registry {
         if self.mesh.is_sparse && names.len() > self.mesh.peers.len() * 3 / 4 {
             // Nearly everybody is new, so it is this peer that has joined.
             let own = self.seen().filter(|(name, _)| *name == self.us);
-            let own = own.flat_map(|(name, shelf)| {
-                shelf
+            let own = own.flat_map(|(name, table)| {
+                table
                     .live()
-                    .map(move |(key, state)| to_wire(name, key, state.told))
+                    .map(move |(key, state)| to_wire(name, key, state.revision))
             });
             let own = Vec::from_iter(own);
-            self.untold.extend(own);
+            self.unsent.extend(own);
         }
-        let (shelves, zero) = (self.seen(), self.common_zero(now));
-        let new = shelves.filter(|(name, shelf)| names.contains(name) && shelf.live_count() > 0);
+        let (tables, zero) = (self.seen(), self.common_zero(now));
+        let new = tables.filter(|(name, table)| names.contains(name) && table.live_count() > 0);
         let new: Vec<_> = new.collect();
         if new.is_empty() {
             return;
         }
-        let entries = new.into_iter().filter(|_| self.mesh.originals > 0);
-        let entries = entries.flat_map(|(name, shelf)| told_of(name, shelf, zero));
+        let entries = new.into_iter().filter(|_| self.mesh.weave_neighbours > 0);
+        let entries = entries.flat_map(|(name, table)| entries_for_weave(name, table, zero));
         let entries: Vec<Entry> = entries.collect();
         self.spread(&entries, None);
         if self.mesh.is_sparse {
-            self.show_soon(now);
+            self.schedule_digest(now);
         } else {
-            self.outputs.push_back(NamesOutput::Compare);
+            self.outputs.push_back(NamesOutput::GossipDigest);
         }
     }
 
     /// What the time was to originals when the registry began.
     fn common_zero(&self, now: Instant) -> i64 {
-        self.clock.common(now) - i64::from(self.secs(now))
+        self.clock.weave_time(now) - i64::from(self.secs(now))
     }
 
     /// Merges what somebody tells.
-    pub(super) fn hear(&mut self, entries: Vec<Entry>, teller: Teller, now: Instant) -> Heard {
+    pub(super) fn merge_entries(
+        &mut self,
+        entries: Vec<Entry>,
+        source: EntrySource,
+        now: Instant,
+    ) -> MergedEntries {
         let mut heard = Vec::new();
         for entry in entries {
             let Some((key, told)) = from_wire(&entry) else {
                 continue;
             };
-            let is_fresh = match teller {
-                Teller::Origin(origin) => origin == entry.origin,
-                Teller::Original => true,
-                Teller::Weft => false,
+            let is_fresh = match source {
+                EntrySource::Origin(origin) => origin == entry.origin,
+                EntrySource::Weave => true,
+                EntrySource::Weft => false,
             };
             if is_fresh {
                 self.keep_early(entry.origin, &key, told);
             }
             let merged = if entry.origin == self.us {
-                self.hear_own(&key, told, now)
+                self.merge_own(&key, told, now)
             } else {
                 self.merge(entry.origin, &key, told, now)
             };
             match merged {
                 None => {}
-                Some(Merged::News(change)) => {
+                Some(MergeOutcome::Newer(change)) => {
                     self.changes.extend(change);
                     self.replace_lingering(entry.origin, &key);
-                    heard.push((Worth::News, entry));
+                    heard.push((Freshness::Newer, entry));
                 }
-                Some(Merged::Same) => heard.push((Worth::Nothing, entry)),
-                Some(Merged::Older(ours)) => {
-                    let worth = if ours.is_silent {
-                        Worth::LongDead
+                Some(MergeOutcome::Same) => heard.push((Freshness::Same, entry)),
+                Some(MergeOutcome::Older(ours)) => {
+                    let worth = if ours.is_expired {
+                        Freshness::LongDeleted
                     } else {
-                        Worth::Outdated
+                        Freshness::Outdated
                     };
-                    heard.push((worth, to_wire(entry.origin, &key, ours.told)));
+                    heard.push((worth, to_wire(entry.origin, &key, ours.revision)));
                 }
             }
         }
-        Heard(heard)
+        MergedEntries(heard)
     }
 
     /// Keeps what was heard of a hidden peer for when it is seen again.
-    fn keep_early(&mut self, origin: PeerName, key: &Key, told: Told) {
-        let held = self.shelves.get_mut(&origin);
+    fn keep_early(&mut self, origin: PeerName, key: &EntryKey, told: Revision) {
+        let held = self.tables.get_mut(&origin);
         let Some(held) = held.filter(|held| held.hidden_since.is_some()) else {
             return;
         };
@@ -262,32 +267,39 @@ impl Registry {
 
     /// Merges an entry of another peer; `None` if there is no room for it. Of a hidden one no name comes
     /// or goes.
-    fn merge(&mut self, origin: PeerName, key: &Key, told: Told, now: Instant) -> Option<Merged> {
+    fn merge(
+        &mut self,
+        origin: PeerName,
+        key: &EntryKey,
+        told: Revision,
+        now: Instant,
+    ) -> Option<MergeOutcome> {
         let secs = self.secs(now);
-        let held = self.shelves.get(&origin);
-        let is_known = held.is_some_and(|held| held.shelf.get(key).is_some());
+        let held = self.tables.get(&origin);
+        let is_known = held.is_some_and(|held| held.table.get(key).is_some());
         if !is_known && !self.has_room(origin) {
             return None;
         }
         let incarnation = self.mesh.peers.get(&origin).copied().unwrap_or_default();
-        let held = self.shelves.entry(origin).or_insert_with(|| Held {
-            shelf: shelf::Shelf::default(),
+        let held = self.tables.entry(origin).or_insert_with(|| OriginState {
+            table: origin_table::OriginTable::default(),
             incarnation,
             hidden_since: (incarnation == 0).then_some(secs),
             early: BTreeMap::new(),
             unseen: 0,
         });
-        let before = held.shelf.len();
-        let merged = held.shelf.merge(key.clone(), told, secs);
-        let new = held.shelf.len() - before;
+        let before = held.table.len();
+        let merged = held.table.merge(key.clone(), told, secs);
+        let new = held.table.len() - before;
         self.entries += new;
         if held.hidden_since.is_some() {
             held.unseen += new;
             self.unseen += new;
         }
-        let is_hidden_news = matches!(merged, Merged::News(_)) && held.hidden_since.is_some();
+        let is_hidden_news =
+            matches!(merged, MergeOutcome::Newer(_)) && held.hidden_since.is_some();
         Some(if is_hidden_news {
-            Merged::News(None)
+            MergeOutcome::Newer(None)
         } else {
             merged
         })
@@ -295,8 +307,8 @@ impl Registry {
 
     /// Somebody tells us of an entry of ours. Whether it lives is for us to say: what an earlier run of
     /// ours registered, or deleted, is put right by a greater version, which is told to all.
-    fn hear_own(&mut self, key: &Key, told: Told, now: Instant) -> Option<Merged> {
-        if self.mesh.has_namesake {
+    fn merge_own(&mut self, key: &EntryKey, told: Revision, now: Instant) -> Option<MergeOutcome> {
+        if self.mesh.has_duplicate_peer {
             // It may be theirs, and the two of us would contradict each other for ever.
             return None;
         }
@@ -304,13 +316,13 @@ impl Registry {
             warn!(hostname = %key.hostname, "cannot override another peer's update to a DNS entry of this host");
             return None;
         }
-        let own = self.shelves[&self.us].shelf.get(key).copied();
+        let own = self.tables[&self.us].table.get(key).copied();
         let deleted_now = self.clock.unix(now).max(1);
         let insisted = match own {
             // We told nobody any more, and somebody had not heard.
-            Some(own) if own.is_silent && told.is_live() => Some(deleted_now),
-            Some(own) if told > own.told && told.is_live() != own.told.is_live() => {
-                Some(own.told.tombstone)
+            Some(own) if own.is_expired && told.is_live() => Some(deleted_now),
+            Some(own) if told > own.revision && told.is_live() != own.revision.is_live() => {
+                Some(own.revision.tombstone)
             }
             None if told.is_live() && self.has_room(self.us) => Some(deleted_now),
             None if told.is_live() => return None,
@@ -319,20 +331,20 @@ impl Registry {
         let Some(tombstone) = insisted else {
             return self.merge(self.us, key, told, now);
         };
-        let version = own.map_or(told.version, |own| own.told.version.max(told.version)) + 1;
-        self.change_own(key.clone(), Told { version, tombstone }, now);
+        let version = own.map_or(told.version, |own| own.revision.version.max(told.version)) + 1;
+        self.change_own(key.clone(), Revision { version, tombstone }, now);
         None
     }
 
     /// Others shall know what a neighbour told us. Of peers out of reach nobody is told.
-    pub(super) fn pass_on(&mut self, mut news: Vec<Entry>, teller: Option<PeerName>, now: Instant) {
+    pub(super) fn pass_on(&mut self, mut news: Vec<Entry>, source: Option<PeerName>, now: Instant) {
         news.retain(|entry| {
-            let held = self.shelves.get(&entry.origin);
+            let held = self.tables.get(&entry.origin);
             held.is_some_and(|held| held.hidden_since.is_none())
         });
         if !news.is_empty() {
-            self.show_soon(now);
-            self.spread(&news, teller);
+            self.schedule_digest(now);
+            self.spread(&news, source);
         }
     }
 
@@ -346,13 +358,13 @@ impl Registry {
 
     /// Tells originals.
     fn spread(&mut self, entries: &[Entry], except: Option<PeerName>) {
-        if self.mesh.originals == 0 {
+        if self.mesh.weave_neighbours == 0 {
             return;
         }
         for entries in entries.chunks(BATCH) {
             let entries = entries.to_vec();
             self.outputs
-                .push_back(NamesOutput::Spread { except, entries });
+                .push_back(NamesOutput::GossipToWeave { except, entries });
         }
     }
 }
@@ -368,16 +380,16 @@ fn dated(tombstone: i64, heard_at: i64) -> i64 {
 /// The entries of a shelf as originals are told them, given what the time was to them when the registry
 /// began. Of several spellings of one name for a container and address only one: more of them make an
 /// original's table grow for ever.
-fn told_of(origin: PeerName, shelf: &shelf::Shelf, zero: i64) -> Vec<Entry> {
-    let as_dated = |state: &State| Told {
-        tombstone: dated(state.told.tombstone, zero + i64::from(state.since)),
-        ..state.told
+fn entries_for_weave(origin: PeerName, table: &origin_table::OriginTable, zero: i64) -> Vec<Entry> {
+    let as_dated = |state: &EntryState| Revision {
+        tombstone: dated(state.revision.tombstone, zero + i64::from(state.since)),
+        ..state.revision
     };
-    let mut told: Vec<(&Key, Told)> = Vec::new();
-    let entries = shelf.iter().filter(|(_, state)| !state.is_silent);
+    let mut told: Vec<(&EntryKey, Revision)> = Vec::new();
+    let entries = table.iter().filter(|(_, state)| !state.is_expired);
     for (key, state) in entries.map(|(key, state)| (key, as_dated(state))) {
-        let rank = |told: Told| (told.is_live(), told);
-        match told.last_mut().filter(|(last, _)| last.means(key)) {
+        let rank = |told: Revision| (told.is_live(), told);
+        match told.last_mut().filter(|(last, _)| last.eq_ignore_case(key)) {
             Some(last) if rank(last.1) < rank(state) => *last = (key, state),
             Some(_) => {}
             None => told.push((key, state)),

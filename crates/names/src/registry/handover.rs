@@ -8,33 +8,36 @@ use wire::handover::{Reader, Writer};
 use wire::nameserver::Entry;
 
 use super::{Registry, from_wire};
-use crate::Change;
+use crate::ZoneChange;
 
 impl Registry {
     /// The entries of all peers that can be reached.
     pub fn hand_over(&self) -> Writer {
         let mut out = Writer::default();
-        out.put(&self.floor).put(&self.seen().count());
-        for (origin, shelf) in self.seen() {
+        out.put(&self.version_floor).put(&self.seen().count());
+        for (origin, table) in self.seen() {
             out.put(&origin)
-                .put(&self.shelves[&origin].incarnation)
-                .put(&shelf.len());
-            for (key, state) in shelf.iter() {
+                .put(&self.tables[&origin].incarnation)
+                .put(&table.len());
+            for (key, state) in table.iter() {
                 out.bytes(key.hostname.as_str().as_bytes())
                     .bytes(key.container.as_bytes())
                     .put(&key.address.octets())
-                    .put(&(state.told.version, state.told.tombstone.cast_unsigned()));
+                    .put(&(
+                        state.revision.version,
+                        state.revision.tombstone.cast_unsigned(),
+                    ));
             }
         }
         out
     }
 
     /// Takes them over, before anything else happens. Returns the names that live, which are in no output.
-    pub fn resume(&mut self, mut from: Reader<'_>, now: Instant) -> Option<Vec<Change>> {
-        self.floor = from.take()?;
+    pub fn resume(&mut self, mut from: Reader<'_>, now: Instant) -> Option<Vec<ZoneChange>> {
+        self.version_floor = from.take()?;
         for _ in 0..from.take::<usize>()? {
             let origin = from.take()?;
-            self.shelves.entry(origin).or_default().incarnation = from.take()?;
+            self.tables.entry(origin).or_default().incarnation = from.take()?;
             for _ in 0..from.take::<usize>()? {
                 let (key, told) = from_wire(&Entry {
                     origin,

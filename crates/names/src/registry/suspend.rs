@@ -2,9 +2,9 @@
 
 use std::time::Instant;
 
-use super::{Given, PEER_ENTRIES_MAX, Registry, of};
-use crate::shelf::Key;
-use crate::{Add, Refusal, Suspend};
+use super::{PEER_ENTRIES_MAX, Registration, Registry, registration};
+use crate::origin_table::EntryKey;
+use crate::{Add, AddError, Suspend};
 
 impl Registry {
     /// Takes a container's names out of DNS, or puts them back. Repeating either changes nothing.
@@ -16,40 +16,40 @@ impl Registry {
                     hostname,
                     container: container.to_owned(),
                     address,
-                    is_given: false,
+                    is_manual: false,
                 };
                 if let Err(refusal) = self.add(add, now) {
                     tracing::warn!(container, "cannot register a name again: {refusal}");
                 }
             }
         } else if !self.suspended.contains_key(container) {
-            let is_meant = |key: &Key| *key.container == *container;
-            let live = self.shelves[&self.us].shelf.live().map(|(key, _)| key);
-            let names = live.filter(|key| is_meant(key)).map(of).collect();
+            let is_meant = |key: &EntryKey| *key.container == *container;
+            let live = self.tables[&self.us].table.live().map(|(key, _)| key);
+            let names = live.filter(|key| is_meant(key)).map(registration).collect();
             self.suspended.insert(container.into(), names);
             self.delete_own(is_meant, now);
-            self.say(format_args!("suspending the names of {container}"));
+            self.log(format_args!("suspending the names of {container}"));
             self.finish(now);
         }
     }
 
     /// Remembers a name if its container is suspended, and returns whether it is.
-    pub(super) fn add_suspended(&mut self, key: &Key) -> Result<bool, Refusal> {
+    pub(super) fn add_suspended(&mut self, key: &EntryKey) -> Result<bool, AddError> {
         let Some(names) = self.suspended.get_mut(&key.container) else {
             return Ok(false);
         };
         if names.len() >= PEER_ENTRIES_MAX {
-            return Err(Refusal::Full {
+            return Err(AddError::Full {
                 limit: PEER_ENTRIES_MAX,
             });
         }
-        names.insert(of(key));
+        names.insert(registration(key));
         Ok(true)
     }
 
     /// Forgets suspended names, and returns their number.
-    pub(super) fn delete_suspended(&mut self, is_meant: impl Fn(&Key) -> bool) -> usize {
-        let key = |(hostname, container, address): Given| Key {
+    pub(super) fn delete_suspended(&mut self, is_meant: impl Fn(&EntryKey) -> bool) -> usize {
+        let key = |(hostname, container, address): Registration| EntryKey {
             hostname,
             container,
             address,
@@ -59,8 +59,8 @@ impl Registry {
             deleted.extend(names.extract_if(.., |name| is_meant(&key(name.clone()))));
         }
         for name in &deleted {
-            if self.given.remove(name) {
-                self.tell_given(key(name.clone()), false);
+            if self.manual.remove(name) {
+                self.persist(key(name.clone()), false);
             }
         }
         deleted.len()

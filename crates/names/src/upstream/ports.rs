@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use rand::RngExt;
 use rand::rngs::StdRng;
 
-use super::{Output, Place};
+use super::{Output, QuerySlot};
 
 /// Ports towards one server that take questions.
 const YOUNG_MAX: usize = 64;
@@ -29,7 +29,7 @@ pub struct PortId(pub u64);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Purpose {
     /// Somebody asked.
-    Question(Place),
+    Query(QuerySlot),
     /// We want to know whether the server leads back to us.
     Probe,
 }
@@ -70,21 +70,21 @@ impl Ports {
         server: SocketAddr,
         purpose: Purpose,
         now: Instant,
-        chance: &mut StdRng,
+        rng: &mut StdRng,
         outputs: &mut VecDeque<Output<R>>,
     ) -> (PortId, u16) {
         let takes_more =
             |drawn: &Drawn| (drawn.at, drawn.server) == (now, server) && drawn.count < TOGETHER_MAX;
         let drawn = self.drawn.filter(takes_more);
         let known = drawn.map(|drawn| drawn.port);
-        let id = match known.or_else(|| self.draw(server, chance)) {
+        let id = match known.or_else(|| self.draw(server, rng)) {
             Some(id) => id,
             None => {
                 let id = PortId(self.next);
                 self.next += 1;
                 let port = Port {
                     server,
-                    young_until: now + YOUTH.mul_f64(chance.random_range(0.5..1.0)),
+                    young_until: now + YOUTH.mul_f64(rng.random_range(0.5..1.0)),
                     waiting: Vec::with_capacity(1),
                 };
                 self.open.insert(id, port);
@@ -101,7 +101,7 @@ impl Ports {
         });
         let port = self.open.get_mut(&id).expect("young ports are open");
         let number = loop {
-            let number: u16 = chance.random();
+            let number: u16 = rng.random();
             if port.waiting.iter().all(|(taken, _)| *taken != number) {
                 break number;
             }
@@ -111,10 +111,10 @@ impl Ports {
     }
 
     /// One of those that were opened lately, if no more are to be opened.
-    fn draw(&self, server: SocketAddr, chance: &mut StdRng) -> Option<PortId> {
+    fn draw(&self, server: SocketAddr, rng: &mut StdRng) -> Option<PortId> {
         let ours = |(to, _): &&(SocketAddr, PortId)| *to == server;
         let count = self.young.iter().filter(ours).count();
-        let nth = (count >= YOUNG_MAX).then(|| chance.random_range(..count))?;
+        let nth = (count >= YOUNG_MAX).then(|| rng.random_range(..count))?;
         self.young.iter().filter(ours).nth(nth).map(|(_, id)| *id)
     }
 
@@ -150,7 +150,7 @@ impl Ports {
     pub(super) fn sweep<R>(
         &mut self,
         now: Instant,
-        patience: Duration,
+        timeout: Duration,
         outputs: &mut VecDeque<Output<R>>,
     ) {
         let Self { open, young, .. } = self;
@@ -160,7 +160,7 @@ impl Ports {
             let is_over = if port.waiting.is_empty() {
                 port.young_until <= now
             } else {
-                port.young_until + patience <= now
+                port.young_until + timeout <= now
             };
             if is_over {
                 outputs.push_back(Output::Close { port: *id });

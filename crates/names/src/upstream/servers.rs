@@ -26,11 +26,11 @@ const PROBE_DOMAIN: &str = "test.";
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Condition {
     /// It answers, as far as known.
-    Answers,
+    Responsive,
     /// It did not answer lately, and is asked last.
-    Silent,
+    Unresponsive,
     /// It asks us what we ask it, and is not asked.
-    LeadsBack,
+    ForwardingLoop,
 }
 
 #[derive(Debug)]
@@ -42,7 +42,7 @@ struct Server {
     doubted_at: Option<Instant>,
     /// Questions it left unanswered since it last answered one that somebody asked.
     misses: u32,
-    leads_back: bool,
+    is_looping: bool,
     probe: Option<Probe>,
     /// Whether it was asked for anything else since.
     is_used: bool,
@@ -50,14 +50,14 @@ struct Server {
 
 impl Server {
     /// A question to it for a name nobody else knows.
-    fn probe(&mut self, now: Instant, chance: &mut StdRng) -> Vec<u8> {
-        let number = chance.random();
+    fn probe(&mut self, now: Instant, rng: &mut StdRng) -> Vec<u8> {
+        let number = rng.random();
         self.probe = Some(Probe {
             number,
             sent: now,
             came_back: false,
         });
-        message::text_question(&format!("{PROBE_PREFIX}{number:016x}.{PROBE_DOMAIN}"))
+        message::txt_query(&format!("{PROBE_PREFIX}{number:016x}.{PROBE_DOMAIN}"))
     }
 }
 
@@ -90,7 +90,7 @@ impl Servers {
                 trial_at: None,
                 doubted_at: None,
                 misses: 0,
-                leads_back: false,
+                is_looping: false,
                 probe: None,
                 is_used: true,
             });
@@ -105,12 +105,12 @@ impl Servers {
         self.0.iter().map(|server| {
             let condition = match server {
                 Server {
-                    leads_back: true, ..
-                } => Condition::LeadsBack,
+                    is_looping: true, ..
+                } => Condition::ForwardingLoop,
                 Server {
                     trial_at: Some(_), ..
-                } => Condition::Silent,
-                Server { .. } => Condition::Answers,
+                } => Condition::Unresponsive,
+                Server { .. } => Condition::Responsive,
             };
             (server.address, condition)
         })
@@ -122,7 +122,7 @@ impl Servers {
 
     /// Why nobody can be asked, if so.
     pub(super) fn obstacle(&self) -> Option<&'static str> {
-        if self.0.iter().any(|server| !server.leads_back) {
+        if self.0.iter().any(|server| !server.is_looping) {
             return None;
         }
         Some(if self.0.is_empty() {
@@ -135,7 +135,7 @@ impl Servers {
     /// Whom to ask after these were asked: the first of those asked least, and among them of those that
     /// answer.
     pub(super) fn choose(&mut self, asked: &[SocketAddr]) -> Option<SocketAddr> {
-        let usable = self.0.iter_mut().filter(|server| !server.leads_back);
+        let usable = self.0.iter_mut().filter(|server| !server.is_looping);
         let rank = |server: &&mut Server| {
             let times = asked.iter().filter(|asked| **asked == server.address);
             (times.count(), server.trial_at.is_some())
@@ -149,7 +149,7 @@ impl Servers {
     pub(super) fn take_trial(&mut self, asked: &[SocketAddr], now: Instant) -> Option<SocketAddr> {
         let is_due = |server: &&mut Server| {
             let is_due = server.trial_at.is_some_and(|at| at <= now);
-            is_due && !server.leads_back && !asked.contains(&server.address)
+            is_due && !server.is_looping && !asked.contains(&server.address)
         };
         let server = self.0.iter_mut().find(is_due)?;
         server.trial_at = Some(now + TRIAL_EVERY);
@@ -188,14 +188,14 @@ impl Servers {
         &mut self,
         address: SocketAddr,
         now: Instant,
-        chance: &mut StdRng,
+        rng: &mut StdRng,
     ) -> Option<Vec<u8>> {
         let server = self.get(address)?;
         if server.trial_at.is_some() || server.doubted_at.is_some() {
             return None;
         }
         server.doubted_at = Some(now);
-        Some(server.probe(now, chance))
+        Some(server.probe(now, rng))
     }
 
     /// One that is doubted since then or longer.
@@ -208,10 +208,10 @@ impl Servers {
     pub(super) fn note_probe_answer(&mut self, address: SocketAddr) -> bool {
         let server = self.get(address);
         let is_well = |server: &&mut Server| {
-            server.leads_back && server.probe.is_some_and(|probe| !probe.came_back)
+            server.is_looping && server.probe.is_some_and(|probe| !probe.came_back)
         };
         let well = server.filter(is_well);
-        well.is_some_and(|server| std::mem::take(&mut server.leads_back))
+        well.is_some_and(|server| std::mem::take(&mut server.is_looping))
     }
 
     /// It did not answer; `true` if that is new.
@@ -230,19 +230,19 @@ impl Servers {
     pub(super) fn take_due_probe(
         &mut self,
         now: Instant,
-        chance: &mut StdRng,
+        rng: &mut StdRng,
     ) -> Option<(SocketAddr, Vec<u8>, bool)> {
         let is_due = |server: &&mut Server| match server.probe {
             None => true,
             // Whoever is not used is missed.
-            Some(probe) if server.leads_back => probe.sent + TRIAL_EVERY <= now,
+            Some(probe) if server.is_looping => probe.sent + TRIAL_EVERY <= now,
             Some(probe) => probe.sent + PROBE_EVERY <= now && server.is_used,
         };
         let server = self.0.iter_mut().find(is_due)?;
-        let is_well = server.leads_back && server.probe.is_some_and(|probe| !probe.came_back);
-        server.leads_back &= !is_well;
+        let is_well = server.is_looping && server.probe.is_some_and(|probe| !probe.came_back);
+        server.is_looping &= !is_well;
         server.is_used = false;
-        Some((server.address, server.probe(now, chance), is_well))
+        Some((server.address, server.probe(now, rng), is_well))
     }
 
     /// The server that passed on to us what we asked it, if this is that.
@@ -257,7 +257,7 @@ impl Servers {
         for server in &mut self.0 {
             if let Some(probe) = server.probe.as_mut().filter(|probe| probe.number == number) {
                 probe.came_back = true;
-                server.leads_back = true;
+                server.is_looping = true;
                 return Some(server.address);
             }
         }

@@ -84,21 +84,23 @@ impl Scene {
                 Output::Close { port } => {
                     self.open.remove(&port).expect("it is open");
                 }
-                Output::Exchange {
+                Output::TcpExchange {
                     exchange,
                     server,
                     message,
                 } => self.exchanges.push((exchange, server, message)),
                 Output::Reply { to, message } => self.replies.push((to, message)),
-                Output::Notice { server, condition } => self.notices.push((server, condition)),
+                Output::ConditionChanged { server, condition } => {
+                    self.notices.push((server, condition))
+                }
             }
         }
         all
     }
 
-    fn ask_as(&mut self, asker: Asker<u32>, name: &str, id: u16) -> Vec<Sent> {
+    fn ask_as(&mut self, client: DnsClient<u32>, name: &str, id: u16) -> Vec<Sent> {
         let question = question(name, id);
-        self.upstream.handle_question(asker, &question, self.now);
+        self.upstream.handle_query(client, &question, self.now);
         self.drain()
     }
 
@@ -108,7 +110,7 @@ impl Scene {
 
     fn answer(&mut self, sent: &Sent, code: Rcode) -> Vec<Sent> {
         let reply = reply(&sent.message, code, 1);
-        self.upstream.handle_answer(sent.port, &reply, self.now);
+        self.upstream.handle_response(sent.port, &reply, self.now);
         self.drain()
     }
 
@@ -137,8 +139,8 @@ impl Scene {
     }
 }
 
-fn asker(who: u32, transport: Transport) -> Asker<u32> {
-    Asker {
+fn asker(who: u32, transport: Transport) -> DnsClient<u32> {
+    DnsClient {
         address: [10, 32, 0, who as u8].into(),
         transport,
         limit: 4096,
@@ -217,9 +219,11 @@ fn what_does_not_answer_the_question_is_ignored() {
         &right[..9].to_vec(),
         &vec![],
     ] {
-        scene.upstream.handle_answer(sent.port, forged, scene.now);
+        scene.upstream.handle_response(sent.port, forged, scene.now);
     }
-    scene.upstream.handle_answer(other.port, &right, scene.now);
+    scene
+        .upstream
+        .handle_response(other.port, &right, scene.now);
     scene.drain();
     assert_eq!(scene.replied(), []);
     scene.answer(&sent, Rcode::NOERROR);
@@ -235,7 +239,7 @@ fn a_silent_server_is_helped_by_the_next_and_asked_last_until_it_is_back() {
     scene.answer(&second, Rcode::NOERROR);
     assert_eq!(scene.replied(), [(1, 1, Rcode::NOERROR)]);
     scene.wait(Duration::from_secs(1));
-    assert_eq!(scene.notices, [(server(1), Condition::Silent)]);
+    assert_eq!(scene.notices, [(server(1), Condition::Unresponsive)]);
     let next = scene.ask(2, "b.example.com.");
     assert_eq!(next.len(), 1);
     assert_eq!(
@@ -249,7 +253,7 @@ fn a_silent_server_is_helped_by_the_next_and_asked_last_until_it_is_back() {
     let asked: Vec<SocketAddr> = both.iter().map(|sent| sent.server).collect();
     assert_eq!(asked, [server(2), server(1)]);
     scene.answer(&both[1], Rcode::NOERROR);
-    assert_eq!(scene.notices[1], (server(1), Condition::Answers));
+    assert_eq!(scene.notices[1], (server(1), Condition::Responsive));
     assert_eq!(scene.ask(4, "d.example.com.")[0].server, server(1));
     // Its late answer to the first question is nobody's.
     scene.replied();
@@ -317,7 +321,7 @@ fn an_answer_that_was_cut_off_is_asked_for_on_a_stream() {
         let sent = scene.ask(who, "www.example.com.").remove(0);
         let mut cut = reply(&sent.message, Rcode::NOERROR, 1);
         cut[2] |= 2;
-        scene.upstream.handle_answer(sent.port, &cut, scene.now);
+        scene.upstream.handle_response(sent.port, &cut, scene.now);
         assert!(scene.drain().is_empty() && scene.replies.is_empty());
         let (exchange, to, message) = scene.exchanges.remove(0);
         assert_eq!(to, server(1));
@@ -341,19 +345,19 @@ fn whoever_cannot_have_the_whole_answer_soon_gets_the_part_there_is() {
     let sent = scene.ask(1, "www.example.com.").remove(0);
     let mut cut = reply(&sent.message, Rcode::NOERROR, 1);
     cut[2] |= 2;
-    scene.upstream.handle_answer(sent.port, &cut, scene.now);
+    scene.upstream.handle_response(sent.port, &cut, scene.now);
     scene.drain();
     scene.wait(Duration::from_millis(1100));
     assert_eq!(scene.replied(), [(1, 1, Rcode::NOERROR)]);
     // Who could not take more is not kept waiting at all.
-    let small = Asker {
+    let small = DnsClient {
         limit: 512,
         ..asker(2, Transport::Datagram)
     };
     let sent = scene.ask_as(small, "www.example.org.", 2).remove(0);
     let mut cut = reply(&sent.message, Rcode::NOERROR, 1);
     cut[2] |= 2;
-    scene.upstream.handle_answer(sent.port, &cut, scene.now);
+    scene.upstream.handle_response(sent.port, &cut, scene.now);
     scene.drain();
     assert_eq!(scene.replied(), [(2, 2, Rcode::NOERROR)]);
 }
@@ -361,8 +365,8 @@ fn whoever_cannot_have_the_whole_answer_soon_gets_the_part_there_is() {
 #[test]
 fn who_asks_on_a_stream_is_answered_from_a_stream() {
     let mut scene = Scene::new(&[server(1), server(2)]);
-    let asker = asker(1, Transport::Stream);
-    assert!(scene.ask_as(asker, "www.example.com.", 9).is_empty());
+    let client = asker(1, Transport::Stream);
+    assert!(scene.ask_as(client, "www.example.com.", 9).is_empty());
     let (exchange, to, _) = scene.exchanges.remove(0);
     assert_eq!(to, server(1));
     scene.upstream.handle_exchange(exchange, None, scene.now);
@@ -457,9 +461,9 @@ fn a_server_that_leads_back_is_noticed_and_left_out_until_it_does_no_more() {
     let asker_between = asker(9, Transport::Datagram);
     scene
         .upstream
-        .handle_question(asker_between, &probes[0].message, scene.now);
+        .handle_query(asker_between, &probes[0].message, scene.now);
     scene.drain();
-    assert_eq!(scene.notices, [(server(1), Condition::LeadsBack)]);
+    assert_eq!(scene.notices, [(server(1), Condition::ForwardingLoop)]);
     assert_eq!(scene.replied().len(), 1);
     assert_eq!(scene.ask(1, "www.example.com.")[0].server, server(2));
     scene.upstream.set_servers(&[server(1)], scene.now);
@@ -470,7 +474,7 @@ fn a_server_that_leads_back_is_noticed_and_left_out_until_it_does_no_more() {
     scene.replied();
     // The next name does not come back, but is answered.
     scene.now += Duration::from_secs(5);
-    scene.upstream.handle_question(
+    scene.upstream.handle_query(
         asker(3, Transport::Datagram),
         &question("www.example.net.", 3),
         scene.now,
@@ -478,7 +482,10 @@ fn a_server_that_leads_back_is_noticed_and_left_out_until_it_does_no_more() {
     let mut probes = scene.drain_all().into_iter();
     let probe = probes.rfind(|sent| is_probe(&sent.message));
     scene.answer(&probe.expect("one is due"), Rcode::NXDOMAIN);
-    assert_eq!(scene.notices.last(), Some(&(server(1), Condition::Answers)));
+    assert_eq!(
+        scene.notices.last(),
+        Some(&(server(1), Condition::Responsive))
+    );
 }
 
 #[test]
@@ -492,7 +499,7 @@ fn a_question_that_goes_in_circles_goes_round_once() {
         let between = asker(9, Transport::Datagram);
         scene
             .upstream
-            .handle_question(between, &one.message, scene.now);
+            .handle_query(between, &one.message, scene.now);
         sent = scene.drain();
     }
     assert_eq!(rounds, 1);
@@ -546,7 +553,7 @@ proptest! {
                 Event::Ask(client, name, is_stream) => {
                     let transport = if is_stream { Transport::Stream } else { Transport::Datagram };
                     let limit = if client % 2 == 0 { 512 } else { 1232 };
-                    let asker = Asker {
+                    let asker = DnsClient {
                         address: [10, 32, 0, client].into(),
                         transport,
                         limit: if is_stream { 65_535 } else { limit },
@@ -559,7 +566,7 @@ proptest! {
                 Event::Answer(at, kind) if !sent.is_empty() => {
                     let one = sent.swap_remove(at % sent.len());
                     let reply = some_reply(&one.message, kind);
-                    scene.upstream.handle_answer(one.port, &reply, scene.now);
+                    scene.upstream.handle_response(one.port, &reply, scene.now);
                 }
                 Event::Fail(at) if !sent.is_empty() => {
                     let one = sent.swap_remove(at % sent.len());

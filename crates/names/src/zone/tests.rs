@@ -8,78 +8,78 @@ fn name(text: &str) -> Hostname {
     Hostname::parse(text).expect("a name")
 }
 
-fn live(text: &str, last: u8) -> Live {
-    Live {
+fn live(text: &str, last: u8) -> AddressRecord {
+    AddressRecord {
         hostname: name(text),
         address: [10, 32, 0, last].into(),
     }
 }
 
-fn zone(changes: impl IntoIterator<Item = Change>) -> Zone {
+fn zone(changes: impl IntoIterator<Item = ZoneChange>) -> Zone {
     let mut zone = Zone::new(name("weave.local."));
     changes.into_iter().for_each(|change| zone.apply(change));
     zone
 }
 
 fn find<'a>(zone: &'a Zone, text: &str) -> Found<'a> {
-    let key = Key::of_text(text);
+    let key = NameKey::from_text(text);
     zone.find(zone.below_domain(key.as_bytes()).expect("of the domain"))
 }
 
 #[test]
 fn an_address_is_there_as_often_as_somebody_has_it() {
     let mut zone = zone([
-        Change::Appeared(live("web.weave.local", 1)),
-        Change::Appeared(live("WEB.weave.local", 1)),
-        Change::Appeared(live("web.weave.local", 2)),
+        ZoneChange::Added(live("web.weave.local", 1)),
+        ZoneChange::Added(live("WEB.weave.local", 1)),
+        ZoneChange::Added(live("web.weave.local", 2)),
     ]);
     let Found::Addresses(addresses) = find(&zone, "Web.Weave.Local") else {
         panic!("three addresses");
     };
     assert_eq!(addresses.len(), 3);
-    zone.apply(Change::Vanished(live("web.weave.local", 1)));
-    zone.apply(Change::Vanished(live("web.weave.local", 2)));
+    zone.apply(ZoneChange::Removed(live("web.weave.local", 1)));
+    zone.apply(ZoneChange::Removed(live("web.weave.local", 2)));
     let one = [Ipv4Addr::new(10, 32, 0, 1)];
     assert_eq!(find(&zone, "web.weave.local"), Found::Addresses(&one));
-    assert_eq!(zone.live(), 1);
+    assert_eq!(zone.record_count(), 1);
 }
 
 #[test]
 fn a_name_above_others_exists_until_the_last_of_them_is_gone() {
     let mut zone = zone([
-        Change::Appeared(live("foo.sub1.weave.local", 1)),
-        Change::Appeared(live("sub10.weave.local", 2)),
+        ZoneChange::Added(live("foo.sub1.weave.local", 1)),
+        ZoneChange::Added(live("sub10.weave.local", 2)),
     ]);
     assert_eq!(find(&zone, "sub1.weave.local"), Found::Empty);
     assert_eq!(find(&zone, "weave.local"), Found::Empty);
     assert_eq!(find(&zone, "sub.weave.local"), Found::Nothing);
-    zone.apply(Change::Vanished(live("foo.sub1.weave.local", 1)));
+    zone.apply(ZoneChange::Removed(live("foo.sub1.weave.local", 1)));
     assert_eq!(find(&zone, "sub1.weave.local"), Found::Nothing);
 }
 
 #[test]
 fn the_first_name_of_an_address_is_told_as_it_was_spelled() {
     let mut zone = zone([
-        Change::Appeared(live("web.weave.local", 1)),
-        Change::Appeared(live("App.weave.local", 1)),
-        Change::Appeared(live("aaa.weave.local", 2)),
+        ZoneChange::Added(live("web.weave.local", 1)),
+        ZoneChange::Added(live("App.weave.local", 1)),
+        ZoneChange::Added(live("aaa.weave.local", 2)),
     ]);
     let told = |zone: &Zone, last| {
         let name = zone.name_of([10, 32, 0, last].into());
         name.map(|name| name.as_str().to_owned())
     };
     assert_eq!(told(&zone, 1).as_deref(), Some("App.weave.local."));
-    zone.apply(Change::Vanished(live("app.weave.local", 1)));
+    zone.apply(ZoneChange::Removed(live("app.weave.local", 1)));
     assert_eq!(told(&zone, 1).as_deref(), Some("web.weave.local."));
-    zone.apply(Change::Vanished(live("web.weave.local", 1)));
+    zone.apply(ZoneChange::Removed(live("web.weave.local", 1)));
     assert_eq!(told(&zone, 1), None);
 }
 
 #[test]
 fn reverse_names_are_four_numbers() {
     let address = |text: &str| {
-        let key = Key::of_text(text);
-        let below = Key::of_text("in-addr.arpa");
+        let key = NameKey::from_text(text);
+        let below = NameKey::from_text("in-addr.arpa");
         reverse_address(key.as_bytes().strip_prefix(below.as_bytes()).unwrap())
     };
     assert_eq!(
@@ -111,21 +111,21 @@ proptest! {
         changes in prop::collection::vec((any::<bool>(), some_name(), 0_u8..3), 0..60),
         asked in some_name(),
     ) {
-        let mut all: Vec<Live> = Vec::new();
+        let mut all: Vec<AddressRecord> = Vec::new();
         let mut zone = zone([]);
         for (appears, name, last) in changes {
             let live = live(&name, last);
             if appears {
                 all.push(live.clone());
-                zone.apply(Change::Appeared(live));
+                zone.apply(ZoneChange::Added(live));
             } else {
                 if let Some(at) = all.iter().position(|known| *known == live) {
                     all.swap_remove(at);
                 }
-                zone.apply(Change::Vanished(live));
+                zone.apply(ZoneChange::Removed(live));
             }
         }
-        prop_assert_eq!(zone.live(), all.len());
+        prop_assert_eq!(zone.record_count(), all.len());
         let asked = name(&asked);
         if asked.folded().ends_with(".weave.local.") {
             let mut wanted: Vec<Ipv4Addr> = all

@@ -11,7 +11,7 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use names::Change;
+use names::ZoneChange;
 use overlay::table::ForwardingTable;
 use wire::LinkId;
 use wire::handover::{Reader, Writer};
@@ -27,7 +27,7 @@ pub struct Resumed {
     /// What to forward by.
     pub table: Arc<ForwardingTable>,
     /// The names that live; no output tells of them.
-    pub names: Vec<Change>,
+    pub names: Vec<ZoneChange>,
 }
 
 impl Node {
@@ -64,7 +64,7 @@ impl Node {
             out.put(id).part(Some(link)).part(Some(tunnels));
         }
         self.mesh.hand_over_sparse(&mut out, now);
-        self.mesh.hand_over_seniority(&mut out, now);
+        self.mesh.hand_over_name_claim(&mut out, now);
         (out, connections.iter().map(|(id, ..)| *id).collect())
     }
 
@@ -90,7 +90,7 @@ impl Node {
             }
         }
         node.mesh.resume_sparse(&mut from, now);
-        node.mesh.resume_seniority(&mut from, now);
+        node.mesh.resume_name_claim(&mut from, now);
         let outdated = node.mesh.finish_resuming(version, now);
         links.retain(|link| !outdated.contains(link));
         for link in lost {

@@ -13,9 +13,9 @@ use std::time::Duration;
 use mesh::{Credentials, DirectPeer, GossipContent, LinkSeed};
 use overlay::capabilities::Capability;
 use overlay::kind::Probe;
-use overlay::mac::{MacCorrection, Sighting};
+use overlay::mac::{MacCorrection, MacSighting};
 use overlay::protection::Cipher;
-use overlay::sleeve::lane::{SleeveEvent, SleeveLane};
+use overlay::sleeve::params::{SleeveEvent, SleeveParams};
 use overlay::table::{ForwardingTable, Neighbour};
 use wire::LinkId;
 use wire::ethernet::MacAddr;
@@ -79,7 +79,7 @@ struct Pair {
     rows: [BTreeMap<String, Vec<u8>>; 2],
     replies: Vec<(usize, RequestId, Reply)>,
     corrections: [Vec<MacCorrection>; 2],
-    names: [Vec<::names::Change>; 2],
+    names: [Vec<::names::ZoneChange>; 2],
     now: Instant,
 }
 
@@ -208,7 +208,7 @@ impl Pair {
             return;
         };
         let from = address(n as u8 + 1);
-        let event = what.heard(from).on(far.link);
+        let event = what.arrival_event(from).on(far.link);
         self.nodes[1 - n].handle_input(Input::Tunnel(event), self.now);
     }
 
@@ -216,8 +216,8 @@ impl Pair {
         self.tables[n].neighbours.values().next().cloned()
     }
 
-    fn lane(&self, n: usize) -> Option<SleeveLane> {
-        self.neighbour(n)?.lanes.sleeve().cloned()
+    fn lane(&self, n: usize) -> Option<SleeveParams> {
+        self.neighbour(n)?.tunnels.sleeve().cloned()
     }
 
     fn cipher(&self, n: usize) -> Option<Cipher> {
@@ -292,7 +292,7 @@ fn two_nodes_establish_a_tunnel_with_a_verified_mtu() {
         // A quiet tunnel that is wider than the bridge never tests fragments.
         assert!(lane.protection.cipher().is_none() && !lane.stack_frag);
         assert_eq!((lane.mtu_bytes, lane.outbound), (1438, n == 0));
-        assert!(pair.neighbour(n).unwrap().carrier().is_some());
+        assert!(pair.neighbour(n).unwrap().active_tunnel().is_some());
         let other = pair.nodes[1 - n].name();
         assert_eq!(
             pair.tables[n].routes.unicast,
@@ -506,7 +506,7 @@ fn addresses_at_a_peer_that_is_gone_are_forgotten_also_when_learned_late() {
     pair.run_for(Duration::from_secs(3));
     let (now, link) = (pair.now, pair.links[0]);
     let node = &mut pair.nodes[0];
-    let sighting = |peer: u64| Sighting {
+    let sighting = |peer: u64| MacSighting {
         mac: MacAddr([2, 0, 0, 0, 0, 9]),
         peer: PeerName::from_u64(0x0200_0000_0000 + peer),
     };

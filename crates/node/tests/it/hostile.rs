@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use mesh::{Credentials, DirectPeer, LinkSeed, MeshConfig};
 use node::{Command, Config, Connect, Forget, Input, Node, Output, RequestId};
 use overlay::kind::TunnelEvent;
-use overlay::sleeve::lane::{SleeveEvent, SpecialKind};
+use overlay::sleeve::params::{SleeveEvent, SpecialKind};
 use wire::{LinkId, PeerName};
 
 /// Outputs one input may cause here, with few links.
@@ -161,7 +161,7 @@ impl Draw {
 fn drain(node: &mut Node, outputs_max: usize) -> Vec<Output> {
     let outputs: Vec<Output> = node.end_turn(|_| Ok(())).into();
     assert!(outputs.len() <= outputs_max, "{} outputs", outputs.len());
-    assert_eq!(node.excess(), None);
+    assert_eq!(node.first_limit_exceeded(), None);
     outputs
 }
 

@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 use mesh::{DirectPeer, LinkSeed, MeshConfig};
 use node::{Command, Config, Connect, Input, Node, Output, RequestId};
 use overlay::Overlay;
-use overlay::forward::carrier_to;
-use overlay::kind::{Kind, LaneEvent, Probe};
+use overlay::forward::active_tunnel_to;
+use overlay::kind::{Kind, Probe, TunnelEventKind};
 use overlay::table::{ForwardingTable, Neighbour};
 use overlay::tunnel::Signal;
 use wire::{LinkId, PeerName};
@@ -51,7 +51,7 @@ impl Loopback {
     fn probe(&mut self, n: usize, probe: &Probe, from: SocketAddr) -> Option<Input> {
         let near = self.neighbour(n).expect("published before it is probed");
         let kind = probe.probe.kind();
-        let lane = near.lanes.get(kind).expect("a lane of that kind");
+        let lane = near.tunnels.get(kind).expect("a lane of that kind");
         assert_eq!(near.link, probe.link);
         assert!(lane.remote_address().is_some());
         *self.probes.entry(kind).or_default() += 1;
@@ -59,14 +59,14 @@ impl Loopback {
             return None;
         }
         let far = self.neighbour(1 - n)?;
-        let event = probe.probe.heard(from);
+        let event = probe.probe.arrival_event(from);
         Some(Input::Tunnel(event.on(far.link)))
     }
 
     /// The kind that takes a frame from `n` to the other, if it arrives.
     fn carry(&self, n: usize) -> Option<Kind> {
-        let carrier = carrier_to(&self.tables[n], name(1 - n)).ok()?;
-        let kind = carrier.lane.kind();
+        let carrier = active_tunnel_to(&self.tables[n], name(1 - n)).ok()?;
+        let kind = carrier.params.kind();
         (!self.blocked.contains(&kind)).then_some(kind)
     }
 }
@@ -198,7 +198,7 @@ impl Pair {
 
     /// The lane of a kind breaks at one end.
     fn break_lane(&mut self, n: usize, kind: Kind) {
-        let event = LaneEvent::of(kind, Signal::Exhausted, self.addresses[1 - n]);
+        let event = TunnelEventKind::from_signal(kind, Signal::Exhausted, self.addresses[1 - n]);
         let link = self.plane.neighbour(n).expect("a tunnel").link;
         self.input(n, Input::Tunnel(event.expect("it can break").on(link)));
     }

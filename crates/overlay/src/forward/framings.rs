@@ -7,12 +7,12 @@ use std::sync::Arc;
 use ::wireguard::keys::PublicKey;
 use wire::PeerName;
 
-use crate::frame::framing::{Framing, Layout, Placed};
-use crate::frame::plan::Hop;
-use crate::frame::ways::{Class, Envelope};
+use crate::frame::compiled::Hop;
+use crate::frame::fib::{Envelope, FrameKind};
+use crate::frame::framing::{Framing, Layout, WrittenFrame};
 use crate::kind::Kind;
 use crate::sleeve::framing::{SleeveFraming, SleeveTunnel};
-use crate::sleeve::lane::SpecialKind;
+use crate::sleeve::params::SpecialKind;
 use crate::wireguard::framing::{WireguardFraming, WireguardTunnel};
 
 /// A tunnel that the threads send by.
@@ -38,7 +38,7 @@ impl Tunnel {
 
 impl Hop<Framings> {
     /// The neighbour's tunnel of this kind.
-    pub fn by(&self, kind: Kind) -> Option<&Self> {
+    pub fn of_kind(&self, kind: Kind) -> Option<&Self> {
         self.all().find(|hop| hop.tunnel.kind() == kind)
     }
 }
@@ -57,10 +57,12 @@ impl Framing for Framings {
     type Special = SpecialKind;
 
     #[inline]
-    fn can_name(&self, tunnel: &Tunnel, envelope: Envelope) -> bool {
+    fn can_address(&self, tunnel: &Tunnel, envelope: Envelope) -> bool {
         match tunnel {
-            Tunnel::Sleeve(tunnel) | Tunnel::Tcp(tunnel) => self.sleeve.can_name(tunnel, envelope),
-            Tunnel::Wireguard(tunnel) => self.wireguard.can_name(tunnel, envelope),
+            Tunnel::Sleeve(tunnel) | Tunnel::Tcp(tunnel) => {
+                self.sleeve.can_address(tunnel, envelope)
+            }
+            Tunnel::Wireguard(tunnel) => self.wireguard.can_address(tunnel, envelope),
         }
     }
 
@@ -88,7 +90,7 @@ impl Framing for Framings {
         tunnel: &Tunnel,
         envelope: Envelope,
         head: &mut [u8],
-        frame: Placed<'_>,
+        frame: WrittenFrame<'_>,
     ) {
         match tunnel {
             Tunnel::Sleeve(of) | Tunnel::Tcp(of) => {
@@ -109,7 +111,7 @@ impl Framing for Framings {
     }
 
     #[inline]
-    fn classify(frame: &[u8]) -> Class<SpecialKind> {
+    fn classify(frame: &[u8]) -> FrameKind<SpecialKind> {
         SleeveFraming::classify(frame)
     }
 }

@@ -4,11 +4,11 @@ use wire::ethernet::MacAddr;
 
 use super::*;
 use crate::frame::framing::Framing;
-use crate::frame::path::{IpClass, Path, choose_path};
-use crate::kind::Lanes;
+use crate::frame::send_mode::{IpClass, SendMode, choose_send_mode};
+use crate::kind::NeighbourTunnels;
 use crate::mac::MacTable;
 use crate::protection::Protection;
-use crate::sleeve::lane::SpecialKind;
+use crate::sleeve::params::SpecialKind;
 use crate::testing::{sleeve_vectors, unhex};
 
 fn name(n: u64) -> PeerName {
@@ -21,8 +21,8 @@ fn mac(n: u8) -> MacAddr {
     MacAddr([2, 0, 0, 0, 0, n])
 }
 
-fn lane() -> SleeveLane {
-    SleeveLane {
+fn lane() -> SleeveParams {
+    SleeveParams {
         protection: Protection::Clear,
         outbound: true,
         remote_address: Some("192.0.2.1:6783".parse().unwrap()),
@@ -40,7 +40,7 @@ fn neighbour(remote: u64) -> Neighbour {
         link: LinkId::outbound(remote),
         serial: remote,
         remote: name(remote),
-        lanes: Lanes::from_iter([Lane::Sleeve(lane())]),
+        tunnels: NeighbourTunnels::from_iter([TunnelParams::Sleeve(lane())]),
         chosen: Some(Kind::Sleeve),
     }
 }
@@ -68,8 +68,8 @@ fn table() -> ForwardingTable {
 }
 
 /// The ways of that table.
-fn ways() -> Ways {
-    ways_of(&table())
+fn ways() -> Fib {
+    build_fib(&table())
 }
 
 fn next(peer: u64) -> NextHop {
@@ -78,18 +78,18 @@ fn next(peer: u64) -> NextHop {
 
 /// The decision about a sleeve frame.
 fn received<'w>(
-    ways: &'w Ways,
+    fib: &'w Fib,
     macs: &MacTable,
     via: u64,
     (origin, destination): (u64, u64),
     bytes: &[u8],
-) -> Received<'w, SpecialKind> {
+) -> ReceiveVerdict<'w, SpecialKind> {
     let envelope = Envelope {
         origin: name(origin),
         destination: name(destination),
     };
     let class = SleeveFraming::classify(bytes);
-    decide_received(ways, Some(macs), name(via), envelope, bytes, class, 0)
+    decide_received(fib, Some(macs), name(via), envelope, bytes, class, 0)
 }
 
 fn frame(destination: MacAddr, source: MacAddr) -> Vec<u8> {
@@ -98,12 +98,12 @@ fn frame(destination: MacAddr, source: MacAddr) -> Vec<u8> {
 
 #[test]
 fn captured_frame_goes_to_the_peer_of_its_destination() {
-    let (ways, mut macs) = (ways(), MacTable::new());
+    let (fib, mut macs) = (ways(), MacTable::new());
     macs.learn(mac(4), name(4), 0);
-    let verdict = decide_captured(&ways, &macs, mac(1), mac(4));
+    let verdict = decide_captured(&fib, &macs, mac(1), mac(4));
     assert_eq!(
         verdict,
-        Captured::Unicast {
+        CaptureVerdict::Unicast {
             destination: name(4),
             next_hop: next(3)
         }
@@ -112,23 +112,23 @@ fn captured_frame_goes_to_the_peer_of_its_destination() {
 
 #[test]
 fn captured_frame_for_an_unknown_or_group_address_is_broadcast() {
-    let (ways, macs) = (ways(), MacTable::new());
+    let (fib, macs) = (ways(), MacTable::new());
     let hops = [next(2), next(3)];
     for destination in [mac(9), MacAddr([0xff; 6]), MacAddr([1, 0, 0x5e, 0, 0, 1])] {
-        let verdict = decide_captured(&ways, &macs, mac(1), destination);
-        assert_eq!(verdict, Captured::Broadcast(&hops));
+        let verdict = decide_captured(&fib, &macs, mac(1), destination);
+        assert_eq!(verdict, CaptureVerdict::Broadcast(&hops));
     }
 }
 
 #[test]
 fn captured_frame_that_must_stay_is_dropped() {
-    let (ways, mut macs) = (ways(), MacTable::new());
+    let (fib, mut macs) = (ways(), MacTable::new());
     macs.learn(mac(1), name(US), 0);
     macs.learn(mac(2), name(2), 0);
     macs.learn(mac(5), name(5), 0);
     let check = |source, destination, reason| {
-        let verdict = decide_captured(&ways, &macs, source, destination);
-        assert_eq!(verdict, Captured::Drop(reason));
+        let verdict = decide_captured(&fib, &macs, source, destination);
+        assert_eq!(verdict, CaptureVerdict::Drop(reason));
     };
     check(mac(7), mac(1), DropReason::LocalDestination);
     check(mac(2), mac(1), DropReason::Injected);
@@ -138,11 +138,11 @@ fn captured_frame_that_must_stay_is_dropped() {
 
 #[test]
 fn received_frame_for_us_is_delivered_and_passed_on_unless_its_destination_is_local() {
-    let (ways, mut macs) = (ways(), MacTable::new());
+    let (fib, mut macs) = (ways(), MacTable::new());
     let bytes = frame(mac(1), mac(2));
     let decide = |macs: &MacTable| {
-        let verdict = received(&ways, macs, 2, (2, US), &bytes);
-        let Received::Deliver { pass_on, .. } = verdict else {
+        let verdict = received(&fib, macs, 2, (2, US), &bytes);
+        let ReceiveVerdict::Deliver { pass_on, .. } = verdict else {
             panic!("{verdict:?}")
         };
         pass_on.to_vec()
@@ -154,10 +154,10 @@ fn received_frame_for_us_is_delivered_and_passed_on_unless_its_destination_is_lo
 
 #[test]
 fn broadcast_of_a_neighbour_is_accepted_only_from_that_neighbour() {
-    let (ways, macs) = (ways(), MacTable::new());
+    let (fib, macs) = (ways(), MacTable::new());
     let is_dropped = |via, origin, to| {
-        let verdict = received(&ways, &macs, via, (origin, US), &frame(to, mac(2)));
-        verdict == Received::Drop(DropReason::ReversePath)
+        let verdict = received(&fib, &macs, via, (origin, US), &frame(to, mac(2)));
+        verdict == ReceiveVerdict::Drop(DropReason::ReversePath)
     };
     assert!(is_dropped(3, 2, MacAddr::BROADCAST));
     assert!(!is_dropped(3, 2, mac(1)) && !is_dropped(2, 4, MacAddr::BROADCAST));
@@ -165,51 +165,60 @@ fn broadcast_of_a_neighbour_is_accepted_only_from_that_neighbour() {
 
 #[test]
 fn received_frame_for_another_is_relayed_but_never_back() {
-    let (ways, macs) = (ways(), MacTable::new());
+    let (fib, macs) = (ways(), MacTable::new());
     let bytes = frame(mac(1), mac(2));
     let decide = |via: u64, origin: u64, destination: u64| {
-        received(&ways, &macs, via, (origin, destination), &bytes)
+        received(&fib, &macs, via, (origin, destination), &bytes)
     };
-    assert_eq!(decide(2, 2, 4), Received::Relay { next_hop: next(3) });
-    assert_eq!(decide(3, 2, 4), Received::Drop(DropReason::RelayLoop));
-    assert_eq!(decide(2, 9, 4), Received::Drop(DropReason::UnknownPeer));
-    assert_eq!(decide(2, 2, 9), Received::Drop(DropReason::UnknownPeer));
-    assert_eq!(decide(2, US, 4), Received::Drop(DropReason::OwnOrigin));
+    assert_eq!(decide(2, 2, 4), ReceiveVerdict::Relay { next_hop: next(3) });
+    assert_eq!(decide(3, 2, 4), ReceiveVerdict::Drop(DropReason::RelayLoop));
+    assert_eq!(
+        decide(2, 9, 4),
+        ReceiveVerdict::Drop(DropReason::UnknownPeer)
+    );
+    assert_eq!(
+        decide(2, 2, 9),
+        ReceiveVerdict::Drop(DropReason::UnknownPeer)
+    );
+    assert_eq!(
+        decide(2, US, 4),
+        ReceiveVerdict::Drop(DropReason::OwnOrigin)
+    );
 }
 
 /// Else the first heartbeats of a connection were lost until routes are calculated.
 #[test]
 fn special_frames_of_a_neighbour_count_before_routes_know_it() {
     let neighbour = name(7);
-    let ways = Ways::new(name(US), &Routes::default(), [neighbour]);
+    let fib = Fib::new(name(US), &Routes::default(), [neighbour]);
     let mut heartbeat = [0; 22];
     heartbeat[21] = 1;
-    let verdict = received(&ways, &MacTable::new(), 7, (7, US), &heartbeat);
+    let verdict = received(&fib, &MacTable::new(), 7, (7, US), &heartbeat);
     let kind = SpecialKind::Heartbeat { connection_uid: 1 };
-    assert_eq!(verdict, Received::Special(kind));
+    assert_eq!(verdict, ReceiveVerdict::Special(kind));
     let frame = frame(mac(1), mac(2));
-    let verdict = received(&ways, &MacTable::new(), 7, (7, US), &frame);
-    assert_eq!(verdict, Received::Drop(DropReason::UnknownPeer));
+    let verdict = received(&fib, &MacTable::new(), 7, (7, US), &frame);
+    assert_eq!(verdict, ReceiveVerdict::Drop(DropReason::UnknownPeer));
 }
 
 #[test]
 fn special_frames_count_only_from_the_neighbour_to_us() {
-    let (ways, macs) = (ways(), MacTable::new());
+    let (fib, macs) = (ways(), MacTable::new());
     let decide = |origin: u64, destination: u64, bytes: &[u8]| {
-        received(&ways, &macs, 2, (origin, destination), bytes)
+        received(&fib, &macs, 2, (origin, destination), bytes)
     };
     let mut heartbeat = [0; 22];
     heartbeat[14..].copy_from_slice(&0xffde_b99c_7352_3518_u64.to_be_bytes());
     let kind = SpecialKind::Heartbeat {
         connection_uid: 0xffde_b99c_7352_3518,
     };
-    assert_eq!(decide(2, 1, &heartbeat), Received::Special(kind));
-    let foreign = Received::Drop(DropReason::ForeignSpecial);
+    assert_eq!(decide(2, 1, &heartbeat), ReceiveVerdict::Special(kind));
+    let foreign = ReceiveVerdict::Drop(DropReason::ForeignSpecial);
     assert_eq!(decide(3, 1, &heartbeat), foreign);
     assert_eq!(decide(2, 4, &heartbeat), foreign);
-    let test = Received::Special(SpecialKind::FragmentationTest);
+    let test = ReceiveVerdict::Special(SpecialKind::FragmentationTest);
     assert_eq!(decide(2, 1, &[0; 60_001]), test);
-    let mtu = |frame_bytes| Received::Special(SpecialKind::MtuTest { frame_bytes });
+    let mtu = |frame_bytes| ReceiveVerdict::Special(SpecialKind::MtuTest { frame_bytes });
     assert_eq!(decide(2, 1, &[0; 60_000]), mtu(60_000));
     assert_eq!(decide(2, 1, &[0; 1452]), mtu(1452));
     let mut dirty = [0; 1452];
@@ -217,15 +226,15 @@ fn special_frames_count_only_from_the_neighbour_to_us() {
     assert_eq!(decide(2, 1, &dirty), foreign);
     assert_eq!(
         decide(2, 1, &[0; 13]),
-        Received::Drop(DropReason::MalformedFrame)
+        ReceiveVerdict::Drop(DropReason::MalformedFrame)
     );
 }
 
 #[test]
 fn tunnel_must_exist_carry_traffic_and_have_an_address() {
     let mut table = table();
-    assert!(carrier_to(&table, name(2)).is_ok());
-    let why_not = |table: &ForwardingTable, n| carrier_to(table, name(n)).err();
+    assert!(active_tunnel_to(&table, name(2)).is_ok());
+    let why_not = |table: &ForwardingTable, n| active_tunnel_to(table, name(n)).err();
     assert_eq!(why_not(&table, 4), Some(DropReason::NoTunnel));
     let silent = Neighbour {
         chosen: None,
@@ -234,7 +243,7 @@ fn tunnel_must_exist_carry_traffic_and_have_an_address() {
     table.neighbours.insert(name(2), Arc::new(silent));
     assert_eq!(why_not(&table, 2), Some(DropReason::NoTunnel));
     let mut unheard = neighbour(2);
-    unheard.lanes.insert(Lane::Sleeve(SleeveLane {
+    unheard.tunnels.insert(TunnelParams::Sleeve(SleeveParams {
         remote_address: None,
         ..lane()
     }));
@@ -255,33 +264,54 @@ fn path_follows_df_bit_size_and_trust_in_fragmentation() {
         ..trusted
     };
     let (fits, big) = (1438 + 14, 1438 + 15);
-    assert_eq!(choose_path(DontFragment, fits, trusted, false), Path::Df);
     assert_eq!(
-        choose_path(DontFragment, big, trusted, false),
-        Path::AnswerTooBig
+        choose_send_mode(DontFragment, fits, trusted, false),
+        SendMode::Df
     );
-    let dropped = Path::Drop(DropReason::TooBigBroadcast);
-    assert_eq!(choose_path(DontFragment, big, trusted, true), dropped);
-    assert_eq!(choose_path(NonIp, big, untrusted, false), Path::NonDf);
-    assert_eq!(choose_path(MayFragment, big, trusted, false), Path::NonDf);
-    assert_eq!(choose_path(Ipv6, big, trusted, false), Path::NonDf);
-    assert_eq!(choose_path(Ipv6, fits, untrusted, false), Path::Df);
-    assert_eq!(choose_path(Ipv6, big, untrusted, false), Path::AnswerTooBig);
-    assert_eq!(choose_path(Ipv6, big, untrusted, true), Path::NonDf);
+    assert_eq!(
+        choose_send_mode(DontFragment, big, trusted, false),
+        SendMode::AnswerTooBig
+    );
+    let dropped = SendMode::Drop(DropReason::TooBigBroadcast);
+    assert_eq!(choose_send_mode(DontFragment, big, trusted, true), dropped);
+    assert_eq!(
+        choose_send_mode(NonIp, big, untrusted, false),
+        SendMode::NonDf
+    );
+    assert_eq!(
+        choose_send_mode(MayFragment, big, trusted, false),
+        SendMode::NonDf
+    );
+    assert_eq!(choose_send_mode(Ipv6, big, trusted, false), SendMode::NonDf);
+    assert_eq!(choose_send_mode(Ipv6, fits, untrusted, false), SendMode::Df);
+    assert_eq!(
+        choose_send_mode(Ipv6, big, untrusted, false),
+        SendMode::AnswerTooBig
+    );
+    assert_eq!(
+        choose_send_mode(Ipv6, big, untrusted, true),
+        SendMode::NonDf
+    );
     let narrow = Limits {
         mtu_bytes: 1279,
         ..untrusted
     };
-    assert_eq!(choose_path(Ipv6, big, narrow, false), Path::NonDf);
+    assert_eq!(choose_send_mode(Ipv6, big, narrow, false), SendMode::NonDf);
     let over_ipv6 = Limits {
         routers_fragment: false,
         ..narrow
     };
-    assert_eq!(choose_path(Ipv6, big, over_ipv6, false), Path::AnswerTooBig);
-    assert_eq!(choose_path(MayFragment, fits, untrusted, false), Path::Df);
     assert_eq!(
-        choose_path(MayFragment, big, untrusted, false),
-        Path::Fragment
+        choose_send_mode(Ipv6, big, over_ipv6, false),
+        SendMode::AnswerTooBig
+    );
+    assert_eq!(
+        choose_send_mode(MayFragment, fits, untrusted, false),
+        SendMode::Df
+    );
+    assert_eq!(
+        choose_send_mode(MayFragment, big, untrusted, false),
+        SendMode::Fragment
     );
 }
 
@@ -303,11 +333,11 @@ fn vectors_classify_frames_as_the_original() {
         // The original knows no IPv6.
         let class = Some(IpClass::of(&bytes)).filter(|class| *class != IpClass::Ipv6);
         assert_eq!(class.unwrap_or(IpClass::NonIp), expected, "{vector}");
-        let (ways, macs) = (ways(), MacTable::new());
-        let verdict = received(&ways, &macs, 2, (2, US), &bytes);
+        let (fib, macs) = (ways(), MacTable::new());
+        let verdict = received(&fib, &macs, 2, (2, US), &bytes);
         let is_special = vector["expect"]["special"].as_bool().unwrap();
         assert_eq!(
-            matches!(verdict, Received::Special(_)),
+            matches!(verdict, ReceiveVerdict::Special(_)),
             is_special,
             "{vector}"
         );
@@ -338,8 +368,8 @@ fn published(remote: u64, link: u64, serial: u64) -> (PeerName, Arc<Neighbour>) 
 }
 
 /// The tunnel to a peer.
-fn tunnel(plan: &ThreadPlan, remote: u64) -> Option<Arc<SleeveTunnel>> {
-    match &*plan.neighbour(name(remote))?.tunnel {
+fn tunnel(table: &ThreadTable, remote: u64) -> Option<Arc<SleeveTunnel>> {
+    match &*table.neighbour(name(remote))?.tunnel {
         Tunnel::Sleeve(tunnel) => Some(Arc::clone(tunnel)),
         Tunnel::Wireguard(_) | Tunnel::Tcp(_) => None,
     }
@@ -347,10 +377,10 @@ fn tunnel(plan: &ThreadPlan, remote: u64) -> Option<Arc<SleeveTunnel>> {
 
 #[test]
 fn tunnel_keeps_its_keys_over_snapshots() {
-    let mut compiler = Compiler::new();
+    let mut compiler = TableCompiler::new();
     let first = compiler.compile(&only(1));
     let second = compiler.compile(&only(1));
-    let of_two = |plan: &ThreadPlan| tunnel(plan, 2).unwrap();
+    let of_two = |table: &ThreadTable| tunnel(table, 2).unwrap();
     assert!(Arc::ptr_eq(&of_two(&first), &of_two(&second)));
     let third = compiler.compile(&only(9));
     assert!(!Arc::ptr_eq(&of_two(&first), &of_two(&third)));
@@ -359,20 +389,20 @@ fn tunnel_keeps_its_keys_over_snapshots() {
 /// F48: counters never start again under the same key.
 #[test]
 fn tunnel_that_was_removed_never_gets_a_second_session() {
-    let mut compiler = Compiler::new();
+    let mut compiler = TableCompiler::new();
     compiler.compile(&only(1));
     compiler.compile(&ForwardingTable::default());
-    let plan = compiler.compile(&only(1));
-    assert!(tunnel(&plan, 2).is_none());
+    let table = compiler.compile(&only(1));
+    assert!(tunnel(&table, 2).is_none());
 }
 
 /// F48: what is new is told from what comes back by one mark.
 #[test]
 fn links_may_be_published_out_of_the_order_of_their_numbers() {
-    let mut compiler = Compiler::new();
+    let mut compiler = TableCompiler::new();
     let mut publish = |neighbours: &[(PeerName, Arc<Neighbour>)]| {
-        let plan = compiler.compile(&table_of(neighbours));
-        let has = |remote| tunnel(&plan, remote).is_some();
+        let table = compiler.compile(&table_of(neighbours));
+        let has = |remote| tunnel(&table, remote).is_some();
         [has(2), has(3), has(4)]
     };
     // The numbers of the links fall while those of their publication rise.
@@ -388,23 +418,23 @@ fn links_may_be_published_out_of_the_order_of_their_numbers() {
 
 #[test]
 fn tunnel_that_needs_no_keys_at_first_gets_them_later() {
-    let mut compiler = Compiler::new();
+    let mut compiler = TableCompiler::new();
     let (remote, with) = published(2, 1, 1);
     let without = Arc::new(Neighbour {
-        lanes: Lanes::default(),
+        tunnels: NeighbourTunnels::default(),
         ..(*with).clone()
     });
     for (neighbour, has_keys) in [(without, false), (with, true)] {
-        let plan = compiler.compile(&table_of(&[(remote, neighbour)]));
-        assert_eq!(tunnel(&plan, 2).is_some(), has_keys);
+        let table = compiler.compile(&table_of(&[(remote, neighbour)]));
+        assert_eq!(tunnel(&table, 2).is_some(), has_keys);
     }
 }
 
 #[test]
 fn plan_of_a_table_with_the_same_routes_and_neighbours_shares_its_ways() {
-    let mut compiler = Compiler::new();
+    let mut compiler = TableCompiler::new();
     let mut table = table();
-    let ways = |plan: &ThreadPlan| std::ptr::from_ref(plan.ways());
+    let fib = |plan: &ThreadTable| std::ptr::from_ref(plan.fib());
     let first = compiler.compile(&table);
     let changed = Neighbour {
         chosen: None,
@@ -412,10 +442,10 @@ fn plan_of_a_table_with_the_same_routes_and_neighbours_shares_its_ways() {
     };
     table.neighbours.insert(name(2), Arc::new(changed));
     let second = compiler.compile(&table);
-    assert_eq!(ways(&first), ways(&second));
-    assert!(first.way(next(2)).is_ok());
-    assert_eq!(second.way(next(2)).err(), Some(DropReason::NoTunnel));
+    assert_eq!(fib(&first), fib(&second));
+    assert!(first.active_hop(next(2)).is_ok());
+    assert_eq!(second.active_hop(next(2)).err(), Some(DropReason::NoTunnel));
     table.neighbours.remove(&name(2));
     let third = compiler.compile(&table);
-    assert_ne!(ways(&second), ways(&third));
+    assert_ne!(fib(&second), fib(&third));
 }

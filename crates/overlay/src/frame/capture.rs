@@ -5,27 +5,27 @@ use std::sync::{PoisonError, RwLock};
 use wire::PeerName;
 use wire::ethernet::{EthernetView, MacAddr};
 
+use crate::frame::compiled::{CompiledTable, Hop, UdpPath};
 use crate::frame::counters::{Counters, DropReason};
-use crate::frame::egress::{Egress, Injection, Outgoing, Outlet, inject_whole};
+use crate::frame::egress::{Egress, InjectMetadata, OutgoingFrame, PacketSink, inject_whole};
+use crate::frame::fib::{CaptureVerdict, Envelope, NextHop, decide_captured};
 use crate::frame::framing::Framing;
 use crate::frame::mss;
-use crate::frame::plan::{Hop, Plan, UdpPath};
 use crate::frame::segment::{BadSuperFrame, SuperFrame, VnetHeader, complete_checksum};
-use crate::frame::ways::{Captured, Envelope, NextHop, decide_captured};
 use crate::mac::{Learned, MacTable, is_announcement};
 
 /// What the kernel's programs left to us of a frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Left {
+pub enum PuntedWork {
     /// To send it.
-    One(Envelope),
+    Unicast(Envelope),
     /// To send copies to the neighbours that sleeve carries.
-    Some {
+    PartialFlood {
         /// Where it entered the overlay.
         origin: PeerName,
     },
     /// To send all copies.
-    All {
+    FullFlood {
         /// Where it entered the overlay.
         origin: PeerName,
     },
@@ -61,13 +61,13 @@ impl<F: Framing> CapturePath<F> {
     #[expect(clippy::too_many_arguments, reason = "the thread's state, spelled out")]
     pub fn handle_frame(
         &mut self,
-        plan: &Plan<F>,
+        table: &CompiledTable<F>,
         macs: &RwLock<MacTable>,
         now_millis: u64,
         header: &VnetHeader,
         frame: &mut [u8],
         counters: &Counters,
-        outlet: &mut impl Outlet<F>,
+        sink: &mut impl PacketSink<F>,
     ) {
         let Some(ethernet) = EthernetView::new(frame) else {
             return counters.count(DropReason::MalformedFrame);
@@ -78,81 +78,83 @@ impl<F: Framing> CapturePath<F> {
         };
         let verdict = match self.recent {
             Some((from, to, peer, next_hop)) if (from, to) == (source, destination) => {
-                Captured::Unicast {
+                CaptureVerdict::Unicast {
                     destination: peer,
                     next_hop,
                 }
             }
-            _ => decide_and_learn(plan, macs, now_millis, frame),
+            _ => decide_and_learn(table, macs, now_millis, frame),
         };
         if cut.is_none() && mss::is_syn(frame) {
-            clamp(plan, verdict, frame);
+            clamp(table, verdict, frame);
         }
-        let outgoing = Outgoing {
+        let outgoing = OutgoingFrame {
             frame,
             cut: cut.as_ref(),
-            is_copy: matches!(verdict, Captured::Broadcast(_)),
+            is_copy: matches!(verdict, CaptureVerdict::Broadcast(_)),
         };
         match verdict {
-            Captured::Drop(reason) => counters.count(reason),
-            Captured::Unicast {
+            CaptureVerdict::Drop(reason) => counters.count(reason),
+            CaptureVerdict::Unicast {
                 destination: peer,
                 next_hop,
             } => {
                 self.recent = Some((source, destination, peer, next_hop));
                 let envelope = Envelope {
-                    origin: plan.us(),
+                    origin: table.us(),
                     destination: peer,
                 };
-                let way = plan.way(next_hop);
-                self.send(plan, envelope, way, outgoing, counters, outlet);
+                let way = table.active_hop(next_hop);
+                self.send(table, envelope, way, outgoing, counters, sink);
             }
-            Captured::Broadcast(hops) => {
+            CaptureVerdict::Broadcast(hops) => {
                 for &hop in hops {
                     let envelope = Envelope {
-                        origin: plan.us(),
+                        origin: table.us(),
                         destination: hop.peer,
                     };
-                    let way = plan.way(hop);
-                    self.send(plan, envelope, way, outgoing, counters, outlet);
+                    let way = table.active_hop(hop);
+                    self.send(table, envelope, way, outgoing, counters, sink);
                 }
             }
         }
     }
 
     /// Takes a frame that the kernel's programs leave to us, as the TAP gave it.
-    pub fn handle_left(
+    pub fn handle_punted(
         &mut self,
-        plan: &Plan<F>,
-        left: Left,
+        table: &CompiledTable<F>,
+        punted: PuntedWork,
         header: &VnetHeader,
         frame: &mut [u8],
         counters: &Counters,
-        outlet: &mut impl Outlet<F>,
+        sink: &mut impl PacketSink<F>,
     ) {
         let Ok(cut) = complete(header, frame) else {
             return counters.count(DropReason::MalformedFrame);
         };
-        let ways = plan.ways();
+        let fib = table.fib();
         let one;
-        let (origin, hops, is_copy) = match left {
-            Left::One(envelope) => {
-                let Some(next) = ways.next(envelope.destination) else {
+        let (origin, hops, is_copy) = match punted {
+            PuntedWork::Unicast(envelope) => {
+                let Some(next) = fib.next(envelope.destination) else {
                     return counters.count(DropReason::NoRoute);
                 };
                 one = [next];
                 (envelope.origin, &one[..], false)
             }
-            Left::Some { origin } | Left::All { origin } => (origin, ways.copies(origin), true),
+            PuntedWork::PartialFlood { origin } | PuntedWork::FullFlood { origin } => {
+                (origin, fib.flood_hops(origin), true)
+            }
         };
         for &hop in hops {
-            let way = match left {
-                Left::Some { .. } => match plan.way(hop) {
+            let way = match punted {
+                PuntedWork::PartialFlood { .. } => match table.active_hop(hop) {
                     // The kernel's.
                     Err(DropReason::NoTunnel) => continue,
                     way => way,
                 },
-                Left::One(_) | Left::All { .. } => plan.any_way(hop),
+                PuntedWork::Unicast(_) | PuntedWork::FullFlood { .. } => table.any_hop(hop),
             };
             if let Ok((hop, _)) = way
                 && cut.is_none()
@@ -160,38 +162,38 @@ impl<F: Framing> CapturePath<F> {
             {
                 mss::clamp(frame, hop.limits.mtu_bytes);
             }
-            let outgoing = Outgoing {
+            let outgoing = OutgoingFrame {
                 frame,
                 cut: cut.as_ref(),
                 is_copy,
             };
-            let destination = match left {
-                Left::One(envelope) => envelope.destination,
-                Left::Some { .. } | Left::All { .. } => hop.peer,
+            let destination = match punted {
+                PuntedWork::Unicast(envelope) => envelope.destination,
+                PuntedWork::PartialFlood { .. } | PuntedWork::FullFlood { .. } => hop.peer,
             };
             let envelope = Envelope {
                 origin,
                 destination,
             };
-            self.send(plan, envelope, way, outgoing, counters, outlet);
+            self.send(table, envelope, way, outgoing, counters, sink);
         }
     }
 
     /// Ends a batch: everything leaves.
-    pub fn flush(&mut self, counters: &Counters, outlet: &mut impl Outlet<F>) {
+    pub fn flush(&mut self, counters: &Counters, sink: &mut impl PacketSink<F>) {
         self.recent = None;
         self.reported = None;
-        self.egress.flush(counters, outlet);
+        self.egress.flush(counters, sink);
     }
 
     fn send(
         &mut self,
-        plan: &Plan<F>,
+        table: &CompiledTable<F>,
         envelope: Envelope,
         way: Result<(&Hop<F>, UdpPath), DropReason>,
-        outgoing: Outgoing<'_>,
+        outgoing: OutgoingFrame<'_>,
         counters: &Counters,
-        outlet: &mut impl Outlet<F>,
+        sink: &mut impl PacketSink<F>,
     ) {
         let way = match way {
             Ok(way) => way,
@@ -203,20 +205,20 @@ impl<F: Framing> CapturePath<F> {
         );
         if is_ip
             && !outgoing.is_copy
-            && envelope.origin == plan.us()
+            && envelope.origin == table.us()
             && self.reported != Some(envelope.destination)
         {
             self.reported = Some(envelope.destination);
-            outlet.sent_to(envelope.destination);
+            sink.sent_to(envelope.destination);
         }
-        let framing = &plan.framing;
+        let framing = &table.framing;
         let answer = self
             .egress
-            .send(framing, way, envelope, outgoing, counters, outlet);
+            .send(framing, way, envelope, outgoing, counters, sink);
         if let Some(mut answer) = answer {
             tracing::debug!(mtu = way.0.limits.mtu_bytes, peer = %envelope.destination, "telling the sender what fits");
-            let back = answer.address(plan.us(), envelope);
-            inject_whole(Injection::only_to(back), answer.frame(), outlet);
+            let back = answer.address(table.us(), envelope);
+            inject_whole(InjectMetadata::only_to(back), answer.frame(), sink);
         }
     }
 }
@@ -231,34 +233,34 @@ fn complete(header: &VnetHeader, frame: &mut [u8]) -> Result<Option<SuperFrame>,
 }
 
 /// Lowers the segment size a SYN offers to what each tunnel it takes carries.
-fn clamp<F: Framing>(plan: &Plan<F>, verdict: Captured<'_>, frame: &mut [u8]) {
+fn clamp<F: Framing>(table: &CompiledTable<F>, verdict: CaptureVerdict<'_>, frame: &mut [u8]) {
     let mut by = |hop: NextHop| {
-        if let Ok((hop, _)) = plan.way(hop) {
+        if let Ok((hop, _)) = table.active_hop(hop) {
             mss::clamp(frame, hop.limits.mtu_bytes);
         }
     };
     match verdict {
-        Captured::Drop(_) => {}
-        Captured::Unicast { next_hop, .. } => by(next_hop),
-        Captured::Broadcast(hops) => hops.iter().copied().for_each(by),
+        CaptureVerdict::Drop(_) => {}
+        CaptureVerdict::Unicast { next_hop, .. } => by(next_hop),
+        CaptureVerdict::Broadcast(hops) => hops.iter().copied().for_each(by),
     }
 }
 
 fn decide_and_learn<'p, F: Framing>(
-    plan: &'p Plan<F>,
+    table: &'p CompiledTable<F>,
     macs: &RwLock<MacTable>,
     now_millis: u64,
     frame: &[u8],
-) -> Captured<'p> {
+) -> CaptureVerdict<'p> {
     let Some(ethernet) = EthernetView::new(frame) else {
-        return Captured::Drop(DropReason::MalformedFrame);
+        return CaptureVerdict::Drop(DropReason::MalformedFrame);
     };
     let (source, destination) = (ethernet.source(), ethernet.destination());
-    let us = plan.us();
+    let us = table.us();
     let (verdict, is_current, is_claim_due) = {
         let macs = macs.read().unwrap_or_else(PoisonError::into_inner);
-        let verdict = decide_captured(plan.ways(), &macs, source, destination);
-        let is_elsewhere = verdict == Captured::Drop(DropReason::Injected);
+        let verdict = decide_captured(table.fib(), &macs, source, destination);
+        let is_elsewhere = verdict == CaptureVerdict::Drop(DropReason::Injected);
         let is_claim_due =
             is_elsewhere && macs.is_claim_due(source, is_announcement(frame), now_millis);
         (
@@ -267,13 +269,13 @@ fn decide_and_learn<'p, F: Framing>(
             is_claim_due,
         )
     };
-    if verdict == Captured::Drop(DropReason::Injected) {
+    if verdict == CaptureVerdict::Drop(DropReason::Injected) {
         tracing::debug!(%source, %destination, "captured frame is associated with another peer");
         if is_claim_due {
             let mut macs = macs.write().unwrap_or_else(PoisonError::into_inner);
             if let Some(from) = macs.claim(source, us, is_announcement(frame), now_millis) {
                 tracing::info!(mac = %source, was_at = %from, "a MAC address moved here");
-                return decide_captured(plan.ways(), &macs, source, destination);
+                return decide_captured(table.fib(), &macs, source, destination);
             }
         }
     } else if !is_current {

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-use crate::frame::streak::Streak;
+use crate::frame::streak::FailureStreak;
 
 /// Why a frame or datagram was not passed on. Each has a counter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -188,12 +188,12 @@ impl Counters {
 
 /// What all threads count of one connection, probes aside. Bytes are those of frames.
 #[derive(Default)]
-pub struct Tally {
+pub struct LinkCounters {
     drops: [AtomicU64; DropReason::ALL.len()],
     sent: Volume,
     received: Volume,
     /// For how long datagrams have failed to decrypt.
-    pub(crate) undecryptable: Streak,
+    pub(crate) undecryptable: FailureStreak,
 }
 
 /// Each way has its own threads, and so its own line of the cache.
@@ -214,7 +214,7 @@ impl Volume {
     }
 }
 
-impl Tally {
+impl LinkCounters {
     /// A frame went there that stands for so many packets.
     #[inline]
     pub(crate) fn sent(&self, packets: usize, bytes: usize) {
@@ -229,7 +229,7 @@ impl Tally {
     }
 
     /// When the last frame came, as `Scene::now_millis` had it.
-    pub fn heard_millis(&self) -> Option<u64> {
+    pub fn last_received_millis(&self) -> Option<u64> {
         let came = &self.received;
         (came.packets.load(Relaxed) > 0).then(|| came.last_millis.load(Relaxed))
     }

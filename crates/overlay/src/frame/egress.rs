@@ -8,32 +8,32 @@ use std::ops::Range;
 use wire::sleeve::UDP_PAYLOAD_MAX_BYTES;
 use wire::{LinkId, PeerName};
 
+use crate::frame::compiled::{Hop, UdpPath};
 use crate::frame::counters::{Counters, DropReason};
+use crate::frame::fib::Envelope;
 use crate::frame::fragment::Fragmenter;
 use crate::frame::framing::Framing;
+use crate::frame::gso::{FrameTooBig, GsoBatch};
 use crate::frame::icmp;
-use crate::frame::path::{IpClass, Path, choose_path};
-use crate::frame::plan::{Hop, UdpPath};
 use crate::frame::segment::{SuperFrame, VnetHeader};
-use crate::frame::train::{FrameTooBig, Train};
-use crate::frame::ways::Envelope;
-use crate::mac::Sighting;
+use crate::frame::send_mode::{IpClass, SendMode, choose_send_mode};
+use crate::mac::MacSighting;
 
 /// Tunnels and paths that can batch at the same time; more make some flush early.
-const TRAINS: usize = 8;
+const BATCHES_MAX: usize = 8;
 /// A train with more datagrams than this makes it worth testing whether the path carries batches.
 const WORTH_BATCHING: usize = 3;
 
 /// What the eBPF programs are told about a frame that is written to the TAP.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Injection {
+pub struct InjectMetadata {
     /// Who it is from and for.
     pub envelope: Envelope,
     /// Whether they may pass copies on, if it is for this host and its destination address is not local.
     pub may_flood: bool,
 }
 
-impl Injection {
+impl InjectMetadata {
     /// Of a frame that goes only where its envelope says.
     pub const fn only_to(envelope: Envelope) -> Self {
         Self {
@@ -44,7 +44,7 @@ impl Injection {
 }
 
 /// What the pure paths need done: sockets and the TAP in a thread, vectors in a test.
-pub trait Outlet<F: Framing> {
+pub trait PacketSink<F: Framing> {
     /// Sends datagrams, each of `datagram_bytes` but the last, which may be shorter.
     fn transmit(
         &mut self,
@@ -57,7 +57,7 @@ pub trait Outlet<F: Framing> {
     /// Writes one frame, made of these ranges of the arena, to the TAP.
     fn inject(
         &mut self,
-        injection: Injection,
+        injection: InjectMetadata,
         header: &VnetHeader,
         arena: &[u8],
         parts: &[Range<usize>],
@@ -73,25 +73,25 @@ pub trait Outlet<F: Framing> {
     /// Tells that a container of this host sends a unicast IP frame to a peer, at least once in each batch.
     fn sent_to(&mut self, _peer: PeerName) {}
     /// Tells that an address was learned at another peer.
-    fn learned(&mut self, sighting: Sighting);
+    fn learned(&mut self, sighting: MacSighting);
     /// Says that a neighbour sent something malformed.
-    fn complain(&mut self, sender: PeerName, error: &dyn fmt::Display);
+    fn report_malformed(&mut self, sender: PeerName, error: &dyn fmt::Display);
 }
 
 /// Writes an ordinary frame to the TAP.
 pub(crate) fn inject_whole<F: Framing>(
-    injection: Injection,
+    injection: InjectMetadata,
     frame: &[u8],
-    outlet: &mut impl Outlet<F>,
+    sink: &mut impl PacketSink<F>,
 ) {
     let whole = 0..frame.len();
     let parts = std::slice::from_ref(&whole);
-    outlet.inject(injection, &VnetHeader::default(), frame, parts);
+    sink.inject(injection, &VnetHeader::default(), frame, parts);
 }
 
 /// A frame to send: as it is, or to be cut first.
 #[derive(Clone, Copy)]
-pub struct Outgoing<'f> {
+pub struct OutgoingFrame<'f> {
     /// The bytes.
     pub frame: &'f [u8],
     /// How to cut, if it is a super-frame.
@@ -102,15 +102,15 @@ pub struct Outgoing<'f> {
 
 /// What the sender of a frame must be told.
 #[derive(Clone, Copy)]
-pub struct Answer {
-    bytes: [u8; icmp::ANSWER_BYTES_MAX],
+pub struct IcmpError {
+    bytes: [u8; icmp::ERROR_BYTES_MAX],
     len: usize,
 }
 
-impl Answer {
+impl IcmpError {
     /// Returns the answer to a frame that is too big for this MTU, if it may be answered.
     pub(crate) fn too_big(frame: &[u8], mtu_bytes: usize) -> Option<Self> {
-        let mut bytes = [0; icmp::ANSWER_BYTES_MAX];
+        let mut bytes = [0; icmp::ERROR_BYTES_MAX];
         let len = icmp::too_big(frame, mtu_bytes, &mut bytes)?;
         Some(Self { bytes, len })
     }
@@ -140,7 +140,7 @@ impl Answer {
 
 /// Frames on their way out, batched per tunnel and path.
 pub struct Egress<F: Framing> {
-    trains: Vec<Train<F>>,
+    batches: Vec<GsoBatch<F>>,
     /// Trains under way; they are the first.
     taken: usize,
     /// The train to sacrifice when all are taken.
@@ -158,9 +158,9 @@ impl<F: Framing> Default for Egress<F> {
 impl<F: Framing> Egress<F> {
     /// With all buffers allocated and idle.
     pub fn new() -> Self {
-        let trains = (0..TRAINS).map(|_| Train::new()).collect();
+        let batches = (0..BATCHES_MAX).map(|_| GsoBatch::new()).collect();
         Self {
-            trains,
+            batches,
             taken: 0,
             victim: 0,
             scratch: vec![0; 65_536 + 14].into_boxed_slice(),
@@ -173,43 +173,43 @@ impl<F: Framing> Egress<F> {
         framing: &F,
         way: (&Hop<F>, UdpPath),
         envelope: Envelope,
-        outgoing: Outgoing<'_>,
+        outgoing: OutgoingFrame<'_>,
         counters: &Counters,
-        outlet: &mut impl Outlet<F>,
-    ) -> Option<Answer> {
-        let Outgoing {
+        sink: &mut impl PacketSink<F>,
+    ) -> Option<IcmpError> {
+        let OutgoingFrame {
             frame,
             cut,
             is_copy,
         } = outgoing;
-        let Some((hop, path)) = naming(framing, way, envelope) else {
-            way.0.tally.count(DropReason::NoTunnel, counters);
+        let Some((hop, path)) = hop_for_envelope(framing, way, envelope) else {
+            way.0.counters.count(DropReason::NoTunnel, counters);
             return None;
         };
-        if hop.traffic.note() {
-            outlet.busy(hop.link);
+        if hop.activity.note() {
+            sink.busy(hop.link);
         }
         let frame_bytes = cut.map_or(frame.len(), SuperFrame::frame_bytes);
-        let way = choose_path(IpClass::of(frame), frame_bytes, hop.limits, is_copy);
-        if matches!(way, Path::Df | Path::NonDf | Path::Fragment) {
-            hop.tally
+        let way = choose_send_mode(IpClass::of(frame), frame_bytes, hop.limits, is_copy);
+        if matches!(way, SendMode::Df | SendMode::NonDf | SendMode::Fragment) {
+            hop.counters
                 .sent(cut.map_or(1, SuperFrame::count), frame.len());
         }
-        let mut batch = Batch {
+        let mut batch = SendContext {
             framing,
             hop,
             path,
             envelope,
             counters,
-            outlet,
+            sink,
         };
         match way {
-            Path::Df => self.append_all(&mut batch, true, outgoing),
-            Path::NonDf => self.append_all(&mut batch, false, outgoing),
-            Path::Fragment => self.append_fragments(&mut batch, outgoing),
-            Path::Drop(reason) => hop.tally.count(reason, counters),
-            Path::AnswerTooBig => {
-                hop.tally.count(DropReason::TooBig, counters);
+            SendMode::Df => self.append_all(&mut batch, true, outgoing),
+            SendMode::NonDf => self.append_all(&mut batch, false, outgoing),
+            SendMode::Fragment => self.append_fragments(&mut batch, outgoing),
+            SendMode::Drop(reason) => hop.counters.count(reason, counters),
+            SendMode::AnswerTooBig => {
+                hop.counters.count(DropReason::TooBig, counters);
                 let first = match cut {
                     None => frame,
                     Some(cut) => {
@@ -217,27 +217,27 @@ impl<F: Framing> Egress<F> {
                         &self.scratch[..len]
                     }
                 };
-                return Answer::too_big(first, hop.limits.mtu_bytes);
+                return IcmpError::too_big(first, hop.limits.mtu_bytes);
             }
         }
         None
     }
 
     /// Sends everything.
-    pub fn flush(&mut self, counters: &Counters, outlet: &mut impl Outlet<F>) {
-        for train in &mut self.trains[..self.taken] {
-            flush_train(train, counters, outlet);
+    pub fn flush(&mut self, counters: &Counters, sink: &mut impl PacketSink<F>) {
+        for gso in &mut self.batches[..self.taken] {
+            flush_batch(gso, counters, sink);
         }
         self.taken = 0;
     }
 
-    fn append_all<O: Outlet<F>>(
+    fn append_all<O: PacketSink<F>>(
         &mut self,
-        batch: &mut Batch<'_, F, O>,
+        batch: &mut SendContext<'_, F, O>,
         is_df: bool,
-        outgoing: Outgoing<'_>,
+        outgoing: OutgoingFrame<'_>,
     ) {
-        let Outgoing { frame, cut, .. } = outgoing;
+        let OutgoingFrame { frame, cut, .. } = outgoing;
         let Some(cut) = cut else {
             self.append(batch, is_df, (frame.len(), None), |out| {
                 out.copy_from_slice(frame)
@@ -245,7 +245,7 @@ impl<F: Framing> Egress<F> {
             return;
         };
         for index in 0..cut.count() {
-            let train = self.append(
+            let gso = self.append(
                 batch,
                 is_df,
                 (cut.frame_bytes_of(index), Some(cut)),
@@ -254,16 +254,16 @@ impl<F: Framing> Egress<F> {
                 },
             );
             // One segment, one datagram: equal sizes are what the kernel batches best.
-            train.close();
+            gso.close();
         }
     }
 
-    fn append_fragments<O: Outlet<F>>(
+    fn append_fragments<O: PacketSink<F>>(
         &mut self,
-        batch: &mut Batch<'_, F, O>,
-        outgoing: Outgoing<'_>,
+        batch: &mut SendContext<'_, F, O>,
+        outgoing: OutgoingFrame<'_>,
     ) {
-        let Outgoing { frame, cut, .. } = outgoing;
+        let OutgoingFrame { frame, cut, .. } = outgoing;
         let Some(cut) = cut else {
             return self.append_fragments_of(batch, frame);
         };
@@ -275,7 +275,11 @@ impl<F: Framing> Egress<F> {
         self.scratch = scratch;
     }
 
-    fn append_fragments_of<O: Outlet<F>>(&mut self, batch: &mut Batch<'_, F, O>, frame: &[u8]) {
+    fn append_fragments_of<O: PacketSink<F>>(
+        &mut self,
+        batch: &mut SendContext<'_, F, O>,
+        frame: &[u8],
+    ) {
         let Some(mut cut) = Fragmenter::new(frame, batch.hop.limits.mtu_bytes) else {
             return batch.counters.count(DropReason::MalformedFrame);
         };
@@ -287,38 +291,38 @@ impl<F: Framing> Egress<F> {
     }
 
     /// Appends to the train of the batch's tunnel and this path, making room first.
-    fn append<O: Outlet<F>>(
+    fn append<O: PacketSink<F>>(
         &mut self,
-        batch: &mut Batch<'_, F, O>,
+        batch: &mut SendContext<'_, F, O>,
         is_df: bool,
         (frame_bytes, cut): (usize, Option<&SuperFrame>),
         write: impl FnOnce(&mut [u8]),
-    ) -> &mut Train<F> {
-        let (tunnel, mut taken) = (&batch.hop.tunnel, self.trains[..self.taken].iter());
-        let index = match taken.position(|train| train.serves(tunnel, is_df)) {
+    ) -> &mut GsoBatch<F> {
+        let (tunnel, mut taken) = (&batch.hop.tunnel, self.batches[..self.taken].iter());
+        let index = match taken.position(|gso| gso.serves(tunnel, is_df)) {
             Some(index) => index,
-            None if self.taken < TRAINS => {
+            None if self.taken < BATCHES_MAX => {
                 self.taken += 1;
                 self.taken - 1
             }
             None => {
-                self.victim = (self.victim + 1) % TRAINS;
+                self.victim = (self.victim + 1) % BATCHES_MAX;
                 self.victim
             }
         };
-        let train = &mut self.trains[index];
-        if !train.serves(tunnel, is_df) || !train.has_room(frame_bytes) {
-            flush_train(train, batch.counters, batch.outlet);
-            train.begin(batch.framing, tunnel, batch.path, is_df);
+        let gso = &mut self.batches[index];
+        if !gso.serves(tunnel, is_df) || !gso.has_room(frame_bytes) {
+            flush_batch(gso, batch.counters, batch.sink);
+            gso.begin(batch.framing, tunnel, batch.path, is_df);
         }
-        if train.datagrams() == WORTH_BATCHING && batch.hop.traffic.note_batch() {
-            batch.outlet.batch_needed(batch.hop.link, tunnel);
+        if gso.datagrams() == WORTH_BATCHING && batch.hop.activity.note_batch() {
+            batch.sink.batch_needed(batch.hop.link, tunnel);
         }
-        let appended = train.append_cut(batch.envelope, (frame_bytes, cut), write);
+        let appended = gso.append_segment(batch.envelope, (frame_bytes, cut), write);
         if let Err(FrameTooBig { limit_bytes }) = appended {
             batch
                 .hop
-                .tally
+                .counters
                 .count(DropReason::TooBigDatagram, batch.counters);
             tracing::debug!(
                 frame_bytes,
@@ -326,47 +330,51 @@ impl<F: Framing> Egress<F> {
                 "dropping too big frame during forwarding"
             );
         }
-        train
+        gso
     }
 }
 
 /// This way to a neighbour, or the other if only that can say who a frame is from and for.
 #[inline]
-fn naming<'p, F: Framing>(
+fn hop_for_envelope<'p, F: Framing>(
     framing: &F,
     (hop, path): (&'p Hop<F>, UdpPath),
     envelope: Envelope,
 ) -> Option<(&'p Hop<F>, UdpPath)> {
-    if framing.can_name(&hop.tunnel, envelope) {
+    if framing.can_address(&hop.tunnel, envelope) {
         return Some((hop, path));
     }
     let other = hop.other.as_deref()?;
     let path = other
         .path
-        .filter(|_| framing.can_name(&other.tunnel, envelope))?;
+        .filter(|_| framing.can_address(&other.tunnel, envelope))?;
     Some((other, path))
 }
 
 /// What all appends of one `send` share.
-struct Batch<'a, F: Framing, O> {
+struct SendContext<'a, F: Framing, O> {
     framing: &'a F,
     hop: &'a Hop<F>,
     path: UdpPath,
     envelope: Envelope,
     counters: &'a Counters,
-    outlet: &'a mut O,
+    sink: &'a mut O,
 }
 
-fn flush_train<F: Framing>(train: &mut Train<F>, counters: &Counters, outlet: &mut impl Outlet<F>) {
-    let Some((link, tunnel)) = train.tunnel() else {
+fn flush_batch<F: Framing>(
+    gso: &mut GsoBatch<F>,
+    counters: &Counters,
+    sink: &mut impl PacketSink<F>,
+) {
+    let Some((link, tunnel)) = gso.tunnel() else {
         return;
     };
-    let is_sent = train.flush(|path, is_df, bytes, datagram_bytes| {
+    let is_sent = gso.flush(|path, is_df, bytes, datagram_bytes| {
         debug_assert!(bytes.len() <= UDP_PAYLOAD_MAX_BYTES, "one run is one call");
-        outlet.transmit(&tunnel, path, is_df, bytes, datagram_bytes);
+        sink.transmit(&tunnel, path, is_df, bytes, datagram_bytes);
     });
     if !is_sent {
         counters.count(DropReason::CounterExhausted);
-        outlet.exhausted(link, &tunnel);
+        sink.exhausted(link, &tunnel);
     }
 }

@@ -9,8 +9,8 @@ use std::ops::Range;
 
 use wire::ethernet::sum;
 
+use crate::frame::fib::{Envelope, FrameKind};
 use crate::frame::segment::SuperFrame;
-use crate::frame::ways::{Class, Envelope};
 
 /// How the datagrams of one tunnel are laid out.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -25,7 +25,7 @@ pub struct Layout {
 
 /// One frame of an opened datagram.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Part {
+pub struct ParsedFrame {
     /// Who it is from and for.
     pub envelope: Envelope,
     /// Where it is.
@@ -36,14 +36,14 @@ pub struct Part {
 
 /// A frame that is in its place in a datagram.
 #[derive(Debug, Clone, Copy)]
-pub struct Placed<'f> {
+pub struct WrittenFrame<'f> {
     /// The bytes.
     pub bytes: &'f [u8],
     /// What it was cut from just now, if it was.
     pub cut: Option<&'f SuperFrame>,
 }
 
-impl Placed<'_> {
+impl WrittenFrame<'_> {
     /// The [`sum`] of all its bytes, or a number that folds alike.
     #[inline]
     pub fn sum(self) -> u64 {
@@ -64,7 +64,7 @@ pub trait Framing: Clone {
     type Special;
 
     /// Whether a tunnel's frame heads can say this.
-    fn can_name(&self, _tunnel: &Self::Tunnel, _envelope: Envelope) -> bool {
+    fn can_address(&self, _tunnel: &Self::Tunnel, _envelope: Envelope) -> bool {
         true
     }
 
@@ -80,7 +80,7 @@ pub trait Framing: Clone {
         tunnel: &Self::Tunnel,
         envelope: Envelope,
         head: &mut [u8],
-        frame: Placed<'_>,
+        frame: WrittenFrame<'_>,
     );
 
     /// Completes a datagram whose frames are in place: takes a number, of its own space if there is
@@ -88,5 +88,5 @@ pub trait Framing: Clone {
     fn seal(&self, tunnel: &Self::Tunnel, is_df: bool, datagram: &mut [u8]) -> bool;
 
     /// What a frame out of a datagram is.
-    fn classify(frame: &[u8]) -> Class<Self::Special>;
+    fn classify(frame: &[u8]) -> FrameKind<Self::Special>;
 }

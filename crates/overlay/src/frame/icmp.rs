@@ -9,7 +9,7 @@ use wire::ethernet::{
 /// What is quoted of an IPv6 packet at most: kernels look behind its extension headers for whom it concerns.
 const QUOTED_IPV6_BYTES_MAX: usize = IPV6_HEADER_BYTES + 64;
 /// Room an answer needs at most: Ethernet, IPv6, ICMPv6 and what is quoted. With IPv4 it is shorter.
-pub const ANSWER_BYTES_MAX: usize = ETHERNET_BYTES + IPV6_HEADER_BYTES + 8 + QUOTED_IPV6_BYTES_MAX;
+pub const ERROR_BYTES_MAX: usize = ETHERNET_BYTES + IPV6_HEADER_BYTES + 8 + QUOTED_IPV6_BYTES_MAX;
 /// ICMPv6 types below this one report errors.
 const ICMPV6_INFORMATION: u8 = 128;
 const ICMPV6_REDIRECT: u8 = 137;
@@ -22,7 +22,7 @@ const ERROR_TYPES: [u8; 5] = [3, 4, 5, 11, 12];
 pub fn too_big(
     offending: &[u8],
     mtu_bytes: usize,
-    out: &mut [u8; ANSWER_BYTES_MAX],
+    out: &mut [u8; ERROR_BYTES_MAX],
 ) -> Option<usize> {
     match EthernetView::new(offending)?.ipv6() {
         Some(packet) => packet_too_big(offending, packet, mtu_bytes, out),
@@ -35,7 +35,7 @@ fn packet_too_big(
     offending: &[u8],
     packet: Ipv6View<'_>,
     mtu_bytes: usize,
-    out: &mut [u8; ANSWER_BYTES_MAX],
+    out: &mut [u8; ERROR_BYTES_MAX],
 ) -> Option<usize> {
     let is_icmp = packet.next_header() == protocol::ICMPV6;
     let is_error = |kind: &u8| *kind < ICMPV6_INFORMATION || *kind == ICMPV6_REDIRECT;
@@ -71,7 +71,7 @@ fn packet_too_big(
 fn frag_needed(
     offending: &[u8],
     mtu_bytes: usize,
-    out: &mut [u8; ANSWER_BYTES_MAX],
+    out: &mut [u8; ERROR_BYTES_MAX],
 ) -> Option<usize> {
     let ip = offending.get(ETHERNET_BYTES..)?;
     let header_bytes = usize::from(ip.first()? & 15) * 4;
@@ -126,7 +126,7 @@ mod tests {
         for vector in vectors {
             let frame = unhex(vector["input"]["frame_first_100"].as_str().unwrap());
             let mtu = vector["input"]["mtu"].as_u64().unwrap() as usize;
-            let mut out = [0; ANSWER_BYTES_MAX];
+            let mut out = [0; ERROR_BYTES_MAX];
             let len = frag_needed(&frame, mtu, &mut out).unwrap();
             assert_eq!(
                 out[..len],
@@ -143,8 +143,8 @@ mod tests {
         frame[14..20].copy_from_slice(&[0x60, 0, 0, 0, 7, 0x9a]);
         frame[20] = protocol::TCP;
         frame[22..54].copy_from_slice(&[[0xfd; 16], [0xfe; 16]].concat());
-        let mut out = [0; ANSWER_BYTES_MAX];
-        assert_eq!(too_big(&frame, 1400, &mut out), Some(ANSWER_BYTES_MAX));
+        let mut out = [0; ERROR_BYTES_MAX];
+        assert_eq!(too_big(&frame, 1400, &mut out), Some(ERROR_BYTES_MAX));
         let answer = EthernetView::new(&out).and_then(EthernetView::ipv6);
         let answer = answer.expect("an IPv6 packet");
         assert_eq!(answer.source().octets(), [0xfe; 16]);
@@ -165,7 +165,7 @@ mod tests {
     fn errors_later_fragments_and_garbage_are_not_answered() {
         let vectors = sleeve_vectors("icmp-frag-needed");
         let frame = unhex(vectors[0]["input"]["frame_first_100"].as_str().unwrap());
-        let answer = |frame: &[u8]| frag_needed(frame, 1414, &mut [0; ANSWER_BYTES_MAX]);
+        let answer = |frame: &[u8]| frag_needed(frame, 1414, &mut [0; ERROR_BYTES_MAX]);
         let mut error = frame.clone();
         error[34] = 3;
         assert_eq!(answer(&error), None);

@@ -7,22 +7,24 @@ use std::sync::{PoisonError, RwLock};
 use wire::PeerName;
 use wire::ethernet::{ETHERNET_HEADER_BYTES as ETHERNET_BYTES, EthernetView, MacAddr};
 
+use crate::frame::compiled::{CompiledTable, Hop};
 use crate::frame::counters::{Counters, DropReason};
-use crate::frame::egress::{Answer, Egress, Injection, Outgoing, Outlet, inject_whole};
+use crate::frame::decoder::{Decoded, Decoder};
+use crate::frame::egress::{
+    Egress, IcmpError, InjectMetadata, OutgoingFrame, PacketSink, inject_whole,
+};
+use crate::frame::fib::{Envelope, FrameKind, NextHop, ReceiveVerdict, decide_received};
 use crate::frame::fragment::Fragmenter;
 use crate::frame::framing::Framing;
-use crate::frame::merge::{BRIDGED_BYTES_MAX, Merger};
+use crate::frame::gro::{BRIDGED_BYTES_MAX, GroCoalescer};
 use crate::frame::mss;
-use crate::frame::opening::{Opened, Opening};
-use crate::frame::path::IpClass;
-use crate::frame::plan::{Hop, Plan};
-use crate::frame::ways::{Class, Envelope, NextHop, Received, decide_received};
-use crate::mac::{Learned, MacTable, Sighting, is_announcement};
+use crate::frame::send_mode::IpClass;
+use crate::mac::{Learned, MacSighting, MacTable, is_announcement};
 
 /// What a batch of datagrams is judged by.
-pub struct Scene<'a, F: Framing> {
+pub struct ReceiveContext<'a, F: Framing> {
     /// Where frames go.
-    pub plan: &'a Plan<F>,
+    pub table: &'a CompiledTable<F>,
     /// Who is where. Without, the kernel's programs know, and take frames with who they are from and for.
     pub macs: Option<&'a RwLock<MacTable>>,
     /// Coarse monotonic time, milliseconds.
@@ -31,19 +33,19 @@ pub struct Scene<'a, F: Framing> {
     pub counters: &'a Counters,
 }
 
-impl<F: Framing> Clone for Scene<'_, F> {
+impl<F: Framing> Clone for ReceiveContext<'_, F> {
     fn clone(&self) -> Self {
         *self
     }
 }
 
-impl<F: Framing> Copy for Scene<'_, F> {}
+impl<F: Framing> Copy for ReceiveContext<'_, F> {}
 
 /// Addresses of the last frame of this batch that was for our bridge alone.
 #[derive(PartialEq, Eq)]
 struct Recent {
     via: PeerName,
-    injection: Injection,
+    injection: InjectMetadata,
     addresses: [u8; 12],
 }
 
@@ -57,9 +59,9 @@ struct Relayed {
 /// State of the thread that reads the UDP sockets.
 pub struct ReceivePath<F: Framing> {
     egress: Egress<F>,
-    merger: Merger,
+    gro: GroCoalescer,
     /// What the eBPF programs are told about the frames that it has.
-    merging: Injection,
+    merging: InjectMetadata,
     recent: Option<Recent>,
     relayed: Option<Relayed>,
     /// Largest IP packet the bridge takes, bytes.
@@ -73,8 +75,8 @@ impl<F: Framing> ReceivePath<F> {
     pub fn new(merge_udp: bool) -> Self {
         Self {
             egress: Egress::new(),
-            merger: Merger::new(merge_udp, BRIDGED_BYTES_MAX),
-            merging: Injection::only_to(Envelope::default()),
+            gro: GroCoalescer::new(merge_udp, BRIDGED_BYTES_MAX),
+            merging: InjectMetadata::only_to(Envelope::default()),
             recent: None,
             relayed: None,
             bridge_mtu_bytes: usize::MAX,
@@ -93,120 +95,130 @@ impl<F: Framing> ReceivePath<F> {
     /// shorter) at `range` of the arena, which must stay untouched until `flush`.
     pub fn handle_datagrams<'p>(
         &mut self,
-        scene: Scene<'p, F>,
-        opening: &mut impl Opening<'p, F>,
+        ctx: ReceiveContext<'p, F>,
+        decoder: &mut impl Decoder<'p, F>,
         arena: &mut [u8],
         range: Range<usize>,
         datagram_bytes: usize,
-        outlet: &mut impl Outlet<F>,
+        sink: &mut impl PacketSink<F>,
     ) {
         let mut start = range.start;
         while start < range.end {
             let end = range.end.min(start + datagram_bytes.max(1));
-            self.handle_datagram(scene, opening, arena, start..end, outlet);
+            self.handle_datagram(ctx, decoder, arena, start..end, sink);
             start = end;
         }
     }
 
     /// Ends a batch: everything leaves.
-    pub fn flush(&mut self, scene: Scene<'_, F>, arena: &mut [u8], outlet: &mut impl Outlet<F>) {
+    pub fn flush(
+        &mut self,
+        ctx: ReceiveContext<'_, F>,
+        arena: &mut [u8],
+        sink: &mut impl PacketSink<F>,
+    ) {
         self.recent = None;
         self.relayed = None;
-        self.flush_merger(arena, outlet);
-        self.egress.flush(scene.counters, outlet);
+        self.flush_gro(arena, sink);
+        self.egress.flush(ctx.counters, sink);
     }
 
-    fn flush_merger(&mut self, arena: &mut [u8], outlet: &mut impl Outlet<F>) {
+    fn flush_gro(&mut self, arena: &mut [u8], sink: &mut impl PacketSink<F>) {
         let injection = self.merging;
-        self.merger
+        self.gro
             .flush(arena, &mut |header: &_, arena: &_, parts: &_| {
-                outlet.inject(injection, header, arena, parts);
+                sink.inject(injection, header, arena, parts);
             });
     }
 
     fn handle_datagram<'p>(
         &mut self,
-        scene: Scene<'p, F>,
-        opening: &mut impl Opening<'p, F>,
+        ctx: ReceiveContext<'p, F>,
+        decoder: &mut impl Decoder<'p, F>,
         arena: &mut [u8],
         range: Range<usize>,
-        outlet: &mut impl Outlet<F>,
+        sink: &mut impl PacketSink<F>,
     ) {
-        let counters = scene.counters;
-        let (hop, body) = match opening.open(&mut arena[range.clone()]) {
-            Opened::Frames(hop, body) => (hop, range.start + body.start..range.start + body.end),
-            Opened::Nothing => return,
-            Opened::StrayHeartbeat => return counters.stray_heartbeat(),
-            Opened::Nobodys(reason) => return counters.count(reason),
-            Opened::Replayed(hop) => return hop.tally.count(DropReason::Replayed, counters),
-            Opened::Forged(hop, error) => {
-                hop.tally.count(DropReason::Undecryptable, counters);
-                if hop.tally.undecryptable.is_lasting(scene.now_millis) {
-                    outlet.complain(hop.remote, &error);
+        let counters = ctx.counters;
+        let (hop, body) = match decoder.open(&mut arena[range.clone()]) {
+            Decoded::Frames(hop, body) => (hop, range.start + body.start..range.start + body.end),
+            Decoded::Consumed => return,
+            Decoded::StrayHeartbeat => return counters.stray_heartbeat(),
+            Decoded::Unattributed(reason) => return counters.count(reason),
+            Decoded::Replayed(hop) => return hop.counters.count(DropReason::Replayed, counters),
+            Decoded::Forged(hop, error) => {
+                hop.counters.count(DropReason::Undecryptable, counters);
+                if hop.counters.undecryptable.is_lasting(ctx.now_millis) {
+                    sink.report_malformed(hop.remote, &error);
                 }
                 return;
             }
         };
-        let from = opening.source();
+        let from = decoder.source();
         let via = Via { hop, from };
         let mut start = body.start;
-        while let Some(next) = opening.first_frame(&arena[start..body.end]) {
+        while let Some(next) = decoder.first_frame(&arena[start..body.end]) {
             let part = match next {
                 Ok(part) => part,
                 Err(error) => {
-                    hop.tally.count(DropReason::MalformedDatagram, counters);
-                    return outlet.complain(hop.remote, &error);
+                    hop.counters.count(DropReason::MalformedDatagram, counters);
+                    return sink.report_malformed(hop.remote, &error);
                 }
             };
             let frame = start + part.frame.start..start + part.frame.end;
             start += part.next;
             // What comes back takes this tunnel, as a rule.
             mss::clamp(&mut arena[frame.clone()], via.hop.limits.mtu_bytes);
-            self.handle_frame(scene, via, part.envelope, arena, frame, outlet);
+            self.handle_frame(ctx, via, part.envelope, arena, frame, sink);
         }
     }
 
     fn handle_frame(
         &mut self,
-        scene: Scene<'_, F>,
+        ctx: ReceiveContext<'_, F>,
         via: Via<'_, F>,
         envelope: Envelope,
         arena: &mut [u8],
         range: Range<usize>,
-        outlet: &mut impl Outlet<F>,
+        sink: &mut impl PacketSink<F>,
     ) {
-        let Scene { plan, counters, .. } = scene;
+        let ReceiveContext {
+            table, counters, ..
+        } = ctx;
         if let Some(injection) = self.recent(via, envelope, &arena[range.clone()]) {
-            via.hop.tally.received(range.len(), scene.now_millis);
-            return self.deliver(scene, injection, arena, range, outlet);
+            via.hop.counters.received(range.len(), ctx.now_millis);
+            return self.deliver(ctx, injection, arena, range, sink);
         }
         let frame = &arena[range.clone()];
         let verdict = if let Some(next_hop) = self.relayed_to(via, envelope, frame) {
-            Received::Relay { next_hop }
+            ReceiveVerdict::Relay { next_hop }
         } else {
             let class = F::classify(frame);
-            let macs = scene.macs.map(RwLock::read);
+            let macs = ctx.macs.map(RwLock::read);
             let macs = macs.map(|macs| macs.unwrap_or_else(PoisonError::into_inner));
             let (macs, via) = (macs.as_deref(), via.hop.remote);
             decide_received(
-                plan.ways(),
+                table.fib(),
                 macs,
                 via,
                 envelope,
                 frame,
                 class,
-                scene.now_millis,
+                ctx.now_millis,
             )
         };
-        if matches!(verdict, Received::Relay { .. } | Received::Deliver { .. }) {
-            via.hop.tally.received(frame.len(), scene.now_millis);
+        if matches!(
+            verdict,
+            ReceiveVerdict::Relay { .. } | ReceiveVerdict::Deliver { .. }
+        ) {
+            via.hop.counters.received(frame.len(), ctx.now_millis);
         }
         match verdict {
-            Received::Drop(reason) => via.hop.tally.count(reason, counters),
-            Received::Special(special) => outlet.special(via.hop, via.from, special),
-            Received::Relay { next_hop } => {
+            ReceiveVerdict::Drop(reason) => via.hop.counters.count(reason, counters),
+            ReceiveVerdict::Special(special) => sink.special(via.hop, via.from, special),
+            ReceiveVerdict::Relay { next_hop } => {
                 if mss::is_syn(frame)
-                    && let Ok((hop, _)) = plan.way(next_hop)
+                    && let Ok((hop, _)) = table.active_hop(next_hop)
                 {
                     mss::clamp(&mut arena[range.clone()], hop.limits.mtu_bytes);
                 }
@@ -216,19 +228,19 @@ impl<F: Framing> ReceivePath<F> {
                     envelope,
                     next_hop,
                 });
-                let outgoing = Outgoing {
+                let outgoing = OutgoingFrame {
                     frame,
                     cut: None,
                     is_copy: false,
                 };
-                self.relay(scene, next_hop, envelope, outgoing, outlet);
+                self.relay(ctx, next_hop, envelope, outgoing, sink);
             }
-            Received::Deliver { pass_on, may_flood } => {
-                let injection = Injection {
+            ReceiveVerdict::Deliver { pass_on, may_flood } => {
+                let injection = InjectMetadata {
                     envelope,
                     may_flood,
                 };
-                self.hand_in(scene, via, injection, pass_on, arena, range, outlet);
+                self.hand_in(ctx, via, injection, pass_on, arena, range, sink);
             }
         }
     }
@@ -237,28 +249,28 @@ impl<F: Framing> ReceivePath<F> {
     #[expect(clippy::too_many_arguments, reason = "the thread's state, spelled out")]
     fn hand_in(
         &mut self,
-        scene: Scene<'_, F>,
+        ctx: ReceiveContext<'_, F>,
         via: Via<'_, F>,
-        injection: Injection,
+        injection: InjectMetadata,
         pass_on: &[NextHop],
         arena: &mut [u8],
         range: Range<usize>,
-        outlet: &mut impl Outlet<F>,
+        sink: &mut impl PacketSink<F>,
     ) {
         let (frame, origin) = (&arena[range.clone()], injection.envelope.origin);
-        learn(scene, origin, frame, outlet);
+        learn(ctx, origin, frame, sink);
         let remote = via.hop.remote;
         for &hop in pass_on.iter().filter(|hop| hop.peer != remote) {
             let envelope = Envelope {
                 origin,
                 destination: hop.peer,
             };
-            let outgoing = Outgoing {
+            let outgoing = OutgoingFrame {
                 frame,
                 cut: None,
                 is_copy: true,
             };
-            self.relay(scene, hop, envelope, outgoing, outlet);
+            self.relay(ctx, hop, envelope, outgoing, sink);
         }
         if pass_on.is_empty()
             && let Some(addresses) = frame.first_chunk()
@@ -269,11 +281,11 @@ impl<F: Framing> ReceivePath<F> {
                 addresses: *addresses,
             });
         }
-        self.deliver(scene, injection, arena, range, outlet);
+        self.deliver(ctx, injection, arena, range, sink);
     }
 
     /// How the last frame for the bridge alone was delivered, if this one has its addresses and tells nothing new of them.
-    fn recent(&self, via: Via<'_, F>, envelope: Envelope, frame: &[u8]) -> Option<Injection> {
+    fn recent(&self, via: Via<'_, F>, envelope: Envelope, frame: &[u8]) -> Option<InjectMetadata> {
         let (recent, header) = (self.recent.as_ref()?, frame.first_chunk::<14>()?);
         let is_same = recent.via == via.hop.remote
             && recent.injection.envelope == envelope
@@ -288,30 +300,30 @@ impl<F: Framing> ReceivePath<F> {
         let is_same = last.via == via.hop.remote
             && last.envelope == envelope
             && frame.len() >= ETHERNET_BYTES
-            && matches!(F::classify(frame), Class::Traffic);
+            && matches!(F::classify(frame), FrameKind::Traffic);
         is_same.then_some(last.next_hop)
     }
 
     fn deliver(
         &mut self,
-        scene: Scene<'_, F>,
-        injection: Injection,
+        ctx: ReceiveContext<'_, F>,
+        injection: InjectMetadata,
         arena: &mut [u8],
         range: Range<usize>,
-        outlet: &mut impl Outlet<F>,
+        sink: &mut impl PacketSink<F>,
     ) {
-        if self.settle_too_big(scene, injection, &arena[range.clone()], outlet) {
+        if self.settle_too_big(ctx, injection, &arena[range.clone()], sink) {
             return;
         }
         if self.merging != injection {
-            if scene.macs.is_none() {
-                self.flush_merger(arena, outlet);
+            if ctx.macs.is_none() {
+                self.flush_gro(arena, sink);
             }
             self.merging = injection;
         }
-        self.merger
+        self.gro
             .push(arena, range, &mut |header: &_, arena: &_, parts: &_| {
-                outlet.inject(injection, header, arena, parts);
+                sink.inject(injection, header, arena, parts);
             });
     }
 
@@ -319,19 +331,19 @@ impl<F: Framing> ReceivePath<F> {
     /// is on a host with a larger bridge. Returns whether that was all there is to do.
     fn settle_too_big(
         &mut self,
-        scene: Scene<'_, F>,
-        injection: Injection,
+        ctx: ReceiveContext<'_, F>,
+        injection: InjectMetadata,
         frame: &[u8],
-        outlet: &mut impl Outlet<F>,
+        sink: &mut impl PacketSink<F>,
     ) -> bool {
         if frame.len() <= self.bridge_mtu_bytes.saturating_add(ETHERNET_BYTES) {
             return false;
         }
         match IpClass::of(frame) {
             IpClass::DontFragment | IpClass::Ipv6 => {
-                self.refuse(scene, injection.envelope, frame, outlet)
+                self.refuse(ctx, injection.envelope, frame, sink)
             }
-            IpClass::MayFragment => self.inject_pieces(scene, injection, frame, outlet),
+            IpClass::MayFragment => self.inject_pieces(ctx, injection, frame, sink),
             IpClass::NonIp => return false,
         }
         true
@@ -340,91 +352,95 @@ impl<F: Framing> ReceivePath<F> {
     /// The sender of one with DF is told so.
     fn refuse(
         &mut self,
-        scene: Scene<'_, F>,
+        ctx: ReceiveContext<'_, F>,
         envelope: Envelope,
         frame: &[u8],
-        outlet: &mut impl Outlet<F>,
+        sink: &mut impl PacketSink<F>,
     ) {
-        scene.counters.count(DropReason::TooBig);
-        if let Some(answer) = Answer::too_big(frame, self.bridge_mtu_bytes) {
-            self.answer(scene, envelope, answer, outlet);
+        ctx.counters.count(DropReason::TooBig);
+        if let Some(answer) = IcmpError::too_big(frame, self.bridge_mtu_bytes) {
+            self.answer(ctx, envelope, answer, sink);
         }
     }
 
     /// One without DF is cut as a router would.
     fn inject_pieces(
         &mut self,
-        scene: Scene<'_, F>,
-        injection: Injection,
+        ctx: ReceiveContext<'_, F>,
+        injection: InjectMetadata,
         frame: &[u8],
-        outlet: &mut impl Outlet<F>,
+        sink: &mut impl PacketSink<F>,
     ) {
         let Some(mut cut) = Fragmenter::new(frame, self.bridge_mtu_bytes) else {
-            return scene.counters.count(DropReason::MalformedFrame);
+            return ctx.counters.count(DropReason::MalformedFrame);
         };
         while let Some(len) = cut.next_bytes() {
             self.piece.resize(len, 0);
             cut.write_next(frame, &mut self.piece);
-            inject_whole(injection, &self.piece, outlet);
+            inject_whole(injection, &self.piece, sink);
         }
     }
 
     fn relay(
         &mut self,
-        scene: Scene<'_, F>,
+        ctx: ReceiveContext<'_, F>,
         next_hop: NextHop,
         envelope: Envelope,
-        outgoing: Outgoing<'_>,
-        outlet: &mut impl Outlet<F>,
+        outgoing: OutgoingFrame<'_>,
+        sink: &mut impl PacketSink<F>,
     ) {
-        let Scene { plan, counters, .. } = scene;
-        let way = match plan.way(next_hop) {
+        let ReceiveContext {
+            table, counters, ..
+        } = ctx;
+        let way = match table.active_hop(next_hop) {
             Ok(way) => way,
-            Err(DropReason::NoTunnel) if scene.macs.is_none() => {
-                let injection = Injection::only_to(envelope);
-                if !self.settle_too_big(scene, injection, outgoing.frame, outlet) {
-                    inject_whole(injection, outgoing.frame, outlet);
+            Err(DropReason::NoTunnel) if ctx.macs.is_none() => {
+                let injection = InjectMetadata::only_to(envelope);
+                if !self.settle_too_big(ctx, injection, outgoing.frame, sink) {
+                    inject_whole(injection, outgoing.frame, sink);
                 }
                 return;
             }
             Err(reason) => return counters.count(reason),
         };
-        let framing = &plan.framing;
+        let framing = &table.framing;
         let answer = self
             .egress
-            .send(framing, way, envelope, outgoing, counters, outlet);
+            .send(framing, way, envelope, outgoing, counters, sink);
         if let Some(answer) = answer {
-            self.answer(scene, envelope, answer, outlet);
+            self.answer(ctx, envelope, answer, sink);
         }
     }
 
     /// Sends an ICMP error to the origin of the offending frame, which is never us.
     fn answer(
         &mut self,
-        scene: Scene<'_, F>,
+        ctx: ReceiveContext<'_, F>,
         offending: Envelope,
-        mut answer: Answer,
-        outlet: &mut impl Outlet<F>,
+        mut answer: IcmpError,
+        sink: &mut impl PacketSink<F>,
     ) {
-        let Scene { plan, counters, .. } = scene;
-        let back = answer.address(plan.us(), offending);
+        let ReceiveContext {
+            table, counters, ..
+        } = ctx;
+        let back = answer.address(table.us(), offending);
         let frame = answer.frame();
-        let Some(next) = plan.ways().next(back.destination) else {
+        let Some(next) = table.fib().next(back.destination) else {
             return counters.count(DropReason::NoRoute);
         };
-        match plan.way(next) {
+        match table.active_hop(next) {
             Ok(way) => {
-                let outgoing = Outgoing {
+                let outgoing = OutgoingFrame {
                     frame,
                     cut: None,
                     is_copy: false,
                 };
-                let framing = &plan.framing;
+                let framing = &table.framing;
                 self.egress
-                    .send(framing, way, back, outgoing, counters, outlet);
+                    .send(framing, way, back, outgoing, counters, sink);
             }
-            Err(DropReason::NoTunnel) if scene.macs.is_none() => {
-                inject_whole(Injection::only_to(back), frame, outlet)
+            Err(DropReason::NoTunnel) if ctx.macs.is_none() => {
+                inject_whole(InjectMetadata::only_to(back), frame, sink)
             }
             Err(reason) => counters.count(reason),
         }
@@ -446,33 +462,33 @@ impl<F: Framing> Clone for Via<'_, F> {
 impl<F: Framing> Copy for Via<'_, F> {}
 
 fn learn<F: Framing>(
-    scene: Scene<'_, F>,
+    ctx: ReceiveContext<'_, F>,
     origin: PeerName,
     frame: &[u8],
-    outlet: &mut impl Outlet<F>,
+    sink: &mut impl PacketSink<F>,
 ) {
     let Some(mac) = EthernetView::new(frame).map(EthernetView::source) else {
         return;
     };
-    let Some(macs) = scene.macs else {
+    let Some(macs) = ctx.macs else {
         return;
     };
     let is_current = {
         let macs = macs.read().unwrap_or_else(PoisonError::into_inner);
         // By the time of its last announcement a machine is told from one that moved.
-        let is_fresh = !is_announcement(frame) || macs.is_fresh(mac, scene.now_millis);
-        is_fresh && macs.is_current(mac, origin, scene.now_millis)
+        let is_fresh = !is_announcement(frame) || macs.is_fresh(mac, ctx.now_millis);
+        is_fresh && macs.is_current(mac, origin, ctx.now_millis)
     };
     if is_current {
         return;
     }
     let learned = {
         let mut macs = macs.write().unwrap_or_else(PoisonError::into_inner);
-        macs.renew(mac, origin, is_announcement(frame), scene.now_millis)
+        macs.renew(mac, origin, is_announcement(frame), ctx.now_millis)
     };
     log_learned(mac, origin, learned);
     if learned != Learned::Known {
-        outlet.learned(Sighting { mac, peer: origin });
+        sink.learned(MacSighting { mac, peer: origin });
     }
 }
 

@@ -119,12 +119,12 @@ impl ReplayWindow {
     }
 
     /// One more than the highest number of each space: without DF, and with.
-    pub fn next(&self) -> (u64, u64) {
+    pub fn high_water_marks(&self) -> (u64, u64) {
         (self.non_df.next(), self.df.next())
     }
 
     /// A window that has seen all below those.
-    pub fn after((non_df, df): (u64, u64)) -> Self {
+    pub fn resume((non_df, df): (u64, u64)) -> Self {
         let mut window = Self::default();
         (window.non_df.floor, window.df.floor) = (non_df, df);
         window
@@ -155,8 +155,8 @@ mod tests {
         let (mut old, df) = (ReplayWindow::new(), 1 << 63);
         let seen = [5, HALF_WINDOW + 70_000, df | 9];
         assert!(seen.into_iter().all(|field| old.accept(field)));
-        let mut new = ReplayWindow::after(old.next());
-        assert_eq!(new.next(), (HALF_WINDOW + 70_001, 10));
+        let mut new = ReplayWindow::resume(old.high_water_marks());
+        assert_eq!(new.high_water_marks(), (HALF_WINDOW + 70_001, 10));
         assert!(seen.into_iter().all(|field| !new.accept(field)));
         assert!(new.accept(HALF_WINDOW + 70_001) && new.accept(df | 10));
     }

@@ -12,12 +12,12 @@ const GAP_MILLIS: u64 = 30_000;
 
 /// The current series of failures of one connection. Threads that race here misplace its start by a moment at most.
 #[derive(Default)]
-pub(crate) struct Streak {
+pub(crate) struct FailureStreak {
     began_millis: AtomicU64,
     ends_millis: AtomicU64,
 }
 
-impl Streak {
+impl FailureStreak {
     /// Records a failure, and returns whether failures have continued for long enough to be reported.
     pub(crate) fn is_lasting(&self, now_millis: u64) -> bool {
         if self.ends_millis.load(Relaxed) <= now_millis {
@@ -34,7 +34,7 @@ mod tests {
 
     #[test]
     fn failures_are_reported_only_while_they_continue() {
-        let streak = Streak::default();
+        let streak = FailureStreak::default();
         let seconds = [100, 101, 110, 120, 3600, 3601, 3605];
         let reported = seconds.map(|second| streak.is_lasting(second * 1000));
         assert_eq!(reported, [false, false, true, true, false, false, true]);

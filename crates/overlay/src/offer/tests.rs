@@ -4,9 +4,9 @@ use proptest::prelude::*;
 
 use super::*;
 
-fn offer(wireguard_ns: u32, aes_gcm_ns: u32) -> Offer {
-    Offer {
-        wish: None,
+fn offer(wireguard_ns: u32, aes_gcm_ns: u32) -> PathOffer {
+    PathOffer {
+        preference: None,
         costs: Costs {
             wireguard_ns,
             aes_gcm_ns,
@@ -16,24 +16,24 @@ fn offer(wireguard_ns: u32, aes_gcm_ns: u32) -> Offer {
         interface: Some(Interface {
             key: PublicKey([0xab; 32]),
             is_kernel: false,
-            range: TunnelRange::USUAL,
+            range: TunnelRange::DEFAULT,
         }),
     }
 }
 
-fn kernel(range: &str) -> Offer {
+fn kernel(range: &str) -> PathOffer {
     let mut offer = offer(900, 300);
     let interface = offer.interface.as_mut().unwrap();
     (interface.is_kernel, interface.range) = (true, range.parse().unwrap());
     offer
 }
 
-fn choice(ours: Offer, theirs: Offer) -> String {
-    ours.terms(&theirs, Cipher::AesGcm, true).to_string()
+fn choice(ours: PathOffer, theirs: PathOffer) -> String {
+    ours.negotiate(&theirs, Cipher::AesGcm, true).to_string()
 }
 
-fn any_offer() -> impl Strategy<Value = Offer> {
-    let wish = prop::sample::select(
+fn any_offer() -> impl Strategy<Value = PathOffer> {
+    let preference = prop::sample::select(
         &[
             None,
             Some(EncryptedPath::Wireguard),
@@ -42,22 +42,28 @@ fn any_offer() -> impl Strategy<Value = Offer> {
     );
     let cost = || prop_oneof![90..130_u32, any::<u32>()];
     let interface = prop::option::weighted(0.9, (any::<bool>(), 0..2_u8, any::<[u8; 32]>()));
-    (wish, [cost(), cost(), cost()], any::<u16>(), interface).prop_map(
-        |(wish, [wireguard_ns, aes_gcm_ns, secretbox_ns], port, interface)| Offer {
-            wish,
-            costs: Costs {
-                wireguard_ns,
-                aes_gcm_ns,
-                secretbox_ns,
-            },
-            port,
-            interface: interface.map(|(is_kernel, range, key)| Interface {
-                key: PublicKey(key),
-                is_kernel,
-                range: TunnelRange(Ipv4Addr::new(100, 64, 16 * range, 0)),
-            }),
-        },
+    (
+        preference,
+        [cost(), cost(), cost()],
+        any::<u16>(),
+        interface,
     )
+        .prop_map(
+            |(preference, [wireguard_ns, aes_gcm_ns, secretbox_ns], port, interface)| PathOffer {
+                preference,
+                costs: Costs {
+                    wireguard_ns,
+                    aes_gcm_ns,
+                    secretbox_ns,
+                },
+                port,
+                interface: interface.map(|(is_kernel, range, key)| Interface {
+                    key: PublicKey(key),
+                    is_kernel,
+                    range: TunnelRange(Ipv4Addr::new(100, 64, 16 * range, 0)),
+                }),
+            },
+        )
 }
 
 #[test]
@@ -68,8 +74,11 @@ fn an_offer_is_this_word_and_later_fields_are_passed_over() {
     );
     assert_eq!(offer(900, 300).word(), word);
     let words = ["delta".to_owned(), format!("{word}:more")];
-    assert_eq!(Offer::of_words(&words), Some(offer(900, 300)));
-    assert_eq!(Offer::of_words(&[word[..word.len() - 1].to_owned()]), None);
+    assert_eq!(PathOffer::from_words(&words), Some(offer(900, 300)));
+    assert_eq!(
+        PathOffer::from_words(&[word[..word.len() - 1].to_owned()]),
+        None
+    );
 }
 
 #[test]
@@ -84,7 +93,7 @@ fn the_path_whose_slower_end_is_faster_is_chosen_and_wireguard_within_a_tenth() 
         "wireguard:about-as-cheap"
     );
     assert_eq!(choice(offer(1100, 1000), offer(1, 1)), "sleeve:cheaper");
-    let without_aes = offer(900, 300).terms(&offer(900, 300), Cipher::Secretbox, true);
+    let without_aes = offer(900, 300).negotiate(&offer(900, 300), Cipher::Secretbox, true);
     assert_eq!(
         (without_aes.path, without_aes.sleeve_ns),
         (EncryptedPath::Wireguard, 5000)
@@ -101,10 +110,11 @@ fn two_kernels_take_wireguard_whatever_it_costs_if_their_range_is_the_same() {
 
 #[test]
 fn a_wish_at_either_end_wins_and_two_that_differ_are_both_named() {
-    let [wireguard, sleeve] = [EncryptedPath::Wireguard, EncryptedPath::Sleeve].map(|wish| Offer {
-        wish: Some(wish),
-        ..kernel("169.254.208.0/20")
-    });
+    let [wireguard, sleeve] =
+        [EncryptedPath::Wireguard, EncryptedPath::Sleeve].map(|preference| PathOffer {
+            preference: Some(preference),
+            ..kernel("169.254.208.0/20")
+        });
     assert_eq!(choice(wireguard, offer(900, 300)), "wireguard:asked-here");
     assert_eq!(
         choice(kernel("169.254.208.0/20"), sleeve),
@@ -126,9 +136,13 @@ fn a_range_is_a_whole_network_with_an_address_for_each_short_id() {
         "fd00::/20",
         "",
     ] {
-        assert_eq!(wrong.parse::<TunnelRange>(), Err(NoTunnelRange), "{wrong}");
+        assert_eq!(
+            wrong.parse::<TunnelRange>(),
+            Err(InvalidTunnelRange),
+            "{wrong}"
+        );
     }
-    let range = TunnelRange::USUAL;
+    let range = TunnelRange::DEFAULT;
     assert!((0..4096).all(|id| range.short_id(range.address(id).into()) == Some(id)));
     assert_eq!(range.short_id(Ipv4Addr::new(169, 254, 224, 0).into()), None);
 }
@@ -136,19 +150,19 @@ fn a_range_is_a_whole_network_with_an_address_for_each_short_id() {
 proptest! {
     #[test]
     fn an_offer_is_read_as_it_was_written(offer in any_offer()) {
-        prop_assert_eq!(Offer::of_words(&[offer.word()]), Some(offer));
+        prop_assert_eq!(PathOffer::from_words(&[offer.word()]), Some(offer));
     }
 
     #[test]
     fn no_word_is_a_reason_to_panic(fields in "[a-z0-9:./]{0,120}") {
-        Offer::of_words(&[format!("{PREFIX}{fields}")]);
+        PathOffer::from_words(&[format!("{PREFIX}{fields}")]);
     }
 
     #[test]
     fn both_ends_come_to_the_same_terms(one in any_offer(), other in any_offer(), has_aes: bool) {
         let cipher = if has_aes { Cipher::AesGcm } else { Cipher::Secretbox };
-        let common = |terms: Terms| (terms.path, terms.wireguard_ns, terms.sleeve_ns, terms.pairing.map(|of| of.range));
-        let (here, there) = (one.terms(&other, cipher, true), other.terms(&one, cipher, false));
+        let common = |paths: NegotiatedPaths| (paths.path, paths.wireguard_ns, paths.sleeve_ns, paths.pairing.map(|of| of.range));
+        let (here, there) = (one.negotiate(&other, cipher, true), other.negotiate(&one, cipher, false));
         prop_assert_eq!(common(here), common(there));
     }
 }

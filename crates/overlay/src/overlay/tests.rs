@@ -1,7 +1,7 @@
 //! Tests of the registry of connections.
 
 use super::*;
-use crate::sleeve::lane::{SleeveEvent, SleeveProbe, SpecialKind};
+use crate::sleeve::params::{SleeveEvent, SleeveProbe, SpecialKind};
 
 const BRAVO: PeerName = PeerName::from_u64(0x0200_0000_0b02);
 
@@ -29,11 +29,11 @@ fn params(id: u64, overlays: Option<&str>) -> ConnectionParams {
 }
 
 fn overlay() -> Overlay {
-    let local = Local {
+    let local = LocalConfig {
         port: 6783,
         mtu_bytes: 1376,
     };
-    let keying = Keying::new(PeerName::from_u64(1), crate::renewal::INTERVAL, &[1; 32]);
+    let keying = RenewalSettings::new(PeerName::from_u64(1), crate::renewal::INTERVAL, &[1; 32]);
     Overlay::new(vec![Kind::Sleeve], Capabilities::default(), local, keying)
 }
 
@@ -64,7 +64,7 @@ fn a_tunnel_is_published_before_its_first_heartbeat() {
     assert_eq!(outputs.first(), Some(&OverlayOutput::NeighboursChanged));
     assert_eq!(outputs.last(), Some(&heartbeat(1, 1)));
     let neighbours = overlay.neighbours();
-    let carrier = neighbours[&BRAVO].carrier().unwrap();
+    let carrier = neighbours[&BRAVO].active_tunnel().unwrap();
     assert_eq!((carrier.kind(), carrier.mtu_bytes()), (Kind::Sleeve, 65535));
 }
 
@@ -72,7 +72,7 @@ fn a_tunnel_is_published_before_its_first_heartbeat() {
 fn nothing_in_common_fails_the_connection() {
     let mut overlay = overlay();
     overlay.handle_connection_added(params(1, Some("awsvpc")), base());
-    let error = SwitchError::NothingInCommon;
+    let error = SelectorError::NothingInCommon;
     let failed = OverlayOutput::Failed {
         link: LinkId::outbound(1),
         error,
@@ -133,7 +133,7 @@ fn a_whole_life_is_told_in_order() {
     overlay.handle_control(link, &control(3, &1438u16.to_be_bytes()), now);
     overlay.handle_control(link, &control(2, &[]), now);
     let neighbours = overlay.neighbours();
-    let lane = neighbours[&BRAVO].lanes.sleeve().unwrap();
+    let lane = neighbours[&BRAVO].tunnels.sleeve().unwrap();
     assert_eq!((lane.mtu_bytes, lane.stack_frag), (1438, true));
     let status = overlay.status();
     assert_eq!(
@@ -171,7 +171,7 @@ fn a_refused_batch_stops_those_to_one_neighbour_alone() {
     }
     let batches = |overlay: &mut Overlay| {
         let neighbours = overlay.neighbours();
-        peers.map(|(remote, _)| neighbours[&remote].lanes.sleeve().unwrap().batches)
+        peers.map(|(remote, _)| neighbours[&remote].tunnels.sleeve().unwrap().batches)
     };
     assert_eq!(batches(&mut overlay), [true, true]);
     overlay.handle_tunnel_event(SleeveEvent::BatchRefused.on(peers[0].1), now);

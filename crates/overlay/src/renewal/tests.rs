@@ -115,7 +115,7 @@ fn the_old_key_opens_for_ten_seconds_more() {
         let mut pair = Pair::new([INTERVAL; 2]);
         pair.run(secs(5), true);
         let old = pair.keys[DIALLER].key().cloned();
-        pair.ends[asker].want(pair.now);
+        pair.ends[asker].request(pair.now);
         pair.run(OVERLAP - Duration::from_millis(1), true);
         assert_eq!(pair.renewals(), [1, 1]);
         assert!(pair.keys.iter().all(|keys| keys.opens(old.as_ref())));
@@ -128,10 +128,10 @@ fn the_old_key_opens_for_ten_seconds_more() {
 fn who_asks_while_a_renewal_is_under_way_gets_another() {
     for asker in [DIALLER, ACCEPTOR] {
         let mut pair = Pair::new([INTERVAL; 2]);
-        pair.ends[DIALLER].want(pair.now);
+        pair.ends[DIALLER].request(pair.now);
         pair.run(PAUSE, false);
         pair.deliver(ACCEPTOR);
-        pair.ends[asker].want(pair.now);
+        pair.ends[asker].request(pair.now);
         assert_eq!(pair.ends[asker].status().awaited, 2);
         pair.run(secs(5), true);
         assert_eq!(pair.renewals(), [2, 2]);
@@ -142,7 +142,7 @@ fn who_asks_while_a_renewal_is_under_way_gets_another() {
 fn however_often_it_is_asked_a_dialler_renews_once_a_second_and_names_come_round() {
     let mut pair = Pair::new([INTERVAL; 2]);
     for _ in 0..3000 {
-        pair.ends[ACCEPTOR].want(pair.now);
+        pair.ends[ACCEPTOR].request(pair.now);
         pair.wires[DIALLER].push_back((TAG_REQUEST, Vec::new()));
         pair.run(Duration::from_millis(100), true);
     }
@@ -186,7 +186,7 @@ fn a_message_out_of_place_or_of_another_length_ends_the_connection() {
 #[test]
 fn a_dialler_that_does_not_pause_loses_its_connection() {
     let mut pair = Pair::new([INTERVAL; 2]);
-    pair.ends[DIALLER].want(pair.now);
+    pair.ends[DIALLER].request(pair.now);
     pair.run(PAUSE, true);
     let offer = Offer::new(&mut pair.entropy).bytes().to_vec();
     pair.wires[ACCEPTOR].push_back((TAG_OFFER, offer));
@@ -208,7 +208,7 @@ proptest! {
         let mut pair = Pair::new([secs(20), secs(30)]);
         for (what, end, millis) in steps {
             match what {
-                0 => pair.ends[end].want(pair.now),
+                0 => pair.ends[end].request(pair.now),
                 1 => pair.run(Duration::from_millis(millis), false),
                 _ => drop(pair.deliver(end)),
             }

@@ -20,7 +20,7 @@ use wire::ethernet::ETHERNET_HEADER_BYTES as ETHERNET_BYTES;
 use wire::handover::{Reader, Writer};
 use wire::sleeve::UDP_PAYLOAD_MAX_BYTES;
 
-use crate::frame::train::RUN_DATAGRAMS_MAX;
+use crate::frame::gso::RUN_DATAGRAMS_MAX;
 
 /// What is known is tried again so much later.
 pub const TRY_INTERVAL: Duration = Duration::from_mins(10);
@@ -54,7 +54,7 @@ enum State {
 
 /// What is known about batches on the path of one tunnel.
 #[derive(Debug, Default)]
-pub struct Batches {
+pub struct BatchProber {
     state: State,
     /// The MTU that is or was tried with; 0 before.
     mtu_bytes: usize,
@@ -71,7 +71,7 @@ pub struct Batches {
     whole_at: Option<Instant>,
 }
 
-impl Batches {
+impl BatchProber {
     /// Whether datagrams may leave in batches.
     pub fn are_carried(&self) -> bool {
         self.state == State::Carried
@@ -125,14 +125,14 @@ impl Batches {
     }
 
     /// The path is another one, or carries nothing.
-    pub fn doubt(&mut self) {
+    pub fn reset_verdict(&mut self) {
         *self = Self::default();
     }
 
     /// This is the path's MTU by now.
-    pub fn follow(&mut self, mtu_bytes: usize) {
+    pub fn set_mtu(&mut self, mtu_bytes: usize) {
         if mtu_bytes != self.mtu_bytes {
-            self.doubt();
+            self.reset_verdict();
         }
     }
 
@@ -142,7 +142,7 @@ impl Batches {
     }
 
     /// The path carries overlay packets of `mtu_bytes`, each in a datagram with `payload_bytes`. What to send.
-    pub fn path_is_known(
+    pub fn start(
         &mut self,
         mtu_bytes: usize,
         payload_bytes: usize,
@@ -254,9 +254,9 @@ mod tests {
 
     #[test]
     fn batches_are_carried_once_most_of_one_were_answered() {
-        let (now, mut batches) = (base(), Batches::default());
+        let (now, mut batches) = (base(), BatchProber::default());
         assert!(!batches.are_carried());
-        let test = batches.path_is_known(1438, 1472, now).unwrap();
+        let test = batches.start(1438, 1472, now).unwrap();
         assert_eq!((test.frame_bytes, test.count), (1451, 44));
         assert!((0..22).all(|_| !batches.handle_answer(1437, now)));
         assert!(!batches.handle_answer(1438, now), "another test's answer");
@@ -271,20 +271,20 @@ mod tests {
 
     #[test]
     fn a_refusal_from_the_path_before_does_not_keep_batches_from_being_tried() {
-        let (now, mut batches) = (base(), Batches::default());
-        batches.path_is_known(1438, 1472, now).unwrap();
-        batches.doubt();
+        let (now, mut batches) = (base(), BatchProber::default());
+        batches.start(1438, 1472, now).unwrap();
+        batches.reset_verdict();
         assert!(!batches.handle_refused(now));
         assert!(batches.are_untried());
     }
 
     #[test]
     fn a_filter_made_later_is_noticed_while_frames_are_sent() {
-        let (now, mut batches) = (base(), Batches::default());
-        let whole = batches.path_is_known(1438, 1472, now).unwrap();
+        let (now, mut batches) = (base(), BatchProber::default());
+        let whole = batches.start(1438, 1472, now).unwrap();
         assert!((0..44).any(|_| batches.handle_answer(1437, now)));
         batches.handle_busy(now);
-        let short = |batches: &mut Batches| {
+        let short = |batches: &mut BatchProber| {
             let due = batches.poll_timeout().unwrap();
             let (test, _) = batches.handle_timeout(due);
             assert_eq!(test.map(|test| test.count), Some(SHORT_BATCH));
@@ -315,8 +315,8 @@ mod tests {
 
     #[test]
     fn unanswered_batches_are_refused_and_tried_again() {
-        let (now, mut batches) = (base(), Batches::default());
-        let test = batches.path_is_known(714, 748, now).unwrap();
+        let (now, mut batches) = (base(), BatchProber::default());
+        let test = batches.start(714, 748, now).unwrap();
         assert_eq!(test.count, 64);
         let mut sent = 1;
         let at = loop {
@@ -340,8 +340,8 @@ mod tests {
 
     #[test]
     fn where_one_datagram_fills_a_batch_there_is_nothing_to_try() {
-        let (now, mut batches) = (base(), Batches::default());
-        assert_eq!(batches.path_is_known(59_986, 60_020, now), None);
+        let (now, mut batches) = (base(), BatchProber::default());
+        assert_eq!(batches.start(59_986, 60_020, now), None);
         assert!(batches.are_carried() && batches.poll_timeout().is_none());
     }
 }

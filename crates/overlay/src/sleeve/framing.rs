@@ -13,11 +13,11 @@ use wire::sleeve::{
     parse_sealed_body, write_frame_header,
 };
 
-use crate::frame::framing::{Framing, Layout, Part, Placed};
+use crate::frame::fib::{Envelope, FrameKind};
+use crate::frame::framing::{Framing, Layout, ParsedFrame, WrittenFrame};
 use crate::frame::replay::ReplayWindow;
-use crate::frame::ways::{Class, Envelope};
-use crate::protection::{Cipher, NamedKey, Protection};
-use crate::sleeve::lane::{SleeveLane, SpecialKind};
+use crate::protection::{Cipher, KeyWithId, Protection};
+use crate::sleeve::params::{SleeveParams, SpecialKind};
 
 /// Frames packed into one datagram at most.
 const FRAMES_MAX: usize = 100;
@@ -58,13 +58,13 @@ struct Numbers {
 
 /// How far a tunnel has counted, each without DF and with: what it sent, where the numbers of its key end, what it received.
 #[derive(Debug, Clone, Copy)]
-pub struct Count {
+pub struct SequenceState {
     next: (u64, u64),
     ends: (u64, u64),
     received: (u64, u64),
 }
 
-impl Field for Count {
+impl Field for SequenceState {
     fn write(&self, out: &mut Writer) {
         out.put(&self.next).put(&self.ends).put(&self.received);
     }
@@ -89,7 +89,7 @@ struct Keys {
 impl Keys {
     fn of(protection: &Protection, outbound: bool) -> Option<Self> {
         let cipher = protection.cipher()?;
-        let only = [NamedKey {
+        let only = [KeyWithId {
             id: 0,
             key: Arc::clone(protection.key()?),
         }];
@@ -97,13 +97,13 @@ impl Keys {
             Protection::Renewed(ring, _) => (&ring.sealing, &ring.opening[..]),
             Protection::Clear | Protection::Sealed(..) => (&only[0], &only[..]),
         };
-        let make = |named: &NamedKey, from_dialler| {
+        let make = |named: &KeyWithId, from_dialler| {
             let key = PacketKey::new(cipher, &named.key, from_dialler);
             (u64::from(named.id) << KEY_ID_SHIFT, key)
         };
-        let is_originals = matches!(protection, Protection::Sealed(_, Cipher::Secretbox));
+        let is_weave_format = matches!(protection, Protection::Sealed(_, Cipher::Secretbox));
         Some(Self {
-            id_bits: if is_originals { 0 } else { KEY_ID_BITS },
+            id_bits: if is_weave_format { 0 } else { KEY_ID_BITS },
             seal: make(sealing, outbound),
             open: opening.iter().map(|named| make(named, !outbound)).collect(),
         })
@@ -146,38 +146,41 @@ impl PacketKey {
 
 impl SleeveTunnel {
     /// A fresh tunnel: counters at zero, nothing received.
-    pub fn new(lane: &SleeveLane) -> Self {
-        Self::keyed(&lane.protection, lane.outbound)
+    pub fn new(params: &SleeveParams) -> Self {
+        Self::keyed(&params.protection, params.outbound)
     }
 
     /// How far it has come. Nothing may be sealed by it afterwards.
-    pub fn count(&self) -> Count {
+    pub fn sequence_state(&self) -> SequenceState {
         let Numbers { next, replay } = &*self.numbers;
-        Count {
+        SequenceState {
             next: next.each_ref().map(|next| next.load(Relaxed)).into(),
             ends: self.ends.into(),
-            received: replay.lock().unwrap_or_else(PoisonError::into_inner).next(),
+            received: replay
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
+                .high_water_marks(),
         }
     }
 
     /// The tunnel of another process, going on from there.
-    pub fn resume(lane: &SleeveLane, count: Count) -> Self {
+    pub fn resume(params: &SleeveParams, count: SequenceState) -> Self {
         let numbers = Arc::new(Numbers {
             next: <[u64; 2]>::from(count.next).map(AtomicU64::new),
-            replay: Mutex::new(ReplayWindow::after(count.received)),
+            replay: Mutex::new(ReplayWindow::resume(count.received)),
         });
         Self {
             ends: count.ends.into(),
-            ..Self::going_on(numbers, &lane.protection, lane.outbound)
+            ..Self::with_numbers(numbers, &params.protection, params.outbound)
         }
     }
 
     /// The same by all that it needs of a lane.
     pub(crate) fn keyed(protection: &Protection, outbound: bool) -> Self {
-        Self::going_on(Arc::default(), protection, outbound)
+        Self::with_numbers(Arc::default(), protection, outbound)
     }
 
-    fn going_on(numbers: Arc<Numbers>, protection: &Protection, outbound: bool) -> Self {
+    fn with_numbers(numbers: Arc<Numbers>, protection: &Protection, outbound: bool) -> Self {
         let keys = Keys::of(protection, outbound);
         let end = |next: &AtomicU64| match &keys {
             Some(keys) if keys.id_bits != 0 => {
@@ -196,12 +199,13 @@ impl SleeveTunnel {
     }
 
     /// The tunnel with the keys of this lane: itself, or one that goes on with its numbers and takes its place.
-    pub fn following(self: &Arc<Self>, lane: &SleeveLane) -> Arc<Self> {
-        if self.protection == lane.protection {
+    pub fn rekeyed(self: &Arc<Self>, params: &SleeveParams) -> Arc<Self> {
+        if self.protection == params.protection {
             return Arc::clone(self);
         }
-        let mut next = Self::going_on(Arc::clone(&self.numbers), &lane.protection, self.outbound);
-        if self.protection.key().map(Arc::as_ptr) == lane.protection.key().map(Arc::as_ptr) {
+        let mut next =
+            Self::with_numbers(Arc::clone(&self.numbers), &params.protection, self.outbound);
+        if self.protection.key().map(Arc::as_ptr) == params.protection.key().map(Arc::as_ptr) {
             next.ends = self.ends;
         }
         let next = Arc::new(next);
@@ -310,11 +314,11 @@ impl SleeveFraming {
 
     /// The first frame of what is left of an opened datagram.
     #[inline]
-    pub fn first_frame(body: &[u8]) -> Option<Result<Part, DatagramError>> {
+    pub fn first_frame(body: &[u8]) -> Option<Result<ParsedFrame, DatagramError>> {
         let frame = Frames::new(body).next()?;
         Some(frame.map(|frame| {
             let end = FRAME_HEADER_BYTES + frame.frame.len();
-            Part {
+            ParsedFrame {
                 envelope: Envelope {
                     origin: frame.origin,
                     destination: frame.destination,
@@ -350,7 +354,7 @@ impl Framing for SleeveFraming {
         _: &SleeveTunnel,
         envelope: Envelope,
         head: &mut [u8],
-        frame: Placed<'_>,
+        frame: WrittenFrame<'_>,
     ) {
         let head = head.try_into().expect("as long as the layout says");
         let length = u16::try_from(frame.bytes.len()).expect("a datagram is below 64 KiB");
@@ -367,18 +371,18 @@ impl Framing for SleeveFraming {
     }
 
     #[inline]
-    fn classify(frame: &[u8]) -> Class<SpecialKind> {
+    fn classify(frame: &[u8]) -> FrameKind<SpecialKind> {
         let zero = |kind| {
             if is_all_zero(frame) {
-                Class::Special(kind)
+                FrameKind::Special(kind)
             } else {
-                Class::Spoilt
+                FrameKind::Malformed
             }
         };
         match classify_frame(frame) {
-            FrameClass::Runt | FrameClass::Ordinary => Class::Traffic,
+            FrameClass::Runt | FrameClass::Ordinary => FrameKind::Traffic,
             FrameClass::Heartbeat { connection_uid } => {
-                Class::Special(SpecialKind::Heartbeat { connection_uid })
+                FrameKind::Special(SpecialKind::Heartbeat { connection_uid })
             }
             FrameClass::FragmentationTest => zero(SpecialKind::FragmentationTest),
             FrameClass::MtuTest { frame_bytes } => zero(SpecialKind::MtuTest { frame_bytes }),

@@ -4,9 +4,9 @@ use std::time::Instant;
 
 use wire::handover::{Reader, Writer};
 
-use super::batches::Batches;
+use super::batches::BatchProber;
 use super::{
-    BLOCKED_AFTER, DEAF_AFTER, FRAGMENTATION_TEST_INTERVAL, HEARTBEAT_TIMEOUT, Sleeve, State,
+    BLOCKED_AFTER, FRAGMENTATION_TEST_INTERVAL, HEARTBEAT_TIMEOUT, SILENCE_TIMEOUT, Sleeve, State,
 };
 
 impl Sleeve {
@@ -32,15 +32,15 @@ impl Sleeve {
         };
         let (was_heard, is_on_hold): (bool, bool) = from.take()?;
         if let Some(address) = self.address {
-            self.pmtu = self.pmtu.anew(address.ip());
+            self.pmtu = self.pmtu.for_address(address.ip());
         }
         self.pmtu.resume(from, now)?;
-        self.batches = Batches::resume(from, now)?;
+        self.batches = BatchProber::resume(from, now)?;
 
         let works = self.directions.out && self.directions.inward;
         self.directions.said = works.then_some(Ok(()));
         self.blocked_at = (!works && !is_on_hold).then(|| now + BLOCKED_AFTER);
-        self.ask_at = was_heard.then(|| now + DEAF_AFTER);
+        self.ask_at = was_heard.then(|| now + SILENCE_TIMEOUT);
         self.dead_at = (!is_on_hold).then(|| now + HEARTBEAT_TIMEOUT);
         self.heartbeat_at = Some(now);
         if self.was_acknowledged {

@@ -78,9 +78,9 @@ const FIRST_WAIT: Duration = Duration::from_millis(10);
 /// Sizes tested together while refining.
 const REFINE_SIZES: usize = 7;
 /// Frame of a test that says nothing about sizes: whoever receives anything answers it.
-pub(crate) const LIFE_TEST_BYTES: usize = HEARTBEAT_BYTES + 1;
+pub(crate) const SMALL_PROBE_BYTES: usize = HEARTBEAT_BYTES + 1;
 
-const _: () = assert!(REPORT_FLOOR_BYTES + ETHERNET_BYTES > LIFE_TEST_BYTES);
+const _: () = assert!(REPORT_FLOOR_BYTES + ETHERNET_BYTES > SMALL_PROBE_BYTES);
 
 /// Bytes of IP and UDP header in front of a datagram's payload.
 pub fn underlay_header_bytes(remote: IpAddr) -> usize {
@@ -210,7 +210,7 @@ impl PathMtu {
     }
 
     /// Nothing known yet about the path of the same datagrams to another address.
-    pub fn anew(&self, remote: IpAddr) -> Self {
+    pub fn for_address(&self, remote: IpAddr) -> Self {
         let overhead = self.overhead - self.underlay_header + underlay_header_bytes(remote);
         Self::with_overhead(remote, overhead).quiet(self.quiet)
     }
@@ -460,7 +460,7 @@ impl PathMtu {
         }
         if round.attempts >= LADDER_ATTEMPT {
             self.outputs.push_back(PmtuOutput::Test {
-                frame_bytes: LIFE_TEST_BYTES,
+                frame_bytes: SMALL_PROBE_BYTES,
             });
         }
         if round.purpose != Purpose::Grow || GROWTH_ATTEMPTS.contains(&round.attempts) {

@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use super::lane::SleeveProbe;
+use super::params::SleeveProbe;
 use super::{FRAGMENTATION_TEST_INTERVAL, Sleeve, pmtu};
 
 /// The delay from a first frame to a repeated fragmentation test, which suspends the use of fragments for a round trip.
@@ -19,7 +19,7 @@ impl Sleeve {
         let is_wanted = is_idle && self.is_live() && !self.is_on_hold();
         if is_wanted {
             self.stopwatch.handle_small_probe(now);
-            let frame_bytes = pmtu::LIFE_TEST_BYTES;
+            let frame_bytes = pmtu::SMALL_PROBE_BYTES;
             self.send_probe(SleeveProbe::MtuTest { frame_bytes });
         }
         is_wanted

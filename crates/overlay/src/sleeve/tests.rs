@@ -8,7 +8,7 @@ use super::*;
 use crate::capabilities::Capabilities;
 use crate::protection::{Cipher, Protection};
 use crate::sleeve::pmtu::CONFIRM_INTERVAL;
-use crate::tunnel::Local;
+use crate::tunnel::LocalConfig;
 
 const UID: u64 = 0x1122_3344_5566_7788;
 
@@ -38,11 +38,11 @@ fn sleeve(outbound: bool, encrypted: bool) -> Sleeve {
         uid: UID,
         protection: protection(encrypted),
         ipsec_as: None,
-        terms: None,
+        paths: None,
         punched: None,
         tcp_seed: None,
         quiet: None,
-        local: Local {
+        local: LocalConfig {
             port: 6783,
             mtu_bytes: 1376,
         },
@@ -112,17 +112,17 @@ fn tests_of_the_mtu_are_timed_whether_they_are_due_or_asked_for() {
     let answer = |sleeve: &mut Sleeve, now| {
         sleeve.handle_control(TAG_PMTU_VERIFIED, &1438u16.to_be_bytes(), now);
         drain(sleeve);
-        let trip = sleeve.pulse().round_trip.unwrap();
-        (trip.asked_at, trip.took, trip.packet_bytes)
+        let trip = sleeve.liveness().round_trip.unwrap();
+        (trip.sent_at, trip.took, trip.packet_bytes)
     };
     assert_eq!(answer(&mut sleeve, start + delay), (start, delay, 1500));
     let (later, due) = (start + 5 * delay, sleeve.poll_timeout());
-    sleeve.test(later);
+    sleeve.probe_now(later);
     assert_eq!(drain(&mut sleeve), [mtu_test(23), mtu_test(1452)]);
     let timed = answer(&mut sleeve, later + 2 * delay);
     assert_eq!(timed, (later, 2 * delay, 1500));
     assert_eq!(sleeve.poll_timeout(), due);
-    assert_eq!(sleeve.pulse().heard_at, Some(start));
+    assert_eq!(sleeve.liveness().heard_at, Some(start));
 }
 
 #[test]
@@ -346,18 +346,18 @@ fn answer_batch(sleeve: &mut Sleeve, mtu: u16, now: Instant) {
 fn batches_leave_only_once_they_were_seen_to_arrive_at_this_mtu() {
     let now = base();
     let mut sleeve = established(now);
-    assert!(!sleeve.lane().batches);
+    assert!(!sleeve.params().batches);
     answer_batch(&mut sleeve, 1438, now);
     assert_eq!(drain(&mut sleeve), [SleeveOutput::Changed]);
-    assert!(sleeve.lane().batches);
+    assert!(sleeve.params().batches);
     sleeve.handle_too_big(1400, now);
-    assert!(!sleeve.lane().batches);
+    assert!(!sleeve.params().batches);
     sleeve.handle_control(3, &1338u16.to_be_bytes(), now);
     answer_batch(&mut sleeve, 1338, now);
-    assert!(sleeve.lane().batches);
+    assert!(sleeve.params().batches);
     // A device that takes none says so at once.
     sleeve.handle_event(SleeveEvent::BatchRefused, now);
-    assert!(!sleeve.lane().batches && sleeve.refuses_batches());
+    assert!(!sleeve.params().batches && sleeve.refuses_batches());
 }
 
 #[test]
@@ -640,7 +640,7 @@ fn the_kernel_cuts_datagrams_only_while_the_path_carries_what_it_believes() {
     let now = base();
     let mut sleeve = established(now);
     sleeve.handle_control(2, &[], now);
-    assert!(sleeve.lane().stack_frag);
+    assert!(sleeve.params().stack_frag);
     let mut at = now;
     while sleeve.mtu_bytes() == 1438 {
         let (next, outputs) = tick(&mut sleeve);
@@ -655,7 +655,7 @@ fn the_kernel_cuts_datagrams_only_while_the_path_carries_what_it_believes() {
         }
     }
     assert!(at <= now + pmtu::BLACK_HOLE_MAX);
-    assert!(!sleeve.lane().stack_frag);
+    assert!(!sleeve.params().stack_frag);
 }
 
 /// F48: rather than use a number twice the connection ends.

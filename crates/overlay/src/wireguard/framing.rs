@@ -10,17 +10,17 @@ use std::collections::{BTreeMap, HashMap};
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::sync::Arc;
 
-use ::wireguard::lane::Lane;
-use ::wireguard::message::{DATA_HEAD_BYTES, KEEPALIVE_BYTES};
+use ::wireguard::message::{DATA_HEADER_BYTES, KEEPALIVE_BYTES};
 use ::wireguard::session::{PADDING_BYTES, Session};
+use ::wireguard::shared_peer::SharedPeer;
 use wire::PeerName;
 use wire::ethernet::{ETHERNET_HEADER_BYTES, fold, protocol};
 
-use crate::frame::framing::{Framing, Layout, Part, Placed};
+use crate::frame::fib::{Envelope, FrameKind};
+use crate::frame::framing::{Framing, Layout, ParsedFrame, WrittenFrame};
 use crate::frame::segment::to_u16;
-use crate::frame::ways::{Class, Envelope};
 use crate::sleeve::framing::SleeveFraming;
-use crate::sleeve::lane::SpecialKind;
+use crate::sleeve::params::SpecialKind;
 
 /// Bytes of a message around its packet.
 pub const MESSAGE_BYTES: usize = KEEPALIVE_BYTES;
@@ -45,9 +45,9 @@ pub const fn padded_room_bytes(payload_bytes: usize) -> usize {
 
 /// What seals for a neighbour.
 #[derive(Clone)]
-pub enum Sealer {
+pub enum Encryptor {
     /// Our engine, which knows it so.
-    Engine(Arc<Lane>),
+    Engine(Arc<SharedPeer>),
     /// The kernel's interface.
     Kernel,
 }
@@ -56,13 +56,13 @@ pub enum Sealer {
 #[derive(Clone)]
 pub struct WireguardTunnel {
     /// What seals.
-    pub sealer: Sealer,
+    pub sealer: Encryptor,
     /// We and the neighbour, each with its short id.
     pub ends: [(PeerName, u16); 2],
     /// Our tunnel address.
-    pub here: Ipv4Addr,
+    pub local_ip: Ipv4Addr,
     /// The neighbour's, and its port for VXLAN.
-    pub there: SocketAddrV4,
+    pub remote: SocketAddrV4,
     /// Where the neighbour is outside, by the link.
     pub endpoint: SocketAddr,
     /// Padding ends where a packet has so many bytes: that is what the path carries.
@@ -77,7 +77,7 @@ pub enum BadPacket {
     NoVxlan,
     /// Gossip has not told yet who has a short id.
     #[error("no peer has the short id {0}")]
-    Nameless(u16),
+    UnknownShortId(u16),
 }
 
 /// Who has which short id.
@@ -105,7 +105,7 @@ impl WireguardFraming {
 
     /// The frame in the packet of an opened message of this tunnel.
     #[inline]
-    pub fn frame(&self, tunnel: &WireguardTunnel, packet: &[u8]) -> Result<Part, BadPacket> {
+    pub fn frame(&self, tunnel: &WireguardTunnel, packet: &[u8]) -> Result<ParsedFrame, BadPacket> {
         let heads = packet.first_chunk::<HEADS_BYTES>();
         let Some(
             [
@@ -139,13 +139,13 @@ impl WireguardFraming {
         let name = |id: u16| {
             let end = tunnel.ends.iter().find(|(_, known)| *known == id);
             let name = end.map(|(name, _)| name).or_else(|| self.0.names.get(&id));
-            name.copied().ok_or(BadPacket::Nameless(id))
+            name.copied().ok_or(BadPacket::UnknownShortId(id))
         };
         let envelope = Envelope {
             destination: name(u16::from_be_bytes([*a, *b]) >> 4)?,
             origin: name(u16::from_be_bytes([*b, *c]) & 0xfff)?,
         };
-        Ok(Part {
+        Ok(ParsedFrame {
             envelope,
             frame: HEADS_BYTES..packet.len(),
             next: packet.len(),
@@ -170,15 +170,15 @@ impl Framing for WireguardFraming {
     type Special = SpecialKind;
 
     #[inline]
-    fn can_name(&self, tunnel: &WireguardTunnel, envelope: Envelope) -> bool {
+    fn can_address(&self, tunnel: &WireguardTunnel, envelope: Envelope) -> bool {
         self.tunnel_id(tunnel, envelope).is_some()
     }
 
     #[inline]
     fn layout(tunnel: &WireguardTunnel) -> Layout {
         let (head_bytes, frame_head_bytes) = match tunnel.sealer {
-            Sealer::Engine(_) => (DATA_HEAD_BYTES, HEADS_BYTES),
-            Sealer::Kernel => (0, VXLAN_BYTES),
+            Encryptor::Engine(_) => (DATA_HEADER_BYTES, HEADS_BYTES),
+            Encryptor::Kernel => (0, VXLAN_BYTES),
         };
         Layout {
             head_bytes,
@@ -190,10 +190,12 @@ impl Framing for WireguardFraming {
     #[inline]
     fn tail_bytes(tunnel: &WireguardTunnel, body_bytes: usize) -> usize {
         match tunnel.sealer {
-            Sealer::Engine(_) => {
-                Session::message_bytes(body_bytes, tunnel.room_bytes) - DATA_HEAD_BYTES - body_bytes
+            Encryptor::Engine(_) => {
+                Session::message_bytes(body_bytes, tunnel.room_bytes)
+                    - DATA_HEADER_BYTES
+                    - body_bytes
             }
-            Sealer::Kernel => 0,
+            Encryptor::Kernel => 0,
         }
     }
 
@@ -203,7 +205,7 @@ impl Framing for WireguardFraming {
         tunnel: &WireguardTunnel,
         envelope: Envelope,
         head: &mut [u8],
-        frame: Placed<'_>,
+        frame: WrittenFrame<'_>,
     ) {
         let id = self
             .tunnel_id(tunnel, envelope)
@@ -218,17 +220,17 @@ impl Framing for WireguardFraming {
 
     #[inline]
     fn seal(&self, tunnel: &WireguardTunnel, _: bool, datagram: &mut [u8]) -> bool {
-        let Sealer::Engine(lane) = &tunnel.sealer else {
+        let Encryptor::Engine(lane) = &tunnel.sealer else {
             return true;
         };
-        let packet = &mut datagram[DATA_HEAD_BYTES..];
+        let packet = &mut datagram[DATA_HEADER_BYTES..];
         let packet_bytes = u16::from_be_bytes([packet[2], packet[3]]);
         packet[usize::from(packet_bytes)..].fill(0);
         lane.seal(datagram)
     }
 
     #[inline]
-    fn classify(frame: &[u8]) -> Class<SpecialKind> {
+    fn classify(frame: &[u8]) -> FrameKind<SpecialKind> {
         SleeveFraming::classify(frame)
     }
 }
@@ -240,19 +242,19 @@ fn write_ip_and_udp(
     tunnel: &WireguardTunnel,
     out: &mut [u8; IP_BYTES + UDP_BYTES],
     vxlan: u64,
-    frame: Placed<'_>,
+    frame: WrittenFrame<'_>,
 ) {
     const DONT_FRAGMENT: u32 = 0x4000;
     const HOPS: u32 = 64;
     let udp_bytes = u32::from(to_u16(UDP_BYTES + VXLAN_BYTES + frame.bytes.len()));
     let ip_bytes = u32::from(to_u16(HEADS_BYTES + frame.bytes.len()));
-    let (udp, port) = (u32::from(protocol::UDP), u32::from(tunnel.there.port()));
+    let (udp, port) = (u32::from(protocol::UDP), u32::from(tunnel.remote.port()));
     let mut words = [
         u32::from(PLAIN_IPV4) << 24 | ip_bytes,
         DONT_FRAGMENT,
         HOPS << 24 | udp << 16,
-        tunnel.here.to_bits(),
-        tunnel.there.ip().to_bits(),
+        tunnel.local_ip.to_bits(),
+        tunnel.remote.ip().to_bits(),
         port << 16 | port,
         udp_bytes << 16,
     ];

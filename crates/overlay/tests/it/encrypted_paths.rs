@@ -1,7 +1,7 @@
 //! Which path carries the traffic of a link as ports are blocked and opened.
 
 use overlay::kind::Kind;
-use overlay::offer::{EncryptedPath, Offer};
+use overlay::offer::{EncryptedPath, PathOffer};
 
 use crate::pair::{Pair, offer};
 
@@ -78,8 +78,8 @@ fn ipsec_is_not_even_begun_while_wireguard_gets_through_and_stands_in_where_it_d
 
 #[test]
 fn where_an_end_has_no_wireguard_it_is_ipsec_if_both_have_that_else_sleeve() {
-    let without = |wish| Offer {
-        wish,
+    let without = |preference| PathOffer {
+        preference,
         interface: None,
         ..offer(EncryptedPath::Sleeve)
     };

@@ -6,12 +6,12 @@ use crate::support;
 use crate::support::wireguard::{NOW, engines, table};
 use crate::support::{Buffers, Host, Run, ip_frame, name, super_frame};
 use overlay::frame::counters::DropReason;
-use overlay::frame::path::Limits;
 use overlay::frame::segment::VnetHeader;
+use overlay::frame::send_mode::Limits;
 use overlay::kind::Kind;
 use wire::ethernet::{MacAddr, checksum};
 use wireguard::inbound::Inbound;
-use wireguard::lane::Endpoint;
+use wireguard::shared_peer::Endpoint;
 
 const FAR: MacAddr = MacAddr([2, 0, 0, 0, 0, 3]);
 const LIMITS: Limits = Limits {
@@ -159,7 +159,7 @@ fn what_is_sealed_is_vxlan_between_tunnel_addresses_with_right_checksums() {
         address: support::address(),
         local: None,
     };
-    let opened = inbound.open(&sessions, from, &mut out.arena, NOW.up, &mut |_| true);
+    let opened = inbound.open(&sessions, from, &mut out.arena, NOW.uptime, &mut |_| true);
     let packet = &out.arena[opened.unwrap().unwrap()];
     assert_eq!(packet[..10], [0x45, 0, 0, 171, 0, 0, 0x40, 0, 64, 17]);
     assert_eq!(packet[12..20], [169, 254, 209, 1, 169, 254, 210, 2]);
@@ -190,7 +190,7 @@ fn segments_have_right_checksums_though_their_payload_is_summed_once() {
     let datagrams = out.arena[range.clone()].chunks_mut(*datagram_bytes);
     assert_eq!(datagrams.len(), 3);
     for datagram in datagrams {
-        let opened = inbound.open(&far.table(), from, datagram, NOW.up, &mut |_| true);
+        let opened = inbound.open(&far.table(), from, datagram, NOW.uptime, &mut |_| true);
         let packet = &datagram[opened.unwrap().unwrap()];
         assert_eq!(checksum(&packet[..20]), 0);
         assert_eq!(
@@ -258,13 +258,15 @@ fn without_a_session_nothing_leaves() {
     let mut device = wireguard::device::Device::new([0; 32]);
     let own = support::wireguard::key(1);
     device.apply(
-        overlay::peers::Peers::new(own).follow(&table).settings(),
+        overlay::wireguard_peers::WireguardPeers::new(own)
+            .update(&table)
+            .settings(),
         NOW,
     );
-    let lane = device.lane(&support::wireguard::key(2)).unwrap();
-    let sealer = overlay::wireguard::framing::Sealer::Engine(lane);
+    let params = device.shared_peer(&support::wireguard::key(2)).unwrap();
+    let sealer = overlay::wireguard::framing::Encryptor::Engine(params);
     let mut hosts = line();
     hosts[0].plan =
-        overlay::forward::Compiler::new().compile_with(&table, &|_| Some(sealer.clone()));
+        overlay::forward::TableCompiler::new().compile_with(&table, &|_| Some(sealer.clone()));
     assert_eq!(captured(&mut hosts, &[ip_frame(100, true)]).arena, []);
 }

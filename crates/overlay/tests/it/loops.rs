@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use overlay::forward::{Class, Envelope, Received, decide_received};
+use overlay::forward::{Envelope, FrameKind, ReceiveVerdict, decide_received};
 use overlay::frame::counters::DropReason;
-use overlay::frame::ways::Ways;
+use overlay::frame::fib::Fib;
 use overlay::mac::MacTable;
 use overlay::routes::Routes;
 use proptest::prelude::*;
@@ -36,7 +36,7 @@ fn belief() -> impl Strategy<Value = Belief> {
     })
 }
 
-fn ways(us: u64, belief: &Belief) -> Ways {
+fn ways(us: u64, belief: &Belief) -> Fib {
     let children = belief.children.iter().filter(|child| **child != us);
     let parents = [(1, belief.parent), (2, belief.next_hop)];
     let parents = parents.into_iter().filter(|(_, it)| ![0, us].contains(it));
@@ -49,22 +49,22 @@ fn ways(us: u64, belief: &Belief) -> Ways {
         parents: parents.map(|(of, it)| (name(of), name(it))).collect(),
         ..Routes::default()
     };
-    Ways::new(name(us), &routes, [])
+    Fib::new(name(us), &routes, [])
 }
 
-fn decide(ways: &Ways, via: PeerName, destination: PeerName, now: u64) -> Received<'_, ()> {
+fn decide(fib: &Fib, via: PeerName, destination: PeerName, now: u64) -> ReceiveVerdict<'_, ()> {
     let (macs, origin) = (MacTable::new(), name(1));
     let envelope = Envelope {
         origin,
         destination,
     };
     decide_received(
-        ways,
+        fib,
         Some(&macs),
         via,
         envelope,
         &FRAME,
-        Class::Traffic,
+        FrameKind::Traffic,
         now,
     )
 }
@@ -81,19 +81,19 @@ proptest! {
         let (origin, first) = (name(1), &all[&name(1)]);
         // Sender, receiver and destination.
         let mut under_way = if is_flood {
-            Vec::from_iter(first.copies(origin).iter().map(|hop| (origin, hop.peer, hop.peer)))
+            Vec::from_iter(first.flood_hops(origin).iter().map(|hop| (origin, hop.peer, hop.peer)))
         } else {
             Vec::from_iter(first.next(name(2)).map(|hop| (origin, hop.peer, name(2))))
         };
         let (mut passed_on, mut copies) = (vec![origin], BTreeMap::<_, u32>::new());
         while let Some((via, at, destination)) = under_way.pop() {
             let next = match decide(&all[&at], via, destination, 0) {
-                Received::Relay { next_hop } => vec![(at, next_hop.peer, destination)],
-                Received::Deliver { pass_on, .. } => {
+                ReceiveVerdict::Relay { next_hop } => vec![(at, next_hop.peer, destination)],
+                ReceiveVerdict::Deliver { pass_on, .. } => {
                     *copies.entry(at).or_default() += 1;
                     pass_on.iter().map(|hop| (at, hop.peer, hop.peer)).collect()
                 }
-                Received::Drop(_) | Received::Special(()) => Vec::new(),
+                ReceiveVerdict::Drop(_) | ReceiveVerdict::Special(()) => Vec::new(),
             };
             if !next.is_empty() {
                 prop_assert!(!passed_on.contains(&at), "{at} after {passed_on:?}");
@@ -112,11 +112,11 @@ fn one_neighbour_besides_the_parent_and_the_origin_may_deliver_until_it_falls_si
         children: vec![6],
         next_hop: 6,
     };
-    let ways = ways(2, &belief);
-    let from = |via, now| decide(&ways, name(via), name(2), now);
+    let fib = ways(2, &belief);
+    let from = |via, now| decide(&fib, name(via), name(2), now);
     let (dropped, delivered) = (
-        Received::Drop(DropReason::ReversePath),
-        Received::Deliver {
+        ReceiveVerdict::Drop(DropReason::ReversePath),
+        ReceiveVerdict::Deliver {
             pass_on: &[],
             may_flood: false,
         },
@@ -127,8 +127,8 @@ fn one_neighbour_besides_the_parent_and_the_origin_may_deliver_until_it_falls_si
     );
     assert_eq!([from(4, 200), from(5, 449)], [delivered, dropped]);
     assert_eq!([from(5, 450), from(4, 450)], [delivered, dropped]);
-    let flooded = Received::Deliver {
-        pass_on: ways.copies(name(1)),
+    let flooded = ReceiveVerdict::Deliver {
+        pass_on: fib.flood_hops(name(1)),
         may_flood: true,
     };
     assert_eq!(from(3, 450), flooded);

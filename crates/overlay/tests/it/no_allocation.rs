@@ -6,9 +6,9 @@
 use crate::allocator::allocations;
 use crate::support::{Buffers, Host, ip_frame, name, super_frame};
 use overlay::frame::counters::DropReason;
-use overlay::frame::path::Limits;
 use overlay::frame::receive::ReceivePath;
 use overlay::frame::segment::VnetHeader;
+use overlay::frame::send_mode::Limits;
 use wire::ethernet::MacAddr;
 
 const SEGMENTS: usize = 44;
@@ -157,9 +157,9 @@ fn assert_misfits_allocate_nothing(make: impl Fn(u64, usize) -> Host) {
 #[test]
 fn frames_that_do_not_fit_are_cut_and_answered_without_allocating() {
     assert_misfits_allocate_nothing(|n, mtu_bytes| {
-        Host::new(n, |_, lane| {
-            lane.mtu_bytes = mtu_bytes;
-            lane.stack_frag = false;
+        Host::new(n, |_, params| {
+            params.mtu_bytes = mtu_bytes;
+            params.stack_frag = false;
         })
     });
 }

@@ -7,10 +7,10 @@ use std::time::{Duration, Instant};
 
 use nacl::SessionKey;
 use overlay::capabilities::{Capabilities, Capability};
-use overlay::kind::{Kind, LaneEvent, LaneProbe};
-use overlay::offer::{Costs, EncryptedPath, Interface, Offer, TunnelRange};
-use overlay::tunnel::{Local, Signal};
-use overlay::{ConnectionParams, Keying, Overlay, OverlayOutput};
+use overlay::kind::{Kind, ProbeKind, TunnelEventKind};
+use overlay::offer::{Costs, EncryptedPath, Interface, PathOffer, TunnelRange};
+use overlay::tunnel::{LocalConfig, Signal};
+use overlay::{ConnectionParams, Overlay, OverlayOutput, RenewalSettings};
 use wire::{LinkId, PeerName};
 use wireguard::keys::PublicKey;
 
@@ -31,7 +31,7 @@ pub(crate) struct Pair {
     /// The largest packet that the path carries. It drops larger ones silently.
     pub(crate) path_bytes: usize,
     /// What the first end has put on the cable, and when.
-    pub(crate) sent: Vec<(Instant, LaneProbe)>,
+    pub(crate) sent: Vec<(Instant, ProbeKind)>,
     /// How often the first end has said that the link is blocked.
     pub(crate) losses: usize,
 }
@@ -44,9 +44,9 @@ fn address(n: usize, port: u16) -> SocketAddr {
     ([192, 0, 2, n as u8 + 1], port).into()
 }
 
-pub(crate) fn offer(wish: EncryptedPath) -> Offer {
-    Offer {
-        wish: Some(wish),
+pub(crate) fn offer(preference: EncryptedPath) -> PathOffer {
+    PathOffer {
+        preference: Some(preference),
         costs: Costs {
             wireguard_ns: 1,
             aes_gcm_ns: 1,
@@ -56,14 +56,14 @@ pub(crate) fn offer(wish: EncryptedPath) -> Offer {
         interface: Some(Interface {
             key: PublicKey([1; 32]),
             is_kernel: false,
-            range: TunnelRange::USUAL,
+            range: TunnelRange::DEFAULT,
         }),
     }
 }
 
 impl Pair {
     /// Encrypted, with IPsec or not, and run for some seconds.
-    pub(crate) fn new(offer: Offer, has_ipsec: bool, blocked: &[Kind]) -> Self {
+    pub(crate) fn new(offer: PathOffer, has_ipsec: bool, blocked: &[Kind]) -> Self {
         Self::keyed(
             offer,
             has_ipsec,
@@ -73,7 +73,7 @@ impl Pair {
     }
 
     pub(crate) fn keyed(
-        offer: Offer,
+        offer: PathOffer,
         has_ipsec: bool,
         blocked: &[Kind],
         key: Option<Arc<SessionKey>>,
@@ -88,7 +88,7 @@ impl Pair {
     /// Without traffic, and before any time has passed.
     #[expect(clippy::disallowed_methods, reason = "virtual time begins somewhere")]
     pub(crate) fn unstarted(
-        offer: Offer,
+        offer: PathOffer,
         has_ipsec: bool,
         key: Option<Arc<SessionKey>>,
         common: &[Capability],
@@ -102,13 +102,13 @@ impl Pair {
                 .collect::<Capabilities>()
         };
         let ends = [0, 1].map(|n| {
-            let local = Local {
+            let local = LocalConfig {
                 port: PORT,
                 mtu_bytes: 1376,
             };
-            let keying = Keying::new(name(n), Duration::from_secs(600), &[n as u8; 32]);
+            let keying = RenewalSettings::new(name(n), Duration::from_secs(600), &[n as u8; 32]);
             let mut end = Overlay::new(Kind::ALL.to_vec(), capabilities(), local, keying)
-                .offering(Some(offer));
+                .with_offer(Some(offer));
             let params = ConnectionParams {
                 link: LINKS[n],
                 remote: name(1 - n),
@@ -151,7 +151,8 @@ impl Pair {
     pub(crate) fn step(&mut self, time: Duration) {
         for (n, link) in LINKS.into_iter().enumerate() {
             for signal in &self.traffic {
-                let event = LaneEvent::of(Kind::Sleeve, *signal, address(n, PORT)).unwrap();
+                let event =
+                    TunnelEventKind::from_signal(Kind::Sleeve, *signal, address(n, PORT)).unwrap();
                 self.ends[n].handle_tunnel_event(event.on(link), self.now);
             }
             self.ends[n].handle_timeout(self.now);
@@ -175,7 +176,7 @@ impl Pair {
                 *self.probes.entry(kind).or_default() += 1;
                 let (from, neighbours) = (address(n, kind.port(PORT)), self.ends[n].neighbours());
                 let overhead = neighbours[&name(far)]
-                    .lanes
+                    .tunnels
                     .get(kind)
                     .unwrap()
                     .overhead_bytes(from.ip());
@@ -185,7 +186,7 @@ impl Pair {
                     self.sent.push((now, probe));
                 }
                 if !fits(MTU_BYTES) {
-                    let refusal = LaneEvent::of(
+                    let refusal = TunnelEventKind::from_signal(
                         kind,
                         Signal::TooBig {
                             path_mtu_bytes: MTU_BYTES,
@@ -195,7 +196,8 @@ impl Pair {
                     self.ends[n].handle_tunnel_event(refusal.unwrap().on(LINKS[n]), now);
                 } else if fits(self.path_bytes) && !self.blocked.contains(&kind) {
                     for _ in 0..probe.datagrams() {
-                        self.ends[far].handle_tunnel_event(probe.heard(from).on(LINKS[far]), now);
+                        self.ends[far]
+                            .handle_tunnel_event(probe.arrival_event(from).on(LINKS[far]), now);
                     }
                 }
             }

@@ -2,12 +2,12 @@
 
 use crate::support;
 use crate::support::{Buffers, Host, Run, ip_frame, name};
-use overlay::frame::capture::Left;
+use overlay::frame::capture::PuntedWork;
 use overlay::frame::counters::DropReason;
 use overlay::frame::segment::{NEEDS_CHECKSUM, VnetHeader};
 use overlay::kind::Kind;
 use overlay::protection::Protection;
-use overlay::sleeve::lane::{SleeveEvent, SleeveLane, SpecialKind};
+use overlay::sleeve::params::{SleeveEvent, SleeveParams, SpecialKind};
 use proptest::prelude::*;
 use wire::ethernet::{EthernetView, MacAddr, fold, sum};
 use wire::sleeve::{FRAME_HEADER_BYTES, Frames, write_frame_header};
@@ -16,8 +16,8 @@ use wire::{LinkId, PeerName};
 const NEAR: MacAddr = MacAddr([2, 0, 0, 0, 0, 1]);
 const FAR: MacAddr = MacAddr([2, 0, 0, 0, 0, 3]);
 
-fn in_clear(_: PeerName, lane: &mut SleeveLane) {
-    lane.protection = Protection::Clear;
+fn in_clear(_: PeerName, params: &mut SleeveParams) {
+    params.protection = Protection::Clear;
 }
 
 /// A TCP super-frame from NEAR to FAR.
@@ -43,7 +43,7 @@ fn plain(frame: Vec<u8>) -> Vec<(VnetHeader, Vec<u8>)> {
 }
 
 /// Host 1, knowing that FAR is at host 3.
-fn sender(change: impl Fn(PeerName, &mut SleeveLane)) -> Host {
+fn sender(change: impl Fn(PeerName, &mut SleeveParams)) -> Host {
     let host = Host::new(1, change);
     host.macs.write().unwrap().learn(FAR, name(3), 0);
     host
@@ -123,7 +123,7 @@ fn frame_without_df_goes_by_the_path_that_is_trusted() {
     let (mut host, mut out) = (sender(|_, _| ()), Buffers::new(true));
     host.capture(&mut plain(ip_frame(3000, false)), &mut out);
     assert_eq!((out.runs.len(), out.runs[0].is_df), (1, false));
-    let untrusted = |_: PeerName, lane: &mut SleeveLane| lane.stack_frag = false;
+    let untrusted = |_: PeerName, params: &mut SleeveParams| params.stack_frag = false;
     for frames in [
         plain(ip_frame(3000, false)),
         vec![super_frame(3000, 1460, false)],
@@ -142,10 +142,10 @@ fn frame_without_df_goes_by_the_path_that_is_trusted() {
 
 #[test]
 fn relay_answers_a_frame_too_big_for_its_next_tunnel_back_to_the_origin() {
-    let wide = |remote: PeerName, lane: &mut SleeveLane| {
+    let wide = |remote: PeerName, params: &mut SleeveParams| {
         if remote == name(2) || remote == name(1) {
-            lane.mtu_bytes = 8900;
-            lane.max_payload_bytes = 8958;
+            params.mtu_bytes = 8900;
+            params.max_payload_bytes = 8958;
         }
     };
     let (mut one, mut two) = (sender(wide), Host::new(2, wide));
@@ -229,14 +229,14 @@ fn onto_narrow_fast_datapath(frame: Vec<u8>) -> (Vec<Vec<u8>>, Vec<Vec<u8>>) {
 fn of_a_flood_the_threads_make_the_copies_that_the_kernel_leaves_to_them() {
     let origin = name(2);
     for (left, receivers) in [
-        (Left::Some { origin }, vec![name(1)]),
-        (Left::All { origin }, vec![name(1), name(3)]),
+        (PuntedWork::PartialFlood { origin }, vec![name(1)]),
+        (PuntedWork::FullFlood { origin }, vec![name(1), name(3)]),
     ] {
         let (mut host, mut out) = (Host::before_the_fast_datapath(), Buffers::new(true));
         let (header, mut frame) = (VnetHeader::default(), ip_frame(60, false));
         frame[..6].fill(0xff);
         let path = &mut host.capture;
-        path.handle_left(
+        path.handle_punted(
             &host.plan,
             left,
             &header,
@@ -472,7 +472,7 @@ proptest! {
         let header = VnetHeader {
             flags: 1, gso_type: gso, header_bytes, segment_bytes, checksum_start, checksum_offset,
         };
-        let mut host = sender(|_, lane| lane.stack_frag = stack_frag);
+        let mut host = sender(|_, params| params.stack_frag = stack_frag);
         let mut out = Buffers::new(true);
         host.capture(&mut [(header, frame)], &mut out);
         for run in &out.runs {

@@ -6,25 +6,25 @@ use std::sync::Arc;
 use crate::support;
 use crate::support::wireguard::{key, keys, table};
 use crate::support::{address, name};
-use overlay::kernel::{KernelTable, Way};
-use overlay::peers::Peers;
+use overlay::kernel::{KernelNextHop, KernelTable};
 use overlay::table::ForwardingTable;
+use overlay::wireguard_peers::WireguardPeers;
 use wire::LinkId;
 
 fn usual() -> ForwardingTable {
     table(2, |_, _| ())
 }
 
-fn told() -> Peers {
-    let mut peers = Peers::new(key(2));
-    peers.follow(&usual());
+fn told() -> WireguardPeers {
+    let mut peers = WireguardPeers::new(key(2));
+    peers.update(&usual());
     peers
 }
 
 #[test]
 fn each_lane_is_a_peer_with_its_own_address_and_only_who_was_dialled_is_called() {
-    let mut peers = Peers::new(key(2));
-    let changed = peers.follow(&usual()).changed.into_iter();
+    let mut peers = WireguardPeers::new(key(2));
+    let changed = peers.update(&usual()).changed.into_iter();
     let facts: Vec<_> = changed
         .map(|of| (of.key, of.endpoint, of.address.flatten()))
         .collect();
@@ -33,7 +33,7 @@ fn each_lane_is_a_peer_with_its_own_address_and_only_who_was_dialled_is_called()
         (key(3), Some(address()), "169.254.211.3".parse().ok()),
     ];
     assert_eq!(facts, expected);
-    assert!(peers.follow(&usual()).is_empty());
+    assert!(peers.update(&usual()).is_empty());
 }
 
 /// F36.
@@ -46,9 +46,10 @@ fn a_new_key_changes_nothing_else_and_one_end_shakes_hands_once_both_have_it() {
     ] {
         let mut peers = told();
         let mut renew = |sealing| {
-            peers.follow(&table(2, |_, lane| {
-                lane.path.protection = keys(1, sealing);
-                (lane.pairing.is_kernel, lane.pairing.is_peer_kernel) = (is_kernel, is_peer_kernel);
+            peers.update(&table(2, |_, params| {
+                params.path.protection = keys(1, sealing);
+                (params.pairing.is_kernel, params.pairing.is_peer_kernel) =
+                    (is_kernel, is_peer_kernel);
             }))
         };
         let first = renew(0);
@@ -73,12 +74,12 @@ fn a_new_key_changes_nothing_else_and_one_end_shakes_hands_once_both_have_it() {
 fn the_next_connection_to_a_host_makes_its_peer_anew() {
     let (mut peers, mut next) = (told(), usual());
     Arc::make_mut(next.neighbours.get_mut(&name(1)).unwrap()).link = LinkId::inbound(9);
-    let changes = peers.follow(&next);
+    let changes = peers.update(&next);
     assert_eq!(
         (changes.removed, changes.changed[0].key),
         (vec![key(1)], key(1))
     );
-    assert_eq!(peers.follow(&ForwardingTable::default()).removed.len(), 2);
+    assert_eq!(peers.update(&ForwardingTable::default()).removed.len(), 2);
 }
 
 #[test]
@@ -86,15 +87,15 @@ fn who_names_the_key_of_another_or_ours_gets_no_peer_and_takes_none_away() {
     for stolen in [key(2), key(3)] {
         let mut first = usual();
         first.neighbours.remove(&name(1));
-        let mut peers = Peers::new(key(2));
-        peers.follow(&first);
-        let thief = table(2, |other, lane| {
+        let mut peers = WireguardPeers::new(key(2));
+        peers.update(&first);
+        let thief = table(2, |other, params| {
             if other == 1 {
-                lane.pairing.key = stolen;
+                params.pairing.key = stolen;
             }
         });
-        assert!(peers.follow(&thief).is_empty());
-        assert!(peers.follow(&first).is_empty());
+        assert!(peers.update(&thief).is_empty());
+        assert!(peers.update(&first).is_empty());
     }
 }
 
@@ -102,7 +103,7 @@ fn who_names_the_key_of_another_or_ours_gets_no_peer_and_takes_none_away() {
 fn peers_that_the_interface_has_lost_are_told_again_and_those_of_others_named() {
     let mut peers = told();
     assert_eq!(peers.compare(&BTreeSet::from([key(1), key(9)])), [key(9)]);
-    let changed = peers.follow(&usual()).changed;
+    let changed = peers.update(&usual()).changed;
     assert_eq!(
         changed.iter().map(|of| of.key).collect::<Vec<_>>(),
         [key(3)]
@@ -111,33 +112,33 @@ fn peers_that_the_interface_has_lost_are_told_again_and_those_of_others_named() 
 
 #[test]
 fn the_programs_send_into_the_kernels_interface_only_where_all_frames_fit() {
-    let kernel = KernelTable::new(&table(2, |other, lane| {
-        (lane.pairing.is_kernel, lane.is_for_programs) = (true, other == 1);
+    let kernel = KernelTable::new(&table(2, |other, params| {
+        (params.pairing.is_kernel, params.uses_ebpf) = (true, other == 1);
     }));
-    let Way::Kernel(vxlan) = kernel.peers[&name(1)].way else {
+    let KernelNextHop::Kernel(vxlan) = kernel.peers[&name(1)].next_hop else {
         panic!("{kernel:?}");
     };
     assert_eq!(vxlan.to.to_string(), "169.254.209.1");
-    assert_eq!(kernel.peers[&name(3)].way, Way::Threads);
+    assert_eq!(kernel.peers[&name(3)].next_hop, KernelNextHop::Userspace);
     assert_eq!(kernel.neighbours.len(), 2);
     // Nothing comes from a tunnel address where our engine opens.
     assert!(KernelTable::new(&usual()).neighbours.is_empty());
 }
 
 fn between_kernels() -> ForwardingTable {
-    table(2, |_, lane| {
-        (lane.pairing.is_kernel, lane.pairing.is_peer_kernel) = (true, true);
+    table(2, |_, params| {
+        (params.pairing.is_kernel, params.pairing.is_peer_kernel) = (true, true);
     })
 }
 
 #[test]
 fn between_kernels_a_peer_outlives_its_connection_for_as_long_as_its_address_is_served() {
-    let mut peers = Peers::new(key(2));
-    peers.follow(&between_kernels());
-    assert!(peers.follow(&ForwardingTable::default()).is_empty());
+    let mut peers = WireguardPeers::new(key(2));
+    peers.update(&between_kernels());
+    assert!(peers.update(&ForwardingTable::default()).is_empty());
     assert_eq!(peers.compare(&BTreeSet::from([key(1), key(3)])), []);
     assert_eq!(peers.release(|ip| ip.octets()[3] == 1).removed, [key(3)]);
-    let back = peers.follow(&between_kernels());
+    let back = peers.update(&between_kernels());
     assert_eq!((back.removed.len(), back.changed.len()), (0, 2));
     assert!(back.changed.iter().all(|of| of.preshared.is_some()));
     assert!(peers.release(|_| false).is_empty());
@@ -146,32 +147,32 @@ fn between_kernels_a_peer_outlives_its_connection_for_as_long_as_its_address_is_
 #[test]
 fn a_peer_that_was_left_goes_when_its_host_is_back_with_another_key_or_without_a_kernel() {
     let left = |key| {
-        Peers::after(
+        WireguardPeers::with_lingering(
             support::wireguard::key(2),
             [(key, [169, 254, 209, 1].into())],
         )
     };
-    assert_eq!(left(key(1)).follow(&between_kernels()).removed, []);
-    assert_eq!(left(key(9)).follow(&between_kernels()).removed, [key(9)]);
-    assert_eq!(left(key(1)).follow(&usual()).removed, [key(1)]);
+    assert_eq!(left(key(1)).update(&between_kernels()).removed, []);
+    assert_eq!(left(key(9)).update(&between_kernels()).removed, [key(9)]);
+    assert_eq!(left(key(1)).update(&usual()).removed, [key(1)]);
 }
 
 #[test]
 fn what_the_interface_has_refused_is_told_again() {
-    let mut peers = Peers::new(key(2));
-    let refused = peers.follow(&usual());
+    let mut peers = WireguardPeers::new(key(2));
+    let refused = peers.update(&usual());
     peers.retract(&refused);
-    assert_eq!(peers.follow(&usual()).changed.len(), 2);
+    assert_eq!(peers.update(&usual()).changed.len(), 2);
 }
 
 #[test]
 fn a_peer_whose_path_is_put_on_hold_is_made_anew_once() {
     let (mut peers, held) = (
         told(),
-        table(2, |other, lane| lane.holds = u32::from(other == 3)),
+        table(2, |other, params| params.holds = u32::from(other == 3)),
     );
-    let changes = peers.follow(&held);
+    let changes = peers.update(&held);
     assert_eq!(changes.removed, [key(3)]);
     assert_eq!(changes.changed[0].endpoint, Some(address()));
-    assert!(peers.follow(&held).is_empty());
+    assert!(peers.update(&held).is_empty());
 }

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use nacl::SessionKey;
 use overlay::capabilities::Capability;
-use overlay::kind::{Kind, LaneProbe};
+use overlay::kind::{Kind, ProbeKind};
 use overlay::offer::EncryptedPath;
-use overlay::sleeve::lane::SleeveProbe;
+use overlay::sleeve::params::SleeveProbe;
 use overlay::starvation::RECOVERY;
 use overlay::tunnel::Signal;
 
@@ -42,18 +42,18 @@ fn idle(chosen: Kind, secs: u64) -> Pair {
     pair
 }
 
-fn count(pair: &Pair, is_meant: impl Fn(LaneProbe) -> bool) -> usize {
+fn count(pair: &Pair, is_meant: impl Fn(ProbeKind) -> bool) -> usize {
     pair.sent
         .iter()
         .filter(|(_, probe)| is_meant(*probe))
         .count()
 }
 
-fn is_large(probe: LaneProbe) -> bool {
+fn is_large(probe: ProbeKind) -> bool {
     probe.frame_bytes() > SMALL_BYTES_MAX
 }
 
-fn is_batch(probe: LaneProbe) -> bool {
+fn is_batch(probe: ProbeKind) -> bool {
     probe.datagrams() > 1
 }
 
@@ -108,7 +108,7 @@ fn a_peer_without_the_capability_gets_all_probes() {
     assert_eq!(
         (
             count(&pair, is_batch),
-            count(&pair, LaneProbe::may_be_fragmented)
+            count(&pair, ProbeKind::may_be_fragmented)
         ),
         (2, 1)
     );
@@ -144,7 +144,7 @@ fn batches_are_tested_at_once_when_needed_and_not_again_while_idle() {
         let neighbours = pair.ends[0].neighbours();
         neighbours
             .values()
-            .all(|of| of.lanes.sleeve().unwrap().batches)
+            .all(|of| of.tunnels.sleeve().unwrap().batches)
     };
     assert!(!takes_batches(&mut pair));
     pair.traffic = vec![Signal::Busy, Signal::BatchNeeded];
@@ -167,7 +167,7 @@ fn batches_are_tested_at_once_when_needed_and_not_again_while_idle() {
 fn fragments_are_tested_where_the_path_is_narrower_than_the_bridge() {
     let mut pair = unstarted(Kind::Sleeve, &Capability::ALL);
     pair.path_bytes = 1300;
-    let is_test = |probe| probe == LaneProbe::Sleeve(SleeveProbe::FragmentationTest);
+    let is_test = |probe| probe == ProbeKind::Sleeve(SleeveProbe::FragmentationTest);
     pair.run(1000);
     assert_eq!(count(&pair, is_test), 1);
     pair.traffic = vec![Signal::Busy];

@@ -10,19 +10,19 @@
 use std::sync::{Arc, PoisonError};
 
 use linux::fastdp::{Fastdp, FastdpError};
+use linux::fd_message::{FdMessage, FdMessageReader};
 use linux::ipsec::Ipsec;
-use linux::parcel::{Contents, Parcel};
 use linux::tap::Tap;
-use overlay::forward::Compiler;
+use overlay::forward::TableCompiler;
 use overlay::table::ForwardingTable;
 use wire::PeerName;
 use wire::ethernet::MacAddr;
 use wire::handover::{Reader, Writer};
 
 use super::{Config, Parts, Plane, StartError, Work, setup};
-use crate::bridge_port::{TAP_NAME, TAP_NAME_BESIDE};
+use crate::bridge_port::{FALLBACK_TAP_NAME, TAP_NAME};
 use crate::events::{Events, lock};
-use crate::kernel::Kernel;
+use crate::kernel::KernelDatapath;
 use crate::sockets::Sockets;
 use crate::wireguard::Wireguard;
 
@@ -35,7 +35,7 @@ pub struct Successor {
 
 impl Plane {
     /// Puts devices and sockets into a parcel, and goes on with them.
-    pub fn hand_over<'d>(&'d self, parcel: &mut Parcel<'d>) {
+    pub fn hand_over<'d>(&'d self, parcel: &mut FdMessage<'d>) {
         let wireguard = self.shared.wireguard.as_deref();
         parcel
             .record
@@ -49,7 +49,7 @@ impl Plane {
 
     /// Ends the threads, and says how far they came. Nothing may be published or sent afterwards, and the process has to end
     /// without dropping this.
-    pub fn give_way(&self) -> Writer {
+    pub fn stop_for_handover(&self) -> Writer {
         let wireguard = self.shared.wireguard.as_deref();
         // It gives way to all others, so frames are not kept waiting for its end.
         if let Some(wireguard) = wireguard.filter(|of| of.engine().is_some()) {
@@ -64,7 +64,7 @@ impl Plane {
             .entries();
         self.shutdown();
         let mut out = Writer::default();
-        out.put(&lock(&self.compiler).counts())
+        out.put(&lock(&self.compiler).sequence_states())
             .part(wireguard.and_then(Wireguard::hand_over_sessions).as_ref())
             .put(&Vec::from_iter(
                 macs.iter().map(|entry| (entry.mac.0, entry.peer)),
@@ -77,18 +77,20 @@ impl Successor {
     /// Of the same kind as the one in the parcel, whatever else this host could have.
     pub fn prepare(
         config: Config,
-        contents: &mut Contents<'_>,
+        contents: &mut FdMessageReader<'_>,
     ) -> Result<(Self, Events), StartError> {
-        let (mut parts, has_fastdp) = unpack(&config, contents).ok_or(StartError::Unlike)?;
+        let (mut parts, has_fastdp) = unpack(&config, contents).ok_or(StartError::Incompatible)?;
         if has_fastdp {
-            let wanted = config.fastdp.as_ref().ok_or(StartError::Unlike)?;
+            let wanted = config.fastdp.as_ref().ok_or(StartError::Incompatible)?;
             let setup = setup(parts.port_name, &config, wanted, None);
-            let (kernel, _) = parts.kernel.insert(Kernel::of(Fastdp::succeed(&setup)?));
-            if let Some(trusted) = &wanted.guarded_outside {
-                kernel.seal_by(Ipsec::guard(setup.udp_port, trusted).map_err(FastdpError::from)?);
+            let (kernel, _) = parts
+                .kernel
+                .insert(KernelDatapath::of(Fastdp::load_successor(&setup)?));
+            if let Some(trusted) = &wanted.ipsec_exempt {
+                kernel.set_ipsec(Ipsec::guard(setup.udp_port, trusted).map_err(FastdpError::from)?);
             }
             if let Some((wireguard, None)) = &parts.wireguard {
-                kernel.tunnel_within(wireguard.interface.range.cidr());
+                kernel.set_tunnel_range(wireguard.interface.range.cidr());
             }
         }
         let (plane, events, work) = Plane::of(config, parts)?;
@@ -101,8 +103,8 @@ impl Successor {
         ))
     }
 
-    /// Has the threads forward by this table from where those of the other one [stopped](Plane::give_way).
-    pub fn go_on(
+    /// Has the threads forward by this table from where those of the other one [stopped](Plane::stop_for_handover).
+    pub fn resume_forwarding(
         &mut self,
         table: &Arc<ForwardingTable>,
         mut from: Reader<'_>,
@@ -110,8 +112,8 @@ impl Successor {
         let plane = &self.plane;
         let compiler = from
             .take()
-            .and_then(|counts| Compiler::resume(table, counts));
-        *lock(&plane.compiler) = compiler.ok_or(StartError::Unlike)?;
+            .and_then(|counts| TableCompiler::resume(table, counts));
+        *lock(&plane.compiler) = compiler.ok_or(StartError::Incompatible)?;
         plane.program_threads(table);
         if let (Some(Some(sessions)), Some(wireguard)) = (from.part(), &plane.shared.wireguard) {
             wireguard.resume_sessions(sessions);
@@ -125,24 +127,28 @@ impl Successor {
             macs.learn(MacAddr(mac), peer, 0);
         }
         drop(macs);
-        Ok(plane.run(self.work.take().ok_or(StartError::Unlike)?)?)
+        Ok(plane.run(self.work.take().ok_or(StartError::Incompatible)?)?)
     }
 
     /// Has the kernel forward by it too. The other process must be gone: it would put its programs back.
-    pub fn take_place(self, table: &Arc<ForwardingTable>) -> Result<Arc<Plane>, StartError> {
+    pub fn replace_programs(self, table: &Arc<ForwardingTable>) -> Result<Arc<Plane>, StartError> {
         if let Some(kernel) = &self.plane.shared.kernel {
-            kernel.take_place(table, &self.plane.shared.events)?;
+            kernel.replace_programs(table, &self.plane.shared.events)?;
         }
         Ok(self.plane)
     }
 }
 
 /// All but the kernel's programs, and whether there are any.
-fn unpack(config: &Config, contents: &mut Contents<'_>) -> Option<(Parts, bool)> {
+fn unpack(config: &Config, contents: &mut FdMessageReader<'_>) -> Option<(Parts, bool)> {
     let ((is_usual, queues), (has_fastdp, has_wireguard)): ((bool, usize), _) =
         contents.record.take()?;
     let parts = Parts {
-        port_name: if is_usual { TAP_NAME } else { TAP_NAME_BESIDE },
+        port_name: if is_usual {
+            TAP_NAME
+        } else {
+            FALLBACK_TAP_NAME
+        },
         troubles: contents.record.take()?,
         taps: (0..queues.max(1))
             .map(|_| Tap::resume(contents))
@@ -151,7 +157,7 @@ fn unpack(config: &Config, contents: &mut Contents<'_>) -> Option<(Parts, bool)>
         kernel: None,
         wireguard: if has_wireguard {
             let (wireguard, inbox) =
-                Wireguard::succeed(config.wireguard.as_ref()?, config.port, contents)?;
+                Wireguard::resume(config.wireguard.as_ref()?, config.port, contents)?;
             Some((Arc::new(wireguard), inbox))
         } else {
             None

@@ -3,41 +3,42 @@
 
 use std::sync::Arc;
 
-use ::wireguard::device::Conversation;
+use ::wireguard::device::PeerSnapshot;
 use ::wireguard::keys::{PrivateKey, PublicKey};
-use ::wireguard::lane::Endpoint;
-use ::wireguard::session::{Handed, Session};
-use linux::parcel::{Contents, Parcel};
+use ::wireguard::session::{Session, SessionSnapshot};
+use ::wireguard::shared_peer::Endpoint;
+use linux::fd_message::{FdMessage, FdMessageReader};
 use overlay::kind::Kind;
 use wg::clock;
-use wg::engine::{Inbox, without_traces};
+use wg::engine::{InputReceiver, with_stack_wiped};
 use wire::handover::{Reader, Writer};
 
-use super::{Adopted, Parts, Wireguard, WireguardConfig};
+use super::{AdoptedInterface, Parts, Wireguard, WireguardConfig};
 use crate::events::lock;
 use crate::sockets::Sockets;
 
 impl Wireguard {
     /// Puts what goes first into a parcel.
-    pub(crate) fn hand_over<'d>(&'d self, parcel: &mut Parcel<'d>) {
+    pub(crate) fn hand_over<'d>(&'d self, parcel: &mut FdMessage<'d>) {
         parcel.record.put(&self.interface.is_kernel);
         if let Some(engine) = self.engine() {
             let device = engine.device();
-            let private = device.identity().expect("it got one at its start");
-            without_traces(|| parcel.record.bytes(&*private.expose_bytes()));
+            let private = device.private_key().expect("it got one at its start");
+            with_stack_wiped(|| parcel.record.bytes(&*private.expose_bytes()));
             self.sockets.hand_over(parcel);
         }
     }
 
     /// The same interface, beside a router with this port.
-    pub(crate) fn succeed(
+    pub(crate) fn resume(
         config: &WireguardConfig,
         router_port: u16,
-        contents: &mut Contents<'_>,
-    ) -> Option<(Self, Option<Inbox>)> {
-        let (key, parts) = without_traces(|| {
+        contents: &mut FdMessageReader<'_>,
+    ) -> Option<(Self, Option<InputReceiver>)> {
+        let (key, parts) = with_stack_wiped(|| {
             Some(if contents.record.take()? {
-                let Adopted(interface, inside, _) = Adopted::find(config, router_port)?;
+                let AdoptedInterface(interface, inside, _) =
+                    AdoptedInterface::find(config, router_port)?;
                 let key = PrivateKey::from_bytes(interface.private_key()).public();
                 (key, Parts::of_kernel(interface, inside))
             } else {
@@ -49,26 +50,26 @@ impl Wireguard {
             })
         })?;
         let (wireguard, inbox) = Self::of(config, Kind::Wireguard.port(router_port), key, parts);
-        lock(&wireguard.state).peers.go_on();
+        lock(&wireguard.state).peers.keep_sessions();
         Some((wireguard, inbox))
     }
 
     /// The sessions of our engine, all of whose threads have ended.
     pub(crate) fn hand_over_sessions(&self) -> Option<Writer> {
-        let (all, mut out) = (self.engine()?.device().conversations(), Writer::default());
+        let (all, mut out) = (self.engine()?.device().peer_snapshots(), Writer::default());
         out.put(&all.len());
         for (key, conversation) in all {
             let endpoint = conversation.endpoint.map(|at| (at.address, at.local));
             out.put(&(key.0, endpoint))
-                .put(&(conversation.latest, conversation.shaken));
+                .put(&(conversation.last_timestamp, conversation.last_handshake));
             out.put(&conversation.sessions.len());
             for session in &conversation.sessions {
-                let Handed {
+                let SessionSnapshot {
                     keys,
                     indices,
-                    standing,
-                    born,
-                    numbers,
+                    flags: standing,
+                    created_at: born,
+                    counters: numbers,
                 } = session.hand_over();
                 out.bytes(keys[0])
                     .bytes(keys[1])
@@ -90,21 +91,21 @@ impl Wireguard {
             for _ in 0..from.take::<usize>()? {
                 let keys = [from.key()?, from.key()?];
                 let ((indices, standing), (born, numbers)) = from.take()?;
-                let handed = Handed {
+                let handed = SessionSnapshot {
                     keys,
                     indices,
-                    standing,
-                    born,
-                    numbers,
+                    flags: standing,
+                    created_at: born,
+                    counters: numbers,
                 };
-                sessions.push(without_traces(|| Arc::new(Session::resume(&handed))));
+                sessions.push(with_stack_wiped(|| Arc::new(Session::resume(&handed))));
             }
             device.resume(
                 PublicKey(key),
-                Conversation {
+                PeerSnapshot {
                     endpoint,
-                    latest,
-                    shaken,
+                    last_timestamp: latest,
+                    last_handshake: shaken,
                     sessions,
                 },
                 now,

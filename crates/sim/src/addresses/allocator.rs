@@ -8,7 +8,7 @@ use std::time::Instant;
 use ipam::status::IpamStatus;
 use ipam::{ContainerEvent, Ipam, IpamOutput, Request, Ticket};
 use wire::message::Delivery;
-use wire::{Ipv4Cidr, Namesake, PeerName};
+use wire::{DuplicatePeer, Ipv4Cidr, PeerName};
 
 /// An allocator, by the methods of [`Ipam`].
 pub trait Allocator {
@@ -29,7 +29,7 @@ pub trait Allocator {
     /// At start: containers that run.
     fn handle_running(&mut self, containers: BTreeSet<String>, now: Instant);
     /// Another machine has its name, or none any more.
-    fn handle_namesake(&mut self, namesake: Option<Namesake>, now: Instant);
+    fn handle_namesake(&mut self, namesake: Option<DuplicatePeer>, now: Instant);
     /// A message could not be sent.
     fn handle_unicast_failed(&mut self, to: PeerName, error: &str, now: Instant);
     /// Time has passed.
@@ -125,7 +125,7 @@ impl Allocator for Ipam {
         Self::handle_running(self, containers, now)
     }
 
-    fn handle_namesake(&mut self, namesake: Option<Namesake>, now: Instant) {
+    fn handle_namesake(&mut self, namesake: Option<DuplicatePeer>, now: Instant) {
         Self::handle_namesake(self, namesake, now)
     }
 

@@ -9,7 +9,7 @@ use ipam::refusal::Dispute;
 use ipam::rows::RowWrite;
 use ipam::status::EntryStatus;
 use ipam::{Allocate, Claim, Init, Ipam, IpamConfig, Refusal, Request, Ticket, WaitPolicy};
-use wire::{Namesake, PeerName, Range, Trace};
+use wire::{DuplicateEvidence, DuplicatePeer, PeerName, Range};
 
 use super::allocator::Running;
 use super::ledger::Promises;
@@ -336,14 +336,14 @@ impl Peer {
     }
 
     /// Another machine that is called so too.
-    pub(super) fn namesake(&self) -> Namesake {
-        let trace = Trace::Met {
+    pub(super) fn namesake(&self) -> DuplicatePeer {
+        let trace = DuplicateEvidence::Met {
             nickname: "copy".to_owned(),
             address: Ipv4Addr::LOCALHOST.into(),
         };
-        Namesake {
+        DuplicatePeer {
             name: self.site.name,
-            trace,
+            evidence: trace,
         }
     }
 

@@ -22,7 +22,7 @@ use rand::SeedableRng;
 use rand::rngs::StdRng;
 use wire::ipam::{GossipState, Unicast, decode_state, encode_state};
 use wire::message::Delivery;
-use wire::{Ipv4Cidr, Namesake, PeerName, Range};
+use wire::{DuplicatePeer, Ipv4Cidr, PeerName, Range};
 
 use super::allocator::Allocator;
 
@@ -578,7 +578,7 @@ impl Allocator for WeavePeer {
         self.finish();
     }
 
-    fn handle_namesake(&mut self, _: Option<Namesake>, _: Instant) {}
+    fn handle_namesake(&mut self, _: Option<DuplicatePeer>, _: Instant) {}
 
     fn handle_unicast_failed(&mut self, _: PeerName, _: &str, _: Instant) {}
 

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use names::{Change, Live};
+use names::{AddressRecord, ZoneChange};
 
 use crate::violation::Violation;
 
 /// Names that live, with how many containers have each.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Book(BTreeMap<Live, usize>);
+pub struct Book(BTreeMap<AddressRecord, usize>);
 
 impl Book {
     /// Notes what a registry tells.
@@ -16,11 +16,11 @@ impl Book {
     /// # Errors
     ///
     /// When a name goes that had not come.
-    pub fn follow(&mut self, changes: Vec<Change>) -> Result<(), Violation> {
+    pub fn follow(&mut self, changes: Vec<ZoneChange>) -> Result<(), Violation> {
         for change in changes {
             match change {
-                Change::Appeared(live) => *self.0.entry(live).or_default() += 1,
-                Change::Vanished(live) => match self.0.get_mut(&live) {
+                ZoneChange::Added(live) => *self.0.entry(live).or_default() += 1,
+                ZoneChange::Removed(live) => match self.0.get_mut(&live) {
                     Some(1) => {
                         self.0.remove(&live);
                     }
@@ -33,13 +33,13 @@ impl Book {
     }
 
     /// What lives, ascending.
-    pub fn names(&self) -> impl ExactSizeIterator<Item = (&Live, usize)> {
+    pub fn names(&self) -> impl ExactSizeIterator<Item = (&AddressRecord, usize)> {
         self.0.iter().map(|(live, count)| (live, *count))
     }
 }
 
-impl FromIterator<Live> for Book {
-    fn from_iter<I: IntoIterator<Item = Live>>(all: I) -> Self {
+impl FromIterator<AddressRecord> for Book {
+    fn from_iter<I: IntoIterator<Item = AddressRecord>>(all: I) -> Self {
         let mut book = Self::default();
         for live in all {
             *book.0.entry(live).or_default() += 1;

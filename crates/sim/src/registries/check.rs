@@ -1,6 +1,6 @@
 //! What has to be true of a cluster of registries that has come to rest.
 
-use names::{Add, Live};
+use names::{Add, AddressRecord};
 
 use super::book::Book;
 use super::plan::Named;
@@ -68,7 +68,7 @@ impl World<'_> {
         let reached = self.component(n).into_iter();
         let alive = reached.flat_map(|site| {
             let alive = self.peers[site].alive.iter();
-            let mut alive: Vec<Live> = alive.map(|named| live(site, named)).collect();
+            let mut alive: Vec<AddressRecord> = alive.map(|named| live(site, named)).collect();
             alive.sort();
             alive
         });
@@ -77,9 +77,9 @@ impl World<'_> {
 }
 
 /// A name of a container as it lives.
-pub fn live(site: usize, named: &Named) -> Live {
+pub fn live(site: usize, named: &Named) -> AddressRecord {
     let Add {
         hostname, address, ..
     } = add(site, named);
-    Live { hostname, address }
+    AddressRecord { hostname, address }
 }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
-use names::Live;
+use names::AddressRecord;
 use wire::PeerName;
 use wire::nameserver::{self, Entry};
 
@@ -150,11 +150,11 @@ impl WeavePeer {
     }
 
     /// Returns the live names, once for each container that has the name.
-    pub fn names(&self) -> Vec<Live> {
+    pub fn names(&self) -> Vec<AddressRecord> {
         let live = self.table.iter().filter(|(_, state)| state.1 == 0);
         let live = live.map(|((hostname, origin, container, address), _)| {
             let hostname = names::Hostname::parse(hostname).expect("names make sense here");
-            let live = Live {
+            let live = AddressRecord {
                 hostname,
                 address: *address,
             };

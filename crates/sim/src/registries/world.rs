@@ -7,7 +7,7 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use names::{Add, Hostname, MeshView, NamesConfig, NamesOutput, Registry, Remove, for_wefts};
+use names::{Add, Hostname, MeshView, NamesConfig, NamesOutput, Registry, Remove, encode_for_weft};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use wire::PeerName;
@@ -455,8 +455,8 @@ impl<'a> World<'a> {
         match output {
             NamesOutput::Changed(changes) => return self.peers[n].book.follow(changes),
             NamesOutput::Broadcast { origin, entries } => self.broadcast(n, origin, &entries),
-            NamesOutput::Given { .. } => {}
-            NamesOutput::Spread { except, entries } => {
+            NamesOutput::Persist { .. } => {}
+            NamesOutput::GossipToWeave { except, entries } => {
                 let Some(payload) = self.for_originals(n, entries) else {
                     return Ok(());
                 };
@@ -467,21 +467,21 @@ impl<'a> World<'a> {
                     }
                 }
             }
-            NamesOutput::Compare => {
+            NamesOutput::GossipDigest => {
                 for to in self.some_neighbours(n, None) {
                     if self.speak_weft(n, to) {
                         self.show_digest(n, to);
                     }
                 }
             }
-            NamesOutput::Tell { to, payload } => {
+            NamesOutput::Unicast { to, payload } => {
                 let to = self.by_name.get(&to).copied();
                 if let Some(to) = to.filter(|to| self.links[n].contains(to)) {
                     let delivery = Delivery::Unicast(self.peers[n].site.name);
                     self.send((n, to), Channel::Weft, delivery, &payload.into());
                 }
             }
-            NamesOutput::State(state) => {
+            NamesOutput::WeaveState(state) => {
                 let state = state.into();
                 for to in std::mem::take(&mut self.peers[n].awaiting) {
                     self.send((n, to), Channel::Common, self.neighbour(n), &state);
@@ -494,7 +494,7 @@ impl<'a> World<'a> {
     fn for_originals(&mut self, n: usize, entries: Vec<Entry>) -> Option<Arc<[u8]>> {
         let (now, unix) = (self.instant(), self.unix(n));
         let payload = match &mut self.peers[n].table {
-            Some(Table::Weft(registry)) => registry.for_originals(entries, now),
+            Some(Table::Weft(registry)) => registry.encode_for_weave(entries, now),
             Some(Table::WeavePeer(_)) | None => Some(nameserver::encode(unix, entries)),
         };
         payload.map(Arc::from)
@@ -514,7 +514,7 @@ impl<'a> World<'a> {
         let (wefts, others): (Vec<usize>, Vec<usize>) =
             next.into_iter().partition(|to| self.speak_weft(n, *to));
         let delivery = Delivery::Broadcast(origin);
-        let weft: Arc<[u8]> = for_wefts(entries.to_vec()).into();
+        let weft: Arc<[u8]> = encode_for_weft(entries.to_vec()).into();
         for to in wefts {
             self.send((n, to), Channel::Weft, delivery, &weft);
         }
@@ -544,9 +544,9 @@ impl<'a> World<'a> {
         let wefts = wefts.count();
         MeshView {
             peers: known.collect(),
-            wefts,
-            originals: neighbours.len() - wefts,
-            has_namesake: false,
+            weft_neighbours: wefts,
+            weave_neighbours: neighbours.len() - wefts,
+            has_duplicate_peer: false,
             is_sparse: false,
             // Both forms of comparison meet every fault.
             bucket_neighbours: neighbours
@@ -555,7 +555,7 @@ impl<'a> World<'a> {
                 .map(|to| self.peers[*to].site.name)
                 .collect(),
             // So do links of earlier releases, in networks of five or more.
-            run_neighbours: neighbours
+            incarnation_neighbours: neighbours
                 .iter()
                 .filter(|to| n + **to != 7)
                 .map(|to| self.peers[*to].site.name)
@@ -577,7 +577,7 @@ pub fn add(n: usize, named: &Named) -> Add {
         hostname: Hostname::parse(&hostname).expect("a name"),
         container,
         address,
-        is_given: false,
+        is_manual: false,
     }
 }
 

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 
 use mesh::{Credentials, DirectPeer, GossipContent, Mesh, MeshConfig, MeshOutput};
 use node::Input;
-use overlay::kind::{Kind, LaneEvent};
+use overlay::kind::{Kind, TunnelEventKind};
 use overlay::tunnel::Signal;
 use rand::{Rng, RngExt};
 use wire::topology::{ConnectionSummary, PeerSummary};
@@ -270,7 +270,7 @@ impl World {
             let chosen = neighbour.and_then(|neighbour| neighbour.chosen);
             let kind = chosen.unwrap_or(Kind::COMPATIBLE);
             let from = "198.51.100.9:1".parse().expect("an address");
-            if let Some(event) = LaneEvent::of(kind, self.forged_signal(), from) {
+            if let Some(event) = TunnelEventKind::from_signal(kind, self.forged_signal(), from) {
                 self.input(site, run, Input::Tunnel(event.on(link)))?;
             }
         }

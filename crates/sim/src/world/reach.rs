@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use overlay::kind::LaneEvent;
+use overlay::kind::TunnelEventKind;
 use overlay::tcp::TcpEvent;
 use overlay::tunnel::StreamRequest;
 use wire::LinkId;
@@ -146,7 +146,7 @@ impl World {
     }
 
     fn tell_tunnel(&mut self, (site, run, link): Place, event: TcpEvent, after: Duration) {
-        let event = LaneEvent::Tcp(event).on(link);
+        let event = TunnelEventKind::Tcp(event).on(link);
         self.queue
             .push(self.now + after, Event::News { site, run, event });
     }

@@ -126,7 +126,7 @@ impl World {
                 self.hosts[site].promises.add(ident, address, false);
                 Ok(())
             }
-            (Request::Allocate(_) | Request::Prime(_), Err(refusal)) if refusal.is_passing() => {
+            (Request::Allocate(_) | Request::Prime(_), Err(refusal)) if refusal.is_retryable() => {
                 if asked.is_short() && says_what_is_missing(&refusal) {
                     Ok(())
                 } else {

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use node::Input;
-use overlay::kind::{Kind, LaneEvent};
+use overlay::kind::{Kind, TunnelEventKind};
 use overlay::tunnel::Signal;
 use wire::ethernet::ETHERNET_HEADER_BYTES;
 
@@ -46,7 +46,8 @@ impl World {
             let refusal = Signal::TooBig {
                 path_mtu_bytes: known,
             };
-            let Some(event) = LaneEvent::of(datagram.kind, refusal, datagram.to) else {
+            let Some(event) = TunnelEventKind::from_signal(datagram.kind, refusal, datagram.to)
+            else {
                 return;
             };
             let event = Event::News {

@@ -164,7 +164,7 @@ fn outside(setup: &Setup) -> Option<(Link, Cidr, IpAddr)> {
     let mut netlink = Netlink::open().ok()?;
     let peer = setup.first_peer().filter(IpAddr::is_ipv4);
     let way = netlink
-        .way_to(peer.unwrap_or_else(|| Ipv4Addr::new(192, 0, 2, 1).into()))
+        .egress_to(peer.unwrap_or_else(|| Ipv4Addr::new(192, 0, 2, 1).into()))
         .ok()?;
     let links = links();
     let mut addresses = netlink

@@ -6,7 +6,7 @@ use super::decode::decode_message;
 use super::primitive::Reader;
 use super::types::TypeTable;
 use super::{GobError, MESSAGE_BYTES_MAX, Value};
-use crate::intake::Intake;
+use crate::receive_queue::ReceiveQueue;
 
 /// Decoder of a continuous stream. Push bytes as they come, then take values until there is none.
 ///
@@ -14,7 +14,7 @@ use crate::intake::Intake;
 /// taken.
 #[derive(Debug, Default)]
 pub struct StreamReader {
-    intake: Intake,
+    intake: ReceiveQueue,
     types: Cow<'static, TypeTable>,
 }
 

@@ -7,7 +7,7 @@ use wireguard::limits::{
     REJECT_AFTER_MESSAGES, REJECT_AFTER_TIME, REKEY_AFTER_MESSAGES, REKEY_AFTER_TIME,
     REKEY_ATTEMPT_TIME, REKEY_TIMEOUT,
 };
-use wireguard::message::{INITIATION_BYTES, KEEPALIVE_BYTES, Kind, RESPONSE_BYTES};
+use wireguard::message::{INITIATION_BYTES, KEEPALIVE_BYTES, MessageType, RESPONSE_BYTES};
 use wireguard::output::Notice;
 
 #[test]
@@ -16,8 +16,15 @@ fn the_first_packet_makes_a_session_and_nothing_else_is_sent_while_both_talk() {
     scene.say(0, 1, b"question");
     scene.run(secs(1));
     assert_eq!(scene.heard(1), [b"question"]);
-    let kinds: Vec<Kind> = scene.kinds();
-    assert_eq!(kinds, [Kind::Initiation, Kind::Response, Kind::Data]);
+    let kinds: Vec<MessageType> = scene.kinds();
+    assert_eq!(
+        kinds,
+        [
+            MessageType::Initiation,
+            MessageType::Response,
+            MessageType::Data
+        ]
+    );
     scene.wire.clear();
     for _ in 0..30 {
         scene.say(1, 0, b"answer");
@@ -68,7 +75,10 @@ fn two_who_lose_each_other_at_once_begin_anew_after_fifteen_seconds_and_not_at_o
     scene.say(0, 1, b"anybody?");
     scene.say(1, 0, b"anybody?");
     scene.run(secs(16));
-    let begun = scene.wire.iter().filter(|one| one.kind == Kind::Initiation);
+    let begun = scene
+        .wire
+        .iter()
+        .filter(|one| one.kind == MessageType::Initiation);
     let waited: Vec<u128> = begun.map(|one| (one.at - secs(20)).as_millis()).collect();
     assert_eq!(waited.len(), 2);
     assert!(15_000 < waited[0] && waited[0] < waited[1], "{waited:?}");
@@ -101,7 +111,7 @@ fn who_began_a_session_makes_a_new_one_after_two_minutes_and_no_packet_is_lost()
     let begun: Vec<&Wire> = scene
         .wire
         .iter()
-        .filter(|one| one.kind == Kind::Initiation)
+        .filter(|one| one.kind == MessageType::Initiation)
         .collect();
     assert!(begun.iter().all(|one| one.from == 0), "who began goes on");
     let times: Vec<u64> = begun.iter().map(|one| one.at.as_secs()).collect();
@@ -121,7 +131,10 @@ fn who_only_receives_on_its_own_session_renews_it_before_it_ends() {
         scene.run(secs(1));
     }
     assert_eq!(scene.heard(0).len(), 400);
-    let begun = scene.wire.iter().filter(|one| one.kind == Kind::Initiation);
+    let begun = scene
+        .wire
+        .iter()
+        .filter(|one| one.kind == MessageType::Initiation);
     let begun: Vec<(usize, u64)> = begun.map(|one| (one.from, one.at.as_secs())).collect();
     // A keepalive is sent on it now and then, so it is renewed as soon as it is old.
     assert!(begun.iter().all(|(from, _)| *from == 0), "{begun:?}");
@@ -138,7 +151,7 @@ fn who_began_a_session_and_sends_nothing_renews_it_fifteen_seconds_before_it_end
     scene.wire.clear();
     scene.run(secs(200));
     let first = scene.wire.iter().find(|one| one.from == 0).expect("one");
-    assert_eq!(first.kind, Kind::Initiation);
+    assert_eq!(first.kind, MessageType::Initiation);
     assert!((165..=166).contains(&first.at.as_secs()), "{first:?}");
 }
 
@@ -214,7 +227,10 @@ fn two_who_begin_at_once_hear_each_other_and_both_renew_what_they_began() {
         scene.run(secs(1));
     }
     assert_eq!((scene.heard(0).len(), scene.heard(1).len()), (130, 130));
-    let begun = scene.wire.iter().filter(|one| one.kind == Kind::Initiation);
+    let begun = scene
+        .wire
+        .iter()
+        .filter(|one| one.kind == MessageType::Initiation);
     let begun: Vec<(usize, u64)> = begun.map(|one| (one.from, one.at.as_secs())).collect();
     assert_eq!(begun[..2], [(0, 0), (1, 0)]);
     assert!(
@@ -253,7 +269,10 @@ fn who_has_just_answered_a_handshake_begins_its_own_only_if_nothing_comes_of_tha
         }
         scene.run(secs(10));
         assert_eq!(scene.heard(0), [b"news"]);
-        let begun = scene.wire.iter().filter(|one| one.kind == Kind::Initiation);
+        let begun = scene
+            .wire
+            .iter()
+            .filter(|one| one.kind == MessageType::Initiation);
         assert_eq!(begun.count(), 1 + usize::from(is_caller_gone));
     }
 }
@@ -262,7 +281,7 @@ fn who_has_just_answered_a_handshake_begins_its_own_only_if_nothing_comes_of_tha
 fn who_is_begun_with_meanwhile_does_not_try_again() {
     let mut scene = Scene::pair();
     scene.fate = |one, _| match (one.from, one.kind) {
-        (0, Kind::Initiation) => Fate::Lost,
+        (0, MessageType::Initiation) => Fate::Lost,
         _ => Fate::Arrives,
     };
     scene.say(0, 1, b"question");
@@ -270,7 +289,10 @@ fn who_is_begun_with_meanwhile_does_not_try_again() {
     scene.say(1, 0, b"call");
     scene.run(secs(9));
     assert_eq!((scene.heard(0).len(), scene.heard(1).len()), (1, 1));
-    let begun = scene.wire.iter().filter(|one| one.kind == Kind::Initiation);
+    let begun = scene
+        .wire
+        .iter()
+        .filter(|one| one.kind == MessageType::Initiation);
     assert_eq!(begun.count(), 2);
 }
 
@@ -278,13 +300,13 @@ fn who_is_begun_with_meanwhile_does_not_try_again() {
 fn a_response_that_was_held_back_until_another_session_was_in_use_is_not_taken() {
     let mut scene = Scene::pair();
     scene.fate = |one, _| match (one.from, one.kind) {
-        (1, Kind::Response) => Fate::Lost,
+        (1, MessageType::Response) => Fate::Lost,
         _ => Fate::Arrives,
     };
     scene.say(0, 1, b"question");
     scene.run(secs(1));
     let held = scene.wire[1].clone();
-    assert_eq!(held.kind, Kind::Response);
+    assert_eq!(held.kind, MessageType::Response);
     // It knows nothing of that response any more, and calls.
     scene.restart(1);
     scene.say(1, 0, b"call");
@@ -309,7 +331,10 @@ fn either_end_renews_a_session_on_which_it_has_sent_very_many_messages() {
             scene.say(from, to, b"more");
             scene.run(secs(1));
         }
-        let begun = scene.wire.iter().filter(|one| one.kind == Kind::Initiation);
+        let begun = scene
+            .wire
+            .iter()
+            .filter(|one| one.kind == MessageType::Initiation);
         assert_eq!(begun.map(|one| one.from).collect::<Vec<_>>(), [from]);
         assert_eq!(scene.heard(to).len(), before + 8);
     }
@@ -321,7 +346,7 @@ fn packets_wait_for_a_new_session_when_the_old_one_has_no_number_left() {
     scene.say(0, 1, b"question");
     scene.run(secs(6));
     scene.fate = |one, _| match (one.from, one.kind) {
-        (0, Kind::Initiation) => Fate::Lost,
+        (0, MessageType::Initiation) => Fate::Lost,
         _ => Fate::Arrives,
     };
     scene.skip_to(0, 1, REJECT_AFTER_MESSAGES - 1);
@@ -356,7 +381,7 @@ fn an_allowed_address_belongs_to_the_peer_that_was_given_it_last() {
 fn a_response_that_is_lost_does_no_harm() {
     let mut scene = Scene::pair();
     scene.fate = |one, now| {
-        let is_first = now < secs(5) && one.kind == Kind::Response;
+        let is_first = now < secs(5) && one.kind == MessageType::Response;
         if is_first { Fate::Lost } else { Fate::Arrives }
     };
     scene.say(0, 1, b"question");
@@ -498,7 +523,7 @@ fn a_peer_gets_through_to_a_busy_one_with_a_cookie() {
     scene.run(secs(12));
     assert_eq!(scene.heard(1), [b"please"]);
     let kinds = scene.kinds();
-    assert_eq!(kinds[..2], [Kind::Initiation, Kind::Cookie]);
+    assert_eq!(kinds[..2], [MessageType::Initiation, MessageType::Cookie]);
 }
 
 #[test]
@@ -521,7 +546,7 @@ fn a_flood_of_handshakes_costs_few_cookies_and_keeps_no_peer_out() {
     }
     // Who does not know us gets no answer, and others as many as there is time for.
     assert_eq!(scene.wire.len(), 1000);
-    assert!(scene.wire.iter().all(|one| one.kind == Kind::Cookie));
+    assert!(scene.wire.iter().all(|one| one.kind == MessageType::Cookie));
     assert_eq!(scene.sessions()[0], 0);
     scene.say(1, 0, b"please");
     scene.run(secs(12));
@@ -558,17 +583,20 @@ fn a_cookie_is_taken_from_anywhere_and_does_not_change_where_the_peer_is() {
     let mut scene = Scene::pair();
     scene.is_busy = true;
     scene.fate = |one, _| {
-        let is_cookie = one.kind == Kind::Cookie;
+        let is_cookie = one.kind == MessageType::Cookie;
         if is_cookie { Fate::Lost } else { Fate::Arrives }
     };
     scene.say(0, 1, b"please");
     scene.run(secs(1));
-    assert_eq!(scene.kinds(), [Kind::Initiation, Kind::Cookie]);
+    assert_eq!(
+        scene.kinds(),
+        [MessageType::Initiation, MessageType::Cookie]
+    );
     scene.inject("203.0.113.66:666", 0, scene.wire[1].message.clone());
     scene.is_busy = false;
     scene.run(secs(6));
     let again = &scene.wire[2];
-    assert_eq!(again.kind, Kind::Initiation);
+    assert_eq!(again.kind, MessageType::Initiation);
     let shown = &again.message[INITIATION_BYTES - 16..];
     assert_ne!(shown, [0; 16], "the cookie was taken");
     assert_eq!(scene.heard(1), [b"please"]);
@@ -613,7 +641,7 @@ fn a_peer_at_its_known_address_gets_a_cookie_when_strangers_have_had_all_there_w
         }
         scene.wire.clear();
         scene.inject("192.0.2.0:51820", 1, initiation);
-        assert_eq!(scene.kinds() == [Kind::Cookie], is_known);
+        assert_eq!(scene.kinds() == [MessageType::Cookie], is_known);
     }
 }
 

@@ -2,15 +2,15 @@
 
 use crate::allocator::{allocations, held_bytes};
 use crate::scene::{Scene, mins, secs};
-use wireguard::message::{DATA_HEAD_BYTES, Kind};
+use wireguard::message::{DATA_HEADER_BYTES, MessageType};
 
 const PACKET_BYTES: usize = 1408;
 const TAG_BYTES: usize = 16;
 
 /// A message with a packet from 10.0.0.0 to 10.0.0.1 in its place.
 fn message() -> Vec<u8> {
-    let mut message = vec![0; DATA_HEAD_BYTES + PACKET_BYTES + TAG_BYTES];
-    let packet = &mut message[DATA_HEAD_BYTES..];
+    let mut message = vec![0; DATA_HEADER_BYTES + PACKET_BYTES + TAG_BYTES];
+    let packet = &mut message[DATA_HEADER_BYTES..];
     packet[0] = 0x45;
     packet[2..4].copy_from_slice(&(PACKET_BYTES as u16).to_be_bytes());
     packet[12..20].copy_from_slice(&[10, 0, 0, 0, 10, 0, 0, 1]);
@@ -62,7 +62,7 @@ fn ten_thousand_handshakes_leave_nothing_behind() {
         scene.say(1, 0, b"y");
         scene.run(secs(121));
         let sent = scene.wire.drain(..);
-        handshakes += sent.filter(|one| one.kind == Kind::Response).count();
+        handshakes += sent.filter(|one| one.kind == MessageType::Response).count();
         said += 2;
         heard += scene.take_heard(0) + scene.take_heard(1);
         // A handshake under way, and a time to look at the peer.

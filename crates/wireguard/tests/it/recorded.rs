@@ -11,11 +11,11 @@ use std::time::Duration;
 use wireguard::device::Device;
 use wireguard::inbound::Inbound;
 use wireguard::keys::{PrivateKey, to_hex};
-use wireguard::lane::{Endpoint, Event};
-use wireguard::message::DATA_HEAD_BYTES;
+use wireguard::message::DATA_HEADER_BYTES;
 use wireguard::output::{Now, Output};
 use wireguard::session::Session;
 use wireguard::settings::Settings;
+use wireguard::shared_peer::{Endpoint, Event};
 
 /// An echo request of 10.9.0.1 to 10.9.0.2, and behind the headers `weft`.
 const QUESTION: [u8; 32] = [
@@ -89,7 +89,7 @@ fn path(name: &str) -> String {
 }
 
 const NOW: Now = Now {
-    up: Duration::from_secs(1000),
+    uptime: Duration::from_secs(1000),
     unix: Duration::from_secs(1_797_000_000),
 };
 
@@ -125,7 +125,7 @@ fn open(device: &Device, mut message: Vec<u8>) -> Vec<u8> {
     let mut inbound = Inbound::default();
     let table = device.table();
     inbound.begin(&table);
-    let opened = inbound.open(&table, somewhere(), &mut message, NOW.up, &mut |_| true);
+    let opened = inbound.open(&table, somewhere(), &mut message, NOW.uptime, &mut |_| true);
     message[opened.expect("authentic").expect("a packet")].to_vec()
 }
 
@@ -135,17 +135,19 @@ fn wireguard_go_answers_a_handshake_and_a_packet() {
     let mut device = device();
     let lane = device
         .table()
-        .routes()
+        .allowed_ips()
         .find([10, 9, 0, 2].into())
         .cloned()
         .expect("a peer");
-    device.handle_event(Event::Handshake(lane.peer()), NOW);
+    device.handle_event(Event::HandshakeNeeded(lane.public_key()), NOW);
     other.hear(&sent(&mut device));
     device.handle_datagram(somewhere(), &other.say(), false, NOW);
     other.hear(&sent(&mut device));
-    let way = lane.way(NOW.up, &mut |_| true).expect("a session");
+    let way = lane
+        .send_path(NOW.uptime, &mut |_| true)
+        .expect("a session");
     let mut message = vec![0; Session::message_bytes(QUESTION.len(), 1420)];
-    message[DATA_HEAD_BYTES..][..QUESTION.len()].copy_from_slice(&QUESTION);
+    message[DATA_HEADER_BYTES..][..QUESTION.len()].copy_from_slice(&QUESTION);
     assert!(way.session.seal(&mut message));
     other.hear(&message);
     let answer = open(&device, other.say());

@@ -7,14 +7,14 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use wireguard::device::Device;
-use wireguard::inbound::{Inbound, Table};
+use wireguard::inbound::{Inbound, LookupTables};
 use wireguard::keys::{PrivateKey, to_hex};
-use wireguard::lane::{Endpoint, Event};
-use wireguard::message::{DATA_HEAD_BYTES, Kind, kind};
+use wireguard::message::{DATA_HEADER_BYTES, MessageType, message_type};
 use wireguard::output::{Notice, Now, Output};
-use wireguard::packet::Packet;
+use wireguard::packet::IpHeader;
 use wireguard::session::Session;
 use wireguard::settings::Settings;
+use wireguard::shared_peer::{Endpoint, Event};
 
 /// How long a datagram is under way.
 const DELAY: Duration = Duration::from_micros(100);
@@ -33,7 +33,7 @@ pub(crate) fn mins(mins: u64) -> Duration {
 pub(crate) struct Wire {
     pub(crate) at: Duration,
     pub(crate) from: usize,
-    pub(crate) kind: Kind,
+    pub(crate) kind: MessageType,
     pub(crate) bytes: usize,
     pub(crate) message: Vec<u8>,
 }
@@ -49,7 +49,7 @@ pub(crate) enum Fate {
 
 struct Side {
     device: Device,
-    table: Arc<Table>,
+    table: Arc<LookupTables>,
     inbound: Inbound,
     address: SocketAddr,
     key: PrivateKey,
@@ -155,7 +155,7 @@ impl Scene {
     }
 
     pub(crate) fn note_places(&mut self, side: usize) {
-        self.sides[side].device.note_places();
+        self.sides[side].device.refresh_endpoint_ips();
     }
 
     pub(crate) fn move_to(&mut self, side: usize, address: &str) {
@@ -164,15 +164,15 @@ impl Scene {
 
     /// It is as if one had sent so many messages to another on the present session.
     pub(crate) fn skip_to(&self, from: usize, to: usize, number: u64) {
-        let routes = self.sides[from].table.routes();
+        let routes = self.sides[from].table.allowed_ips();
         let lane = routes.find(ip(to)).expect("a peer");
-        let way = lane.way(self.now, &mut |_: Event| false);
+        let way = lane.send_path(self.now, &mut |_: Event| false);
         way.expect("a session").session.skip_to(number);
     }
 
     /// The allowed addresses of all its peers, as `wg show` is told.
     pub(crate) fn allowed(&self, side: usize) -> Vec<String> {
-        let text = self.sides[side].device.describe(0, 0);
+        let text = self.sides[side].device.to_uapi(0, 0);
         let lines = text
             .lines()
             .filter_map(|line| line.strip_prefix("allowed_ip="));
@@ -183,7 +183,7 @@ impl Scene {
 
     fn time(&self) -> Now {
         Now {
-            up: self.now,
+            uptime: self.now,
             unix: self.unix + self.now,
         }
     }
@@ -197,7 +197,7 @@ impl Scene {
         std::mem::take(&mut self.sides[side].heard).len()
     }
 
-    pub(crate) fn kinds(&self) -> Vec<Kind> {
+    pub(crate) fn kinds(&self) -> Vec<MessageType> {
         self.wire.iter().map(|one| one.kind).collect()
     }
 
@@ -205,7 +205,7 @@ impl Scene {
     pub(crate) fn sessions(&self) -> Vec<usize> {
         self.sides
             .iter()
-            .map(|side| side.table.sessions())
+            .map(|side| side.table.session_count())
             .collect()
     }
 
@@ -213,7 +213,7 @@ impl Scene {
     pub(crate) fn remembered(&self) -> Vec<usize> {
         self.sides
             .iter()
-            .map(|side| side.device.remembered())
+            .map(|side| side.device.transient_entries())
             .collect()
     }
 
@@ -247,8 +247,8 @@ impl Scene {
             parked,
             ..
         } = &mut self.sides[side];
-        let header = Packet::read(&packet).expect("a packet");
-        let Some(lane) = table.routes().find(header.destination).cloned() else {
+        let header = IpHeader::read(&packet).expect("a packet");
+        let Some(lane) = table.allowed_ips().find(header.destination).cloned() else {
             return;
         };
         let mut events = Vec::new();
@@ -257,15 +257,15 @@ impl Scene {
             true
         };
         let mut sent = None;
-        if let Some(way) = lane.way_since(since, now, &mut tell) {
+        if let Some(way) = lane.send_path_since(since, now, &mut tell) {
             let mut message = vec![0; Session::message_bytes(packet.len(), 1420)];
-            message[DATA_HEAD_BYTES..][..packet.len()].copy_from_slice(&packet);
+            message[DATA_HEADER_BYTES..][..packet.len()].copy_from_slice(&packet);
             if way.session.seal(&mut message) {
                 lane.note_sent(message.len(), true, now, &mut tell);
                 sent = Some((way.endpoint, message));
             }
         } else {
-            lane.parked.fetch_add(1, Relaxed);
+            lane.staged_packets.fetch_add(1, Relaxed);
             parked.push((since, packet));
         }
         events
@@ -285,11 +285,11 @@ impl Scene {
             local: None,
         };
         let mut tell = |_: Event| true;
-        let routes = self.sides[from].table.routes();
+        let routes = self.sides[from].table.allowed_ips();
         for message in &mut *messages {
             let Some(way) = routes
                 .find(ip(to))
-                .and_then(|lane| lane.way(now, &mut tell))
+                .and_then(|lane| lane.send_path(now, &mut tell))
             else {
                 return false;
             };
@@ -321,7 +321,7 @@ impl Scene {
             address: from,
             local: None,
         };
-        if kind(&message) != Some(Kind::Data) {
+        if message_type(&message) != Some(MessageType::Data) {
             device.handle_datagram(from, &message, is_busy, time);
             return self.carry_out(side);
         }
@@ -350,10 +350,10 @@ impl Scene {
     fn carry_out(&mut self, side: usize) {
         while let Some(output) = self.sides[side].device.poll_output() {
             match output {
-                Output::Send { to, message } | Output::Offer { to, message, .. } => {
+                Output::Send { to, message } | Output::SendCookie { to, message, .. } => {
                     self.send(side, to, message);
                 }
-                Output::Ready => self.unpark(side),
+                Output::SendStaged => self.unpark(side),
                 Output::Notice(notice) => self.notices.push((side, notice)),
             }
         }
@@ -361,10 +361,10 @@ impl Scene {
 
     fn unpark(&mut self, side: usize) {
         for (since, packet) in std::mem::take(&mut self.sides[side].parked) {
-            let header = Packet::read(&packet).expect("a packet");
-            let routes = self.sides[side].table.routes();
+            let header = IpHeader::read(&packet).expect("a packet");
+            let routes = self.sides[side].table.allowed_ips();
             if let Some(lane) = routes.find(header.destination) {
-                lane.parked.fetch_sub(1, Relaxed);
+                lane.staged_packets.fetch_sub(1, Relaxed);
             }
             self.transmit(side, since, packet);
         }
@@ -380,7 +380,7 @@ impl Scene {
         let wire = Wire {
             at: self.now - secs(1000),
             from,
-            kind: kind(&message).expect("one of ours"),
+            kind: message_type(&message).expect("one of ours"),
             bytes: message.len(),
             message: message.clone(),
         };
@@ -390,7 +390,7 @@ impl Scene {
             Fate::Arrives => {}
             Fate::Lost => copies = 0,
             Fate::Twice => copies = 2,
-            Fate::Altered => message[DATA_HEAD_BYTES] ^= 1,
+            Fate::Altered => message[DATA_HEADER_BYTES] ^= 1,
             Fate::Late(late) => delay += late,
         }
         self.wire.push(wire);

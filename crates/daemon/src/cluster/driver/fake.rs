@@ -12,10 +12,10 @@ use ipam::{Init, Ipam, IpamConfig};
 use mesh::MeshConfig;
 use names::{Hostname, NamesConfig};
 use node::Node;
-use overlay::kind::{LaneProbe, Probe, TunnelEvent};
+use overlay::kind::{Probe, ProbeKind, TunnelEvent};
 use overlay::mac::MacCorrection;
 use overlay::table::{ForwardingTable, PlaneEvent};
-use plane::Ended;
+use plane::StopReason;
 use redb::StorageBackend;
 use redb::backends::InMemoryBackend;
 use tokio::sync::Notify;
@@ -81,7 +81,7 @@ pub(super) struct FakePlane {
 struct State {
     table: Arc<ForwardingTable>,
     events: VecDeque<PlaneEvent>,
-    ended: Option<Ended>,
+    ended: Option<StopReason>,
     reader: Option<Waker>,
     is_broken: bool,
 }
@@ -106,7 +106,7 @@ impl FakePlane {
     }
 
     /// Stops the data plane with this error.
-    pub(super) fn end(&self, why: Ended) {
+    pub(super) fn end(&self, why: StopReason) {
         let mut state = lock(&self.state);
         state.ended = Some(why);
         wake(state);
@@ -129,9 +129,9 @@ impl FakePlane {
     }
 
     /// Receives a neighbour's probe frame if there is a tunnel to that neighbour.
-    fn receive(&self, from: PeerName, probe: LaneProbe) {
+    fn receive(&self, from: PeerName, probe: ProbeKind) {
         if let Some(neighbour) = self.table().neighbours.get(&from) {
-            let event = probe.heard(SocketAddr::from((Ipv4Addr::LOCALHOST, 9)));
+            let event = probe.arrival_event(SocketAddr::from((Ipv4Addr::LOCALHOST, 9)));
             let link = neighbour.link;
             self.tell(PlaneEvent::Tunnel(TunnelEvent { link, event }));
         }
@@ -164,7 +164,7 @@ impl DataPlane for FakePlane {
         }
     }
 
-    fn try_event(&mut self) -> Result<Option<PlaneEvent>, Ended> {
+    fn try_event(&mut self) -> Result<Option<PlaneEvent>, StopReason> {
         let is_broken = lock(&self.state).is_broken;
         assert!(!is_broken, "an event of no tunnel");
         let mut state = lock(&self.state);
@@ -174,7 +174,7 @@ impl DataPlane for FakePlane {
         }
     }
 
-    fn poll_event(&mut self, context: &mut Context<'_>) -> Poll<Result<PlaneEvent, Ended>> {
+    fn poll_event(&mut self, context: &mut Context<'_>) -> Poll<Result<PlaneEvent, StopReason>> {
         lock(&self.state).reader = Some(context.waker().clone());
         match self.try_event() {
             Ok(Some(event)) => Poll::Ready(Ok(event)),

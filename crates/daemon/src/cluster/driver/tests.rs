@@ -9,7 +9,7 @@ use mesh::DirectPeer;
 use mesh::status::{TargetState, TargetStatus};
 use names::{Add, Hostname};
 use node::{Addresses, Connect, Forget};
-use overlay::sleeve::lane::{SleeveEvent, SpecialKind};
+use overlay::sleeve::params::{SleeveEvent, SpecialKind};
 use tokio::io::AsyncReadExt;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
@@ -29,7 +29,7 @@ struct Stage {
     plane: FakePlane,
     journal: Journal,
     /// The DNS name changes that the driver reports.
-    names: std::sync::mpsc::Receiver<Vec<Change>>,
+    names: std::sync::mpsc::Receiver<Vec<ZoneChange>>,
     disk_is_full: Arc<AtomicBool>,
     /// The address on which the driver accepts links.
     address: SocketAddr,
@@ -141,7 +141,7 @@ fn given_name(hostname: &str) -> Add {
         hostname: Hostname::parse(hostname).expect("a name"),
         container: given_names::EXTERN.to_owned(),
         address: [10, 32, 0, 9].into(),
-        is_given: true,
+        is_manual: true,
     }
 }
 
@@ -301,7 +301,7 @@ async fn fatal(hurt: impl FnOnce(&FakePlane)) -> (String, [String; 2]) {
 
 #[tokio::test]
 async fn end_of_the_data_plane_ends_the_driver_and_who_waits_hears_why() {
-    let ended = Ended::Panicked {
+    let ended = StopReason::Panicked {
         thread: "weft-tx",
         message: "index out of bounds".to_owned(),
     };
@@ -352,13 +352,13 @@ async fn who_got_a_reply_to_a_name_finds_that_it_was_told() {
         hostname: Hostname::parse("web.weave.local").expect("a name"),
         container: "c1".to_owned(),
         address: [10, 32, 0, 1].into(),
-        is_given: false,
+        is_manual: false,
     };
     let handle = stage.handle.clone();
     let reply = drive(&mut stage.driver, handle.ask(add)).await;
     assert_eq!(reply, Ok(Ok(())));
     let told = stage.names.try_recv().expect("told by now");
-    assert!(matches!(&told[..], [Change::Appeared(live)] if live.address.octets()[3] == 1));
+    assert!(matches!(&told[..], [ZoneChange::Added(live)] if live.address.octets()[3] == 1));
 }
 
 #[tokio::test]

@@ -7,7 +7,7 @@ use std::task::{Context, Poll};
 use overlay::kind::Probe;
 use overlay::mac::MacCorrection;
 use overlay::table::{ForwardingTable, PlaneEvent};
-use plane::{Ended, Events, Plane};
+use plane::{Events, Plane, StopReason};
 use wire::LinkId;
 
 use crate::base::restart::WeaveNeighbours;
@@ -27,10 +27,10 @@ pub trait DataPlane: Send {
     fn set_stream(&mut self, link: LinkId, stream: Option<TcpStream>);
 
     /// Returns the next pending event, if any. Fails once the data plane has stopped and all events are drained.
-    fn try_event(&mut self) -> Result<Option<PlaneEvent>, Ended>;
+    fn try_event(&mut self) -> Result<Option<PlaneEvent>, StopReason>;
 
     /// Polls for the next event, and registers the waker if there is none.
-    fn poll_event(&mut self, context: &mut Context<'_>) -> Poll<Result<PlaneEvent, Ended>>;
+    fn poll_event(&mut self, context: &mut Context<'_>) -> Poll<Result<PlaneEvent, StopReason>>;
 }
 
 /// This host's data plane and its event stream.
@@ -50,7 +50,7 @@ impl DataPlane for HostPlane {
     }
 
     fn correct(&mut self, correction: &MacCorrection) {
-        self.plane.correct(correction);
+        self.plane.correct_macs(correction);
     }
 
     fn probe(&mut self, probe: Probe) {
@@ -61,11 +61,11 @@ impl DataPlane for HostPlane {
         self.plane.set_stream(link, stream);
     }
 
-    fn try_event(&mut self) -> Result<Option<PlaneEvent>, Ended> {
+    fn try_event(&mut self) -> Result<Option<PlaneEvent>, StopReason> {
         self.events.try_next()
     }
 
-    fn poll_event(&mut self, context: &mut Context<'_>) -> Poll<Result<PlaneEvent, Ended>> {
+    fn poll_event(&mut self, context: &mut Context<'_>) -> Poll<Result<PlaneEvent, StopReason>> {
         self.events.poll_next(context)
     }
 }

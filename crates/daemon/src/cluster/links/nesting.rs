@@ -97,7 +97,7 @@ impl<T: Copy + Send + 'static> Service<T> {
                 paths.sort_unstable();
                 paths.dedup();
                 let bridge = bridge.clone();
-                let answers = task::aside(move || answer(&bridge, &paths)).await;
+                let answers = task::run_blocking(move || answer(&bridge, &paths)).await;
                 let answers = answers.unwrap_or_else(|error| {
                     tracing::info!(%error, "cannot check whether a path leads through Weft's own network");
                     BTreeMap::new()
@@ -236,7 +236,7 @@ fn look_up_all(bridge: &str, paths: &[Path]) -> io::Result<BTreeMap<Path, Route>
 }
 
 fn look_up(netlink: &mut Netlink, bridge: &str, path: Path) -> Result<Route, LinkError> {
-    let Some(index) = netlink.way_between(path.local, path.remote)? else {
+    let Some(index) = netlink.egress_between(path.local, path.remote)? else {
         return Ok(Route::Outside);
     };
     let Some(link) = netlink.link_by_index(index)? else {

@@ -8,7 +8,7 @@
 
 use std::time::{Duration, Instant};
 
-use linux::path::TcpAnswers;
+use linux::path::TcpAckState;
 use tokio::net::TcpStream;
 use tokio::sync::Notify;
 
@@ -28,7 +28,7 @@ pub(super) async fn out_of_step(stream: &TcpStream, written: &Notify) {
         let mut watch = Watch::default();
         loop {
             tokio::time::sleep(LOOK_INTERVAL).await;
-            match TcpAnswers::of(stream).filter(|seen| seen.unacknowledged > 0) {
+            match TcpAckState::of(stream).filter(|seen| seen.unacknowledged > 0) {
                 Some(seen) if watch.is_out_of_step(seen, clock::now()) => return,
                 Some(_) => {}
                 None => break,
@@ -40,7 +40,7 @@ pub(super) async fn out_of_step(stream: &TcpStream, written: &Notify) {
 /// Whether a write was the last activity on a link that has just ended. A peer that dies at that moment causes a false
 /// positive, which costs one dial.
 pub(super) fn was_given_up(stream: &TcpStream) -> bool {
-    TcpAnswers::of(stream).is_some_and(|seen| seen.since_write < seen.since_acknowledgement)
+    TcpAckState::of(stream).is_some_and(|seen| seen.since_write < seen.since_acknowledgement)
 }
 
 /// Evaluates successive samples of a link that has data in flight.
@@ -51,7 +51,7 @@ struct Watch {
 }
 
 impl Watch {
-    fn is_out_of_step(&mut self, seen: TcpAnswers, now: Instant) -> bool {
+    fn is_out_of_step(&mut self, seen: TcpAckState, now: Instant) -> bool {
         self.first
             .take_if(|(at, _)| seen.since_acknowledgement < now - *at);
         let (at, before) = *self.first.get_or_insert((now, seen.bare_segments));
@@ -87,7 +87,7 @@ mod tests {
         let (mut watch, start) = (Watch::default(), clock::now());
         (250..10_000).step_by(250).find(|millis| {
             let last = taken.iter().rfind(|at| *at <= millis);
-            let seen = TcpAnswers {
+            let seen = TcpAckState {
                 unacknowledged: 1,
                 since_write: Duration::ZERO,
                 since_acknowledgement: Duration::from_millis(last.map_or(20_000, |at| millis - at)),

@@ -2,9 +2,9 @@
 //! parcel (a message with file descriptors).
 
 use anyhow::{Context, ensure};
+use linux::fd_message::{FdMessage, FdMessageReader};
 use linux::inherited;
-use linux::parcel::{Contents, Parcel};
-use overlay::offer::Offer;
+use overlay::offer::PathOffer;
 use socket2::Socket;
 use wire::PeerName;
 
@@ -38,7 +38,7 @@ pub(crate) struct Opening {
     /// The peer name of both daemons.
     pub(crate) name: PeerName,
     /// The encrypted paths that the old daemon offered, on which its neighbours rely.
-    pub(crate) offer: Option<Offer>,
+    pub(crate) offer: Option<PathOffer>,
     pub(crate) lock: Lock,
     /// The id of the old daemon's primary passphrase.
     pub(crate) passphrase: Option<String>,
@@ -66,23 +66,23 @@ impl RestartOnlySettings {
     pub(super) fn propose<'d>(
         &self,
         name: PeerName,
-        offer: Option<Offer>,
+        offer: Option<PathOffer>,
         lock: &'d Lock,
         served: &'d [Socket],
-        parcel: &mut Parcel<'d>,
+        parcel: &mut FdMessage<'d>,
     ) {
         parcel
             .record
             .put(&(self.format, RELEASE.to_owned()))
             .put(&self.fixed)
-            .put(&(name, Vec::from_iter(offer.as_ref().map(Offer::word))))
+            .put(&(name, Vec::from_iter(offer.as_ref().map(PathOffer::word))))
             .put(&self.peers);
-        parcel.enclose(lock);
+        parcel.push_fd(lock);
         inherited::hand_over(served, parcel);
     }
 
     /// Reads the header of the first parcel and compares it with these settings. The error names every one that differs.
-    pub(crate) fn accept(&self, contents: &mut Contents<'_>) -> anyhow::Result<Opening> {
+    pub(crate) fn accept(&self, contents: &mut FdMessageReader<'_>) -> anyhow::Result<Opening> {
         let (format, release): (u32, String) = contents.record.take().context(UNREADABLE)?;
         ensure!(
             FORMATS_READ.contains(&format),
@@ -135,10 +135,10 @@ fn format_for(proxy: Option<&ProxyOptions>) -> u32 {
     }
 }
 
-fn read(contents: &mut Contents<'_>) -> Option<(Vec<(String, String)>, Opening)> {
+fn read(contents: &mut FdMessageReader<'_>) -> Option<(Vec<(String, String)>, Opening)> {
     let fixed: Vec<(String, String)> = contents.record.take()?;
     let (name, words): (_, Vec<String>) = contents.record.take()?;
-    let offer = Offer::of_words(&words);
+    let offer = PathOffer::from_words(&words);
     let opening = Opening {
         name,
         offer,
@@ -147,9 +147,9 @@ fn read(contents: &mut Contents<'_>) -> Option<(Vec<(String, String)>, Opening)>
             .find(|it| it.0 == PASSWORD)
             .map(|it| it.1.clone()),
         peers: contents.record.take()?,
-        lock: contents.descriptor()?,
+        lock: contents.pop_fd()?,
     };
-    inherited::borrow(contents).filter(|()| offer.is_some() || words.is_empty())?;
+    inherited::adopt_from_handover(contents).filter(|()| offer.is_some() || words.is_empty())?;
     Some((fixed, opening))
 }
 

@@ -10,7 +10,7 @@ use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
 
 use anyhow::{Context, anyhow};
-use linux::parcel::{Arrived, Parcel};
+use linux::fd_message::{FdMessage, ReceivedFdMessage};
 
 use crate::base::task;
 use crate::lifecycle::supervise;
@@ -60,21 +60,21 @@ impl Successor {
         self.process.id()
     }
 
-    pub(super) fn send(&self, parcel: &Parcel<'_>) -> io::Result<()> {
+    pub(super) fn send(&self, parcel: &FdMessage<'_>) -> io::Result<()> {
         parcel.send(&self.channel)
     }
 
     /// Sends a parcel, and waits until the successor asks for the next.
     pub(super) async fn exchange(
         &mut self,
-        parcel: &Parcel<'_>,
+        parcel: &FdMessage<'_>,
         patience: Duration,
     ) -> anyhow::Result<()> {
         let channel = self.channel.try_clone()?;
         channel.set_read_timeout(Some(patience))?;
         channel.set_write_timeout(Some(patience))?;
         let heard = match self.send(parcel) {
-            Ok(()) => task::aside(move || Arrived::receive(&channel)).await,
+            Ok(()) => task::run_blocking(move || ReceivedFdMessage::receive(&channel)).await,
             Err(error) => Err(error),
         };
         match heard {
@@ -89,7 +89,7 @@ impl Successor {
 
     async fn failure(&mut self) -> anyhow::Error {
         let last_words = self.last_words.take();
-        let words = task::aside(move || last_words?.recv_timeout(LAST_WORDS_MAX).ok()).await;
+        let words = task::run_blocking(move || last_words?.recv_timeout(LAST_WORDS_MAX).ok()).await;
         match words.filter(|words| !words.is_empty()) {
             Some(words) => anyhow!(words),
             None => anyhow!(

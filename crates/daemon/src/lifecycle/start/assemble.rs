@@ -122,7 +122,7 @@ pub(super) async fn run(
         names,
         Arc::clone(&store),
     );
-    let _driver = tasks.apart().keep("driver", driver.run());
+    let _driver = tasks.unpausable().keep("driver", driver.run());
     let (known_peers, peers_now) = watch::channel(BTreeSet::new());
     let _accept = links::accept(listeners.mesh, link_events, peers_now, tasks);
     let _resolver = peers::connect(taken.peers, &config.mesh, &handle, &store, tasks).await?;
@@ -351,7 +351,7 @@ async fn run_until_stopped(
 ) -> anyhow::Result<()> {
     let run_dir = &config.host.run_dir;
     let listener = HandoverListener::open(run_dir).await?;
-    inherited::close_rest();
+    inherited::close_unused();
     mark_launch(run_dir).context("recording the launch")?;
     let _conditions = tasks.spawn("health conditions", Arc::clone(status).watch());
     status.set_started();

@@ -1,7 +1,7 @@
 //! Translates the daemon's settings into the configuration of the node and of the host reconciler.
 
 use ipam::{Ipam, IpamConfig};
-use mesh::{Credentials, MeshConfig, Secondary};
+use mesh::{Credentials, MeshConfig, SecondaryPassphrase};
 use names::NamesConfig;
 use overlay::capabilities::Capability;
 use report::health::{Condition, Kind};
@@ -21,7 +21,7 @@ pub(super) fn node_config(mesh: &MeshOptions, name: PeerName) -> node::Config {
     tracing::info!(%name, nickname = mesh.nickname, "our name");
     let mut config = MeshConfig::new(name, mesh.nickname.clone());
     config.password = mesh.password.clone().map(Credentials::stretch);
-    config.secondary = mesh.secondary.clone().map(|it| Secondary {
+    config.secondary = mesh.secondary.clone().map(|it| SecondaryPassphrase {
         credentials: Credentials::stretch(it),
         is_swapped: false,
     });

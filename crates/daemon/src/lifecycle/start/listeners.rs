@@ -104,7 +104,7 @@ pub(super) fn guarded_ports(mesh: &MeshOptions, host: &HostOptions, http: &HttpO
     Ports {
         docker_bridge: Some(host.docker_bridge.clone()).filter(|name| *name != host.bridge),
         control,
-        keeps_clients: host.keeps_clients,
+        preserves_client_ip: host.keeps_clients,
         tcp: tcp.filter(|port| *port != 0).collect(),
         udp: [0, 1, 2].map(|more| mesh.port.saturating_add(more)).into(),
     }

@@ -4,9 +4,9 @@ use std::net::TcpStream;
 use std::sync::Arc;
 
 use mesh::DirectPeer;
-use names::Change;
+use names::ZoneChange;
 use node::Node;
-use overlay::offer::Offer;
+use overlay::offer::PathOffer;
 use wire::LinkId;
 
 use super::guards::LeftoverGuard;
@@ -53,7 +53,7 @@ pub(super) struct Taken {
     /// The MTU of the bridge.
     pub(super) mtu_bytes: usize,
     /// The encrypted paths that this peer offers to other Weft peers.
-    pub(super) offer: Option<Offer>,
+    pub(super) offer: Option<PathOffer>,
     pub(super) resumed: ResumedState,
     pub(super) peers: InitialPeers,
 }
@@ -64,7 +64,7 @@ pub(super) struct ResumedState {
     /// Each link with the bytes that are still to be written to it.
     pub(super) links: Vec<(LinkId, TcpStream, Vec<u8>)>,
     /// The live DNS names.
-    pub(super) names: Vec<Change>,
+    pub(super) names: Vec<ZoneChange>,
     /// The client that waits for the handover to finish.
     pub(super) client: Option<Client>,
 }

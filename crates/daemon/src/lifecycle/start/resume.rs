@@ -10,12 +10,12 @@ use std::os::unix::net::UnixStream;
 use std::sync::Arc;
 
 use anyhow::Context;
+use linux::fd_message::{FdMessage, FdMessageReader, ReceivedFdMessage};
 use linux::inherited;
-use linux::parcel::{Arrived, Contents, Parcel};
 use node::{Node, Resumed};
 use overlay::table::ForwardingTable;
 use plane::{Events, Plane, Successor};
-use wg::engine::without_traces;
+use wg::engine::with_stack_wiped;
 use wire::LinkId;
 
 use super::configure::{host_config, node_config};
@@ -32,9 +32,10 @@ use crate::host::Host;
 use crate::lifecycle::handover::{Client, Opening, RestartOnlySettings, UNREADABLE};
 
 /// Returns the socket to the old daemon, and the first parcel from it.
-pub(super) fn receive_first() -> anyhow::Result<(UnixStream, Arrived)> {
+pub(super) fn receive_first() -> anyhow::Result<(UnixStream, ReceivedFdMessage)> {
     let channel = UnixStream::from(std::io::stdout().as_fd().try_clone_to_owned()?);
-    let first = Arrived::receive(&channel).context("receiving state from the running daemon")?;
+    let first =
+        ReceivedFdMessage::receive(&channel).context("receiving state from the running daemon")?;
     Ok((channel, first))
 }
 
@@ -43,17 +44,17 @@ pub(super) struct Handover<'a> {
     channel: UnixStream,
     opening: Opening,
     /// The rest of the first parcel.
-    first: Contents<'a>,
+    first: FdMessageReader<'a>,
 }
 
 impl<'a> Handover<'a> {
     /// Checks that no restart-only setting changes, and borrows the old daemon's listening sockets.
     pub(super) fn new(
         channel: UnixStream,
-        first: &'a mut Arrived,
+        first: &'a mut ReceivedFdMessage,
         settings: &RestartOnlySettings,
     ) -> anyhow::Result<Self> {
-        let mut first = first.contents();
+        let mut first = first.reader();
         let opening = settings.accept(&mut first)?;
         Ok(Self {
             channel,
@@ -66,7 +67,7 @@ impl<'a> Handover<'a> {
 /// A handover in which the old daemon is frozen, but can still continue.
 pub(super) struct Paused {
     channel: UnixStream,
-    second: Arrived,
+    second: ReceivedFdMessage,
     successor: Successor,
     events: Events,
     former_peers: Vec<String>,
@@ -98,7 +99,7 @@ impl Origin for Handover<'_> {
         }
         let mut second = ask(&self.channel)?;
         let store = Arc::new(Store::open(&host.state_dir)?);
-        take_unsaved(&mut second.contents(), &store);
+        take_unsaved(&mut second.reader(), &store);
         encryption::remember(mesh, &store)?;
         let prepared = Paused {
             channel: self.channel,
@@ -128,7 +129,7 @@ impl Origin for Handover<'_> {
             Arc::clone(store),
         )?;
         let (offer, mtu_bytes, seed) = (node_config.offer, node_config.mtu_bytes, random::bytes()?);
-        let resumed = without_traces(|| resume(node_config, seed, &mut paused.second.contents()));
+        let resumed = with_stack_wiped(|| resume(node_config, seed, &mut paused.second.reader()));
         let (node, table, mut resumed) = resumed.context(UNREADABLE)?;
         let plane;
         (plane, resumed.client) = take_place(&paused.channel, paused.successor, &table)?;
@@ -154,7 +155,7 @@ impl Origin for Handover<'_> {
 }
 
 /// Takes over the changes that the old daemon could not write. They follow the links, and release 0.1.0 sends none.
-fn take_unsaved(contents: &mut Contents<'_>, store: &Store) {
+fn take_unsaved(contents: &mut FdMessageReader<'_>, store: &Store) {
     let record = &mut contents.record;
     let mut read = || {
         record.part()?;
@@ -170,17 +171,17 @@ fn take_unsaved(contents: &mut Contents<'_>, store: &Store) {
 }
 
 /// Asks the old daemon for the next parcel, and waits for it.
-fn ask(channel: &UnixStream) -> anyhow::Result<Arrived> {
-    let next = Parcel::default()
+fn ask(channel: &UnixStream) -> anyhow::Result<ReceivedFdMessage> {
+    let next = FdMessage::default()
         .send(channel)
-        .and_then(|()| Arrived::receive(channel));
+        .and_then(|()| ReceivedFdMessage::receive(channel));
     next.context("receiving state from the running daemon")
 }
 
 fn resume(
     config: node::Config,
     seed: [u8; 32],
-    contents: &mut Contents<'_>,
+    contents: &mut FdMessageReader<'_>,
 ) -> Option<(Node, Arc<ForwardingTable>, ResumedState)> {
     let now = clock::now();
     let Resumed {
@@ -192,7 +193,7 @@ fn resume(
     let mut links = Vec::new();
     for _ in 0..contents.record.take::<usize>()? {
         let (link, unsent) = (contents.record.take()?, contents.record.bytes()?);
-        let stream = contents.descriptor()?;
+        let stream = contents.pop_fd()?;
         if wanted.extract_if(.., |wanted| *wanted == link).count() > 0 {
             links.push((link, stream, unsent.to_vec()));
         }
@@ -219,20 +220,20 @@ fn take_place(
     table: &Arc<ForwardingTable>,
 ) -> anyhow::Result<(Arc<Plane>, Option<Client>)> {
     let mut last = ask(channel)?;
-    let mut last = last.contents();
+    let mut last = last.reader();
     let went_on = last
         .record
         .part()
         .flatten()
-        .map(|counts| successor.go_on(table, counts));
-    let (log, client) = (last.descriptor::<OwnedFd>(), last.descriptor());
+        .map(|counts| successor.resume_forwarding(table, counts));
+    let (log, client) = (last.pop_fd::<OwnedFd>(), last.pop_fd());
     // EOF on the channel means that the old daemon has exited.
     let _ = (&*channel).read(&mut [0]);
-    inherited::take_possession();
+    inherited::complete_handover();
     let nowhere = File::options().write(true).open("/dev/null")?;
     linux::proc::set_output(&nowhere, &log.context(UNREADABLE)?).context("taking over the log")?;
     went_on.context(UNREADABLE)??;
-    let plane = successor.take_place(table)?;
+    let plane = successor.replace_programs(table)?;
     tracing::info!("took over from the previous daemon");
     Ok((plane, client))
 }

@@ -26,7 +26,7 @@ fn mesh(peers: &[&str], resume: bool) -> MeshOptions {
         no_encryption: false,
         sleeve_cipher: SleeveCipher::Auto,
         encrypted_path: None,
-        tunnel_range: config::TunnelRange::USUAL,
+        tunnel_range: config::TunnelRange::DEFAULT,
         renewal_interval: None,
         trusted_subnets: Vec::new(),
         discovery: true,

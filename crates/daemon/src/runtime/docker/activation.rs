@@ -46,7 +46,7 @@ impl EngineSocket {
     pub(crate) async fn connect(&self) -> io::Result<UnixStream> {
         if systemd::is_running() {
             let this = self.clone();
-            match task::aside(move || this.stopped_service()).await {
+            match task::run_blocking(move || this.stopped_service()).await {
                 Ok(Some(service)) => {
                     return Err(io::Error::other(format!("systemd has stopped {service}")));
                 }

@@ -17,7 +17,7 @@ const BYTES_MAX: u64 = 1 << 20;
 
 /// Writes the hosts file with these addresses.
 pub(super) async fn write(container: Container, addresses: Vec<Ipv4Addr>) -> Result<(), String> {
-    let written = task::aside(move || replace(&container, &addresses)).await;
+    let written = task::run_blocking(move || replace(&container, &addresses)).await;
     written.map_err(|error| format!("cannot write the container's /etc/hosts: {error}"))
 }
 

@@ -28,7 +28,7 @@ pub(super) async fn visible_pid(container: &Container) -> Option<u32> {
         read_text(pid, "cgroup").contains(&id)
             || mount.is_some_and(|mount| read_text(pid, "mountinfo").contains(&mount))
     };
-    task::aside(is_inside).await.then_some(pid)
+    task::run_blocking(is_inside).await.then_some(pid)
 }
 
 /// Returns whether a container has not got past the wait program yet.

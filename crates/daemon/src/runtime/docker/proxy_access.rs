@@ -131,7 +131,7 @@ fn has_ended(process: &OwnedFd) -> bool {
 async fn inspect(socket: Option<EngineSocket>) -> (Access, Option<OwnedFd>) {
     let inspected = async {
         let engine = engine_tls::inspect(socket).await?;
-        let access = task::aside(move || Access::of(engine.tls.as_ref())).await;
+        let access = task::run_blocking(move || Access::of(engine.tls.as_ref())).await;
         anyhow::Ok((
             access.context("using Docker Engine's certificates")?,
             engine.process,

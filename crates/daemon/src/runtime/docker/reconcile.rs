@@ -272,8 +272,10 @@ impl Reconciler {
             return Ok(());
         };
         if has_new_pair
-            && let Err(error) =
-                task::aside(move || linux::endpoint::introduce(&Netns::of_process(pid)?)).await
+            && let Err(error) = task::run_blocking(move || {
+                linux::libnetwork_veth::announce_addresses(&Netns::of_process(pid)?)
+            })
+            .await
         {
             tracing::debug!(id, %error, "cannot announce the container's addresses");
         }

@@ -81,7 +81,10 @@ impl Kubernetes {
     pub(super) async fn keep_cni_files(self: Arc<Self>) {
         loop {
             let reconcile = Arc::clone(&self.options.reconcile_cni);
-            self.set_findings(Kind::CniFilesWrong, task::aside(move || reconcile()).await);
+            self.set_findings(
+                Kind::CniFilesWrong,
+                task::run_blocking(move || reconcile()).await,
+            );
             sleep(LOCAL_PERIOD).await;
         }
     }

@@ -115,7 +115,7 @@ impl Kubernetes {
         // Both sides see a second ring, and only the smaller one is to get no pods.
         if let Some(condition) = conditions.iter().find(|it| it.kind == Kind::RangesDiffer) {
             let snapshot = driver.snapshot().await?;
-            let status = task::aside(move || snapshot.own_status(clock::now())).await;
+            let status = task::run_blocking(move || snapshot.own_status(clock::now())).await;
             let strangers = status.ipam.map_or(0, |it| it.refused.len());
             if self.reach(reached.saturating_sub(strangers)).is_isolated() {
                 return Ok((Network::OtherRing, describe(condition)));

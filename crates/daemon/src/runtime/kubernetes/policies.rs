@@ -147,7 +147,7 @@ impl Policies {
     ) -> T {
         let mut enforcer = Arc::clone(&self.enforcer).lock_owned().await;
         let (mail, view) = (locked(&self.inbox).take(), self.view.clone());
-        task::aside(move || {
+        task::run_blocking(move || {
             enforcer.apply(mail);
             let result = work(&mut enforcer);
             view.send_replace(enforcer.view());

@@ -77,10 +77,10 @@ impl Kubernetes {
         self.need_own_node()?;
         if self.policies.is_none() {
             let run_dir = self.run_dir.clone();
-            task::aside(move || policies::turn_off(&run_dir)).await?;
+            task::run_blocking(move || policies::turn_off(&run_dir)).await?;
         }
         linux::sysctl::enable_forwarding().context("cannot set net.ipv4.ip_forward=1")?;
-        let is_loaded = task::aside(linux::sysctl::load_bridge_netfilter).await;
+        let is_loaded = task::run_blocking(linux::sysctl::load_bridge_netfilter).await;
         anyhow::ensure!(
             is_loaded,
             "Services and NetworkPolicies need the kernel module br_netfilter, which cannot be loaded"

@@ -105,7 +105,7 @@ fn nothing_passes_to_or_from_a_neighbour_from_the_moment_it_is_forgotten() {
         let (first, second) = (crowd(2)[0], crowd(2)[1]);
         let mut without = tables(0, &crowd(2));
         without.neighbours.remove(&first.1.into());
-        without.ways.remove(&PeerName::from_u64(1));
+        without.next_hops.remove(&PeerName::from_u64(1));
         for (copies, _) in without.floods.values_mut() {
             copies.remove(0);
         }
@@ -133,9 +133,9 @@ fn a_machine_that_is_new_or_has_moved_is_learned_from_its_first_frame() {
             for (neighbour, machine) in [(first, alike), (second, 2)] {
                 // The first may be news; the second is cached.
                 (0..2).for_each(|_| rig.cable.send(&packet(first, &ip_frame(2))));
-                rig.news.arrivals().for_each(drop);
+                rig.news.learned_macs().for_each(drop);
                 rig.cable.send(&packet(neighbour, &ip_frame(machine)));
-                assert_eq!(rig.news.arrivals().count(), 1, "{machine}");
+                assert_eq!(rig.news.learned_macs().count(), 1, "{machine}");
             }
         }
     });

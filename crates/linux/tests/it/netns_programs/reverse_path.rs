@@ -13,7 +13,7 @@ use super::with_rig;
 fn behind_two() -> Tables {
     let (mut tables, name) = (tables(0, &crowd(5)), PeerName::from_u64);
     tables.parents.insert(name(1), name(2));
-    let child = tables.ways[&name(5)];
+    let child = tables.next_hops[&name(5)];
     tables.floods.get_mut(&name(1)).unwrap().0 = vec![child];
     tables
 }

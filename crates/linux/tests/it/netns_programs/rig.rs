@@ -7,7 +7,7 @@
 use std::io::IoSlice;
 use std::net::{IpAddr, Ipv4Addr};
 
-use linux::fastdp::{Fastdp, News, Rest, Setup, Tables, Way};
+use linux::fastdp::{BpfEvents, Fastdp, FloodRemainder, KernelNextHop, Setup, Tables};
 use linux::tap::{Layer, Tap};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use wire::PeerName;
@@ -29,13 +29,13 @@ pub const SETUP: Setup<'_> = Setup {
     us: US,
     has_arp_answers: false,
     mac_table_size: None,
-    goes_on_within: None,
+    keep_only_range: None,
 };
 
 #[allow(dead_code, reason = "the benchmark needs less than the tests")]
 pub struct Rig {
     pub fastdp: Fastdp,
-    pub news: News,
+    pub news: BpfEvents,
     pub machine: End,
     pub cable: End,
     pub daemon: End,
@@ -98,17 +98,21 @@ pub fn tables(own_id: u16, others: &[(u16, Ipv4Addr)]) -> Tables {
     };
     for (name, &(id, ip)) in (1..).map(PeerName::from_u64).zip(others) {
         tables
-            .ways
-            .insert(name, Way::by_vxlan(id, ip.into(), None, false));
+            .next_hops
+            .insert(name, KernelNextHop::by_vxlan(id, ip.into(), None, false));
         tables.short_ids.insert(id, name);
         tables.parents.insert(name, name);
         tables.neighbours.insert(IpAddr::V4(ip), name);
     }
-    let all: Vec<Way> = tables.ways.values().copied().collect();
+    let all: Vec<KernelNextHop> = tables.next_hops.values().copied().collect();
     for origin in [US, PeerName::from_u64(1)] {
-        tables.floods.insert(origin, (all.clone(), Rest::Nothing));
+        tables
+            .floods
+            .insert(origin, (all.clone(), FloodRemainder::Nothing));
     }
-    tables.ways.insert(US, Way::closed(Some(own_id)));
+    tables
+        .next_hops
+        .insert(US, KernelNextHop::unreachable(Some(own_id)));
     tables.short_ids.insert(own_id, US);
     tables
 }

@@ -10,7 +10,7 @@ use nacl::WeakKeyError;
 use nacl::hybrid::{self, Dialler, Keys, Terms};
 
 /// What is waited for.
-pub(super) enum Agreement {
+pub(super) enum KeyAgreement {
     Offer,
     Answer(Box<Dialler>),
     Confirmation {
@@ -20,14 +20,14 @@ pub(super) enum Agreement {
 }
 
 /// Why there are no keys.
-pub(super) enum Disagreement {
+pub(super) enum KeyAgreementError {
     /// A share or key is none.
     WeakKey(WeakKeyError),
     /// Another passphrase, or something was changed on the way.
     Unconfirmed,
 }
 
-impl Agreement {
+impl KeyAgreement {
     /// Adds to `output` what a dialler begins with.
     pub(super) fn new(terms: Terms<'_>, outbound: bool, output: &mut Vec<u8>) -> Self {
         if !outbound {
@@ -55,7 +55,7 @@ impl Agreement {
         terms: Terms<'_>,
         received: &mut Vec<u8>,
         output: &mut Vec<u8>,
-    ) -> Result<Option<Keys>, Disagreement> {
+    ) -> Result<Option<Keys>, KeyAgreementError> {
         loop {
             let (keys, has_confirmed) = match self {
                 Self::Offer => {
@@ -63,7 +63,7 @@ impl Agreement {
                         return Ok(None);
                     };
                     let accepted = hybrid::accept(terms, &offer);
-                    let (answer, keys) = accepted.map_err(Disagreement::WeakKey)?;
+                    let (answer, keys) = accepted.map_err(KeyAgreementError::WeakKey)?;
                     output.extend(answer);
                     (keys, false)
                 }
@@ -71,7 +71,9 @@ impl Agreement {
                     let Some(answer) = take(received) else {
                         return Ok(None);
                     };
-                    let keys = dialler.finish(&answer).map_err(Disagreement::WeakKey)?;
+                    let keys = dialler
+                        .finish(&answer)
+                        .map_err(KeyAgreementError::WeakKey)?;
                     output.extend(keys.confirmation());
                     (keys, true)
                 }
@@ -84,7 +86,7 @@ impl Agreement {
                     };
                     let confirmed = keys
                         .confirmed_by(&theirs)
-                        .ok_or(Disagreement::Unconfirmed)?;
+                        .ok_or(KeyAgreementError::Unconfirmed)?;
                     if !*has_confirmed {
                         output.extend(keys.confirmation());
                     }

@@ -39,8 +39,8 @@ fn golden_features(map: &Value) -> Features {
     }
 }
 
-fn offer(max: u8, password: &str, key_seed: [u8; 32], outbound: bool) -> Offer {
-    Offer {
+fn offer(max: u8, password: &str, key_seed: [u8; 32], outbound: bool) -> HandshakeParams {
+    HandshakeParams {
         versions: VersionRange { min: 1, max },
         features: features(PeerName::from_u64(1), "us"),
         password: Credentials::simulated(password),
@@ -50,7 +50,7 @@ fn offer(max: u8, password: &str, key_seed: [u8; 32], outbound: bool) -> Offer {
 }
 
 /// The same of a Weft.
-fn weft(max: u8, password: &str, key_seed: [u8; 32], outbound: bool) -> Offer {
+fn weft(max: u8, password: &str, key_seed: [u8; 32], outbound: bool) -> HandshakeParams {
     let mut offer = offer(max, password, key_seed, outbound);
     offer.features.weft = Some(WeftFeature {
         version: 1,
@@ -63,7 +63,7 @@ fn weft(max: u8, password: &str, key_seed: [u8; 32], outbound: bool) -> Offer {
 struct Recorded {
     bytes: Vec<u8>,
     features: Features,
-    reader: fn() -> Offer,
+    reader: fn() -> HandshakeParams,
 }
 
 fn seed(vector: &str) -> [u8; 32] {
@@ -82,7 +82,7 @@ fn recorded() -> Vec<Recorded> {
             } else {
                 &input["features"]
             };
-            let reader: fn() -> Offer = match vector["id"].as_str().unwrap() {
+            let reader: fn() -> HandshakeParams = match vector["id"].as_str().unwrap() {
                 "hs-v2-plain" => || offer(2, "", [1; 32], true),
                 "hs-v1-plain" => || offer(2, "", [1; 32], false),
                 "hs-v2-encrypted-outbound" => {
@@ -109,14 +109,14 @@ fn golden_introductions_are_understood_however_they_are_cut() {
             let mut handshake = Handshake::new((recorded.reader)());
             let (head, tail) = recorded.bytes.split_at(cut);
             let first = handshake.push(head).unwrap();
-            let introduction = match first {
-                Some(introduction) => introduction,
+            let outcome = match first {
+                Some(outcome) => outcome,
                 None => handshake
                     .push(tail)
                     .unwrap()
                     .expect("the introduction is complete"),
             };
-            assert_eq!(introduction.features, recorded.features);
+            assert_eq!(outcome.features, recorded.features);
         }
         let mut handshake = Handshake::new((recorded.reader)());
         let (last, rest) = recorded.bytes.split_last().unwrap();
@@ -175,27 +175,27 @@ fn a_weft_seals_nothing_before_an_original_has_shown_that_it_knows_the_password(
         let start = || Handshake::new(weft(3, "secret", [9; 32], outbound));
         // What a Weft says that has heard everything an original with a password says, and how that ends.
         let met = |password| {
-            let mut original = Handshake::new(offer(version, password, [8; 32], !outbound));
-            let (mut weft, mut said, mut ending) = (start(), Vec::new(), Ok(None));
+            let mut weave = Handshake::new(offer(version, password, [8; 32], !outbound));
+            let (mut weft, mut said, mut reason) = (start(), Vec::new(), Ok(None));
             for _ in 0..4 {
                 let ours = weft.take_output();
                 said.extend_from_slice(&ours);
                 // Who guesses does not open what there is to open.
-                let _ = original.push(&ours);
-                if matches!(ending, Ok(None)) {
-                    ending = weft.push(&original.take_output());
+                let _ = weave.push(&ours);
+                if matches!(reason, Ok(None)) {
+                    reason = weft.push(&weave.take_output());
                 }
             }
-            (said, ending.map(|introduction| introduction.is_some()))
+            (said, reason.map(|outcome| outcome.is_some()))
         };
-        let (said, ending) = met("guess");
-        assert_eq!(ending.unwrap_err().to_string(), "Unable to decrypt TCP msg");
+        let (said, reason) = met("guess");
+        assert_eq!(reason.unwrap_err().to_string(), "Unable to decrypt TCP msg");
         let mut clear = start();
         clear.push(&encode_header(1, version)).unwrap();
         let in_clear = clear.take_output();
         assert_eq!(said, in_clear, "version {version}, dialled: {outbound}");
-        let (said, ending) = met("secret");
-        assert!(ending.unwrap());
+        let (said, reason) = met("secret");
+        assert!(reason.unwrap());
         assert!(said.len() > in_clear.len());
     }
 }
@@ -247,8 +247,8 @@ fn in_version_1_a_heartbeat_or_gossip_proves_the_password_and_nonsense_does_not(
         let key = Arc::new(SessionKey::from_dh(&pair, &public, b"secret").unwrap());
         let mut session = Session::new(1);
         session.encrypt(&key, true);
-        let ending = acceptor.push(&session.seal(&message).unwrap());
-        assert_eq!(ending.is_ok(), is_proof, "{message:?}");
+        let reason = acceptor.push(&session.seal(&message).unwrap());
+        assert_eq!(reason.is_ok(), is_proof, "{message:?}");
         assert_eq!(!acceptor.take_output().is_empty(), is_proof, "{message:?}");
     }
 }
@@ -262,8 +262,8 @@ fn who_knows_the_password_hears_whom_it_reached_though_it_is_refused() {
     acceptor.push(&dialler.take_output()).unwrap();
     dialler.push(&acceptor.take_output()).unwrap();
     acceptor.push(&dialler.take_output()).err().unwrap();
-    let introduction = dialler.push(&acceptor.take_output()).unwrap();
-    assert_eq!(introduction.unwrap().features.nickname, "us");
+    let outcome = dialler.push(&acceptor.take_output()).unwrap();
+    assert_eq!(outcome.unwrap().features.nickname, "us");
 }
 
 #[test]
@@ -274,7 +274,7 @@ fn a_damaged_introduction_ends_in_an_error_or_waits_but_never_panics() {
             bytes[bit / 8] ^= 1 << (bit % 8);
             let mut handshake = Handshake::new((recorded.reader)());
             let _ = handshake.push(&bytes);
-            handshake.cut_short("EOF");
+            handshake.close_error_text("EOF");
         }
     }
 }
@@ -290,7 +290,7 @@ fn failed_introductions_have_the_golden_error_texts() {
         let mut handshake = Handshake::new(offer(2, password, [1; 32], false));
         let error = match handshake.push(&hex(received)) {
             Err(error) => error.to_string(),
-            Ok(_) => handshake.cut_short("EOF"),
+            Ok(_) => handshake.close_error_text("EOF"),
         };
         // The original's typing error is not ours.
         let expected = vector["expect"].as_str().unwrap();
@@ -347,8 +347,8 @@ fn version_1_asks_for_proof_of_the_password() {
         other.push(&sent)
     };
     let (mut one, mut other) = (start("secret", 8, true), start("secret", 9, false));
-    let mut introduction = exchange(&mut one, &mut other).unwrap().unwrap();
-    let first = introduction.session.next_message().unwrap().unwrap();
+    let mut outcome = exchange(&mut one, &mut other).unwrap().unwrap();
+    let first = outcome.session.next_message().unwrap().unwrap();
     assert_eq!(*first, Message::Heartbeat.encode());
     let (mut one, mut other) = (start("secret", 8, true), start("guess", 9, false));
     let error = exchange(&mut one, &mut other).err().unwrap();
@@ -363,7 +363,7 @@ fn nobody_makes_us_buffer_much_before_being_introduced() {
     let result = (0..2048).find_map(|_| handshake.push(&[0; 64]).err());
     assert!(matches!(
         result,
-        Some(IntroductionError::Handshake(HandshakeError::TooLarge(_)))
+        Some(HandshakeFailure::Handshake(HandshakeError::TooLarge(_)))
     ));
 }
 
@@ -402,12 +402,12 @@ fn a_captured_encrypted_connection_opens_from_the_first_frame_to_the_last() {
             .filter(|v| v["id"].as_str().unwrap().starts_with(side));
         let mut stream = hex(&intro["expect"]);
         stream.extend(ours.clone().flat_map(|v| hex(&v["input"]["frame"])));
-        let introduction = handshake.push(&stream).unwrap().unwrap();
+        let outcome = handshake.push(&stream).unwrap().unwrap();
         assert!(matches!(
-            introduction.features.nickname.as_str(),
+            outcome.features.nickname.as_str(),
             "alpha" | "bravo"
         ));
-        let mut session = introduction.session;
+        let mut session = outcome.session;
         for frame in ours.skip(1) {
             let message = session
                 .next_message()

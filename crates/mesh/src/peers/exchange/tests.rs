@@ -9,7 +9,7 @@ use crate::testing::base;
 
 const US: PeerName = PeerName::from_u64(1);
 const THEM: PeerName = PeerName::from_u64(2);
-const TELLER: Teller = Teller { name: THEM, uid: 2 };
+const TELLER: GossipSource = GossipSource { name: THEM, uid: 2 };
 
 fn connection(remote: u64, established: bool) -> ConnectionSummary {
     ConnectionSummary {
@@ -45,11 +45,11 @@ fn nine(table: &PeerTable) -> PeerSummary {
 
 /// Brings one table up to date with another by comparing once, and back if that was not enough.
 fn reconcile(to: &mut PeerTable, from: &mut PeerTable) {
-    let teller = Teller {
+    let source = GossipSource {
         name: from.us(),
         uid: from.own().uid,
     };
-    let asker = Teller {
+    let asker = GossipSource {
         name: to.us(),
         uid: to.own().uid,
     };
@@ -59,7 +59,7 @@ fn reconcile(to: &mut PeerTable, from: &mut PeerTable) {
         Some(Scope::ALL),
         base(),
     );
-    let applied = to.apply(teller, from.news_since(&lacking), base());
+    let applied = to.apply(source, from.deltas_since(&lacking), base());
     assert_eq!(
         applied.wanted,
         [],
@@ -79,14 +79,14 @@ fn who_knows_the_version_before_is_told_the_difference_alone() {
     after.connections[0].established = false;
     after.connections.push(connection(60, false));
     merge(&mut ours, &after);
-    let changes = Changes::from([(
+    let changes = ChangedEntries::from([(
         after.name,
-        Base {
+        EntryVersion {
             uid: 99,
             version: 3,
         },
     )]);
-    let news = ours.news_since(&changes);
+    let news = ours.deltas_since(&changes);
     let EntryContent::Change {
         base: 3,
         connections,
@@ -111,7 +111,12 @@ fn a_difference_to_something_unknown_is_asked_for() {
         merge(&mut ours, &summary(n, vec![connection(10 + n, true)]));
     }
     let name = PeerName::from_u64(9);
-    let news = |version| ours.news_since(&Changes::from([(name, Base { uid: 99, version })]));
+    let news = |version| {
+        ours.deltas_since(&ChangedEntries::from([(
+            name,
+            EntryVersion { uid: 99, version },
+        )]))
+    };
     for known in [None, Some(2)] {
         let mut theirs = table(THEM);
         if let Some(version) = known {
@@ -139,19 +144,20 @@ fn another_incarnation_or_one_long_gone_gets_the_whole_entry() {
         merge(&mut ours, &summary(2 + n, rest.collect()));
     }
     let news = |uid, version| {
-        let changes = Changes::from([(PeerName::from_u64(9), Base { uid, version })]);
-        ours.news_since(&changes).remove(0).content
+        let changes =
+            ChangedEntries::from([(PeerName::from_u64(9), EntryVersion { uid, version })]);
+        ours.deltas_since(&changes).remove(0).content
     };
     assert!(matches!(news(98, 100), EntryContent::Whole { .. }));
     assert!(matches!(news(99, 2), EntryContent::Whole { .. }));
     // What was between two whole entries nobody knows.
     assert!(matches!(news(99, 99), EntryContent::Whole { .. }));
     assert!(matches!(news(99, 100), EntryContent::Change { .. }));
-    let present = Changes::from([(
+    let present = ChangedEntries::from([(
         PeerName::from_u64(9),
-        ours.get(PeerName::from_u64(9)).unwrap().base(),
+        ours.get(PeerName::from_u64(9)).unwrap().entry_version(),
     )]);
-    assert!(ours.news_since(&present).is_empty());
+    assert!(ours.deltas_since(&present).is_empty());
 }
 
 #[test]
@@ -247,14 +253,17 @@ fn of_twins_the_one_wins_that_the_next_hop_holds() {
         merge(&mut ours, &truth);
         assert_eq!(nine(&ours), forged, "anybody's word is as good as ours");
         assert_eq!(
-            ours.apply(TELLER, theirs.checks(Scope::ALL), base()).wanted,
+            ours.apply(TELLER, theirs.checksums(Scope::ALL), base())
+                .wanted,
             []
         );
 
-        ours.doubts().follow([(truth.name, THEM)].into());
-        let wanted = ours.apply(TELLER, theirs.checks(Scope::ALL), base()).wanted;
-        let (lacking, _) = theirs.compare(Teller { name: US, uid: 1 }, &wanted, None, base());
-        ours.apply(TELLER, theirs.news_since(&lacking), base());
+        ours.conflicts().set_next_hops([(truth.name, THEM)].into());
+        let wanted = ours
+            .apply(TELLER, theirs.checksums(Scope::ALL), base())
+            .wanted;
+        let (lacking, _) = theirs.compare(GossipSource { name: US, uid: 1 }, &wanted, None, base());
+        ours.apply(TELLER, theirs.deltas_since(&lacking), base());
         assert_eq!(nine(&ours), truth);
         assert_eq!(ours.digest_of_all(), theirs.digest_of_all());
     }

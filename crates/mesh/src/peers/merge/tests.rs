@@ -7,20 +7,20 @@ use serde_json::Value;
 use wire::topology::{ConnectionSummary, decode};
 
 use super::*;
-use crate::peers::doubts::{OUTRUN_VERSIONS, PLAUSIBLE_VERSIONS};
+use crate::peers::conflicts::{BUMP_VERSION_LIMIT, PLAUSIBLE_VERSIONS};
 use crate::peers::table::{ADJACENCIES_MAX, PEERS_MAX};
 use crate::testing::{base, connections, hex, name, names, number, vectors};
 
 const US: PeerName = PeerName::from_u64(0x0200_0000_0a01);
 
-const SOMEBODY: Teller = Teller {
+const SOMEBODY: GossipSource = GossipSource {
     name: PeerName::from_u64(0x9999),
     uid: 99,
 };
 
 impl PeerTable {
     /// Merges what somebody said at the beginning of time.
-    pub(crate) fn merge(&mut self, update: &[PeerSummary]) -> Merged {
+    pub(crate) fn merge(&mut self, update: &[PeerSummary]) -> MergeResult {
         self.merge_from(SOMEBODY, update, base())
     }
 }
@@ -103,7 +103,7 @@ fn an_earlier_incarnation_of_ours_is_outrun() {
         let merged = table.merge(&decode(&hex(&vector["input"]["update"])).unwrap());
         let after = number(&vector["expect"]["our_version_after"]);
         assert_eq!(table.own().version, after, "{}", vector["id"]);
-        assert_eq!(merged.outran, after != before);
+        assert_eq!(merged.bumped_own, after != before);
         assert!(merged.improved.is_empty());
     }
 }
@@ -132,22 +132,26 @@ fn what_somebody_forged_about_us_is_outrun_without_end() {
     let mut table = table();
     let forged = |version, uid, remotes: &[u64]| [summary(US, version, uid, remotes)];
     // Our own incarnation, in a version we never had.
-    assert!(table.merge(&forged(50, 9, &[])).outran);
+    assert!(table.merge(&forged(50, 9, &[])).bumped_own);
     assert_eq!(table.own().version, 51);
     // The present version, saying something else; and saying what we say.
-    assert!(table.merge(&forged(51, 9, &[7])).outran);
-    assert!(!table.merge(&forged(52, 9, &[])).outran);
-    assert!(table.merge(&forged(52, 10, &[])).outran);
+    assert!(table.merge(&forged(51, 9, &[7])).bumped_own);
+    assert!(!table.merge(&forged(52, 9, &[])).bumped_own);
+    assert!(table.merge(&forged(52, 10, &[])).bumped_own);
     // Beyond reason: nobody of us believes it, and our counter neither wraps nor sticks.
-    for version in [OUTRUN_VERSIONS, u64::MAX - 1, u64::MAX] {
+    for version in [BUMP_VERSION_LIMIT, u64::MAX - 1, u64::MAX] {
         for uid in [9, 10, u64::MAX] {
-            assert!(!table.merge(&forged(version, uid, &[])).outran);
+            assert!(!table.merge(&forged(version, uid, &[])).bumped_own);
         }
     }
     assert_eq!(table.own().version, 53);
-    assert!(table.merge(&forged(OUTRUN_VERSIONS - 1, 10, &[])).outran);
+    assert!(
+        table
+            .merge(&forged(BUMP_VERSION_LIMIT - 1, 10, &[]))
+            .bumped_own
+    );
     table.change_own();
-    assert_eq!(table.own().version, OUTRUN_VERSIONS + 1);
+    assert_eq!(table.own().version, BUMP_VERSION_LIMIT + 1);
     assert!(table.own().version < PLAUSIBLE_VERSIONS / 2 + 2);
 }
 
@@ -177,7 +181,7 @@ fn what_a_neighbour_says_of_itself_wins_over_what_others_say() {
     let mut features = crate::link::handshake::tests::features(US, "bravo");
     features.name = PeerName::from_u64(2);
     table.hold(&features);
-    let himself = Teller {
+    let himself = GossipSource {
         name: features.name,
         uid: features.uid,
     };
@@ -199,7 +203,7 @@ fn what_a_neighbour_says_of_itself_wins_over_what_others_say() {
             .is_empty()
     );
     // Somebody with his name on another link is not him; what others repeat for long is nothing.
-    let other = Teller {
+    let other = GossipSource {
         uid: 12345,
         ..himself
     };
@@ -237,7 +241,7 @@ fn what_is_contradicted_for_minutes_gives_way_and_does_not_come_back() {
     assert_eq!(table.get(him).unwrap().version, 3);
     table.collect_garbage();
     assert_eq!(
-        table.doubts().len(),
+        table.conflicts().len(),
         0,
         "nothing is left of whoever is gone"
     );
@@ -254,7 +258,7 @@ fn neighbours_that_are_behind_now_and_then_bring_no_old_entry_back() {
         table.merge_from(SOMEBODY, &new, base_plus(0));
         for &(who, secs) in words {
             let name = PeerName::from_u64(0x100 + who);
-            table.merge_from(Teller { name, uid: who }, &old, base_plus(secs));
+            table.merge_from(GossipSource { name, uid: who }, &old, base_plus(secs));
             assert_eq!(table.get(him).unwrap().version, 21, "{words:?}");
         }
     }
@@ -266,13 +270,13 @@ fn a_forgery_out_of_reach_gives_way_to_neighbours_who_each_speak_once() {
     let mut table = table();
     table.merge_from(
         SOMEBODY,
-        &[summary(him, OUTRUN_VERSIONS, 7, &[6])],
+        &[summary(him, BUMP_VERSION_LIMIT, 7, &[6])],
         base_plus(0),
     );
     for who in 1..=4 {
         let name = PeerName::from_u64(0x100 + who);
         let real = [summary(him, 3, 7, &[8])];
-        table.merge_from(Teller { name, uid: who }, &real, base_plus(30 * who));
+        table.merge_from(GossipSource { name, uid: who }, &real, base_plus(30 * who));
     }
     assert_eq!(table.get(him).unwrap().version, 3);
 }

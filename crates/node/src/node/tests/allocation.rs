@@ -236,7 +236,7 @@ fn requests_that_wait_are_bounded() {
         node.handle_input(prime(n), now);
     }
     drain(&mut node);
-    assert_eq!(node.excess(), None);
+    assert_eq!(node.first_limit_exceeded(), None);
     node.handle_input(prime(WAITING_MAX), now);
     let outputs = drain(&mut node);
     let refused = |output: &Output| {
@@ -247,7 +247,7 @@ fn requests_that_wait_are_bounded() {
         matches!(output, Output::Reply { reply, .. } if unavailable(reply))
     };
     assert_eq!(outputs.iter().filter(|output| refused(output)).count(), 1);
-    assert_eq!(node.excess(), None);
+    assert_eq!(node.first_limit_exceeded(), None);
 }
 
 #[test]
@@ -334,7 +334,7 @@ fn who_died_without_a_word_can_be_taken_over_as_soon_as_is_said() {
     };
     let early = outcome_after(Duration::from_secs(1));
     assert!(matches!(early, Err(Refusal::PeerInReach(_))), "{early:?}");
-    let late = outcome_after(mesh::DEATH_KNOWN_MAX);
+    let late = outcome_after(mesh::FAILURE_DETECTION_MAX);
     assert_eq!(late, Ok(Answer::TakenOver(128)));
 }
 

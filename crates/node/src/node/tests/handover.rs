@@ -73,7 +73,7 @@ fn the_other_end_notices_nothing_of_a_handover_whoever_dialled_and_whatever_seal
         (pair.nodes[n], pair.tables[n]) = (resumed.node, resumed.table);
         let after = pair.lane(n).unwrap();
         assert_eq!(
-            SleeveLane {
+            SleeveParams {
                 protection: before.protection.clone(),
                 ..after
             },

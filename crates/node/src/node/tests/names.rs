@@ -1,6 +1,6 @@
 //! Names: two nodes whose links are perfect.
 
-use ::names::{Add, Change, Hostname, NamesConfig, Refusal, Remove};
+use ::names::{Add, AddError, Hostname, NamesConfig, Remove, ZoneChange};
 use ipam::ContainerEvent;
 
 use super::allocation::{allocating, peer};
@@ -22,7 +22,7 @@ pub(super) fn add(hostname: &str, container: &str) -> Add {
         hostname: Hostname::parse(hostname).unwrap(),
         container: container.to_owned(),
         address: [10, 32, 0, 1].into(),
-        is_given: false,
+        is_manual: false,
     }
 }
 
@@ -30,8 +30,8 @@ impl Pair {
     pub(super) fn told(&mut self, n: usize) -> Vec<String> {
         let changes = std::mem::take(&mut self.names[n]);
         let changes = changes.into_iter().map(|change| match change {
-            Change::Appeared(live) => format!("+{}", live.hostname),
-            Change::Vanished(live) => format!("-{}", live.hostname),
+            ZoneChange::Added(live) => format!("+{}", live.hostname),
+            ZoneChange::Removed(live) => format!("-{}", live.hostname),
         });
         changes.collect()
     }
@@ -127,7 +127,7 @@ fn who_asks_a_node_without_names_is_told_at_once() {
         let [Output::Reply { reply, .. }] = &outputs[..] else {
             panic!("{outputs:?}");
         };
-        assert!(matches!(reply, Reply::Names(Err(Refusal::Disabled))));
+        assert!(matches!(reply, Reply::Names(Err(AddError::Disabled))));
     }
 }
 

@@ -11,8 +11,8 @@ use wire::LinkId;
 use wire::sleeve::Frames;
 
 use super::*;
-use crate::frame::plan::UdpPath;
-use crate::frame::train::{FrameTooBig, Train};
+use crate::frame::compiled::UdpPath;
+use crate::frame::gso::{FrameTooBig, GsoBatch};
 use crate::protection::KeyRing;
 use crate::testing::{sleeve_vectors, unhex, vectors};
 
@@ -31,8 +31,8 @@ fn key(hex: &str) -> Arc<SessionKey> {
     Arc::new(SessionKey::from_bytes(unhex(hex).try_into().unwrap()))
 }
 
-fn lane(key: Option<Arc<SessionKey>>, outbound: bool) -> SleeveLane {
-    SleeveLane {
+fn lane(key: Option<Arc<SessionKey>>, outbound: bool) -> SleeveParams {
+    SleeveParams {
         protection: key.map_or(Protection::Clear, |key| {
             Protection::Sealed(key, Cipher::default())
         }),
@@ -47,17 +47,17 @@ fn lane(key: Option<Arc<SessionKey>>, outbound: bool) -> SleeveLane {
     }
 }
 
-fn tunnel_of(lane: &SleeveLane) -> SleeveTunnel {
-    SleeveTunnel::new(lane)
+fn tunnel_of(params: &SleeveParams) -> SleeveTunnel {
+    SleeveTunnel::new(params)
 }
 
-fn path(lane: &SleeveLane) -> UdpPath {
+fn path(params: &SleeveParams) -> UdpPath {
     UdpPath {
         link: LinkId::outbound(1),
         to: "192.0.2.2:6783".parse().unwrap(),
         from: None,
-        max_payload_bytes: lane.max_payload_bytes,
-        exceeds_kernel_mtu: lane.exceeds_kernel_mtu,
+        max_payload_bytes: params.max_payload_bytes,
+        exceeds_kernel_mtu: params.exceeds_kernel_mtu,
         takes_batches: true,
     }
 }
@@ -67,15 +67,15 @@ fn name(value: &serde_json::Value) -> PeerName {
 }
 
 /// A train that serves a new tunnel of this lane.
-fn train(lane: SleeveLane, is_df: bool) -> (Train<SleeveFraming>, Arc<SleeveTunnel>) {
-    let tunnel = Arc::new(tunnel_of(&lane));
-    let mut train = Train::new();
-    train.begin(&FRAMING, &tunnel, path(&lane), is_df);
+fn train(params: SleeveParams, is_df: bool) -> (GsoBatch<SleeveFraming>, Arc<SleeveTunnel>) {
+    let tunnel = Arc::new(tunnel_of(&params));
+    let mut train = GsoBatch::new();
+    train.begin(&FRAMING, &tunnel, path(&params), is_df);
     (train, tunnel)
 }
 
 /// All datagrams of a train, and how many calls they took.
-fn flush(train: &mut Train<SleeveFraming>) -> (Vec<Vec<u8>>, usize) {
+fn flush(train: &mut GsoBatch<SleeveFraming>) -> (Vec<Vec<u8>>, usize) {
     let mut datagrams = Vec::new();
     let mut calls = 0;
     assert!(train.flush(|_, _, bytes, size| {
@@ -85,14 +85,14 @@ fn flush(train: &mut Train<SleeveFraming>) -> (Vec<Vec<u8>>, usize) {
     (datagrams, calls)
 }
 
-fn append(train: &mut Train<SleeveFraming>, frame: &[u8]) -> Result<(), FrameTooBig> {
+fn append(train: &mut GsoBatch<SleeveFraming>, frame: &[u8]) -> Result<(), FrameTooBig> {
     train.append(between(US, REMOTE), frame.len(), |out| {
         out.copy_from_slice(frame)
     })
 }
 
 /// Builds the datagram of a vector's frames.
-fn build(train: &mut Train<SleeveFraming>, input: &serde_json::Value) -> Vec<u8> {
+fn build(train: &mut GsoBatch<SleeveFraming>, input: &serde_json::Value) -> Vec<u8> {
     for frame in input["frames"].as_array().unwrap() {
         let bytes = unhex(frame["frame"].as_str().unwrap());
         let (src, dst) = (name(&frame["src"]), name(&frame["dst"]));
@@ -139,7 +139,7 @@ fn encrypted_vectors_are_built_and_opened_as_the_original_does() {
         let sender = lane(Some(Arc::clone(&key)), outbound);
         let number = input["sequence"].as_u64().unwrap();
         let tunnel = Arc::new(tunnel_of(&sender).with_counters_at(number));
-        let mut train = Train::new();
+        let mut train = GsoBatch::new();
         train.begin(&FRAMING, &tunnel, path(&sender), is_df);
         let mut datagram = build(&mut train, input);
         assert_eq!(
@@ -267,11 +267,11 @@ fn full_train_is_one_full_call() {
 /// F48: no number is used twice, not even at the end.
 #[test]
 fn numbers_end_before_the_space_does() {
-    let lane = lane(Some(key(&"42".repeat(32))), true);
-    let tunnel = Arc::new(tunnel_of(&lane).with_counters_at(COUNTER_MAX - 1));
-    let mut train = Train::new();
+    let params = lane(Some(key(&"42".repeat(32))), true);
+    let tunnel = Arc::new(tunnel_of(&params).with_counters_at(COUNTER_MAX - 1));
+    let mut train = GsoBatch::new();
     for expected in [1, 0] {
-        train.begin(&FRAMING, &tunnel, path(&lane), true);
+        train.begin(&FRAMING, &tunnel, path(&params), true);
         for _ in 0..3 {
             append(&mut train, &[0; 60]).unwrap();
             train.close();
@@ -283,16 +283,16 @@ fn numbers_end_before_the_space_does() {
     }
 }
 
-fn gcm_lane(key: &Arc<SessionKey>, outbound: bool) -> SleeveLane {
-    SleeveLane {
+fn gcm_lane(key: &Arc<SessionKey>, outbound: bool) -> SleeveParams {
+    SleeveParams {
         protection: Protection::Sealed(Arc::clone(key), Cipher::AesGcm),
         ..lane(Some(Arc::clone(key)), outbound)
     }
 }
 
 /// A lane that seals by the first of these keys and opens by all; each has its name for bytes.
-fn renewed_lane(ids: &[u8], cipher: Cipher, outbound: bool) -> SleeveLane {
-    let named = |id: &u8| NamedKey {
+fn renewed_lane(ids: &[u8], cipher: Cipher, outbound: bool) -> SleeveParams {
+    let named = |id: &u8| KeyWithId {
         id: *id,
         key: Arc::new(SessionKey::from_bytes([*id; 32])),
     };
@@ -301,7 +301,7 @@ fn renewed_lane(ids: &[u8], cipher: Cipher, outbound: bool) -> SleeveLane {
         sealing: named(&ids[0]),
         opening: ids.iter().map(named).collect(),
     };
-    SleeveLane {
+    SleeveParams {
         protection: Protection::Renewed(Arc::new(ring), cipher),
         ..lane(None, outbound)
     }
@@ -328,8 +328,8 @@ fn datagrams_between_wefts_are_built_and_opened_as_recorded() {
         let sender = renewed_lane(&ids, cipher, outbound);
         let number = vector["number"].as_u64().unwrap();
         let earlier = tunnel_of(&gcm_lane(&key(&"42".repeat(32)), outbound));
-        let tunnel = Arc::new(earlier.with_counters_at(number)).following(&sender);
-        let mut train = Train::new();
+        let tunnel = Arc::new(earlier.with_counters_at(number)).rekeyed(&sender);
+        let mut train = GsoBatch::new();
         train.begin(&FRAMING, &tunnel, path(&sender), is_df);
         let frame = unhex(vector["frame"].as_str().unwrap());
         append(&mut train, &frame).unwrap();
@@ -357,9 +357,9 @@ fn datagrams_between_wefts_open_once_whole_and_in_their_direction() {
         Err(DatagramError::Undecryptable),
         "its own, sent back"
     );
-    let as_original = tunnel_of(&lane(Some(Arc::clone(&key)), false));
+    let as_weave = tunnel_of(&lane(Some(Arc::clone(&key)), false));
     assert_eq!(
-        as_original.open(&mut fresh()),
+        as_weave.open(&mut fresh()),
         Err(DatagramError::Undecryptable)
     );
     let receiver = tunnel_of(&gcm_lane(&key, false));
@@ -383,14 +383,14 @@ fn numbers_and_what_was_seen_go_on_from_key_to_key() {
             [true, false].map(|end| Arc::new(tunnel_of(&renewed_lane(&[255], cipher, end))));
         let [mut seen, mut late, mut too_late] = [(); 3].map(|()| next_datagram(&sender));
         assert_eq!(receiver.open(&mut seen.clone()), Ok(true));
-        let sender = sender.following(&renewed_lane(&[0, 255], cipher, true));
+        let sender = sender.rekeyed(&renewed_lane(&[0, 255], cipher, true));
         let mut new = next_datagram(&sender);
         assert_eq!(new[6..14], (COUNTER_DF_BIT | 3).to_be_bytes());
         assert_eq!(
             receiver.open(&mut new.clone()),
             Err(DatagramError::Undecryptable)
         );
-        let both = receiver.following(&renewed_lane(&[0, 255], cipher, false));
+        let both = receiver.rekeyed(&renewed_lane(&[0, 255], cipher, false));
         assert_eq!(
             receiver.open(&mut new.clone()),
             Ok(true),
@@ -400,7 +400,7 @@ fn numbers_and_what_was_seen_go_on_from_key_to_key() {
             [&mut new, &mut seen, &mut late].map(|datagram| both.open(datagram)),
             [Ok(false), Ok(false), Ok(true)]
         );
-        let only_new = both.following(&renewed_lane(&[0], cipher, false));
+        let only_new = both.rekeyed(&renewed_lane(&[0], cipher, false));
         assert_eq!(
             only_new.open(&mut too_late),
             Err(DatagramError::Undecryptable)
@@ -463,7 +463,7 @@ fn a_renewed_key_seals_no_more_than_its_share_of_numbers() {
     for cipher in [Cipher::Secretbox, Cipher::AesGcm] {
         let first = renewed_lane(&[0], cipher, true);
         let tunnel = Arc::new(tunnel_of(&first).with_counters_at(NUMBERS_PER_KEY - 1));
-        let sealing = NamedKey {
+        let sealing = KeyWithId {
             id: 0,
             key: Arc::clone(first.protection.key().unwrap()),
         };
@@ -476,7 +476,7 @@ fn a_renewed_key_seals_no_more_than_its_share_of_numbers() {
             }),
             cipher,
         );
-        let same = tunnel.following(&SleeveLane {
+        let same = tunnel.rekeyed(&SleeveParams {
             protection,
             ..first
         });
@@ -484,7 +484,7 @@ fn a_renewed_key_seals_no_more_than_its_share_of_numbers() {
             assert_eq!(same.next_number(is_df), Some(NUMBERS_PER_KEY - 1));
             assert_eq!(same.next_number(is_df), None);
         }
-        let next = same.following(&renewed_lane(&[1], cipher, true));
+        let next = same.rekeyed(&renewed_lane(&[1], cipher, true));
         assert_eq!(next.next_number(true), Some(NUMBERS_PER_KEY + 1));
     }
 }
@@ -543,7 +543,7 @@ fn no_lane_lets_a_sealed_datagram_in_twice() {
         } else {
             Cipher::Secretbox
         };
-        let lane = |outbound| SleeveLane {
+        let params = |outbound| SleeveParams {
             protection: Protection::Sealed(Arc::clone(&key), cipher),
             outbound,
             remote_address: is(1).then(|| "192.0.2.2:6783".parse().unwrap()),
@@ -556,10 +556,10 @@ fn no_lane_lets_a_sealed_datagram_in_twice() {
         };
         for is_df in [true, false] {
             let mut datagram = [0; 100];
-            tunnel_of(&lane(is(4))).seal(US, is_df, 0, &mut datagram);
-            let receiver = tunnel_of(&lane(!is(4)));
+            tunnel_of(&params(is(4))).seal(US, is_df, 0, &mut datagram);
+            let receiver = tunnel_of(&params(!is(4)));
             let answers = [datagram; 2].map(|mut copy| receiver.open(&mut copy));
-            assert_eq!(answers, [Ok(true), Ok(false)], "{:?}", lane(is(4)));
+            assert_eq!(answers, [Ok(true), Ok(false)], "{:?}", params(is(4)));
         }
     }
 }
@@ -593,9 +593,9 @@ proptest! {
         sizes in prop::collection::vec(prop_oneof![0_usize..1500, 60_000_usize..=65_487], 1..40),
         is_df: bool,
     ) {
-        let lane = SleeveLane { max_payload_bytes: 65_507, ..lane(None, true) };
-        let tunnel = Arc::new(tunnel_of(&lane));
-            let mut train = Train::new();
+        let params = SleeveParams { max_payload_bytes: 65_507, ..lane(None, true) };
+        let tunnel = Arc::new(tunnel_of(&params));
+            let mut train = GsoBatch::new();
         let mut received = Vec::new();
         let frames = |datagrams: Vec<Vec<u8>>| {
             let sizes = |d: &Vec<u8>| -> Vec<usize> {
@@ -606,7 +606,7 @@ proptest! {
         for &size in &sizes {
             if train.tunnel().is_none() || !train.has_room(size) {
                 received.extend(frames(flush(&mut train).0));
-                train.begin(&FRAMING, &tunnel, path(&lane), is_df);
+                train.begin(&FRAMING, &tunnel, path(&params), is_df);
             }
             append(&mut train, &vec![0; size]).unwrap();
         }

@@ -13,17 +13,19 @@ use std::ops::Range;
 use std::sync::{Arc, RwLock};
 
 use nacl::SessionKey;
-use overlay::forward::{Compiler, Framings, SleeveOpening, ThreadPlan, Tunnel, WireguardOpening};
+use overlay::forward::{
+    Framings, SleeveDecoder, TableCompiler, ThreadTable, Tunnel, WireguardDecoder,
+};
 use overlay::frame::capture::CapturePath;
+use overlay::frame::compiled::{Hop, UdpPath};
 use overlay::frame::counters::{Counters, DropReason};
-use overlay::frame::egress::{Injection, Outlet};
-use overlay::frame::plan::{Hop, UdpPath};
-use overlay::frame::receive::{ReceivePath, Scene};
+use overlay::frame::egress::{InjectMetadata, PacketSink};
+use overlay::frame::receive::{ReceiveContext, ReceivePath};
 use overlay::frame::segment::{NEEDS_CHECKSUM, VnetHeader};
-use overlay::kind::{Kind, Lane, Lanes, TunnelEvent};
-use overlay::mac::{MacTable, Sighting};
+use overlay::kind::{Kind, NeighbourTunnels, TunnelEvent, TunnelParams};
+use overlay::mac::{MacSighting, MacTable};
 use overlay::protection::{Cipher, Protection};
-use overlay::sleeve::lane::{SleeveEvent, SleeveLane, SpecialKind};
+use overlay::sleeve::params::{SleeveEvent, SleeveParams, SpecialKind};
 use overlay::table::{ForwardingTable, Neighbour, Routes};
 use wire::ethernet::{fold, sum};
 use wire::{LinkId, PeerName};
@@ -51,7 +53,7 @@ pub(crate) struct Buffers {
     pub(crate) injected_frames: usize,
     pub(crate) injected_bytes: usize,
     pub(crate) events: Vec<TunnelEvent>,
-    pub(crate) learned: Vec<Sighting>,
+    pub(crate) learned: Vec<MacSighting>,
     pub(crate) complaints: Vec<String>,
 }
 
@@ -105,7 +107,7 @@ impl Buffers {
     }
 }
 
-impl Outlet<Framings> for Buffers {
+impl PacketSink<Framings> for Buffers {
     fn transmit(
         &mut self,
         tunnel: &Tunnel,
@@ -125,7 +127,13 @@ impl Outlet<Framings> for Buffers {
         });
     }
 
-    fn inject(&mut self, _: Injection, header: &VnetHeader, arena: &[u8], parts: &[Range<usize>]) {
+    fn inject(
+        &mut self,
+        _: InjectMetadata,
+        header: &VnetHeader,
+        arena: &[u8],
+        parts: &[Range<usize>],
+    ) {
         self.injected_frames += 1;
         self.injected_bytes += parts.iter().map(ExactSizeIterator::len).sum::<usize>();
         if let Some(injected) = &mut self.injected {
@@ -147,18 +155,18 @@ impl Outlet<Framings> for Buffers {
 
     fn batch_needed(&mut self, _: LinkId, _: &Tunnel) {}
 
-    fn learned(&mut self, sighting: Sighting) {
+    fn learned(&mut self, sighting: MacSighting) {
         self.learned.push(sighting);
     }
 
-    fn complain(&mut self, _: PeerName, error: &dyn fmt::Display) {
+    fn report_malformed(&mut self, _: PeerName, error: &dyn fmt::Display) {
         self.complaints.push(error.to_string());
     }
 }
 
 /// A host's data plane without its system calls.
 pub(crate) struct Host {
-    pub(crate) plan: ThreadPlan,
+    pub(crate) plan: ThreadTable,
     engine: Option<Engine>,
     pub(crate) macs: RwLock<MacTable>,
     /// Whether the kernel's programs take what it receives, and know who is where.
@@ -201,13 +209,13 @@ fn line(us: u64, peers: u64) -> (Routes, Vec<u64>) {
 
 impl Host {
     /// Host `us` of the line; the lane to each neighbour as `change` leaves it.
-    pub(crate) fn new(us: u64, change: impl Fn(PeerName, &mut SleeveLane)) -> Self {
+    pub(crate) fn new(us: u64, change: impl Fn(PeerName, &mut SleeveParams)) -> Self {
         Self::among(LINE, us, change)
     }
 
     /// The same among so many peers.
-    pub(crate) fn among(peers: u64, us: u64, change: impl Fn(PeerName, &mut SleeveLane)) -> Self {
-        Self::by(Compiler::new().compile(&Self::table(peers, us, change)))
+    pub(crate) fn among(peers: u64, us: u64, change: impl Fn(PeerName, &mut SleeveParams)) -> Self {
+        Self::by(TableCompiler::new().compile(&Self::table(peers, us, change)))
     }
 
     /// Host 2, which reaches host 3 by the kernel's programs alone.
@@ -217,20 +225,20 @@ impl Host {
         Arc::make_mut(three).chosen = Some(Kind::Fastdp);
         Self {
             has_programs: true,
-            ..Self::by(Compiler::new().compile(&table))
+            ..Self::by(TableCompiler::new().compile(&table))
         }
     }
 
-    fn table(peers: u64, us: u64, change: impl Fn(PeerName, &mut SleeveLane)) -> ForwardingTable {
+    fn table(peers: u64, us: u64, change: impl Fn(PeerName, &mut SleeveParams)) -> ForwardingTable {
         let (routes, near) = line(us, peers);
         let neighbour = |&other: &u64| {
-            let mut lane = lane(us, other);
-            change(name(other), &mut lane);
+            let mut params = lane(us, other);
+            change(name(other), &mut params);
             let neighbour = Neighbour {
                 link: LinkId::outbound(other),
                 serial: other,
                 remote: name(other),
-                lanes: Lanes::from_iter([Lane::Sleeve(lane)]),
+                tunnels: NeighbourTunnels::from_iter([TunnelParams::Sleeve(params)]),
                 chosen: Some(Kind::Sleeve),
             };
             (name(other), Arc::new(neighbour))
@@ -242,9 +250,9 @@ impl Host {
         }
     }
 
-    fn by(plan: ThreadPlan) -> Self {
+    fn by(table: ThreadTable) -> Self {
         Self {
-            plan,
+            plan: table,
             engine: None,
             macs: RwLock::new(MacTable::new()),
             has_programs: false,
@@ -256,10 +264,10 @@ impl Host {
 
     /// One batch from the TAP.
     pub(crate) fn capture(&mut self, frames: &mut [(VnetHeader, Vec<u8>)], out: &mut Buffers) {
-        let (plan, macs, counters) = (&self.plan, &self.macs, &self.counters);
+        let (table, macs, counters) = (&self.plan, &self.macs, &self.counters);
         for (header, frame) in frames {
             self.capture
-                .handle_frame(plan, macs, 0, header, frame, counters, out);
+                .handle_frame(table, macs, 0, header, frame, counters, out);
         }
         self.capture.flush(counters, out);
     }
@@ -271,9 +279,9 @@ impl Host {
 
     /// The same at a later time.
     pub(crate) fn receive_at(&mut self, now_millis: u64, input: &mut Buffers, out: &mut Buffers) {
-        let (plan, macs, counters) = (&self.plan, &self.macs, &self.counters);
-        let scene = Scene {
-            plan,
+        let (table, macs, counters) = (&self.plan, &self.macs, &self.counters);
+        let ctx = ReceiveContext {
+            table,
             macs: (!self.has_programs).then_some(macs),
             now_millis,
             counters,
@@ -284,17 +292,17 @@ impl Host {
             if let Some(Engine(sessions, inbound)) =
                 self.engine.as_mut().filter(|_| run.kind == Kind::Wireguard)
             {
-                let opening =
-                    &mut WireguardOpening::new(plan, (sessions, inbound), address(), NOW.up);
+                let decoder =
+                    &mut WireguardDecoder::new(table, (sessions, inbound), address(), NOW.uptime);
                 self.receive
-                    .handle_datagrams(scene, opening, arena, run.range, size, out);
+                    .handle_datagrams(ctx, decoder, arena, run.range, size, out);
             } else {
-                let opening = &mut SleeveOpening::new(plan, address());
+                let decoder = &mut SleeveDecoder::new(table, address());
                 self.receive
-                    .handle_datagrams(scene, opening, arena, run.range, size, out);
+                    .handle_datagrams(ctx, decoder, arena, run.range, size, out);
             }
         }
-        self.receive.flush(scene, &mut input.arena, out);
+        self.receive.flush(ctx, &mut input.arena, out);
         input.arena.clear();
     }
 
@@ -310,14 +318,14 @@ impl Host {
 
 /// The encrypted lane of host `us`, good for an underlay of 1500: between the first two hosts as
 /// the original does it, else as two Wefts do.
-fn lane(us: u64, other: u64) -> SleeveLane {
+fn lane(us: u64, other: u64) -> SleeveParams {
     let key = Arc::new(SessionKey::from_bytes([us.min(other) as u8; 32]));
     let cipher = if us + other == 3 {
         Cipher::Secretbox
     } else {
         Cipher::AesGcm
     };
-    SleeveLane {
+    SleeveParams {
         protection: Protection::Sealed(key, cipher),
         outbound: us < other,
         remote_address: Some(address()),

@@ -4,27 +4,27 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use nacl::SessionKey;
-use overlay::forward::{Compiler, Handshakes};
-use overlay::frame::path::Limits;
-use overlay::kind::{Kind, Lane};
-use overlay::offer::{Pairing, TunnelRange};
-use overlay::peers::Peers;
-use overlay::protection::{Cipher, KeyRing, NamedKey, Preshared, Protection};
-use overlay::sleeve::lane::SleeveLane;
+use overlay::forward::{HandshakeHandler, TableCompiler};
+use overlay::frame::send_mode::Limits;
+use overlay::kind::{Kind, TunnelParams};
+use overlay::offer::{TunnelRange, WireguardPairing};
+use overlay::protection::{Cipher, KeyRing, KeyWithId, Preshared, Protection};
+use overlay::sleeve::params::SleeveParams;
 use overlay::table::ForwardingTable;
-use overlay::wireguard::WireguardLane;
-use overlay::wireguard::framing::Sealer;
+use overlay::wireguard::WireguardParams;
+use overlay::wireguard::framing::Encryptor;
+use overlay::wireguard_peers::WireguardPeers;
 use wireguard::device::Device;
-use wireguard::inbound::{Inbound, Table};
+use wireguard::inbound::{Inbound, LookupTables};
 use wireguard::keys::{PrivateKey, PublicKey};
-use wireguard::lane::{Endpoint, Event};
 use wireguard::message;
 use wireguard::output::{Now, Output};
+use wireguard::shared_peer::{Endpoint, Event};
 
 use super::{Host, LINE, address, far_end, lane, name};
 
 pub(crate) const NOW: Now = Now {
-    up: Duration::ZERO,
+    uptime: Duration::ZERO,
     unix: Duration::ZERO,
 };
 
@@ -32,10 +32,10 @@ pub(crate) const NOW: Now = Now {
 pub(super) struct Engine(pub(super) Sessions, pub(super) Inbound);
 
 /// Sessions that nobody looks after.
-pub(super) struct Sessions(Arc<Table>);
+pub(super) struct Sessions(Arc<LookupTables>);
 
-impl Handshakes for Sessions {
-    fn table(&self) -> &Table {
+impl HandshakeHandler for Sessions {
+    fn table(&self) -> &LookupTables {
         &self.0
     }
 
@@ -59,7 +59,7 @@ fn private_key(n: u64) -> PrivateKey {
 pub(crate) fn keys(number: u64, sealing: u8) -> Protection {
     let key = Arc::new(SessionKey::from_bytes([number as u8; 32]));
     let ring = KeyRing {
-        sealing: NamedKey {
+        sealing: KeyWithId {
             id: sealing,
             key: Arc::clone(&key),
         },
@@ -70,35 +70,35 @@ pub(crate) fn keys(number: u64, sealing: u8) -> Protection {
 }
 
 /// The table of host `us`, in which WireGuard carries, by lanes as `change` leaves them. Peer `n` has the short id `0x100 * n + n`.
-pub(crate) fn table(us: u64, change: impl Fn(u64, &mut WireguardLane)) -> ForwardingTable {
+pub(crate) fn table(us: u64, change: impl Fn(u64, &mut WireguardParams)) -> ForwardingTable {
     let mut table = Host::table(LINE, us, |_, _| ());
     Arc::make_mut(&mut table.routes).short_ids =
         (1..=LINE).map(|n| (0x101 * n as u16, name(n))).collect();
     for (other, neighbour) in &mut table.neighbours {
         let other = other.to_u64();
-        let mut lane = WireguardLane {
+        let mut lane = WireguardParams {
             uid: 7,
             holds: 0,
             is_punched: false,
-            path: SleeveLane {
+            path: SleeveParams {
                 protection: keys(0, 0),
                 mtu_bytes: 1390,
                 stack_frag: false,
                 ..lane(us, other)
             },
-            pairing: Pairing {
+            pairing: WireguardPairing {
                 key: key(other),
                 port: 6783,
-                range: TunnelRange::USUAL,
+                range: TunnelRange::DEFAULT,
                 is_kernel: false,
                 is_peer_kernel: false,
             },
             endpoint: address(),
-            is_for_programs: false,
+            uses_ebpf: false,
         };
         change(other, &mut lane);
         let neighbour = Arc::make_mut(neighbour);
-        neighbour.lanes.insert(Lane::Wireguard(lane));
+        neighbour.tunnels.insert(TunnelParams::Wireguard(lane));
         neighbour.chosen = Some(Kind::Wireguard);
     }
     table
@@ -107,7 +107,9 @@ pub(crate) fn table(us: u64, change: impl Fn(u64, &mut WireguardLane)) -> Forwar
 /// The engines of the line, each with a session to its neighbours.
 pub(crate) fn engines() -> [Device; 3] {
     let mut all = [1, 2, 3].map(|n| {
-        let mut settings = Peers::new(key(n)).follow(&table(n, |_, _| ())).settings();
+        let mut settings = WireguardPeers::new(key(n))
+            .update(&table(n, |_, _| ()))
+            .settings();
         settings.private_key = Some(Some(private_key(n)));
         let mut device = Device::new([n as u8; 32]);
         device.apply(settings, NOW);
@@ -118,16 +120,16 @@ pub(crate) fn engines() -> [Device; 3] {
         local: None,
     };
     for first in 0..2 {
-        all[first].shake(key(first as u64 + 2), NOW);
+        all[first].initiate_handshake(key(first as u64 + 2), NOW);
         for (one, other) in [(first, first + 1), (first + 1, first), (first, first + 1)] {
             let Some(Output::Send { mut message, .. }) = all[one].poll_output() else {
                 panic!("a handshake is three messages");
             };
             all[other].handle_datagram(from, &message, false, NOW);
-            if message::kind(&message) == Some(message::Kind::Data) {
+            if message::message_type(&message) == Some(message::MessageType::Data) {
                 let table = all[other].table();
                 let opened =
-                    Inbound::default().open(&table, from, &mut message, NOW.up, &mut |_| true);
+                    Inbound::default().open(&table, from, &mut message, NOW.uptime, &mut |_| true);
                 assert_eq!(opened, Ok(None));
             }
         }
@@ -149,17 +151,17 @@ impl Host {
         let device = &engines()[table.us.to_u64() as usize - 1];
         let sealer = |link| {
             device
-                .lane(&key(far_end(link).to_u64()))
-                .map(Sealer::Engine)
+                .shared_peer(&key(far_end(link).to_u64()))
+                .map(Encryptor::Engine)
         };
         Self {
             engine: Some(Engine(Sessions(device.table()), Inbound::default())),
-            ..Self::by(Compiler::new().compile_with(table, &sealer))
+            ..Self::by(TableCompiler::new().compile_with(table, &sealer))
         }
     }
 
     /// The same if its kernel seals.
     pub(crate) fn with_kernel(table: &ForwardingTable) -> Self {
-        Self::by(Compiler::new().compile_with(table, &|_| Some(Sealer::Kernel)))
+        Self::by(TableCompiler::new().compile_with(table, &|_| Some(Encryptor::Kernel)))
     }
 }

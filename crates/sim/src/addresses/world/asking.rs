@@ -330,7 +330,7 @@ impl World<'_> {
             {
                 "unavailable"
             }
-            Err(refusal) if refusal.is_passing() => {
+            Err(refusal) if refusal.is_retryable() => {
                 if !says_what_is_missing(refusal) || !is_short(&waiting.request) {
                     return Err(format!(
                         "{n} does not serve {:?}: {refusal}",

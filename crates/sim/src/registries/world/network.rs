@@ -10,7 +10,7 @@ use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 use wire::PeerName;
 use wire::message::{Delivery, Message as Envelope};
-use wire::names::NamesNews;
+use wire::names::NamesMessage;
 use wire::nameserver;
 
 use super::{Happening, Table, World};
@@ -298,7 +298,7 @@ impl World<'_> {
                 registry.handle_gossip(delivery, payload, now);
             }
             (Some(Table::Weft(registry)), Channel::Weft) => {
-                registry.handle_weft(delivery, payload, now);
+                registry.handle_weft_gossip(delivery, payload, now);
             }
             (Some(Table::WeavePeer(_)), Channel::Common) => {
                 return self.deliver_to_original(from, to, delivery, payload);
@@ -367,7 +367,7 @@ fn describe(message: &Message) -> String {
     } = message;
     let what = match message.channel {
         Channel::Common => format!("{:?}", nameserver::decode(payload)),
-        Channel::Weft => format!("{:?}", NamesNews::decode(payload)),
+        Channel::Weft => format!("{:?}", NamesMessage::decode(payload)),
     };
     let what: String = what.chars().take(DESCRIBED_MAX).collect();
     format!("{from} -> {to} {:?}: {what}", message.delivery)

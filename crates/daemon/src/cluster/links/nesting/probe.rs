@@ -27,7 +27,7 @@ const READ_MAX: usize = 256;
 
 /// Returns for each path whether its packets enter the bridge. Usually none does, which one round shows for all of them.
 pub(super) fn are_inside(bridge: &str, paths: &[Path]) -> io::Result<BTreeMap<Path, bool>> {
-    let bridge = Netlink::open().and_then(|mut netlink| netlink.need_link(bridge));
+    let bridge = Netlink::open().and_then(|mut netlink| netlink.require_link(bridge));
     let bridge = bridge.map_err(io::Error::other)?.index;
     let is_suspect = paths.len() == 1 || !round(bridge, paths, None)?.is_empty();
     let verdict = |path: &Path| Ok((*path, is_suspect && is_inside(bridge, *path)?));

@@ -6,7 +6,7 @@ use std::net::Ipv4Addr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use ipam::address::Subnet;
-use linux::endpoint::{Endpoint, INSIDE_PREFIX};
+use linux::libnetwork_veth::{INSIDE_PREFIX, LibnetworkVeth};
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
 use tokio::sync::Notify;
@@ -209,7 +209,7 @@ impl Plugin {
     }
 
     async fn join(&self, request: &OfEndpoint) -> Answer {
-        let endpoint = Endpoint::new(&request.endpoint).map_err(Complaint::refused)?;
+        let endpoint = LibnetworkVeth::new(&request.endpoint).map_err(Complaint::refused)?;
         let route = json!([{ "Destination": "224.0.0.0/4", "RouteType": 1, "NextHop": "" }]);
         let is_multicast = self.is_multicast(&request.network).await?;
         if is_multicast {

@@ -122,7 +122,7 @@ impl Joins {
             return;
         };
         if has_started
-            || task::aside(move || process::is_waiting(pid)).await
+            || task::run_blocking(move || process::is_waiting(pid)).await
             || self
                 .shell
                 .endpoints
@@ -325,7 +325,7 @@ impl Shell {
         }
         let request = Request {
             multicast_route: self.options.multicast_route
-                || task::aside(move || process::wants_route(pid)).await,
+                || task::run_blocking(move || process::wants_route(pid)).await,
             register_hostname: self.options.names.is_some(),
             ..Request::new(
                 cidrs.into_iter().map(Wanted::Exactly).collect(),

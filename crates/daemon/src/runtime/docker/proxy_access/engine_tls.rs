@@ -38,14 +38,14 @@ pub(super) struct Engine {
 /// Inspects the Docker Engine behind a Unix socket, or, without one, the Engine that Weft reaches by TCP.
 pub(super) async fn inspect(socket: Option<EngineSocket>) -> anyhow::Result<Engine> {
     let Some(socket) = socket else {
-        return task::aside(behind_tcp).await;
+        return task::run_blocking(behind_tcp).await;
     };
     let connected = socket.connect().await.and_then(|stream| stream.peer_cred());
     let credentials =
         connected.with_context(|| format!("connecting to {}", socket.path().display()))?;
     // A process outside our PID namespace appears as 0.
     let listener = credentials.pid().unwrap_or(0).cast_unsigned();
-    task::aside(move || behind_socket(socket.path(), listener)).await
+    task::run_blocking(move || behind_socket(socket.path(), listener)).await
 }
 
 /// Inspects an Engine reached by TCP. It uses no TLS, because Weft's client has none. The TLS settings of a local

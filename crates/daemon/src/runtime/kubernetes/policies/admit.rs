@@ -64,7 +64,7 @@ impl Admission for Policies {
             // The pod's kernel may have answered packets before the rules were there, which would count as established.
             let addresses: Vec<Ipv4Addr> =
                 interface.addresses.iter().map(|it| it.address()).collect();
-            task::aside(move || forget_connections(&addresses)).await;
+            task::run_blocking(move || forget_connections(&addresses)).await;
             Ok(())
         })
     }

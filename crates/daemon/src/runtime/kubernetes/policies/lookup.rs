@@ -156,7 +156,7 @@ async fn by_owner(driver: &Handle, addresses: &[Ipv4Addr]) -> BTreeMap<PeerName,
     let Ok(snapshot) = driver.snapshot().await else {
         return groups;
     };
-    let node = task::aside(move || snapshot.own_status(clock::now())).await;
+    let node = task::run_blocking(move || snapshot.own_status(clock::now())).await;
     for &address in addresses {
         let mut ring = node
             .ipam

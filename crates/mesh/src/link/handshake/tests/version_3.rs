@@ -11,12 +11,12 @@ const SHARE_BYTES: usize = 32;
 /// What two ends said, and what came of it for each.
 struct Talk {
     said: [Vec<u8>; 2],
-    endings: [Result<Option<Introduction>, IntroductionError>; 2],
+    endings: [Result<Option<HandshakeOutcome>, HandshakeFailure>; 2],
 }
 
 impl Talk {
     /// `change` gets who speaks, the place in what it says, and the byte, of which it makes another or none.
-    fn of(offers: [Offer; 2], change: impl Fn(usize, usize, u8) -> Option<u8>) -> Self {
+    fn of(offers: [HandshakeParams; 2], change: impl Fn(usize, usize, u8) -> Option<u8>) -> Self {
         let mut ends = offers.map(Handshake::new);
         let (mut said, mut endings) = ([Vec::new(), Vec::new()], [Ok(None), Ok(None)]);
         for from in [DIALLER, ACCEPTOR].repeat(5) {
@@ -33,14 +33,14 @@ impl Talk {
         Self { said, endings }
     }
 
-    fn untouched(offers: [Offer; 2]) -> Self {
+    fn untouched(offers: [HandshakeParams; 2]) -> Self {
         Self::of(offers, |_, _, byte| Some(byte))
     }
 
-    fn introduced(&self) -> [bool; 2] {
+    fn completed(&self) -> [bool; 2] {
         self.endings
             .each_ref()
-            .map(|ending| matches!(ending, Ok(Some(_))))
+            .map(|reason| matches!(reason, Ok(Some(_))))
     }
 
     fn has_sealed(&self, who: usize) -> bool {
@@ -48,7 +48,7 @@ impl Talk {
     }
 }
 
-fn wefts(seed: u8) -> [Offer; 2] {
+fn wefts(seed: u8) -> [HandshakeParams; 2] {
     [true, false].map(|outbound| weft(3, "secret", [seed + u8::from(outbound); 32], outbound))
 }
 
@@ -68,7 +68,7 @@ fn parts(who: usize) -> [std::ops::Range<usize>; 4] {
 #[test]
 fn names_travel_sealed_and_the_key_of_tunnels_does_not_open_them() {
     let talk = Talk::untouched(wefts(10));
-    let [dialler, acceptor] = talk.endings.map(|ending| ending.unwrap().unwrap());
+    let [dialler, acceptor] = talk.endings.map(|reason| reason.unwrap().unwrap());
     assert_eq!((dialler.version, acceptor.version), (3, 3));
     let key = dialler.key.unwrap();
     assert_eq!(key.expose_bytes(), acceptor.key.unwrap().expose_bytes());
@@ -122,7 +122,7 @@ fn no_byte_can_be_changed_or_stripped_before_the_first_that_is_sealed() {
                         Some(byte)
                     }
                 });
-                assert_eq!(talk.introduced(), [false; 2], "{who} at {place}");
+                assert_eq!(talk.completed(), [false; 2], "{who} at {place}");
                 assert!(!talk.has_sealed(DIALLER), "{who} at {place}");
             }
         }
@@ -145,7 +145,7 @@ fn no_part_of_one_introduction_fits_into_another() {
                 byte
             })
         });
-        assert_eq!(talk.introduced(), [false; 2], "{chosen:06b}");
+        assert_eq!(talk.completed(), [false; 2], "{chosen:06b}");
     }
 }
 
@@ -163,11 +163,11 @@ fn what_an_end_says_is_of_no_use_in_the_other_direction() {
                 byte
             })
         });
-        assert_eq!(talk.introduced(), [false; 2], "{who}, {part}");
+        assert_eq!(talk.completed(), [false; 2], "{who}, {part}");
     }
     for outbound in [true, false] {
         let talk = Talk::untouched([1, 2].map(|seed| weft(3, "secret", [seed; 32], outbound)));
-        assert_eq!(talk.introduced(), [false; 2]);
+        assert_eq!(talk.completed(), [false; 2]);
         assert!(!talk.has_sealed(DIALLER));
     }
 }
@@ -185,7 +185,7 @@ fn wefts_whose_versions_were_changed_in_any_way_seal_nothing() {
             })
         });
         let is_untouched = seen == [[1, 3]; 2];
-        assert_eq!(talk.introduced(), [is_untouched; 2], "{seen:?}");
+        assert_eq!(talk.completed(), [is_untouched; 2], "{seen:?}");
         for who in [DIALLER, ACCEPTOR] {
             // To who is said to be an original: no more than to one that sends its header alone.
             let [min, max] = seen[1 - who];
@@ -214,7 +214,7 @@ fn a_sealed_introduction_of_version_2_that_speaks_of_version_3_ends_the_link() {
         );
         let theirs = weft(max, "secret", [8; 32], true).features.encode_v2();
         let error = ours.push(&session.seal(&theirs).unwrap()).err();
-        assert_eq!(error, is_refused.then_some(IntroductionError::TalkedDown));
+        assert_eq!(error, is_refused.then_some(HandshakeFailure::Downgraded));
         assert_eq!(ours.take_output().is_empty(), is_refused);
     }
 }

@@ -1,0 +1,98 @@
+//! Control messages that go with datagrams: by which address of ours they leave, and where the kernel cuts them.
+
+use std::mem::{size_of, zeroed};
+use std::net::{IpAddr, SocketAddr};
+
+use libc::{c_int, c_uint};
+
+/// The option by which one packet is cut into datagrams.
+pub(crate) const UDP_SEGMENT: c_int = 103;
+/// Room for an address of ours, a traffic class or hop limit and a size, bytes.
+pub(crate) const CONTROL_BYTES: usize = 96;
+
+/// That room, aligned as the kernel wants it.
+#[repr(C, align(8))]
+#[derive(Clone, Copy)]
+pub(crate) struct CmsgBuffer(pub(crate) [u8; CONTROL_BYTES]);
+
+/// Another end, and the address of ours it knows, where that is not plain.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct UdpPeer {
+    /// Its address.
+    pub address: SocketAddr,
+    /// Ours, if the socket has several.
+    pub local: Option<IpAddr>,
+}
+
+impl From<SocketAddr> for UdpPeer {
+    fn from(address: SocketAddr) -> Self {
+        let local = None;
+        Self { address, local }
+    }
+}
+
+/// Says which address of ours is the source, and where to cut. Returns the length of what was written.
+pub(crate) fn write_control(
+    local: Option<IpAddr>,
+    cut: Option<u16>,
+    control: &mut CmsgBuffer,
+) -> usize {
+    let mut end = 0;
+    match local {
+        Some(IpAddr::V4(address)) => {
+            let info = libc::in_pktinfo {
+                ipi_ifindex: 0,
+                ipi_spec_dst: libc::in_addr {
+                    s_addr: u32::from_ne_bytes(address.octets()),
+                },
+                ipi_addr: libc::in_addr { s_addr: 0 },
+            };
+            end = put_cmsg(control, end, libc::IPPROTO_IP, libc::IP_PKTINFO, info);
+        }
+        Some(IpAddr::V6(address)) => {
+            let info = libc::in6_pktinfo {
+                ipi6_addr: libc::in6_addr {
+                    s6_addr: address.octets(),
+                },
+                ipi6_ifindex: 0,
+            };
+            end = put_cmsg(control, end, libc::IPPROTO_IPV6, libc::IPV6_PKTINFO, info);
+        }
+        None => {}
+    }
+    match cut {
+        Some(size) => put_cmsg(control, end, libc::SOL_UDP, UDP_SEGMENT, size),
+        None => end,
+    }
+}
+
+/// Puts a control message behind others that end at `start`; returns where it ends.
+pub(crate) fn put_cmsg<T: Copy>(
+    control: &mut CmsgBuffer,
+    start: usize,
+    level: c_int,
+    kind: c_int,
+    value: T,
+) -> usize {
+    // SAFETY: these only compute lengths.
+    let (length, space) = unsafe {
+        let bytes = size_of::<T>() as c_uint;
+        (libc::CMSG_LEN(bytes), libc::CMSG_SPACE(bytes) as usize)
+    };
+    let place = &mut control.0[start..start + space];
+    // SAFETY: all-zero is a valid header.
+    let mut header: libc::cmsghdr = unsafe { zeroed() };
+    header.cmsg_len = length as _;
+    header.cmsg_level = level;
+    header.cmsg_type = kind;
+    // SAFETY: the place has room for header, padding and value.
+    unsafe {
+        place
+            .as_mut_ptr()
+            .cast::<libc::cmsghdr>()
+            .write_unaligned(header);
+        let data = place.as_mut_ptr().add(length as usize - size_of::<T>());
+        data.cast::<T>().write_unaligned(value);
+    }
+    start + space
+}

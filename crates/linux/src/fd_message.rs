@@ -1,0 +1,187 @@
+//! A record and descriptors on their way to another process of this host (docs/internals/upgrade.md).
+//!
+//! The record is in a sealed memory file: it never is on a disk, and nobody changes it once it is sent. The channel is a Unix
+//! stream with one byte for each batch of descriptors, 1 if more follow; the first descriptor is that file.
+
+use std::collections::VecDeque;
+use std::fs::File;
+use std::io::{self, ErrorKind, IoSlice, IoSliceMut, Write};
+use std::mem::MaybeUninit;
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::os::unix::fs::FileExt;
+use std::os::unix::net::UnixStream;
+
+use rustix::fs::{MemfdFlags, SealFlags, fcntl_add_seals, fcntl_get_seals, memfd_create};
+use rustix::io::retry_on_intr;
+use rustix::net::{
+    RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, ReturnFlags, SendAncillaryBuffer,
+    SendAncillaryMessage, SendFlags, recvmsg, sendmsg,
+};
+use wire::handover::{Reader, Writer};
+use zeroize::Zeroizing;
+
+/// Descriptors in one message; the kernel takes 253.
+const BATCH: usize = 250;
+const CONTROL_BYTES: usize = rustix::cmsg_space!(ScmRights(BATCH));
+/// Longest record, bytes: far more than all names and queues of a daemon.
+const RECORD_BYTES_MAX: usize = 1 << 30;
+const SEALS: SealFlags = SealFlags::SEAL
+    .union(SealFlags::SHRINK)
+    .union(SealFlags::GROW)
+    .union(SealFlags::WRITE);
+
+/// One that is being packed. Its descriptors are taken out in the order in which they were put in.
+#[derive(Default)]
+pub struct FdMessage<'d> {
+    /// What is said.
+    pub record: Writer,
+    descriptors: Vec<BorrowedFd<'d>>,
+}
+
+/// One that has arrived.
+pub struct ReceivedFdMessage {
+    record: Zeroizing<Vec<u8>>,
+    descriptors: VecDeque<OwnedFd>,
+}
+
+/// One that is being unpacked.
+pub struct FdMessageReader<'a> {
+    /// What is said.
+    pub record: Reader<'a>,
+    descriptors: &'a mut VecDeque<OwnedFd>,
+}
+
+impl<'d> FdMessage<'d> {
+    /// Puts a descriptor in.
+    pub fn push_fd(&mut self, descriptor: &'d impl AsFd) {
+        self.descriptors.push(descriptor.as_fd());
+    }
+
+    /// Sends it. This process keeps its descriptors.
+    pub fn send(&self, channel: &UnixStream) -> io::Result<()> {
+        let flags = MemfdFlags::CLOEXEC | MemfdFlags::ALLOW_SEALING;
+        let mut file = File::from(memfd_create("weft-handover", flags)?);
+        file.write_all(self.record.expose_bytes())?;
+        fcntl_add_seals(&file, SEALS)?;
+        let all = [&[file.as_fd()], &self.descriptors[..]].concat();
+        let mut batches = all.chunks(BATCH).peekable();
+        while let Some(batch) = batches.next() {
+            let mut room = [MaybeUninit::uninit(); CONTROL_BYTES];
+            let mut control = SendAncillaryBuffer::new(&mut room);
+            assert!(
+                control.push(SendAncillaryMessage::ScmRights(batch)),
+                "there is room for a batch"
+            );
+            let goes_on = [u8::from(batches.peek().is_some())];
+            let bytes = [IoSlice::new(&goes_on)];
+            retry_on_intr(|| sendmsg(channel, &bytes, &mut control, SendFlags::NOSIGNAL))?;
+        }
+        Ok(())
+    }
+}
+
+impl ReceivedFdMessage {
+    /// Waits for the next, as long as the channel allows. `UnexpectedEof`: the other process is gone.
+    pub fn receive(channel: &UnixStream) -> io::Result<Self> {
+        let mut descriptors = VecDeque::new();
+        while receive_batch(channel, &mut descriptors)? {}
+        let is_sealed =
+            |file: &OwnedFd| fcntl_get_seals(file).is_ok_and(|seals| seals.contains(SEALS));
+        let file = descriptors
+            .pop_front()
+            .filter(is_sealed)
+            .ok_or(ErrorKind::InvalidData)?;
+        let file = File::from(file);
+        let bytes = usize::try_from(file.metadata()?.len()).ok();
+        let bytes = bytes
+            .filter(|bytes| *bytes <= RECORD_BYTES_MAX)
+            .ok_or(ErrorKind::InvalidData)?;
+        let mut record = Zeroizing::new(vec![0; bytes]);
+        file.read_exact_at(&mut record, 0)?;
+        Ok(Self {
+            record,
+            descriptors,
+        })
+    }
+
+    /// Opens it.
+    pub fn reader(&mut self) -> FdMessageReader<'_> {
+        FdMessageReader {
+            record: Reader::new(&self.record),
+            descriptors: &mut self.descriptors,
+        }
+    }
+}
+
+impl FdMessageReader<'_> {
+    /// The next descriptor.
+    pub fn pop_fd<T: From<OwnedFd>>(&mut self) -> Option<T> {
+        self.descriptors.pop_front().map(T::from)
+    }
+}
+
+/// Whether more follow.
+fn receive_batch(channel: &UnixStream, descriptors: &mut VecDeque<OwnedFd>) -> io::Result<bool> {
+    let (mut goes_on, mut room) = ([0], [MaybeUninit::uninit(); CONTROL_BYTES]);
+    let mut control = RecvAncillaryBuffer::new(&mut room);
+    let mut bytes = [IoSliceMut::new(&mut goes_on)];
+    let got =
+        retry_on_intr(|| recvmsg(channel, &mut bytes, &mut control, RecvFlags::CMSG_CLOEXEC))?;
+    let before = descriptors.len();
+    for message in control.drain() {
+        if let RecvAncillaryMessage::ScmRights(batch) = message {
+            descriptors.extend(batch);
+        }
+    }
+    if got.bytes == 0 {
+        Err(ErrorKind::UnexpectedEof.into())
+    } else if got.flags.contains(ReturnFlags::CTRUNC) {
+        Err(rustix::io::Errno::MFILE.into())
+    } else if descriptors.len() == before {
+        Err(ErrorKind::InvalidData.into())
+    } else {
+        Ok(goes_on == [1])
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn more_descriptors_than_one_message_takes_arrive_in_order_with_their_record() {
+        let (near, far) = UnixStream::pair().unwrap();
+        let (null, zero) = (
+            File::open("/dev/null").unwrap(),
+            File::open("/dev/zero").unwrap(),
+        );
+        let mut message = FdMessage::default();
+        message.record.put(&7_u32);
+        (0..BATCH).for_each(|_| message.push_fd(&null));
+        message.push_fd(&zero);
+        message.send(&near).unwrap();
+        let mut arrived = ReceivedFdMessage::receive(&far).unwrap();
+        let mut reader = arrived.reader();
+        assert_eq!(reader.record.take(), Some(7_u32));
+        let files = std::iter::from_fn(|| reader.pop_fd::<File>());
+        let read: Vec<usize> = files
+            .map(|file| file.read_at(&mut [0], 0).unwrap())
+            .collect();
+        assert_eq!(read, [&[0; BATCH][..], &[1]].concat());
+    }
+
+    #[test]
+    fn words_without_a_sealed_file_are_no_parcel() {
+        let (mut near, far) = UnixStream::pair().unwrap();
+        near.write_all(b"\0").unwrap();
+        drop(near);
+        for kind in [ErrorKind::InvalidData, ErrorKind::UnexpectedEof] {
+            assert_eq!(
+                ReceivedFdMessage::receive(&far)
+                    .err()
+                    .map(|error| error.kind()),
+                Some(kind)
+            );
+        }
+    }
+}

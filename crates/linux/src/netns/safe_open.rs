@@ -1,0 +1,242 @@
+//! Opening what a user's path leads to, if it is the handle of a namespace, and nothing else.
+//!
+//! Opening a FIFO waits for a writer, opening a device may do something, and a path may lead through
+//! a file system whose server is gone. So the end of the path is taken hold of without opening it
+//! (`O_PATH`), judged by its file system, and opened by that hold, which nobody can exchange. What
+//! might wait is done on a thread of its own that is left behind when it does not come back in time;
+//! the usual path, one of `ip netns`, is known to the kernel and needs none.
+
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::io;
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
+use std::path::{Path, PathBuf};
+use std::sync::mpsc::sync_channel;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use rustix::fs::{
+    AtFlags, CWD, Mode, OFlags, ResolveFlags, StatxFlags, major, minor, openat2, statx,
+};
+
+use super::NetnsError;
+
+/// How long a path may take.
+const TIMEOUT: Duration = Duration::from_secs(2);
+/// Threads that may be left behind.
+const SILENT_MAX: usize = 64;
+/// File system of namespace handles, `NSFS_MAGIC` in `<linux/magic.h>`.
+const NSFS: u64 = 0x6e73_6673;
+
+/// Paths whose threads were left behind: asking for them again would only wait again.
+static SILENT: Mutex<BTreeSet<PathBuf>> = Mutex::new(BTreeSet::new());
+
+/// Opens the namespace handle at a path; the user knows it as `label`.
+pub(super) fn open(path: &Path, label: &str) -> Result<File, NetnsError> {
+    if let Some(file) = open_known(path) {
+        return Ok(file);
+    }
+    match in_time(path, TIMEOUT, open_handle) {
+        Ok(Some(file)) => Ok(file),
+        Ok(None) => Err(NetnsError::NotNetns(label.to_owned())),
+        Err(error) => Err(NetnsError::unusable(label, error)),
+    }
+}
+
+/// Opens a handle that is found without asking any file system; `None` says nothing.
+fn open_known(path: &Path) -> Option<File> {
+    let flags = OFlags::PATH | OFlags::CLOEXEC;
+    let hold = openat2(CWD, path, flags, Mode::empty(), ResolveFlags::CACHED).ok()?;
+    is_handle(hold.as_fd()).then(|| open_held(&hold).ok())?
+}
+
+/// Returns whether a descriptor is that of a namespace, without asking its file system.
+pub(super) fn is_handle(descriptor: BorrowedFd<'_>) -> bool {
+    let how = AtFlags::EMPTY_PATH | AtFlags::STATX_DONT_SYNC;
+    let found = statx(descriptor, "", how, StatxFlags::empty());
+    // All handles of namespaces are on one device.
+    let own = rustix::fs::stat("/proc/self/ns/net");
+    matches!((found, own), (Ok(found), Ok(own))
+        if (found.stx_dev_major, found.stx_dev_minor) == (major(own.st_dev), minor(own.st_dev)))
+}
+
+/// `None`: the path leads to something else.
+fn open_handle(path: &Path) -> io::Result<Option<File>> {
+    let hold = rustix::fs::open(path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?;
+    if u64::try_from(rustix::fs::fstatfs(&hold)?.f_type) != Ok(NSFS) {
+        return Ok(None);
+    }
+    open_held(&hold).map(Some)
+}
+
+fn open_held(hold: &OwnedFd) -> io::Result<File> {
+    File::open(format!("/proc/self/fd/{}", hold.as_raw_fd()))
+}
+
+/// Does `work` with a path on a thread of its own, for so long at most.
+fn in_time<T: Send + 'static>(
+    path: &Path,
+    timeout: Duration,
+    work: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,
+) -> io::Result<T> {
+    let no_answer = || io::Error::new(io::ErrorKind::TimedOut, "timed out opening the path");
+    {
+        let silent = silent();
+        if silent.contains(path) || silent.len() >= SILENT_MAX {
+            return Err(no_answer());
+        }
+    }
+    let (sender, answer) = sync_channel(1);
+    let owned = path.to_owned();
+    std::thread::Builder::new()
+        .name("netns-path".to_owned())
+        .spawn(move || {
+            // Who asked may have gone on.
+            let _ = sender.send(work(&owned));
+            silent().remove(&owned);
+        })?;
+    if let Ok(done) = answer.recv_timeout(timeout) {
+        return done;
+    }
+    let mut silent = silent();
+    // The answer may have come this very moment; then the thread has yet to strike the path out or
+    // has done so.
+    answer.try_recv().unwrap_or_else(|_| {
+        silent.insert(path.to_owned());
+        Err(no_answer())
+    })
+}
+
+fn silent() -> MutexGuard<'static, BTreeSet<PathBuf>> {
+    SILENT.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::symlink;
+    use std::os::unix::net::UnixListener;
+    use std::sync::atomic::{AtomicBool, Ordering};
+
+    use rustix::fs::{FileType, mknodat};
+
+    use super::super::Netns;
+    use super::*;
+
+    /// A directory of its own for a test.
+    struct Directory(PathBuf);
+
+    impl Directory {
+        fn new(name: &str) -> Self {
+            let name = format!("weft-{name}-{}", std::process::id());
+            let path = std::env::temp_dir().join(name);
+            std::fs::create_dir_all(&path).unwrap();
+            Self(path)
+        }
+
+        fn join(&self, name: &str) -> PathBuf {
+            self.0.join(name)
+        }
+    }
+
+    impl Drop for Directory {
+        fn drop(&mut self) {
+            let _ = std::fs::remove_dir_all(&self.0);
+        }
+    }
+
+    fn make_fifo(path: &Path) {
+        mknodat(CWD, path, FileType::Fifo, Mode::from_raw_mode(0o600), 0).unwrap();
+    }
+
+    #[test]
+    fn what_is_no_network_namespace_is_refused_by_its_path_and_not_opened() {
+        let directory = Directory::new("kinds");
+        let [fifo, file, socket, link, dangling, ring] =
+            ["fifo", "file", "socket", "link", "dangling", "ring"].map(|name| directory.join(name));
+        make_fifo(&fifo);
+        std::fs::write(&file, "").unwrap();
+        let _listener = UnixListener::bind(&socket).unwrap();
+        symlink(&fifo, &link).unwrap();
+        symlink("nowhere", &dangling).unwrap();
+        symlink(&ring, &ring).unwrap();
+        let not_netns = "is not a network namespace";
+        for (path, says) in [
+            (fifo.as_path(), not_netns),
+            (&file, not_netns),
+            (&socket, not_netns),
+            (&link, not_netns),
+            (&directory.0, not_netns),
+            (Path::new("/dev/zero"), not_netns),
+            (Path::new("/dev/ptmx"), not_netns),
+            (Path::new("/proc/self/ns/mnt"), not_netns),
+            (&dangling, "not found"),
+            (&ring, "symbolic link"),
+        ] {
+            let error = Netns::at(path).unwrap_err().to_string();
+            let names_it = error.contains(&path.display().to_string());
+            assert!(names_it && error.contains(says), "{error}");
+        }
+    }
+
+    #[test]
+    fn links_to_a_namespace_are_followed() {
+        let directory = Directory::new("links");
+        let [one, two] = ["one", "two"].map(|name| directory.join(name));
+        symlink("/proc/self/ns/net", &one).unwrap();
+        symlink(&one, &two).unwrap();
+        let own = Netns::current().unwrap().identity();
+        assert_eq!(Netns::at(&two).unwrap().identity(), own);
+    }
+
+    #[test]
+    fn only_handles_are_known_at_once() {
+        for path in ["/dev/zero", "/proc/self/status", "/", "/no/such/path"] {
+            assert!(open_known(Path::new(path)).is_none(), "{path}");
+        }
+    }
+
+    #[test]
+    fn a_path_that_changes_meanwhile_is_a_namespace_or_refused() {
+        let directory = Directory::new("changing");
+        let [path, fifo, next] = ["path", "fifo", "next"].map(|name| directory.join(name));
+        make_fifo(&fifo);
+        symlink(&fifo, &path).unwrap();
+        let own = Netns::current().unwrap().identity();
+        let done = AtomicBool::new(false);
+        std::thread::scope(|scope| {
+            scope.spawn(|| {
+                while !done.load(Ordering::Relaxed) {
+                    for target in [Path::new("/proc/self/ns/net"), &fifo] {
+                        symlink(target, &next).unwrap();
+                        std::fs::rename(&next, &path).unwrap();
+                    }
+                }
+            });
+            for _ in 0..500 {
+                match Netns::at(&path) {
+                    Ok(netns) => assert_eq!(netns.identity(), own),
+                    Err(error) => assert!(matches!(error, NetnsError::NotNetns(_)), "{error}"),
+                }
+            }
+            done.store(true, Ordering::Relaxed);
+        });
+    }
+
+    #[test]
+    fn a_path_that_does_not_answer_is_waited_for_once() {
+        let path = Path::new("/a/dead/server");
+        let (release, held) = sync_channel::<()>(0);
+        let timeout = Duration::from_millis(20);
+        let error = in_time(path, timeout, move |_| Ok(held.recv())).unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::TimedOut);
+        let unreachable = |_: &Path| -> io::Result<()> { panic!("asked again") };
+        let error = in_time(path, timeout, unreachable).unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::TimedOut);
+        // It comes back, and may be asked again.
+        release.send(()).unwrap();
+        while silent().contains(path) {
+            std::thread::yield_now();
+        }
+        in_time(path, TIMEOUT, |_| Ok(())).unwrap();
+    }
+}

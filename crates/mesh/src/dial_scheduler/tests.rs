@@ -1,0 +1,557 @@
+//! Retry timing and target choice in virtual time.
+
+use rand::SeedableRng;
+use rand::rngs::StdRng;
+use wire::LinkId;
+use wire::topology::{ConnectionSummary, PeerSummary};
+
+use super::*;
+use crate::testing::base;
+
+const US: PeerName = PeerName::from_u64(1);
+
+struct Bench {
+    maker: DialScheduler,
+    peers: PeerTable,
+    rng: StdRng,
+    now: Instant,
+}
+
+impl Bench {
+    fn new() -> Self {
+        Self {
+            maker: DialScheduler::new(6783, true, ATTEMPTS_MAX),
+            peers: PeerTable::new(US, "us", 1, 1),
+            rng: StdRng::from_seed([5; 32]),
+            now: base(),
+        }
+    }
+
+    fn connect(&mut self, texts: &[&str]) {
+        let peers = texts.iter().map(|text| direct(text)).collect();
+        self.maker.connect(peers, false, self.now);
+    }
+
+    fn choose(&mut self) -> Vec<String> {
+        let attempts = self.maker.take_due_attempts(&self.peers, self.now);
+        attempts
+            .into_iter()
+            .map(|attempt| attempt.address.to_string())
+            .collect()
+    }
+
+    fn fail(&mut self, address: &str) {
+        self.maker
+            .attempt_failed(at(address), "refused", self.now, &mut self.rng);
+    }
+
+    fn end(&mut self, link: LinkId, address: &str, reason: CloseReason) {
+        let (scheduler, rng) = (&mut self.maker, &mut self.rng);
+        scheduler.connection_ended(link, at(address), reason, "gone", self.now, rng);
+    }
+
+    /// The targets status shows, which are those that are counted.
+    fn shown(&self) -> Vec<TargetState> {
+        let targets = self.maker.snapshot();
+        let shown = targets.iter().filter_map(|(_, t)| t.status(self.now));
+        let shown: Vec<_> = shown.collect();
+        let mut counts = TargetCounts::default();
+        for state in &shown {
+            *match state {
+                TargetState::Connecting => &mut counts.connecting,
+                TargetState::Retrying(_) => &mut counts.retrying,
+                TargetState::Failed { .. } => &mut counts.failed,
+                TargetState::Waiting { .. } => &mut counts.waiting,
+            } += 1;
+        }
+        assert_eq!(self.maker.counts(), counts);
+        shown
+    }
+
+    fn wait(&mut self, secs: u64) {
+        self.now += Duration::from_secs(secs);
+    }
+
+    /// A peer tells of a thousand others.
+    fn learn_many(&mut self) {
+        let addresses = (0..1000).map(|n| format!("10.1.{}.{}:6783", n / 250, n % 250));
+        let addresses: Vec<String> = addresses.collect();
+        let seen = (100..).zip(&addresses);
+        let seen: Vec<_> = seen.map(|(n, at)| (n, at.as_str(), true)).collect();
+        self.learn(2, &seen);
+    }
+
+    /// What a peer says about its connections.
+    fn learn(&mut self, name: u64, connections: &[(u64, &str, bool)]) {
+        let connections = connections
+            .iter()
+            .map(|(remote, address, outbound)| ConnectionSummary {
+                remote: PeerName::from_u64(*remote),
+                remote_address: (*address).to_owned(),
+                outbound: *outbound,
+                established: true,
+            });
+        self.peers.merge(&[PeerSummary {
+            name: PeerName::from_u64(name),
+            nickname: String::new(),
+            uid: 1,
+            version: 1,
+            short_id: None,
+            connections: connections.collect(),
+        }]);
+    }
+}
+
+fn at(address: &str) -> SocketAddr {
+    address.parse().unwrap()
+}
+
+/// `ip` or `ip:port`, IPv4.
+fn direct(text: &str) -> DirectPeer {
+    let (ip, port) = text
+        .split_once(':')
+        .map_or((text, None), |(ip, port)| (ip, Some(port)));
+    DirectPeer::new(
+        text.to_owned(),
+        ip.parse().unwrap(),
+        port.map(|port| port.parse().unwrap()),
+    )
+}
+
+#[test]
+fn a_direct_peer_is_dialled_at_once_and_on_our_port_if_none_was_given() {
+    let mut bench = Bench::new();
+    bench.connect(&["10.0.0.2", "10.0.0.3:7000"]);
+    assert_eq!(bench.choose(), ["10.0.0.2:6783", "10.0.0.3:7000"]);
+    assert!(
+        bench.choose().is_empty(),
+        "attempts under way are not repeated"
+    );
+    assert!(matches!(bench.shown()[0], TargetState::Connecting));
+}
+
+#[test]
+fn waits_grow_by_half_between_half_and_one_and_a_half_intervals_up_to_six_minutes() {
+    let mut bench = Bench::new();
+    bench.connect(&["10.0.0.2"]);
+    let mut interval = 2.0_f64;
+    for _ in 0..20 {
+        assert_eq!(bench.choose(), ["10.0.0.2:6783"]);
+        bench.fail("10.0.0.2:6783");
+        let due = bench.maker.next_due().unwrap();
+        let wait = (due - bench.now).as_secs_f64();
+        assert!(
+            wait >= interval / 2.0 - 1e-6 && wait <= interval * 1.5 + 1e-6,
+            "{wait} {interval}"
+        );
+        interval = (interval * 1.5).min(360.0);
+        bench.now = due;
+    }
+    assert!((interval - 360.0).abs() < 1e-6);
+    assert!(matches!(&bench.shown()[0],
+        TargetState::Failed { error, retry_in: Some(_) } if error == "refused"));
+}
+
+#[test]
+fn a_connection_that_lasted_is_retried_at_once_and_a_short_one_later() {
+    let mut bench = Bench::new();
+    bench.connect(&["10.0.0.2"]);
+    let link = LinkId::outbound(0);
+    bench.choose();
+    bench.fail("10.0.0.2:6783");
+    bench.now = bench.maker.next_due().unwrap();
+    bench.choose();
+    bench
+        .maker
+        .connection_created(link, at("10.0.0.2:6783"), bench.now);
+    assert!(bench.choose().is_empty());
+    assert!(bench.shown().is_empty(), "connected targets are not shown");
+    bench.wait(61);
+    bench.end(link, "10.0.0.2:6783", CloseReason::Ordinary);
+    assert_eq!(bench.choose(), ["10.0.0.2:6783"]);
+    bench.end(link, "10.0.0.2:6783", CloseReason::Ordinary);
+    assert!(bench.choose().is_empty());
+    let wait = bench.maker.next_due().unwrap() - bench.now;
+    assert!(
+        wait >= Duration::from_secs(1) && wait <= Duration::from_secs(3),
+        "{wait:?}"
+    );
+    assert_eq!(bench.maker.termination_count(), 2);
+}
+
+#[test]
+fn a_peer_that_died_is_dialled_every_second_or_so_until_it_had_time_to_come_back() {
+    let mut bench = Bench::new();
+    bench.connect(&["10.0.0.2"]);
+    let link = LinkId::outbound(0);
+    bench.choose();
+    bench
+        .maker
+        .connection_created(link, at("10.0.0.2:6783"), bench.now);
+    bench.wait(2);
+    bench.end(link, "10.0.0.2:6783", CloseReason::Ordinary);
+    let died = bench.now;
+    let mut attempts = 0;
+    while bench.now - died < FAST_RETRY_FOR {
+        bench.now = bench.maker.next_due().unwrap();
+        assert_eq!(bench.choose(), ["10.0.0.2:6783"]);
+        // A daemon killed once more while it starts is a failure like any other.
+        bench
+            .maker
+            .connection_created(link, at("10.0.0.2:6783"), bench.now);
+        bench.end(link, "10.0.0.2:6783", CloseReason::Ordinary);
+        let wait = bench.maker.next_due().unwrap() - bench.now;
+        let is_soon = bench.now - died < FAST_RETRY_FOR;
+        let limit = if is_soon { 1.5 } else { 3.0 };
+        assert!((0.5..=limit).contains(&wait.as_secs_f64()), "{wait:?}");
+        attempts += 1;
+    }
+    assert!((20..=60).contains(&attempts), "{attempts}");
+}
+
+#[test]
+fn a_peer_that_ends_every_connection_at_once_is_dialled_less_and_less() {
+    let mut bench = Bench::new();
+    bench.connect(&["10.0.0.2"]);
+    let link = LinkId::outbound(0);
+    let start = bench.now;
+    for _ in 0..12 {
+        assert_eq!(bench.choose(), ["10.0.0.2:6783"]);
+        bench
+            .maker
+            .connection_created(link, at("10.0.0.2:6783"), bench.now);
+        bench.wait(1);
+        bench.end(link, "10.0.0.2:6783", CloseReason::Ordinary);
+        bench.now = bench.maker.next_due().unwrap();
+    }
+    assert!(bench.now - start > Duration::from_secs(150));
+}
+
+#[test]
+fn ourselves_are_not_dialled_again_until_the_user_asks() {
+    let mut bench = Bench::new();
+    bench.connect(&["10.0.0.2"]);
+    bench.choose();
+    bench.end(
+        LinkId::outbound(0),
+        "10.0.0.2:6783",
+        CloseReason::SelfConnection,
+    );
+    bench.wait(100_000);
+    assert!(bench.choose().is_empty());
+    assert_eq!(bench.maker.next_due(), None);
+    assert_eq!(bench.maker.active_direct_count(), 0);
+    assert!(matches!(
+        bench.shown()[0],
+        TargetState::Failed { retry_in: None, .. }
+    ));
+    bench.connect(&["10.0.0.2"]);
+    assert_eq!(bench.choose(), ["10.0.0.2:6783"]);
+    assert_eq!(bench.maker.active_direct_count(), 1);
+    assert_eq!(bench.maker.termination_count(), 0);
+}
+
+#[test]
+fn a_name_that_lists_us_among_others_leads_to_the_others() {
+    let mut bench = Bench::new();
+    let all = DirectPeer {
+        text: "all.example".to_owned(),
+        addresses: vec![at("10.0.0.1:0"), at("10.0.0.2:0")],
+    };
+    bench.maker.connect(vec![all], false, bench.now);
+    assert_eq!(bench.choose(), ["10.0.0.1:6783"]);
+    bench.end(
+        LinkId::outbound(0),
+        "10.0.0.1:6783",
+        CloseReason::SelfConnection,
+    );
+    assert_eq!(bench.choose(), ["10.0.0.2:6783"]);
+    assert_eq!(bench.maker.active_direct_count(), 1);
+    bench.end(
+        LinkId::outbound(1),
+        "10.0.0.2:6783",
+        CloseReason::SelfConnection,
+    );
+    assert_eq!(bench.maker.active_direct_count(), 0);
+}
+
+#[test]
+fn new_addresses_from_gossip_keep_no_direct_peer_waiting() {
+    let mut bench = Bench::new();
+    bench.connect(&["10.0.0.2"]);
+    bench.choose();
+    bench.fail("10.0.0.2:6783");
+    bench.wait(10);
+    bench.learn_many();
+    assert!(bench.choose().contains(&"10.0.0.2:6783".to_owned()));
+}
+
+#[test]
+fn namesakes_are_looked_for_once_a_minute() {
+    let mut bench = Bench::new();
+    bench.connect(&["10.0.0.2"]);
+    for _ in 0..10 {
+        assert_eq!(bench.choose(), ["10.0.0.2:6783"]);
+        bench.end(
+            LinkId::outbound(0),
+            "10.0.0.2:6783",
+            CloseReason::NameCollision,
+        );
+        bench.wait(59);
+        assert!(bench.choose().is_empty());
+        bench.wait(1);
+    }
+    assert_eq!(bench.maker.termination_count(), 10);
+}
+
+#[test]
+fn a_peer_without_a_port_is_left_alone_while_it_is_connected_to_us() {
+    let mut bench = Bench::new();
+    let inbound = LinkId::inbound(0);
+    bench
+        .maker
+        .connection_created(inbound, at("10.0.0.2:41234"), bench.now);
+    bench.connect(&["10.0.0.2", "10.0.0.2:6784"]);
+    assert_eq!(bench.choose(), ["10.0.0.2:6784"]);
+    bench.end(inbound, "10.0.0.2:41234", CloseReason::Ordinary);
+    assert_eq!(bench.choose(), ["10.0.0.2:6783"]);
+}
+
+#[test]
+fn a_direct_target_that_is_not_wanted_now_is_suspended_and_keeps_its_interval() {
+    let mut bench = Bench::new();
+    bench.connect(&["10.0.0.2"]);
+    bench.choose();
+    bench.fail("10.0.0.2:6783");
+    bench
+        .maker
+        .connection_created(LinkId::inbound(0), at("10.0.0.2:41234"), bench.now);
+    assert!(bench.choose().is_empty());
+    assert!(bench.shown().is_empty(), "suspended targets are not shown");
+    assert_eq!(bench.maker.next_due(), None);
+    bench.end(LinkId::inbound(0), "10.0.0.2:41234", CloseReason::Ordinary);
+    assert!(bench.choose().is_empty(), "still waiting");
+    bench.wait(3);
+    assert_eq!(bench.choose(), ["10.0.0.2:6783"]);
+}
+
+#[test]
+fn peers_of_peers_are_discovered_at_the_address_that_makes_sense() {
+    let mut bench = Bench::new();
+    // Dialled by 2: its address. Accepted by 2: the same host on our own port.
+    let seen = [
+        (3, "10.0.0.3:7000", true),
+        (4, "10.0.0.4:51234", false),
+        (1, "10.0.0.1:6783", true),
+    ];
+    bench.learn(2, &seen);
+    bench.learn(
+        3,
+        &[
+            (5, "not an address", true),
+            (6, "0.0.0.0:6783", true),
+            (7, "10.0.0.7:0", true),
+        ],
+    );
+    assert_eq!(bench.choose(), ["10.0.0.3:7000", "10.0.0.4:6783"]);
+    let attempts = bench.maker.take_due_attempts(&bench.peers, bench.now);
+    assert!(attempts.is_empty());
+}
+
+#[test]
+fn discovered_targets_are_not_direct_and_go_away_with_what_made_them() {
+    let mut bench = Bench::new();
+    bench.learn(2, &[(3, "10.0.0.3:6783", true)]);
+    let attempts = bench.maker.take_due_attempts(&bench.peers, bench.now);
+    assert_eq!(
+        attempts,
+        [Attempt {
+            address: at("10.0.0.3:6783"),
+            expected: ExpectedPeer::Known
+        }]
+    );
+    bench.fail("10.0.0.3:6783");
+    assert_eq!(bench.shown().len(), 1);
+    bench.peers.collect_garbage();
+    assert!(bench.choose().is_empty());
+    assert!(bench.shown().is_empty());
+}
+
+#[test]
+fn without_discovery_only_direct_peers_are_dialled() {
+    let mut bench = Bench::new();
+    bench.maker = DialScheduler::new(6783, false, ATTEMPTS_MAX);
+    bench.learn(2, &[(3, "10.0.0.3:6783", true)]);
+    bench.connect(&["10.0.0.9"]);
+    assert_eq!(bench.choose(), ["10.0.0.9:6783"]);
+}
+
+#[test]
+fn the_peer_of_a_stale_link_is_dialled_once_and_at_once_and_nobody_else_is_welcome_there() {
+    let (mut bench, peer) = (Bench::new(), PeerName::from_u64(2));
+    let (address, welcome) = (at("10.0.0.2:6783"), ExpectedPeer::KnownOr(peer));
+    assert!(welcome.admits_unknown(peer) && !welcome.admits_unknown(PeerName::from_u64(3)));
+    let expected = [Attempt {
+        address,
+        expected: welcome,
+    }];
+    let goes_stale = |bench: &mut Bench| {
+        let (link, from) = (LinkId::inbound(0), "10.0.0.2:40000");
+        bench.maker.connection_created(link, at(from), bench.now);
+        bench.now += WORTH_AFTER + SCAN_INTERVAL;
+        bench.end(link, from, CloseReason::Stale(peer));
+    };
+    // The second time that address has just failed, and is not due.
+    for _ in 0..2 {
+        goes_stale(&mut bench);
+        assert_eq!(
+            bench.maker.take_due_attempts(&bench.peers, bench.now),
+            expected
+        );
+        bench.fail("10.0.0.2:6783");
+        assert!(bench.choose().is_empty());
+    }
+    bench.wait(600);
+    assert!(bench.choose().is_empty());
+    bench.maker.discovery = false;
+    goes_stale(&mut bench);
+    assert!(bench.choose().is_empty());
+}
+
+#[test]
+fn who_dials_us_and_turns_us_away_is_not_dialled_back() {
+    let (mut bench, link, from) = (Bench::new(), LinkId::inbound(0), "10.0.0.2:40000");
+    bench.maker.connection_created(link, at(from), bench.now);
+    // Our first write met its end of the link by chance.
+    bench.end(link, from, CloseReason::Stale(PeerName::from_u64(2)));
+    assert!(bench.choose().is_empty());
+}
+
+#[test]
+fn former_neighbours_are_dialled_once_unless_they_come_or_discovery_is_off() {
+    let former = ["10.0.0.2", "10.0.0.3"].map(|ip| ip.parse().unwrap());
+    let mut bench = Bench::new();
+    bench.maker.dial_once(&former, bench.now);
+    assert_eq!(bench.maker.next_due(), Some(bench.now));
+    let came_from = at("10.0.0.3:50000");
+    bench
+        .maker
+        .connection_created(LinkId::inbound(1), came_from, bench.now);
+    let attempt = Attempt {
+        address: at("10.0.0.2:6783"),
+        expected: ExpectedPeer::Any,
+    };
+    assert_eq!(
+        bench.maker.take_due_attempts(&bench.peers, bench.now),
+        [attempt]
+    );
+    bench.fail("10.0.0.2:6783");
+    bench.now += INTERVAL_MAX;
+    assert!(bench.choose().is_empty());
+    assert_eq!(bench.maker.next_due(), None);
+
+    bench.maker = DialScheduler::new(6783, false, ATTEMPTS_MAX);
+    bench.maker.dial_once(&former, bench.now);
+    assert!(bench.choose().is_empty());
+}
+
+#[test]
+fn replace_and_forget_change_what_is_wanted() {
+    let mut bench = Bench::new();
+    bench.connect(&["10.0.0.2", "10.0.0.3"]);
+    assert!(
+        !bench
+            .maker
+            .connect(vec![direct("10.0.0.2")], false, bench.now),
+        "nothing new"
+    );
+    assert!(
+        bench
+            .maker
+            .connect(vec![direct("10.0.0.4")], true, bench.now)
+    );
+    assert_eq!(bench.maker.direct_peers(), ["10.0.0.4"]);
+    let texts = ["10.0.0.2", "10.0.0.4"].map(str::to_owned);
+    assert_eq!(bench.maker.forget(&texts), texts[..1]);
+    assert!(bench.choose().is_empty());
+}
+
+#[test]
+fn mapped_addresses_are_the_ipv4_ones() {
+    let mut bench = Bench::new();
+    let ip = "::ffff:10.0.0.2".parse().unwrap();
+    let peer = DirectPeer::new("two".to_owned(), ip, None);
+    bench.maker.connect(vec![peer], false, bench.now);
+    assert_eq!(bench.choose(), ["10.0.0.2:6783"]);
+}
+
+#[test]
+fn gossip_opens_only_so_many_sockets_at_once() {
+    let mut bench = Bench::new();
+    bench.learn_many();
+    let first = bench.choose();
+    assert_eq!(first.len(), ATTEMPTS_MAX - ATTEMPTS_MAX / 8);
+    assert_eq!(
+        bench.maker.next_due(),
+        None,
+        "an attempt's end is what we wait for"
+    );
+    bench.fail(&first[0]);
+    assert_eq!(bench.choose().len(), 1);
+}
+
+#[test]
+fn a_peer_the_operator_names_is_dialled_at_once_beside_any_number_of_others() {
+    let mut bench = Bench::new();
+    let many: Vec<String> = (0..1000)
+        .map(|n| format!("10.1.{}.{}", n / 250, n % 250))
+        .collect();
+    let many: Vec<&str> = many.iter().map(String::as_str).collect();
+    bench.connect(&many);
+    assert_eq!(bench.choose().len(), ATTEMPTS_MAX);
+    bench.connect(&["10.9.9.9"]);
+    assert_eq!(bench.choose(), ["10.9.9.9:6783"]);
+}
+
+#[test]
+fn who_was_never_tried_goes_first_and_then_who_waited_longest() {
+    let mut bench = Bench::new();
+    bench.maker = DialScheduler::new(6783, true, 1);
+    let names = ["10.0.0.1:6783", "10.0.0.2:6783", "10.0.0.3:6783"];
+    let seen = [3, 4, 5].into_iter().zip(names);
+    let seen: Vec<(u64, &str, bool)> = seen.map(|(n, address)| (n, address, true)).collect();
+    bench.learn(2, &seen);
+    let mut order = Vec::new();
+    for _ in 0..6 {
+        let chosen = bench.choose();
+        bench.fail(&chosen[0]);
+        order.extend(chosen);
+        // All are due.
+        bench.wait(360);
+    }
+    assert_eq!(order, [names, names].concat());
+}
+
+/// Two ends that refuse each other's connection would else dial again at once, both, for ever.
+#[test]
+fn a_discovered_target_that_failed_waits_though_it_was_forgotten_meanwhile() {
+    let mut bench = Bench::new();
+    let connection = [(3, "10.0.0.3:6783", true)];
+    bench.learn(2, &connection);
+    assert_eq!(bench.choose(), ["10.0.0.3:6783"]);
+    bench.fail("10.0.0.3:6783");
+    bench.peers = PeerTable::new(US, "us", 1, 1);
+    assert!(bench.choose().is_empty());
+    bench.learn(2, &connection);
+    assert!(bench.choose().is_empty(), "it failed just now");
+    bench.wait(60);
+    assert_eq!(bench.choose(), ["10.0.0.3:6783"]);
+    bench.fail("10.0.0.3:6783");
+    bench.peers = PeerTable::new(US, "us", 1, 1);
+    bench.wait(600);
+    assert!(bench.choose().is_empty());
+    assert!(
+        bench.maker.targets.is_empty(),
+        "nobody speaks of it any more"
+    );
+}

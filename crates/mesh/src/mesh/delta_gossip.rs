@@ -1,0 +1,398 @@
+//! Topology among peers that understand deltas (`wire::delta`): who is told what, and when.
+//!
+//! A peer tells each change of its own entry to all its neighbours, as the difference to what it told
+//! them last. So whoever hears of a change passes it on only to those that the changed peer is not
+//! connected to. What got lost is found by comparing digests: over each new connection, now and then
+//! after changes, and whenever complete state would be gossiped. Originals get what they always got.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use wire::delta::TopologyMessage;
+use wire::digest::{Narrowing, Next, Scope};
+use wire::{LinkId, PeerName};
+
+use super::gossiping::{Gossip, Malformed};
+use crate::gossip::TOPOLOGY;
+use crate::link::outbox::{Item, Topic};
+use crate::peers::{ChangedEntries, DeltaResult, EntryVersion};
+
+/// The gossip channel of these messages.
+pub(super) const DELTA_CHANNEL: &str = "weft-topology";
+/// Least time between two rounds of passing news on; what comes meanwhile goes together.
+const SPREAD_INTERVAL: Duration = Duration::from_millis(50);
+/// The same in a sparse mesh, where all news is flooded, and headers take more bytes than entries.
+const SPARSE_SPREAD_INTERVAL: Duration = Duration::from_millis(200);
+/// How long after news digests are compared, in case something got lost.
+const COMPARE_DELAY: Duration = Duration::from_secs(5);
+/// With how many neighbours then.
+const COMPARED: usize = 2;
+/// Most entries that wait for a round; more than that do not.
+const WAITING_MAX: usize = 2048;
+/// Bytes of one message we aim to stay below.
+const MESSAGE_BYTES_AIM: usize = 1 << 20;
+
+/// News to be passed on.
+#[derive(Default)]
+pub(super) struct DeltaQueue {
+    /// Who got the digest of all entries in this round of gossip, and of which revision of the table.
+    pub(super) offered: BTreeMap<LinkId, u64>,
+    /// The entries, what they were before, and which neighbour told us.
+    fresh: Vec<(ChangedEntries, Option<PeerName>)>,
+    /// The versions that neighbours have sent us while news waited, and so need not be told.
+    echoes: BTreeMap<(LinkId, PeerName), EntryVersion>,
+    /// When the next round may be.
+    next: Option<Instant>,
+    /// When digests are to be compared.
+    compare: Option<Instant>,
+    /// Version of our own entry we told our neighbours last.
+    announced: u64,
+    /// The entries that were encoded at one revision of the table. What goes to several neighbours is encoded once.
+    encoded: BTreeMap<PeerName, (EntryVersion, Vec<u8>)>,
+    encoded_at: u64,
+}
+
+impl DeltaQueue {
+    /// When there is something to do.
+    pub(super) fn due(&self) -> Option<Instant> {
+        let round = self.next.filter(|_| !self.fresh.is_empty());
+        [round, self.compare].into_iter().flatten().min()
+    }
+}
+
+impl Gossip<'_> {
+    /// A new connection: both ends tell what they are connected to, if that may be news, and the end
+    /// that dialled asks whether both know the same.
+    pub(super) fn greet(&mut self, id: LinkId, is_news: bool) {
+        if is_news {
+            self.queue_changes(
+                id,
+                ChangedEntries::from([(self.us, EntryVersion::default())]),
+            );
+        }
+        if id.is_outbound() {
+            self.send_digest(id);
+        }
+    }
+
+    /// Tells all neighbours that understand deltas what became of our own entry.
+    pub(super) fn announce_change(&mut self) {
+        let changes = self.own_change();
+        self.state.deltas.announced = self.topology.peers.own().version;
+        let links: Vec<LinkId> = self.links.listed().map(|(_, id)| id).collect();
+        for link in links {
+            if self.links.understands_deltas(link) {
+                self.queue_changes(link, changes.clone());
+            }
+        }
+    }
+
+    /// What became of our own entry since it was announced.
+    pub(super) fn own_change(&self) -> ChangedEntries {
+        let base = EntryVersion {
+            uid: self.topology.peers.own().uid,
+            version: self.state.deltas.announced,
+        };
+        ChangedEntries::from([(self.us, base)])
+    }
+
+    /// A message of the channel, from a neighbour that may send it.
+    pub(super) fn receive_deltas(
+        &mut self,
+        id: LinkId,
+        payload: &[u8],
+        now: Instant,
+    ) -> Result<(), Malformed> {
+        let news = TopologyMessage::decode(payload)?;
+        let source = self.source_of(id);
+        match news {
+            TopologyMessage::Digest(theirs) => {
+                let ours = [
+                    self.topology.peers.digest_for(source.name),
+                    self.topology.peers.digest_of_all(),
+                ];
+                if !ours.contains(&theirs) {
+                    let uses_buckets = self.topology.uses_buckets(self.links.ready(id));
+                    self.narrow(
+                        id,
+                        Narrowing::start(uses_buckets, self.topology.peers.rows()),
+                    );
+                }
+            }
+            TopologyMessage::Narrowing(step) => {
+                self.narrow(id, step.follow(self.topology.peers.rows()))
+            }
+            TopologyMessage::Have { complete, entries } => {
+                let (lacking, applied) =
+                    self.topology.peers.compare(source, &entries, complete, now);
+                if !lacking.is_empty() {
+                    self.queue_changes(id, lacking);
+                }
+                if let Some(scope) = complete {
+                    self.send_checks(id, scope);
+                }
+                self.follow_deltas(id, applied, now);
+            }
+            TopologyMessage::Entries(entries) => {
+                let spread = &mut self.state.deltas;
+                if self.topology.is_sparse && !spread.fresh.is_empty() {
+                    let told = entries
+                        .iter()
+                        .take(WAITING_MAX.saturating_sub(spread.echoes.len()));
+                    spread.echoes.extend(told.map(|it| {
+                        (
+                            (id, it.name),
+                            EntryVersion {
+                                uid: it.uid,
+                                version: it.version,
+                            },
+                        )
+                    }));
+                }
+                let applied = self.topology.peers.apply(source, entries, now);
+                self.topology.collect_soon(now);
+                self.follow_deltas(id, applied, now);
+            }
+        }
+        Ok(())
+    }
+
+    fn narrow(&mut self, id: LinkId, next: Next) {
+        let news = match next {
+            Next::Send(step) => TopologyMessage::Narrowing(step),
+            Next::List(scope) => TopologyMessage::Have {
+                complete: Some(scope),
+                entries: self.topology.peers.known_entries(scope),
+            },
+        };
+        self.send_delta_message(id, &news);
+    }
+
+    fn follow_deltas(&mut self, id: LinkId, applied: DeltaResult, now: Instant) {
+        if !applied.wanted.is_empty() {
+            let (complete, entries) = (None, applied.wanted);
+            self.send_delta_message(id, &TopologyMessage::Have { complete, entries });
+        }
+        if applied.bumped_own {
+            self.topology.announce_soon(now);
+        }
+        if !applied.improved.is_empty() {
+            let source = self.links.ready(id).remote();
+            self.topology.request_routes(now);
+            self.topology.use_directly(source, now);
+            self.topology.contest_short_id(now, self.rng);
+            self.pass_on(applied.improved, Some(source), now);
+        }
+    }
+
+    /// Passes news on: at once, or together with what comes soon after the last round.
+    pub(super) fn pass_on(
+        &mut self,
+        changes: ChangedEntries,
+        source: Option<PeerName>,
+        now: Instant,
+    ) {
+        self.state.deltas.compare.get_or_insert(now + COMPARE_DELAY);
+        self.state.deltas.fresh.push((changes, source));
+        let waiting: usize = self.state.deltas.fresh.iter().map(|(c, _)| c.len()).sum();
+        if self.state.deltas.next.is_none_or(|next| next <= now) || waiting > WAITING_MAX {
+            self.spread_round(now);
+        }
+    }
+
+    /// Does what is due.
+    pub(super) fn tend_deltas(&mut self, now: Instant) {
+        if self.state.deltas.next.is_some_and(|next| next <= now)
+            && !self.state.deltas.fresh.is_empty()
+        {
+            self.spread_round(now);
+        }
+        if self.state.deltas.compare.is_some_and(|at| at <= now) {
+            self.state.deltas.compare = None;
+            self.compare_digests();
+        }
+    }
+
+    /// Compares digests with some neighbours.
+    fn compare_digests(&mut self) {
+        for (_, link) in self.chosen_links().into_iter().take(COMPARED) {
+            if self.links.understands_deltas(link) {
+                self.send_digest(link);
+            }
+        }
+    }
+
+    /// Lets a neighbour look whether it knows the same, about both of us too.
+    pub(super) fn send_digest_of_all(&mut self, id: LinkId) {
+        let digest = self.topology.peers.digest_of_all();
+        let revision = self.topology.peers.revision();
+        self.state.deltas.offered.insert(id, revision);
+        self.send_delta_message(id, &TopologyMessage::Digest(digest));
+    }
+
+    /// A neighbour has told its versions. If that is because the digest of these very entries is not its
+    /// own, it may hold a twin. Other differences do not rule that out, and may never end while it does:
+    /// a forged entry keeps ghosts alive there that we forget each time we have asked for them.
+    fn send_checks(&mut self, id: LinkId, scope: Scope) {
+        if self.state.deltas.offered.remove(&id) == Some(self.topology.peers.revision()) {
+            self.send_delta_message(
+                id,
+                &TopologyMessage::Entries(self.topology.peers.checksums(scope)),
+            );
+        }
+    }
+
+    /// Lets a neighbour look whether it knows the same.
+    pub(super) fn send_digest(&mut self, id: LinkId) {
+        let digest = self
+            .topology
+            .peers
+            .digest_for(self.links.ready(id).remote());
+        self.send_delta_message(id, &TopologyMessage::Digest(digest));
+    }
+
+    fn spread_round(&mut self, now: Instant) {
+        let interval = if self.topology.is_sparse {
+            SPARSE_SPREAD_INTERVAL
+        } else {
+            SPREAD_INTERVAL
+        };
+        self.state.deltas.next = Some(now + interval);
+        let echoes = std::mem::take(&mut self.state.deltas.echoes);
+        let mut fresh = std::mem::take(&mut self.state.deltas.fresh);
+        // A newcomer's entry can overtake the link to it, so it waits until it is reachable or forgotten.
+        let mut early = ChangedEntries::new();
+        for (changes, _) in &mut fresh {
+            early.append(&mut self.topology.take_unreachable(changes));
+        }
+        early.retain(|name, _| self.topology.peers.get(*name).is_some());
+        self.state
+            .deltas
+            .fresh
+            .extend((!early.is_empty()).then_some((early, None)));
+        let has_weave_peers = {
+            let mut links = self.links.listed();
+            links.any(|(_, link)| !self.links.understands_deltas(link))
+        };
+        let needs_help = |name: &PeerName| {
+            let mut others = self.links.listed();
+            others.any(|(other, _)| !self.hears_from(other, *name))
+        };
+        let is_hearsay = |name: &PeerName, source: &Option<PeerName>| {
+            *source != Some(*name) && self.links.connection_to(*name).is_some()
+        };
+        let fresh: Vec<_> = fresh
+            .into_iter()
+            .filter(|(changes, source)| {
+                let mut names = changes.keys();
+                let helps = |name| needs_help(name) || is_hearsay(name, source);
+                has_weave_peers || names.any(helps)
+            })
+            .collect();
+        if fresh.is_empty() {
+            return;
+        }
+        for (neighbour, link) in self.chosen_links() {
+            let news = fresh
+                .iter()
+                .filter(|(_, source)| *source != Some(neighbour));
+            if self.links.understands_deltas(link) {
+                let mut changes = ChangedEntries::new();
+                for (name, base) in news.flat_map(|(changes, _)| changes) {
+                    let echo = echoes.get(&(link, *name));
+                    if echo.is_some_and(|echo| {
+                        self.topology
+                            .peers
+                            .get(*name)
+                            .is_some_and(|it| it.entry_version() == *echo)
+                    }) {
+                        continue;
+                    }
+                    // What others say of the neighbour itself it may have to correct.
+                    if neighbour == *name || !self.hears_from(neighbour, *name) {
+                        merge(&mut changes, *name, *base);
+                    }
+                }
+                if !changes.is_empty() {
+                    self.queue_changes(link, changes);
+                }
+            } else {
+                let news = news.flat_map(|(changes, _)| changes);
+                let names = Item::Entries(news.map(|(name, _)| *name).collect());
+                self.queue(link, Topic::Neighbour(TOPOLOGY.into()), names);
+            }
+        }
+    }
+
+    /// Whether a neighbour of ours hears of a peer's present version without our help.
+    fn hears_from(&self, neighbour: PeerName, name: PeerName) -> bool {
+        let entry = self.topology.peers.get(name);
+        neighbour == name
+            || entry.is_some_and(|entry| {
+                entry.is_announced_by_owner() && entry.adjacencies.contains_key(&neighbour)
+            })
+    }
+
+    pub(super) fn queue_changes(&mut self, id: LinkId, changes: ChangedEntries) {
+        self.queue(
+            id,
+            Topic::Neighbour(DELTA_CHANNEL.into()),
+            Item::EntryDeltas(changes),
+        );
+    }
+
+    /// Tells one neighbour what it lacks.
+    pub(super) fn send_changes(&mut self, id: LinkId, topic: &Topic, mut changes: ChangedEntries) {
+        self.topology.take_unreachable(&mut changes);
+        let revision = self.topology.peers.revision();
+        let spread = &mut self.state.deltas;
+        if std::mem::replace(&mut spread.encoded_at, revision) != revision {
+            spread.encoded.clear();
+        }
+        let mut messages: Vec<Vec<u8>> = Vec::new();
+        for (name, base) in changes {
+            if spread
+                .encoded
+                .get(&name)
+                .is_none_or(|(since, _)| *since != base)
+            {
+                let Some(news) = self
+                    .topology
+                    .peers
+                    .deltas_since(&[(name, base)].into())
+                    .pop()
+                else {
+                    continue;
+                };
+                let mut bytes = Vec::new();
+                news.encode(&mut bytes);
+                spread.encoded.insert(name, (base, bytes));
+            }
+            let (_, entry) = &spread.encoded[&name];
+            match messages
+                .last_mut()
+                .filter(|last| last.len() + entry.len() <= MESSAGE_BYTES_AIM)
+            {
+                Some(last) => last.extend(entry),
+                None => messages
+                    .push([&TopologyMessage::Entries(Vec::new()).encode()[..], entry].concat()),
+            }
+        }
+        for message in &messages {
+            self.send_gossip(id, topic, message);
+        }
+    }
+
+    fn send_delta_message(&mut self, id: LinkId, news: &TopologyMessage) {
+        if !self.is_congested(id) {
+            self.send_gossip(id, &Topic::Neighbour(DELTA_CHANNEL.into()), &news.encode());
+        }
+    }
+}
+
+fn merge(changes: &mut ChangedEntries, name: PeerName, base: EntryVersion) {
+    let merged = changes
+        .get(&name)
+        .map_or(base, |other| other.common_base(base));
+    changes.insert(name, merged);
+}

@@ -1,0 +1,118 @@
+//! How far a change of the passphrase has got, judged from the peers' reports.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use wire::PeerName;
+use wire::passphrase::Report;
+
+/// How long no report must have changed before they count. A comparison can wait a second for its rate limit.
+const SETTLING: Duration = Duration::from_secs(2);
+
+/// The reports that a peer has.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Reports {
+    /// By name and incarnation, each with the time of its arrival.
+    pub(crate) by_peer: BTreeMap<(PeerName, u64), (Report, Instant)>,
+    pub(crate) changed_at: Option<Instant>,
+}
+
+/// Which passphrases a peer has. The first four are in the order of the rounds.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum RotationStage {
+    /// Only the old one.
+    Old,
+    /// The old one as primary, and the new one as secondary.
+    Added,
+    /// The new one as primary, and the old one as secondary.
+    Swapped,
+    /// Only the new one.
+    New,
+    /// One that the others do not have.
+    Different,
+    /// It sends no report, because it runs Weave Net or Weft 0.1.0.
+    Unreported,
+}
+
+/// The state of a change.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RotationProgress {
+    /// Whether the comparisons are over. Until then the stages may be wrong.
+    pub is_settled: bool,
+    /// Every reachable peer with its nickname and stage.
+    pub peers: Vec<(PeerName, String, RotationStage)>,
+}
+
+impl Reports {
+    /// Judges these peers, given by name, incarnation and nickname. Returns `None` if none has a secondary passphrase.
+    pub(crate) fn progress<'a>(
+        &self,
+        peers: impl Iterator<Item = (PeerName, u64, &'a str)>,
+        now: Instant,
+    ) -> Option<RotationProgress> {
+        let changed_at = self.changed_at?;
+        let peers = peers.map(|(name, uid, nickname)| {
+            (
+                name,
+                nickname,
+                self.by_peer.get(&(name, uid)).map(|it| &it.0),
+            )
+        });
+        let peers = Vec::from_iter(peers);
+        let reports = Vec::from_iter(peers.iter().filter_map(|it| it.2));
+        let pair = old_and_new(&reports)?;
+        // Labels differ too where no chain of neighbours has compared them, which is no fault.
+        let has_mismatch = reports.iter().any(|it| it.has_mismatch);
+        let judge = |(name, nickname, report): &(PeerName, &str, Option<&Report>)| {
+            let stage = report.map_or(RotationStage::Unreported, |it| {
+                stage(it, pair, has_mismatch)
+            });
+            (*name, wire::quote::printable(nickname), stage)
+        };
+        Some(RotationProgress {
+            is_settled: now >= changed_at + SETTLING,
+            peers: peers.iter().map(judge).collect(),
+        })
+    }
+}
+
+/// Returns the labels of the old and the new passphrase: the pair that most peers have.
+fn old_and_new(reports: &[&Report]) -> Option<(u64, u64)> {
+    let mut counts = BTreeMap::<_, (usize, usize)>::new();
+    for report in reports {
+        let Some(secondary) = report.secondary else {
+            continue;
+        };
+        let pair = if report.is_swapped {
+            (secondary, report.primary)
+        } else {
+            (report.primary, secondary)
+        };
+        let (all, swapped) = counts.entry(pair).or_default();
+        (*all, *swapped) = (*all + 1, *swapped + usize::from(report.is_swapped));
+    }
+    // A host that was set up in the middle of a change takes its primary for the old one. One that has swapped knows.
+    let rank = |(pair, (all, swapped)): &(&(u64, u64), &(usize, usize))| {
+        let reversed = counts.get(&(pair.1, pair.0)).map_or(0, |it| it.0);
+        (all + reversed, *swapped, *all, Reverse(**pair))
+    };
+    counts.iter().max_by_key(rank).map(|(pair, _)| *pair)
+}
+
+fn stage(report: &Report, (old, new): (u64, u64), has_mismatch: bool) -> RotationStage {
+    let primary = report.primary;
+    match report.secondary {
+        None if primary == old => RotationStage::Old,
+        None if primary == new => RotationStage::New,
+        None => RotationStage::Different,
+        Some(secondary)
+            if has_mismatch && ![(old, new), (new, old)].contains(&(primary, secondary)) =>
+        {
+            RotationStage::Different
+        }
+        Some(secondary) if primary == old || secondary == new => RotationStage::Added,
+        Some(secondary) if primary == new || secondary == old => RotationStage::Swapped,
+        Some(_) => RotationStage::Different,
+    }
+}

@@ -1,0 +1,215 @@
+//! What opens the datagrams of each port: those of sleeve name their sender, those of WireGuard a session.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use ::wireguard::inbound::{Inbound, LookupTables};
+use ::wireguard::keys::PublicKey;
+use ::wireguard::message::{self, message_type};
+use ::wireguard::session::ReceiveError;
+use ::wireguard::shared_peer::{Endpoint, Event};
+use wire::LinkId;
+use wire::sleeve::{DatagramError, parse_datagram};
+
+use super::framings::{Framings, Tunnel};
+use crate::frame::compiled::{CompiledTable, Hop};
+use crate::frame::counters::DropReason;
+use crate::frame::decoder::{Decoded, Decoder};
+use crate::frame::framing::ParsedFrame;
+use crate::sleeve::framing::{SleeveFraming, SleeveTunnel};
+use crate::wireguard::framing::{BadPacket, WireguardTunnel};
+
+/// Of what came to sleeve's port, or through a TCP tunnel.
+pub struct SleeveDecoder<'p> {
+    plan: &'p CompiledTable<Framings>,
+    from: SocketAddr,
+    /// The link whose TCP tunnel they came through.
+    stream: Option<LinkId>,
+    last: Option<(&'p Hop<Framings>, &'p SleeveTunnel)>,
+}
+
+impl<'p> SleeveDecoder<'p> {
+    /// For datagrams from this address.
+    pub const fn new(table: &'p CompiledTable<Framings>, from: SocketAddr) -> Self {
+        Self {
+            plan: table,
+            from,
+            stream: None,
+            last: None,
+        }
+    }
+
+    /// The same through the TCP tunnel of a link, whose neighbour alone can have sent them.
+    pub const fn of_stream(
+        table: &'p CompiledTable<Framings>,
+        from: SocketAddr,
+        link: LinkId,
+    ) -> Self {
+        Self {
+            plan: table,
+            from,
+            stream: Some(link),
+            last: None,
+        }
+    }
+}
+
+impl<'p> Decoder<'p, Framings> for SleeveDecoder<'p> {
+    type Error = DatagramError;
+
+    fn source(&self) -> SocketAddr {
+        self.from
+    }
+
+    #[inline]
+    fn open(&mut self, datagram: &mut [u8]) -> Decoded<'p, Framings, DatagramError> {
+        let Ok((sender, _)) = parse_datagram(datagram) else {
+            return Decoded::Unattributed(DropReason::ShortDatagram);
+        };
+        if self.last.is_none_or(|(hop, _)| hop.remote != sender) {
+            let mut hops = self.plan.neighbour(sender).into_iter().flat_map(Hop::all);
+            self.last = hops.find_map(|hop| match &*hop.tunnel {
+                Tunnel::Sleeve(tunnel) if self.stream.is_none() => Some((hop, &**tunnel)),
+                Tunnel::Tcp(tunnel) if self.stream == Some(hop.link) => Some((hop, &**tunnel)),
+                Tunnel::Sleeve(_) | Tunnel::Tcp(_) | Tunnel::Wireguard(_) => None,
+            });
+        }
+        let Some((hop, tunnel)) = self.last else {
+            return if SleeveFraming::looks_like_heartbeat(datagram) {
+                Decoded::StrayHeartbeat
+            } else {
+                Decoded::Unattributed(DropReason::UnknownSender)
+            };
+        };
+        let bytes = datagram.len();
+        match tunnel.open(datagram) {
+            Ok(true) => Decoded::Frames(hop, tunnel.header_bytes().min(bytes)..bytes),
+            Ok(false) => Decoded::Replayed(hop),
+            Err(error) => Decoded::Forged(hop, error),
+        }
+    }
+
+    #[inline]
+    fn first_frame(&self, body: &[u8]) -> Option<Result<ParsedFrame, DatagramError>> {
+        SleeveFraming::first_frame(body)
+    }
+}
+
+/// Who does the handshakes and timers of our engine. Nothing here waits.
+pub trait HandshakeHandler {
+    /// Where its sessions are.
+    fn table(&self) -> &LookupTables;
+    /// Takes an event; false: it is lost.
+    fn tell(&self, event: Event) -> bool;
+    /// Takes a message that carries no packet.
+    fn hand_over(&self, from: Endpoint, message: &[u8]);
+}
+
+/// Why a message of WireGuard is dropped.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum BadMessage {
+    #[error(transparent)]
+    Refused(ReceiveError),
+    #[error(transparent)]
+    Packet(BadPacket),
+}
+
+/// Of what came to our engine's port.
+pub struct WireguardDecoder<'p, 'e, H: HandshakeHandler> {
+    plan: &'p CompiledTable<Framings>,
+    handshakes: &'e H,
+    inbound: &'e mut Inbound,
+    from: Endpoint,
+    now: Duration,
+    last: Option<(PublicKey, &'p Hop<Framings>, &'p WireguardTunnel)>,
+}
+
+impl<'p, 'e, H: HandshakeHandler> WireguardDecoder<'p, 'e, H> {
+    /// For datagrams from this address, at this time of the engine's clock.
+    pub fn new(
+        table: &'p CompiledTable<Framings>,
+        (handshakes, inbound): (&'e H, &'e mut Inbound),
+        address: SocketAddr,
+        now: Duration,
+    ) -> Self {
+        inbound.begin(handshakes.table());
+        Self {
+            plan: table,
+            handshakes,
+            inbound,
+            from: Endpoint {
+                address,
+                local: None,
+            },
+            now,
+            last: None,
+        }
+    }
+
+    /// The neighbour whose session the last message named.
+    #[inline]
+    fn hop(&mut self) -> Option<&'p Hop<Framings>> {
+        let key = self.inbound.peer()?;
+        if self.last.is_none_or(|(last, ..)| last != key) {
+            let neighbour = self.plan.neighbour(*self.plan.framing.names.get(&key)?)?;
+            self.last = neighbour.all().find_map(|hop| match &*hop.tunnel {
+                Tunnel::Wireguard(tunnel) => Some((key, hop, tunnel)),
+                Tunnel::Sleeve(_) | Tunnel::Tcp(_) => None,
+            });
+        }
+        self.last.map(|(_, hop, _)| hop)
+    }
+}
+
+impl<'p, H: HandshakeHandler> Decoder<'p, Framings> for WireguardDecoder<'p, '_, H> {
+    type Error = BadMessage;
+
+    fn source(&self) -> SocketAddr {
+        self.from.address
+    }
+
+    #[inline]
+    fn open(&mut self, datagram: &mut [u8]) -> Decoded<'p, Framings, BadMessage> {
+        let handshakes = self.handshakes;
+        match message_type(datagram) {
+            Some(message::MessageType::Data) => {}
+            Some(
+                message::MessageType::Initiation
+                | message::MessageType::Response
+                | message::MessageType::Cookie,
+            ) => {
+                handshakes.hand_over(self.from, datagram);
+                return Decoded::Consumed;
+            }
+            None => return Decoded::Unattributed(DropReason::UnknownSender),
+        }
+        let (table, tell) = (handshakes.table(), &mut |event| handshakes.tell(event));
+        let opened = self
+            .inbound
+            .open(table, self.from, datagram, self.now, tell);
+        match (opened, self.hop()) {
+            (Ok(None), _) => Decoded::Consumed,
+            (Ok(Some(packet)), Some(hop)) => Decoded::Frames(hop, packet),
+            (Err(ReceiveError::Replayed), Some(hop)) => Decoded::Replayed(hop),
+            (Err(ReceiveError::NoSession), _) | (_, None) => {
+                Decoded::Unattributed(DropReason::UnknownSender)
+            }
+            (Err(refused), Some(hop)) => Decoded::Forged(hop, BadMessage::Refused(refused)),
+        }
+    }
+
+    #[inline]
+    fn first_frame(&self, body: &[u8]) -> Option<Result<ParsedFrame, BadMessage>> {
+        let (.., tunnel) = self.last.filter(|_| !body.is_empty())?;
+        let frame = self.plan.framing.wireguard.frame(tunnel, body);
+        Some(frame.map_err(BadMessage::Packet))
+    }
+}
+
+impl<H: HandshakeHandler> Drop for WireguardDecoder<'_, '_, H> {
+    fn drop(&mut self) {
+        let handshakes = self.handshakes;
+        self.inbound
+            .flush(self.now, &mut |event| handshakes.tell(event));
+    }
+}

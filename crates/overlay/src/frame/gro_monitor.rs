@@ -1,0 +1,159 @@
+//! Notices when the kernel hands over datagrams one by one that came in trains: everything works,
+//! at a fraction of the throughput, and nothing else would tell.
+//!
+//! A receive buffer continues a train when it holds full-size datagrams as the buffer before did, of
+//! the same sender and size, and the socket was not found empty in between. Only such buffers say
+//! anything: a lone datagram could not have been merged with another.
+
+use std::net::SocketAddr;
+
+/// Datagrams of trains that make one verdict.
+const WINDOW_DATAGRAMS: u64 = 4096;
+/// Smaller datagrams are no bulk.
+const FULL_SIZE_BYTES: usize = 1000;
+/// Complaints are at least this far apart, milliseconds.
+const COMPLAINT_PAUSE_MILLIS: u64 = 600_000;
+
+/// What one receive call gave.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ReceiveBuffer {
+    /// Who sent all of it.
+    pub from: SocketAddr,
+    /// Length of each datagram but the last, which may be shorter.
+    pub datagram_bytes: usize,
+    /// How many there are.
+    pub datagrams: u64,
+}
+
+/// A window's datagrams came one by one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct GroFailure {
+    /// Their number.
+    pub datagrams: u64,
+    /// Whether it is time to say so in the log.
+    pub should_log: bool,
+}
+
+/// The watch over one thread's receive buffers.
+#[derive(Debug, Default)]
+pub struct GroMonitor {
+    /// Sender and size of the train under way.
+    burst: Option<(SocketAddr, usize)>,
+    datagrams: u64,
+    buffers: u64,
+    said_millis: Option<u64>,
+}
+
+impl GroMonitor {
+    /// A watch that has seen nothing.
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    /// The socket was found empty: what comes next begins a train.
+    pub const fn end_burst(&mut self) {
+        self.burst = None;
+    }
+
+    /// Takes the next buffer; `now_millis` is coarse monotonic time.
+    pub fn observe(&mut self, buffer: ReceiveBuffer, now_millis: u64) -> Option<GroFailure> {
+        if buffer.datagram_bytes < FULL_SIZE_BYTES {
+            self.burst = None;
+            return None;
+        }
+        let train = Some((buffer.from, buffer.datagram_bytes));
+        if self.burst != train {
+            self.burst = train;
+            return None;
+        }
+        self.datagrams += buffer.datagrams;
+        self.buffers += 1;
+        if self.datagrams < WINDOW_DATAGRAMS {
+            return None;
+        }
+        let (datagrams, buffers) = (self.datagrams, self.buffers);
+        (self.datagrams, self.buffers) = (0, 0);
+        // Where the kernel merges, a buffer of a train has ten and more.
+        if datagrams * 4 >= buffers * 5 {
+            return None;
+        }
+        let said = self.said_millis;
+        let is_worth_saying = said.is_none_or(|said| now_millis - said >= COMPLAINT_PAUSE_MILLIS);
+        if is_worth_saying {
+            self.said_millis = Some(now_millis);
+        }
+        Some(GroFailure {
+            datagrams,
+            should_log: is_worth_saying,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn buffer(datagram_bytes: usize, datagrams: u64) -> ReceiveBuffer {
+        ReceiveBuffer {
+            from: "192.168.99.1:6783".parse().expect("an address"),
+            datagram_bytes,
+            datagrams,
+        }
+    }
+
+    /// What the watch finds in as many equal buffers.
+    fn findings(watch: &mut GroMonitor, buffers: u64, one: ReceiveBuffer) -> Vec<GroFailure> {
+        (0..buffers).filter_map(|_| watch.observe(one, 0)).collect()
+    }
+
+    #[test]
+    fn a_long_train_of_single_datagrams_is_noticed_and_counted() {
+        let found = findings(&mut GroMonitor::new(), 4097, buffer(1472, 1));
+        let expected = GroFailure {
+            datagrams: 4096,
+            should_log: true,
+        };
+        assert_eq!(found, [expected]);
+    }
+
+    #[test]
+    fn merged_trains_are_as_they_should_be() {
+        assert_eq!(
+            findings(&mut GroMonitor::new(), 100_000, buffer(1472, 22)),
+            []
+        );
+        assert_eq!(
+            findings(&mut GroMonitor::new(), 100_000, buffer(1472, 2)),
+            []
+        );
+    }
+
+    #[test]
+    fn what_could_not_have_been_merged_says_nothing() {
+        let mut watch = GroMonitor::new();
+        assert_eq!(findings(&mut watch, 100_000, buffer(200, 1)), [], "small");
+        let other = ReceiveBuffer {
+            from: "192.168.99.2:6783".parse().expect("an address"),
+            ..buffer(1472, 1)
+        };
+        for _ in 0..100_000 {
+            assert_eq!(watch.observe(buffer(1472, 1), 0), None, "of many senders");
+            assert_eq!(watch.observe(other, 0), None, "of many senders");
+        }
+        for _ in 0..100_000 {
+            assert_eq!(watch.observe(buffer(1472, 1), 0), None, "with pauses");
+            watch.end_burst();
+        }
+    }
+
+    #[test]
+    fn it_is_said_again_only_after_a_while_and_counted_always() {
+        let mut watch = GroMonitor::new();
+        let mut found = Vec::new();
+        for now_millis in [0, 1000, 599_000, 600_000, 601_000] {
+            let all = (0..4097).filter_map(|_| watch.observe(buffer(1472, 1), now_millis));
+            found.extend(all.map(|found| found.should_log));
+        }
+        assert_eq!(found, [true, false, false, true, false]);
+    }
+}

@@ -1,0 +1,742 @@
+//! The overlay switch of one connection: which tunnel kinds both ends have, which of them carries
+//! traffic, and why.
+//!
+//! Rules and messages: docs/protocol/fastdp.md 1. Negotiation, choice and reasons are the same for all kinds;
+//! what a kind is and does is its [`TunnelStateMachine`]'s.
+
+mod handover;
+mod idle;
+
+use std::collections::VecDeque;
+use std::fmt;
+use std::net::SocketAddr;
+use std::time::{Duration, Instant};
+
+use tracing::{info, warn};
+use wire::message::OverlayControl;
+
+use crate::kind::{Kind, NeighbourTunnels, ProbeKind, TunnelEventKind, TunnelParams};
+use crate::liveness::TunnelLiveness;
+use crate::machine::{MachineOutput, Ranking, TunnelStateMachine};
+use crate::protection::Protection;
+use crate::renewal::RenewalError;
+use crate::tunnel::{Direction, StreamRequest, TunnelConfig};
+use idle::IdleWatch;
+
+/// The index of control messages that are about the keys of all tunnels.
+pub(crate) const KEYS_INDEX: u8 = 255;
+/// Entries of a common list that the other indices can name.
+const COMMON_LIST_MAX: usize = KEYS_INDEX as usize;
+
+/// Why a connection has no tunnel (any more).
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum SelectorError {
+    /// The lists of both ends are disjoint.
+    #[error("no overlays in common with peer")]
+    NothingInCommon,
+    /// Every tunnel reported an error; the remote as `name(nick)`.
+    #[error("no working forwarders to {0}")]
+    NoWorkingForwarder(String),
+    /// Compatibility mode: the error of the one tunnel itself.
+    #[error("{0}")]
+    OnlyTunnel(String),
+    /// There are no keys for any.
+    #[error(transparent)]
+    Keys(#[from] RenewalError),
+}
+
+/// What one tunnel of a connection says about itself.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Health {
+    /// It has not reported an error.
+    pub working: bool,
+    /// It reports itself unhealthy for now.
+    pub on_hold: bool,
+    /// It said last that it works in both directions.
+    pub established: bool,
+    /// It said last that datagrams of this direction do not get through.
+    pub blocked: Option<Direction>,
+    /// It was lost, and has not worked for long enough since.
+    pub on_probation: bool,
+}
+
+/// Our list filtered by what the remote announced, in our order, or an error if nothing is left.
+pub fn common_kinds(ours: &[Kind], theirs: &[String]) -> Result<Vec<Kind>, SelectorError> {
+    let shared = |kind: &Kind| theirs.iter().any(|name| name == kind.name());
+    let common: Vec<_> = ours
+        .iter()
+        .copied()
+        .filter(shared)
+        .take(COMMON_LIST_MAX)
+        .collect();
+    if common.is_empty() {
+        Err(SelectorError::NothingInCommon)
+    } else {
+        Ok(common)
+    }
+}
+
+/// The index that carries traffic: the first established one that works, those on probation last, else the first that works.
+pub fn choose(health: &[Health]) -> Option<usize> {
+    let usable = |h: &Health| h.working && !h.on_hold;
+    let established = |h: &Health| usable(h) && h.established;
+    let trusted = health
+        .iter()
+        .position(|h| established(h) && !h.on_probation);
+    trusted
+        .or_else(|| health.iter().position(established))
+        .or_else(|| health.iter().position(usable))
+}
+
+/// Why `choose` gave its answer. Shown as a stable word for people and scripts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Reason {
+    /// No tunnel can carry traffic.
+    NoWorkingTunnel,
+    /// No tunnel was heard to work; this one is tried.
+    NotEstablished,
+    /// None works, and of one datagrams to the peer do not get through.
+    BlockedOut,
+    /// None works, and of one datagrams from the peer do not get through.
+    BlockedIn,
+    /// None works, and of one datagrams get through neither way any more.
+    Blocked,
+    /// The remote announced no list.
+    Compatibility,
+    /// Both ends have this kind alone in common.
+    OnlyCommon,
+    /// It is the first of the list.
+    Preferred,
+    /// The first of the list reported an error.
+    Unusable(Kind),
+    /// The first of the list cannot carry traffic for now.
+    OnHold(Kind),
+    /// The first of the list was not heard to work yet.
+    Unestablished(Kind),
+    /// The first of the list worked, and does not any more.
+    Lost(Kind),
+    /// The first of the list works again, but not for long enough yet.
+    Recovering(Kind),
+}
+
+impl fmt::Display for Reason {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::NoWorkingTunnel => f.write_str("no-working-tunnel"),
+            Self::NotEstablished => f.write_str("not-established"),
+            Self::BlockedOut => f.write_str("udp-to-peer-blocked"),
+            Self::BlockedIn => f.write_str("udp-from-peer-blocked"),
+            Self::Blocked => f.write_str("udp-blocked"),
+            Self::Compatibility => f.write_str("compatibility"),
+            Self::OnlyCommon => f.write_str("only-common"),
+            Self::Preferred => f.write_str("preferred"),
+            Self::Unusable(kind) => write!(f, "{}-unusable", kind.name()),
+            Self::OnHold(kind) => write!(f, "{}-on-hold", kind.name()),
+            Self::Unestablished(kind) => write!(f, "{}-not-established", kind.name()),
+            Self::Lost(kind) => write!(f, "{}-blocked", kind.name()),
+            Self::Recovering(kind) => write!(f, "{}-recovering", kind.name()),
+        }
+    }
+}
+
+/// Why `choose` gave this answer.
+pub fn reason(kinds: &[Kind], health: &[Health], chosen: Option<usize>) -> Reason {
+    let Some(chosen) = chosen else {
+        return Reason::NoWorkingTunnel;
+    };
+    if !health[chosen].established || kinds[chosen] == Kind::Tcp {
+        // Sleeve, the last kind over UDP, tells directions apart best.
+        return match health.iter().rev().find_map(|health| health.blocked) {
+            None => Reason::NotEstablished,
+            Some(Direction::Outward) => Reason::BlockedOut,
+            Some(Direction::Inward) => Reason::BlockedIn,
+            Some(Direction::Both) => Reason::Blocked,
+        };
+    }
+    match (
+        kinds.iter().filter(|kind| **kind != Kind::Tcp).count(),
+        chosen,
+    ) {
+        (1, _) => Reason::OnlyCommon,
+        (_, 0) => Reason::Preferred,
+        _ => why_not(kinds[0], health[0]),
+    }
+}
+
+/// Why the preferred kind does not carry traffic.
+const fn why_not(kind: Kind, health: Health) -> Reason {
+    match (health.working, health.on_hold, health.blocked) {
+        (false, ..) => Reason::Unusable(kind),
+        (true, true, _) => Reason::OnHold(kind),
+        (true, false, None) if health.on_probation => Reason::Recovering(kind),
+        (true, false, None) => Reason::Unestablished(kind),
+        (true, false, Some(_)) => Reason::Lost(kind),
+    }
+}
+
+/// What a switch wants done or known, in order.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum SelectorOutput {
+    /// Send on the link.
+    Control(OverlayControl),
+    /// The same, once earlier changes are published.
+    ControlLater(OverlayControl),
+    /// Send this over the lane of its kind.
+    Probe(ProbeKind),
+    /// Have this done about the connection of the TCP tunnel.
+    Stream(StreamRequest),
+    /// A tunnel works, and none did before.
+    Established,
+    /// The last tunnel that worked does not get datagrams through for now.
+    Blocked,
+    /// What is published about this connection changed.
+    Changed,
+    /// No tunnel is left; nothing follows.
+    Failed(SelectorError),
+}
+
+/// One kind of the common list.
+#[derive(Debug)]
+struct Entry {
+    kind: Kind,
+    /// Its place in that list, by which messages name it; `None` in compatibility mode.
+    index: Option<u8>,
+    health: Health,
+    /// When its probation ends.
+    trusted_at: Option<Instant>,
+    /// Whether it waits to be needed before it begins.
+    is_in_reserve: bool,
+    /// Whether it was ever established.
+    has_worked: bool,
+    /// Whether it heard the far end since another one said that something is lost.
+    is_heard: bool,
+    /// `None`: could not be prepared. It keeps its index, and its messages are dropped.
+    machine: Option<TunnelStateMachine>,
+}
+
+/// All tunnels of one connection and the choice among them.
+#[derive(Debug)]
+pub struct PathSelector {
+    remote_label: String,
+    /// The remote announced no list: one tunnel, no indices on the wire.
+    compatibility: bool,
+    /// How many indices the peer may use. The TCP tunnel's is among them even if this end has none: a reload can take
+    /// it from a link without the peer knowing.
+    indices: usize,
+    /// The first choice first.
+    entries: Vec<Entry>,
+    probation: Option<Duration>,
+    best: Option<usize>,
+    /// Between peers that keep idle tunnels quiet.
+    idle: Option<IdleWatch>,
+    established: bool,
+    failed: bool,
+    outputs: VecDeque<SelectorOutput>,
+}
+
+impl PathSelector {
+    /// Negotiates and prepares the tunnels of a connection. `theirs` is what the remote announced,
+    /// `None` for compatibility mode.
+    pub fn new(
+        ours: &[Kind],
+        theirs: Option<&[String]>,
+        config: &TunnelConfig,
+    ) -> Result<Self, SelectorError> {
+        let mut kinds = match theirs {
+            Some(theirs) => common_kinds(ours, theirs)?,
+            None => vec![Kind::COMPATIBLE],
+        };
+        let indices = kinds.len() + 1;
+        kinds.extend(config.tcp_seed.map(|_| Kind::Tcp));
+        let ranking = Ranking::new(&kinds, config);
+        let entry = |kind: &Kind| {
+            let place = kinds.iter().position(|common| common == kind);
+            let index = place.and_then(|place| u8::try_from(place).ok());
+            let is_in_reserve = ranking.reserve == Some(*kind);
+            prepare(
+                *kind,
+                index.filter(|_| theirs.is_some()),
+                is_in_reserve,
+                config,
+            )
+        };
+        let mut selector = Self {
+            remote_label: config.remote_label.clone(),
+            compatibility: theirs.is_none(),
+            indices,
+            entries: ranking.kinds.iter().map(entry).collect(),
+            probation: ranking.probation,
+            best: None,
+            idle: config.quiet.map(IdleWatch::new),
+            established: false,
+            failed: false,
+            outputs: VecDeque::new(),
+        };
+        selector.choose_again();
+        Ok(selector)
+    }
+
+    /// The connection is registered: all usable tunnels start to work.
+    pub fn confirm(&mut self, now: Instant) {
+        let begun = self.entries.iter_mut().filter(|entry| !entry.is_in_reserve);
+        begun.for_each(|entry| entry.begin(now));
+        self.idle.iter_mut().for_each(|idle| idle.start(now));
+        self.drain_machines(now);
+        if self.best.is_none() && !self.failed {
+            self.choose_or_fail(None);
+        }
+    }
+
+    /// A control message arrived on the link. Anything the peer should not have sent is ignored.
+    pub fn handle_control(&mut self, control: &OverlayControl, now: Instant) {
+        let peer = &self.remote_label;
+        if self.compatibility != control.index.is_none() {
+            let tag = control.tag;
+            return warn!(peer, tag, "ignoring overlay control of the other mode");
+        }
+        let mut entries = self.entries.iter_mut();
+        let Some(entry) = entries.find(|entry| entry.index == control.index) else {
+            let index = control.index;
+            // Not all of that list are used by every connection.
+            if index.is_some_and(|index| usize::from(index) >= self.indices) {
+                warn!(
+                    peer,
+                    index, "ignoring overlay control beyond the common list"
+                );
+            }
+            return;
+        };
+        if entry.is_in_reserve {
+            // The other end needs it.
+            entry.begin(now);
+        }
+        if let Some(machine) = &mut entry.machine {
+            machine.handle_control(control.tag, &control.body, now);
+        }
+        self.drain_machines(now);
+    }
+
+    /// News from the data plane about the lane of its kind. While frames are sent all tunnels see to it that they work:
+    /// another may have to take over.
+    pub fn handle_event(&mut self, event: TunnelEventKind, now: Instant) {
+        if event.is_busy() {
+            self.each_machine(now, |machine| machine.handle_busy(now));
+        } else {
+            self.each_machine(now, |machine| machine.handle_event(event, now));
+        }
+    }
+
+    /// Somebody wants to know whether frames get through now; [`Self::liveness`] will tell.
+    pub fn probe_now(&mut self, now: Instant) {
+        let entry = self.probed_index().map(|index| &mut self.entries[index]);
+        if let Some(machine) = entry.and_then(|entry| entry.machine.as_mut()) {
+            machine.probe_now(now);
+        }
+        self.drain_machines(now);
+    }
+
+    /// The connection has other keys.
+    pub fn rekey(&mut self, protection: &Protection, now: Instant) {
+        self.each_machine(now, |machine| machine.rekey(protection));
+    }
+
+    /// When the far end was heard by any tunnel, and how it answers by the one that carries traffic. Until that has timed
+    /// a round trip, another's stands in.
+    pub fn liveness(&self) -> TunnelLiveness {
+        let pulses = || self.machines().map(TunnelStateMachine::liveness);
+        let witness = self.probed_index().map(|index| &self.entries[index]);
+        let own = witness.and_then(|entry| entry.machine.as_ref());
+        let own = own.map(TunnelStateMachine::liveness).unwrap_or_default();
+        let others = || pulses().find_map(|liveness| liveness.round_trip);
+        TunnelLiveness {
+            heard_at: pulses().filter_map(|liveness| liveness.heard_at).max(),
+            answered_at: own.answered_at,
+            round_trip: own.round_trip.or_else(others),
+            rtt: own
+                .rtt
+                .or_else(|| pulses().find_map(|liveness| liveness.rtt)),
+        }
+    }
+
+    /// The kind whose answers [`Self::liveness`] tells of.
+    pub fn tested(&self) -> Option<Kind> {
+        self.probed_index().map(|index| self.entries[index].kind)
+    }
+
+    /// The daemon was starved of CPU time: the next [`Self::handle_timeout`] probes again where it would give up.
+    pub fn postpone_verdicts(&mut self, now: Instant) {
+        self.idle.iter_mut().for_each(IdleWatch::forget_probe);
+        self.each_machine(now, |machine| machine.postpone_verdicts(now));
+    }
+
+    /// Does what is due.
+    pub fn handle_timeout(&mut self, now: Instant) {
+        let chosen = self
+            .best
+            .and_then(|best| self.entries[best].machine.as_mut());
+        if let Some((idle, chosen)) = self.idle.as_mut().zip(chosen)
+            && idle.handle_timeout(chosen, now)
+        {
+            self.each_machine(now, |machine| machine.suspect(now));
+        }
+        self.each_machine(now, |machine| machine.handle_timeout(now));
+        let is_over = |entry: &mut Entry| entry.trusted_at.take_if(|at| *at <= now).is_some();
+        if self
+            .entries
+            .iter_mut()
+            .map(is_over)
+            .fold(false, |any, one| any | one)
+        {
+            self.choose_again();
+        }
+    }
+
+    /// When [`Self::handle_timeout`] wants to be called, and what for.
+    pub fn poll_timeout(&self) -> Option<(Instant, &'static str)> {
+        if self.failed {
+            return None;
+        }
+        let probations = self.entries.iter().filter_map(|entry| entry.trusted_at);
+        let probations = probations.map(|at| (at, "end of a probation"));
+        let machines = self.machines().filter_map(TunnelStateMachine::poll_timeout);
+        let idle = self.idle.as_ref().zip(self.chosen());
+        let idle = idle.and_then(|(idle, chosen)| Some((idle.poll_timeout(chosen)?, "idle probe")));
+        machines.chain(probations).chain(idle).min()
+    }
+
+    /// The next thing to do.
+    pub fn poll_output(&mut self) -> Option<SelectorOutput> {
+        self.outputs.pop_front()
+    }
+
+    /// The lanes of all tunnels, whether or not they work.
+    pub fn tunnels(&self) -> NeighbourTunnels {
+        self.machines().map(TunnelStateMachine::params).collect()
+    }
+
+    /// The lane that carries traffic, or would if routes led here.
+    pub fn active_tunnel(&self) -> Option<TunnelParams> {
+        self.chosen().map(TunnelStateMachine::params)
+    }
+
+    /// Whether its datagrams get through one by one, but not in batches.
+    pub fn refuses_batches(&self) -> bool {
+        self.chosen()
+            .is_some_and(TunnelStateMachine::refuses_batches)
+    }
+
+    /// Where the far end's sleeve datagrams come from.
+    pub fn sleeve_address(&self) -> Option<SocketAddr> {
+        self.machines().find_map(TunnelStateMachine::sleeve_address)
+    }
+
+    /// The kind that carries traffic, or would if routes led here.
+    pub fn best(&self) -> Option<Kind> {
+        self.best.map(|best| self.entries[best].kind)
+    }
+
+    /// Why that kind was chosen.
+    pub fn reason(&self) -> Reason {
+        let reason = reason(&self.kinds(), &self.health(), self.best);
+        if self.compatibility && reason == Reason::OnlyCommon {
+            Reason::Compatibility
+        } else {
+            reason
+        }
+    }
+
+    /// The tunnel that carries traffic or, if that gets no answers, the first that does.
+    fn probed_index(&self) -> Option<usize> {
+        let mut indices = self.best.into_iter().chain(0..self.entries.len());
+        indices.find(|index| {
+            let machine = self.entries[*index].machine.as_ref();
+            machine.is_some_and(|machine| !machine.lacks_acks())
+        })
+    }
+
+    fn chosen(&self) -> Option<&TunnelStateMachine> {
+        self.entries[self.best?].machine.as_ref()
+    }
+
+    fn kinds(&self) -> Vec<Kind> {
+        self.entries.iter().map(|entry| entry.kind).collect()
+    }
+
+    /// What each tunnel says of itself. One that cannot tell that its path is lost, or does not carry its packets any more,
+    /// goes by those that can.
+    fn health(&self) -> Vec<Health> {
+        let mut entries = self.entries.iter();
+        let lost = entries.find(|entry| entry.has_worked && entry.health.blocked.is_some());
+        let lost = lost.map(|entry| entry.health);
+        let path_mtu_bytes = self
+            .machines()
+            .filter_map(TunnelStateMachine::path_mtu_bytes)
+            .max();
+        let judge = |entry: &Entry| {
+            let health = Health {
+                on_hold: entry.health.on_hold || entry.is_in_reserve,
+                // Any other tunnel that works is better than the last resort, even on probation.
+                on_probation: entry.trusted_at.is_some() || entry.is_last_resort(),
+                ..entry.health
+            };
+            let Some(machine) = entry
+                .machine
+                .as_ref()
+                .filter(|machine| machine.lacks_acks())
+            else {
+                return health;
+            };
+            // Either end may have ended the other tunnel alone, which then takes nothing back. While that one lives
+            // and only our way is lost, hearing the far end says nothing.
+            let stands = |lost: &Health| lost.working && lost.blocked == Some(Direction::Outward);
+            let lost = lost.filter(|lost| stands(lost) || !entry.is_heard);
+            let lost = lost.and_then(|lost| lost.blocked);
+            let is_narrow = path_mtu_bytes < machine.packet_bytes() && path_mtu_bytes.is_some();
+            Health {
+                established: health.established && lost.is_none(),
+                blocked: health.blocked.or(lost),
+                on_hold: health.on_hold || is_narrow,
+                ..health
+            }
+        };
+        self.entries.iter().map(judge).collect()
+    }
+
+    fn machines(&self) -> impl Iterator<Item = &TunnelStateMachine> {
+        self.entries
+            .iter()
+            .filter_map(|entry| entry.machine.as_ref())
+    }
+
+    fn each_machine(&mut self, now: Instant, act: impl FnMut(&mut TunnelStateMachine)) {
+        self.entries
+            .iter_mut()
+            .filter_map(|entry| entry.machine.as_mut())
+            .for_each(act);
+        self.drain_machines(now);
+    }
+
+    /// Turns what the machines say into outputs and, if their health changed, a new choice.
+    fn drain_machines(&mut self, now: Instant) {
+        for index in 0..self.entries.len() {
+            let is_out = |entry: &Entry| !entry.health.working || entry.health.blocked.is_some();
+            if self.entries[index].is_in_reserve && self.entries[..index].iter().all(is_out) {
+                self.entries[index].begin(now);
+            }
+            if self.entries[index].is_last_resort() {
+                self.tell_last_resort(index, now);
+            }
+            while let Some(output) = self.entries[index].next_output() {
+                self.follow(index, output, now);
+            }
+        }
+    }
+
+    /// It is needed once a tunnel has been found blocked and none works.
+    fn tell_last_resort(&mut self, index: usize, now: Instant) {
+        let others = || self.entries[..index].iter().map(|entry| entry.health);
+        let is_needed = others().any(|it| it.blocked.is_some())
+            && !others().any(|it| it.established && !it.on_hold);
+        if let Some(machine) = &mut self.entries[index].machine {
+            machine.set_needed(is_needed, now);
+        }
+    }
+
+    fn follow(&mut self, index: usize, output: MachineOutput, now: Instant) {
+        if self.failed {
+            return;
+        }
+        let named = self.entries[index].index;
+        let control = |tag, body| OverlayControl {
+            index: named,
+            tag,
+            body,
+        };
+        match output {
+            MachineOutput::Control { tag, body } => {
+                self.outputs
+                    .push_back(SelectorOutput::Control(control(tag, body)));
+            }
+            MachineOutput::ControlLater { tag } => {
+                let control = control(tag, Vec::new());
+                self.outputs
+                    .push_back(SelectorOutput::ControlLater(control));
+            }
+            MachineOutput::Probe(probe) => self.outputs.push_back(SelectorOutput::Probe(probe)),
+            MachineOutput::Stream(request) => {
+                self.outputs.push_back(SelectorOutput::Stream(request))
+            }
+            MachineOutput::Changed => {
+                self.outputs.push_back(SelectorOutput::Changed);
+                self.choose_again();
+            }
+            MachineOutput::Established => {
+                let entry = &mut self.entries[index];
+                let probation = self.probation.filter(|_| entry.has_worked);
+                entry.trusted_at = probation.map(|time| now + time);
+                entry.has_worked = true;
+                (entry.health.established, entry.health.blocked) = (true, None);
+                self.choose_again();
+                self.say_whether_established();
+            }
+            MachineOutput::Heard => {
+                if !std::mem::replace(&mut self.entries[index].is_heard, true) {
+                    self.choose_again();
+                    self.say_whether_established();
+                }
+            }
+            MachineOutput::Blocked(direction) => self.follow_blocked(index, direction),
+            MachineOutput::OnHold => {
+                let entry = &mut self.entries[index];
+                let is_news = !std::mem::replace(&mut entry.health.on_hold, true);
+                let blocked = entry.health.blocked;
+                if let Some(direction) = blocked.filter(|_| is_news && entry.may_await_handshake())
+                {
+                    warn_blocked(&self.remote_label, entry.kind, direction);
+                }
+                self.choose_or_fail(None);
+            }
+            MachineOutput::Released => {
+                self.entries[index].health.on_hold = false;
+                self.choose_again();
+            }
+            MachineOutput::Failed(why) => self.follow_failed(index, why),
+        }
+    }
+
+    fn follow_blocked(&mut self, index: usize, direction: Direction) {
+        self.entries
+            .iter_mut()
+            .for_each(|entry| entry.is_heard = false);
+        let entry = &mut self.entries[index];
+        (entry.health.established, entry.trusted_at) = (false, None);
+        if !entry.is_last_resort() {
+            entry.health.blocked = Some(direction);
+            if entry.may_await_handshake() {
+                let (peer, overlay) = (&self.remote_label, entry.kind.name());
+                info!(peer, overlay, "the tunnel does not work yet");
+            } else {
+                warn_blocked(&self.remote_label, entry.kind, direction);
+            }
+        }
+        self.choose_again();
+        self.say_whether_established();
+    }
+
+    fn follow_failed(&mut self, index: usize, why: String) {
+        let entry = &mut self.entries[index];
+        (entry.health.working, entry.health.established) = (false, false);
+        let (peer, overlay) = (&self.remote_label, entry.kind.name());
+        warn!(peer, overlay, error = why, "overlay failed");
+        self.choose_or_fail(Some(why));
+        if !self.failed {
+            self.say_whether_established();
+        }
+    }
+
+    fn say_whether_established(&mut self) {
+        let established = self.health().iter().any(|health| health.established);
+        if std::mem::replace(&mut self.established, established) != established {
+            self.outputs.push_back(if established {
+                SelectorOutput::Established
+            } else {
+                SelectorOutput::Blocked
+            });
+        }
+    }
+
+    fn choose_again(&mut self) {
+        let best = choose(&self.health());
+        if let Some(best) = best {
+            // There is nothing better, and nobody is to take over from it only for having been back first.
+            self.entries[best].trusted_at = None;
+        }
+        if best == self.best {
+            return;
+        }
+        self.best = best;
+        if let Some(kind) = self.best() {
+            let peer = &self.remote_label;
+            info!(
+                peer,
+                overlay = kind.name(),
+                reason = %self.reason(),
+                "overlay switched"
+            );
+        }
+        self.outputs.push_back(SelectorOutput::Changed);
+    }
+
+    /// Chooses after a tunnel was lost; `why` if it is lost for good.
+    fn choose_or_fail(&mut self, why: Option<String>) {
+        self.choose_again();
+        if self.best.is_some() {
+            return;
+        }
+        self.failed = true;
+        let error = match why.filter(|_| self.compatibility) {
+            Some(why) => SelectorError::OnlyTunnel(why),
+            None => SelectorError::NoWorkingForwarder(self.remote_label.clone()),
+        };
+        self.outputs.push_back(SelectorOutput::Failed(error));
+    }
+}
+
+impl Entry {
+    fn is_last_resort(&self) -> bool {
+        self.machine
+            .as_ref()
+            .is_some_and(TunnelStateMachine::is_last_resort)
+    }
+
+    /// WireGuard repeats a handshake only after 5 s, and the first is lost if the other end is still settling on this link.
+    /// Until it has worked once, its silence is therefore worth a warning only when it is put on hold.
+    fn may_await_handshake(&self) -> bool {
+        self.kind == Kind::Wireguard && !self.has_worked
+    }
+
+    fn begin(&mut self, now: Instant) {
+        self.is_in_reserve = false;
+        if let Some(machine) = &mut self.machine {
+            machine.confirm(now);
+        }
+    }
+
+    fn next_output(&mut self) -> Option<MachineOutput> {
+        self.machine.as_mut()?.poll_output()
+    }
+}
+
+fn warn_blocked(peer: &str, kind: Kind, direction: Direction) {
+    let overlay = kind.name();
+    match direction {
+        Direction::Outward => warn!(peer, overlay, "UDP traffic to the peer is blocked"),
+        Direction::Both => warn!(peer, overlay, "UDP traffic to and from the peer is blocked"),
+        Direction::Inward => warn!(peer, overlay, "UDP traffic from the peer is blocked"),
+    }
+}
+
+fn prepare(kind: Kind, index: Option<u8>, is_in_reserve: bool, config: &TunnelConfig) -> Entry {
+    let machine = TunnelStateMachine::prepare(kind, config);
+    let machine = machine.inspect_err(|error| {
+        let peer = &config.remote_label;
+        let overlay = kind.name();
+        warn!(peer, overlay, %error, "unable to use overlay for connection");
+    });
+    Entry {
+        kind,
+        index,
+        trusted_at: None,
+        is_in_reserve,
+        health: Health {
+            working: machine.is_ok(),
+            ..Health::default()
+        },
+        has_worked: false,
+        is_heard: false,
+        machine: machine.ok(),
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,76 @@
+//! The tunnels of a connection and their health, for the process that goes on with them (docs/internals/upgrade.md).
+
+use std::time::Instant;
+
+use wire::handover::{Reader, Writer};
+
+use super::{PathSelector, choose};
+use crate::machine::TunnelStateMachine;
+use crate::tunnel::Direction;
+
+/// By their numbers in a record.
+const BLOCKED: [Option<Direction>; 4] = [
+    None,
+    Some(Direction::Outward),
+    Some(Direction::Inward),
+    Some(Direction::Both),
+];
+
+impl PathSelector {
+    pub(crate) fn hand_over(&self, out: &mut Writer) {
+        // The connection of the last resort is not handed over, and release 0.1.0 does not know the kind.
+        let entries = || self.entries.iter().filter(|entry| !entry.is_last_resort());
+        out.put(&self.established).put(&entries().count());
+        for entry in entries() {
+            let health = entry.health;
+            let blocked = BLOCKED.iter().position(|of| *of == health.blocked);
+            out.bytes(entry.kind.name().as_bytes())
+                .put(&(health.working, health.on_hold))
+                .put(&(health.established, blocked.unwrap_or_default()))
+                .put(&(entry.is_in_reserve, entry.has_worked))
+                .put(&(entry.is_heard, entry.trusted_at.is_some()))
+                .part(
+                    entry
+                        .machine
+                        .as_ref()
+                        .map(TunnelStateMachine::hand_over)
+                        .as_ref(),
+                );
+        }
+    }
+
+    /// In place of [`Self::confirm`]. `None` if its tunnels are others, or in another order.
+    pub(crate) fn resume(&mut self, from: &mut Reader<'_>, now: Instant) -> Option<()> {
+        self.established = from.take()?;
+        let (last_resort, others): (Vec<_>, Vec<_>) = self
+            .entries
+            .iter_mut()
+            .partition(|entry| entry.is_last_resort());
+        for entry in last_resort {
+            entry.machine.as_mut()?.resume(Reader::new(&[]), now)?;
+        }
+        from.take::<usize>()
+            .filter(|count| *count == others.len())?;
+        for entry in others {
+            from.bytes()
+                .filter(|name| *name == entry.kind.name().as_bytes())?;
+            let (blocked, is_on_probation): (usize, bool);
+            (entry.health.working, entry.health.on_hold) = from.take()?;
+            (entry.health.established, blocked) = from.take()?;
+            (entry.is_in_reserve, entry.has_worked) = from.take()?;
+            (entry.is_heard, is_on_probation) = from.take()?;
+            entry.health.blocked = *BLOCKED.get(blocked)?;
+            entry.trusted_at = self
+                .probation
+                .filter(|_| is_on_probation)
+                .map(|time| now + time);
+            match from.part()? {
+                Some(part) => entry.machine.as_mut()?.resume(part, now)?,
+                None => entry.machine = None,
+            }
+        }
+        self.idle.iter_mut().for_each(|idle| idle.start(now));
+        self.best = Some(choose(&self.health())?);
+        Some(())
+    }
+}

@@ -1,0 +1,417 @@
+//! Where the pure half's results go: the TAP, the sockets, the queue of events.
+
+use std::fmt;
+use std::io::{self, IoSlice};
+use std::net::SocketAddr;
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::{Duration, Instant};
+
+use linux::cmsg::UdpPeer;
+use linux::tap::Tap;
+use linux::udp::{
+    Fragmentation, UdpSocketGroup, is_batch_refused, is_batching_unavailable, is_too_big,
+};
+use overlay::forward::{Framings, HandshakeHandler as _, Tunnel};
+use overlay::frame::compiled::{Hop, UdpPath};
+use overlay::frame::counters::{Counters, DropReason};
+use overlay::frame::egress::{InjectMetadata, PacketSink};
+use overlay::frame::gro::PARTS_MAX;
+use overlay::frame::segment::VnetHeader;
+use overlay::kind::{Kind, TunnelEvent, TunnelEventKind};
+use overlay::mac::MacSighting;
+use overlay::sleeve::params::{SleeveEvent, SpecialKind};
+use overlay::sleeve::pmtu::underlay_header_bytes;
+use overlay::tcp::TcpEvent;
+use overlay::wireguard::framing::{Encryptor, WireguardTunnel};
+use wire::{LinkId, PeerName};
+
+use crate::clock;
+use crate::events::Sender;
+use crate::frame_metadata::{self, FrameAction, FrameMetadata};
+use crate::sockets::Sockets;
+use crate::streams::Streams;
+use crate::wireguard::Wireguard;
+
+/// A tunnel's too-big reports are at least this far apart, each costing some system calls; the
+/// control half needs one, and asks again by its next test.
+const TOO_BIG_PAUSE: Duration = Duration::from_millis(20);
+/// Tunnels whose last too-big report is remembered.
+const TOO_BIG_TUNNELS_MAX: usize = 64;
+/// Least bytes behind the header of a frame that the kernel's programs take: those of Ethernet.
+const PAYLOAD_MIN_BYTES: usize = 46;
+/// Complaints of one kind are at least this far apart in the log.
+const LOG_PAUSE: Duration = Duration::from_secs(5);
+
+/// One user of the TAP and the sockets: a thread, or the control plane for its probes.
+pub(crate) struct PacketIo {
+    pub(crate) tap: Arc<Tap>,
+    /// Those of sleeve.
+    pub(crate) sockets: Arc<Sockets>,
+    pub(crate) wireguard: Option<Arc<Wireguard>>,
+    pub(crate) streams: Arc<Streams>,
+    pub(crate) counters: Arc<Counters>,
+    /// Whether the kernel's programs take what is written to the TAP.
+    has_ebpf: bool,
+    events: Sender,
+    too_big: Vec<((LinkId, Kind), Instant)>,
+    /// The destinations that were reported lately, by a hash of the name. A collision costs only another report.
+    reported: Vec<Option<(PeerName, Instant)>>,
+    complained: Option<Instant>,
+    failed: Option<Instant>,
+}
+
+impl PacketIo {
+    pub(crate) fn new(
+        tap: Arc<Tap>,
+        (sockets, wireguard, streams): (Arc<Sockets>, Option<Arc<Wireguard>>, Arc<Streams>),
+        events: Sender,
+        counters: Arc<Counters>,
+        has_ebpf: bool,
+    ) -> Self {
+        let too_big = Vec::with_capacity(TOO_BIG_TUNNELS_MAX);
+        Self {
+            tap,
+            sockets,
+            wireguard,
+            streams,
+            counters,
+            has_ebpf,
+            events,
+            too_big,
+            reported: vec![None; 1024],
+            complained: None,
+            failed: None,
+        }
+    }
+
+    /// Tells the control plane, or counts that it could not be told.
+    pub(crate) fn report(&self, event: TunnelEvent) {
+        if !self.events.send(event) {
+            self.counters.count(DropReason::EventQueueFull);
+        }
+    }
+
+    /// Tells it of the path of a tunnel that the threads send by.
+    pub(crate) fn report_for(&self, (link, kind): (LinkId, Kind), event: SleeveEvent) {
+        let event = match kind {
+            Kind::Wireguard => TunnelEventKind::Wireguard(event),
+            Kind::Sleeve | Kind::Fastdp => TunnelEventKind::Sleeve(event),
+            Kind::Tcp => {
+                let SleeveEvent::Special {
+                    kind: SpecialKind::MtuTest { frame_bytes },
+                    ..
+                } = event
+                else {
+                    return;
+                };
+                TunnelEventKind::Tcp(TcpEvent::Probe(frame_bytes))
+            }
+        };
+        self.report(event.on(link));
+    }
+
+    /// By which sockets and to where so many bytes of a tunnel leave now. `None`: our engine has no session for them, and sees to
+    /// one.
+    pub(crate) fn resolve_egress(
+        &self,
+        tunnel: &Tunnel,
+        path: &UdpPath,
+        bytes: usize,
+    ) -> Option<(Arc<Sockets>, UdpPath)> {
+        let Tunnel::Wireguard(WireguardTunnel { sealer, .. }) = tunnel else {
+            return Some((Arc::clone(&self.sockets), *path));
+        };
+        let (wireguard, mut path) = (self.wireguard.as_ref()?, *path);
+        if let (Encryptor::Engine(lane), Some(engine)) = (sealer, wireguard.engine()) {
+            let (now, tell) = (wg::clock::uptime(), &mut |event| engine.tell(event));
+            path.to = lane.send_path(now, tell)?.endpoint.address;
+            lane.note_sent(bytes, bytes > 0, now, tell);
+        }
+        Some((Arc::clone(&wireguard.sockets), path))
+    }
+
+    /// Sends a run of datagrams.
+    pub(crate) fn send(
+        &mut self,
+        tunnel: &Tunnel,
+        path: &UdpPath,
+        is_df: bool,
+        bytes: &[u8],
+        size: usize,
+    ) {
+        let count = bytes.len().div_ceil(size.max(1)) as u64;
+        let of = (path.link, tunnel.kind());
+        if of.1 == Kind::Tcp {
+            return match self.streams.send(path.link, bytes, size) {
+                Ok(()) => self.counters.sent(count, bytes.len()),
+                Err(reason) => self.counters.count_all(reason, count),
+            };
+        }
+        let Some((sockets, path)) = &self.resolve_egress(tunnel, path, bytes.len()) else {
+            return self.counters.count_all(DropReason::AwaitingContact, count);
+        };
+        let Some(pair) = sockets.towards(path.to) else {
+            return self.counters.count_all(DropReason::SendFailed, count);
+        };
+        // Datagrams to be fragmented below us cannot be batched.
+        let fits = is_df || size <= path.max_payload_bytes;
+        let fragmentation = match (is_df, path.exceeds_kernel_mtu) {
+            (_, false) if fits && !path.takes_batches => Fragmentation::RefusedUnmerged,
+            (false, _) => Fragmentation::Allowed,
+            (true, false) => Fragmentation::Refused,
+            (true, true) => Fragmentation::RefusedByInterface,
+        };
+        let is_refusable = fragmentation != Fragmentation::Allowed;
+        let is_batch = bytes.len() > size && fits && path.takes_batches;
+        if is_batch || bytes.len() <= size {
+            match pair.send(fragmentation, peer(path), bytes, size) {
+                Ok(()) => return self.counters.sent(count, bytes.len()),
+                Err(error) if is_refusable && is_too_big(&error) => {
+                    if self.report_too_big(of, path, pair, size, count) {
+                        return;
+                    }
+                }
+                Err(error) if is_batch && is_batch_refused(&error) => {
+                    if is_batching_unavailable(&error) {
+                        self.report_for(of, SleeveEvent::BatchRefused);
+                    }
+                }
+                Err(error) => return self.send_failed(&error, count),
+            }
+        }
+        // One by one: what is not a matter of batching fails again.
+        for datagram in bytes.chunks(size) {
+            match pair.send(fragmentation, peer(path), datagram, datagram.len()) {
+                Ok(()) => self.counters.sent(1, datagram.len()),
+                Err(error) => self.send_failed(&error, 1),
+            }
+        }
+    }
+
+    /// Sends one test datagram beyond the limits known, whatever the kernel knows of the path. That
+    /// the interface refuses it is an answer, too, and no news.
+    pub(crate) fn send_oversized(&mut self, tunnel: &Tunnel, path: &UdpPath, datagram: &[u8]) {
+        let Some((sockets, path)) = &self.resolve_egress(tunnel, path, datagram.len()) else {
+            return self.counters.count(DropReason::AwaitingContact);
+        };
+        let Some(pair) = sockets.towards(path.to) else {
+            return self.counters.count(DropReason::SendFailed);
+        };
+        let how = Fragmentation::RefusedByInterface;
+        match pair.send(how, peer(path), datagram, datagram.len()) {
+            Ok(()) => self.counters.sent(1, datagram.len()),
+            Err(error) if is_too_big(&error) => {}
+            Err(error) => self.send_failed(&error, 1),
+        }
+    }
+
+    /// Finds the path MTU and reports it for so many datagrams that are lost; false if datagrams of
+    /// this size should have fitted.
+    fn report_too_big(
+        &mut self,
+        of: (LinkId, Kind),
+        path: &UdpPath,
+        pair: &UdpSocketGroup,
+        size: usize,
+        count: u64,
+    ) -> bool {
+        let now = clock::now();
+        let known = self.too_big.iter().position(|(known, _)| *known == of);
+        if let Some(index) = known
+            && now - self.too_big[index].1 < TOO_BIG_PAUSE
+        {
+            self.counters.count_all(DropReason::SendTooBig, count);
+            return true;
+        }
+        let path_mtu_bytes = match pair.path_mtu(peer(path)) {
+            Ok(bytes) => bytes,
+            Err(error) => {
+                self.send_failed(&error, count);
+                return true;
+            }
+        };
+        let headers = underlay_header_bytes(path.to.ip());
+        if size + headers <= path_mtu_bytes {
+            return false;
+        }
+        match known {
+            Some(index) => self.too_big[index].1 = now,
+            None => {
+                self.too_big.retain(|(_, at)| now - *at < TOO_BIG_PAUSE);
+                if self.too_big.len() < TOO_BIG_TUNNELS_MAX {
+                    self.too_big.push((of, now));
+                }
+            }
+        }
+        self.counters.count_all(DropReason::SendTooBig, count);
+        self.report_for(of, SleeveEvent::TooBig { path_mtu_bytes });
+        true
+    }
+
+    /// Writes one frame for the kernel's programs.
+    pub(crate) fn inject_to_ebpf(
+        &mut self,
+        label: &FrameMetadata,
+        header: &VnetHeader,
+        arena: &[u8],
+        parts: &[Range<usize>],
+    ) {
+        let Some((first, others)) = parts.split_first() else {
+            return;
+        };
+        let Some((addresses, after)) = arena[first.clone()].split_first_chunk::<12>() else {
+            return self.counters.count(DropReason::MalformedFrame);
+        };
+        let Some((frame_type, rest)) = after.split_first_chunk::<2>() else {
+            return self.counters.count(DropReason::MalformedFrame);
+        };
+        let header = frame_metadata::with_metadata(header).to_bytes();
+        let head = label.write(*frame_type);
+        let padding = [0; PAYLOAD_MIN_BYTES];
+        let is_short = others.is_empty() && rest.len() < PAYLOAD_MIN_BYTES;
+        let padding = if is_short {
+            &padding[rest.len()..]
+        } else {
+            &[]
+        };
+        let start = [&header[..], addresses, &head, rest].map(IoSlice::new);
+        let mut slices = [start[0]; PARTS_MAX + 5];
+        slices[..4].copy_from_slice(&start);
+        for (room, part) in slices[4..].iter_mut().zip(others) {
+            *room = IoSlice::new(&arena[part.clone()]);
+        }
+        let count = 4 + others.len().min(PARTS_MAX);
+        slices[count] = IoSlice::new(padding);
+        let written = self.tap.write(&slices[..=count]);
+        self.injected(written);
+    }
+
+    fn injected(&mut self, written: io::Result<usize>) {
+        self.counters.frames_injected.fetch_add(1, Relaxed);
+        if let Err(error) = written {
+            self.counters.count(DropReason::InjectFailed);
+            if is_due(&mut self.failed) {
+                tracing::warn!(%error, "cannot inject frames");
+            }
+        }
+    }
+
+    /// No error of a send is fatal: networks come back.
+    fn send_failed(&mut self, error: &io::Error, count: u64) {
+        self.counters.count_all(DropReason::SendFailed, count);
+        if is_due(&mut self.failed) {
+            tracing::warn!(%error, "cannot send datagrams");
+        }
+    }
+}
+
+impl PacketSink<Framings> for PacketIo {
+    fn transmit(
+        &mut self,
+        tunnel: &Tunnel,
+        path: &UdpPath,
+        is_df: bool,
+        bytes: &[u8],
+        datagram_bytes: usize,
+    ) {
+        self.send(tunnel, path, is_df, bytes, datagram_bytes);
+    }
+
+    fn inject(
+        &mut self,
+        injection: InjectMetadata,
+        header: &VnetHeader,
+        arena: &[u8],
+        parts: &[Range<usize>],
+    ) {
+        if self.has_ebpf {
+            let label = FrameMetadata {
+                action: if injection.may_flood {
+                    FrameAction::Frame
+                } else {
+                    FrameAction::NotToFlood
+                },
+                envelope: injection.envelope,
+                address: None,
+            };
+            return self.inject_to_ebpf(&label, header, arena, parts);
+        }
+        let header = header.to_bytes();
+        let header = IoSlice::new(&header);
+        let slice = |part: &Range<usize>| IoSlice::new(&arena[part.clone()]);
+        let written = if let [part] = parts {
+            self.tap.write(&[header, slice(part)])
+        } else {
+            let mut slices = [header; PARTS_MAX + 1];
+            for (room, part) in slices[1..].iter_mut().zip(parts) {
+                *room = slice(part);
+            }
+            self.tap.write(&slices[..=parts.len().min(PARTS_MAX)])
+        };
+        self.injected(written);
+    }
+
+    fn special(&mut self, hop: &Hop<Framings>, from: SocketAddr, kind: SpecialKind) {
+        self.report_for(
+            (hop.link, hop.tunnel.kind()),
+            SleeveEvent::Special { from, kind },
+        );
+    }
+
+    fn exhausted(&mut self, link: LinkId, tunnel: &Tunnel) {
+        // WireGuard makes its next session by itself.
+        if tunnel.kind() != Kind::Wireguard {
+            self.report(SleeveEvent::CounterExhausted.on(link));
+        }
+    }
+
+    fn busy(&mut self, link: LinkId) {
+        self.report(SleeveEvent::Busy.on(link));
+    }
+
+    fn batch_needed(&mut self, link: LinkId, tunnel: &Tunnel) {
+        self.report_for((link, tunnel.kind()), SleeveEvent::BatchNeeded);
+    }
+
+    fn sent_to(&mut self, peer: PeerName) {
+        const INTERVAL: Duration = Duration::from_secs(1);
+        let (slot, now) = (
+            wire::digest::mix(peer.to_u64()) as usize % self.reported.len(),
+            clock::now(),
+        );
+        if self.reported[slot].is_none_or(|(last, at)| last != peer || at + INTERVAL <= now) {
+            self.reported[slot] = Some((peer, now));
+            self.events.sent_to(peer);
+        }
+    }
+
+    fn learned(&mut self, sighting: MacSighting) {
+        self.events.learned(sighting);
+    }
+
+    fn report_malformed(&mut self, sender: PeerName, error: &dyn fmt::Display) {
+        if is_due(&mut self.complained) {
+            tracing::warn!(%sender, %error, "malformed datagram");
+        }
+    }
+}
+
+/// The far end of a tunnel, and where it expects us.
+const fn peer(path: &UdpPath) -> UdpPeer {
+    UdpPeer {
+        address: path.to,
+        local: path.from,
+    }
+}
+
+/// Whether it is time to log again.
+fn is_due(last: &mut Option<Instant>) -> bool {
+    let now = clock::now();
+    let is_due = last.is_none_or(|last| now - last >= LOG_PAUSE);
+    if is_due {
+        *last = Some(now);
+    }
+    is_due
+}

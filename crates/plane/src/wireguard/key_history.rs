@@ -1,0 +1,58 @@
+//! Which pre-shared key a handshake was made under. Neither interface says that, but both say when it was.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+/// More than are renewed while one session lives: one a second for three minutes.
+const KEYS_MAX: usize = 256;
+/// No session is older (the WireGuard paper, 6.1).
+const SESSION_LIFE: Duration = wireguard::limits::REJECT_AFTER_TIME;
+
+/// The numbers of a peer's last keys and when it got each, in time since 1970; the oldest first.
+#[derive(Debug, Default)]
+pub(super) struct KeyHistory(VecDeque<(u64, Duration)>);
+
+impl KeyHistory {
+    /// It has another now.
+    pub(super) fn note(&mut self, number: u64, now: Duration) {
+        self.0.retain(|(_, since)| *since <= now);
+        self.0.push_back((number, now));
+        let is_over = |(_, since): &(u64, Duration)| *since + SESSION_LIFE < now;
+        while self.0.len() > KEYS_MAX || self.0.get(1).is_some_and(is_over) {
+            self.0.pop_front();
+        }
+    }
+
+    /// The one it had at some time, and since when.
+    pub(super) fn in_force_at(&self, time: Duration) -> Option<(u64, Duration)> {
+        self.0
+            .iter()
+            .rev()
+            .find(|(_, since)| *since <= time)
+            .copied()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_handshake_is_of_the_last_key_before_it_as_long_as_its_session_may_live() {
+        let (mut ages, secs) = (KeyHistory::default(), Duration::from_secs);
+        for number in 0..100 {
+            ages.note(number, secs(10 * number));
+        }
+        assert_eq!(ages.in_force_at(secs(995)), Some((99, secs(990))));
+        assert_eq!(ages.in_force_at(secs(811)), Some((81, secs(810))));
+        assert_eq!(ages.in_force_at(secs(700)), None);
+    }
+
+    #[test]
+    fn keys_of_a_time_that_the_clock_has_taken_back_are_forgotten() {
+        let (mut ages, secs) = (KeyHistory::default(), Duration::from_secs);
+        ages.note(0, secs(90_000));
+        ages.note(1, secs(10));
+        assert_eq!(ages.in_force_at(secs(100_000)), Some((1, secs(10))));
+    }
+}

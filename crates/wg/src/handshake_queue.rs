@@ -1,0 +1,185 @@
+//! What waits for the thread that does handshakes. There is room for what it does in a moment, and no address takes the room
+//! of others: who floods us keeps nobody from connecting.
+
+use std::collections::BTreeSet;
+use std::collections::hash_map::RandomState;
+use std::hash::BuildHasher;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed, Ordering::SeqCst};
+use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
+
+use arc_swap::ArcSwap;
+use wireguard::shared_peer::{Endpoint, Event};
+
+/// News that may wait.
+const ALL_MAX: usize = 4096;
+/// How many of them may be of strangers.
+const DATAGRAMS_MAX: usize = 3072;
+/// How many more may be of addresses where peers are known to be.
+const RESERVED: usize = 512;
+/// Datagrams of one address that may wait.
+const ADDRESS_MAX: usize = 64;
+/// From so many on, who sends more has to show that it is there.
+const COOKIE_REQUIRED_FROM: usize = 16;
+/// Addresses are counted together that fall into one of these.
+const BUCKETS: usize = 4096;
+
+/// What the control thread is told. What does not find room is lost, as datagrams may be.
+pub(crate) enum EngineInput {
+    /// By a thread that carries packets.
+    Event(Event),
+    /// Somebody's handshake, or an answer to ours.
+    Datagram {
+        from: Endpoint,
+        message: Vec<u8>,
+        /// Whether many of that address wait.
+        needs_cookie: bool,
+    },
+    /// Something was changed: see [`HandshakeQueue::take_changed`].
+    Changed,
+}
+
+/// The place where they wait, as all threads see it.
+pub(crate) struct HandshakeQueue {
+    sender: SyncSender<EngineInput>,
+    changed: AtomicBool,
+    datagrams: AtomicUsize,
+    /// Of each kind of address.
+    by_address: Box<[AtomicUsize]>,
+    /// Nobody can know which addresses are of one kind.
+    hasher: RandomState,
+    /// Where peers are known to be.
+    known: ArcSwap<BTreeSet<IpAddr>>,
+}
+
+impl HandshakeQueue {
+    pub(crate) fn new() -> (Self, Receiver<EngineInput>) {
+        let (input, receiver) = sync_channel(ALL_MAX);
+        let waiting = Self {
+            sender: input,
+            changed: AtomicBool::new(false),
+            datagrams: AtomicUsize::new(0),
+            by_address: (0..BUCKETS).map(|_| AtomicUsize::new(0)).collect(),
+            hasher: RandomState::new(),
+            known: ArcSwap::default(),
+        };
+        (waiting, receiver)
+    }
+
+    /// Tells the control thread, without waiting. False: too much waits already.
+    pub(crate) fn push(&self, input: EngineInput) -> bool {
+        self.sender.try_send(input).is_ok()
+    }
+
+    /// The device was changed, or its link: it may have something to do.
+    pub(crate) fn notify_changed(&self) {
+        self.changed.store(true, SeqCst);
+        // If there is no room, the thread is awake.
+        self.push(EngineInput::Changed);
+    }
+
+    /// Whether that was told since this was last asked.
+    pub(crate) fn take_changed(&self) -> bool {
+        self.changed.swap(false, SeqCst)
+    }
+
+    /// Keeps some room for these addresses that no crowd of strangers can take.
+    pub(crate) fn reserve_for(&self, addresses: Arc<BTreeSet<IpAddr>>) {
+        self.known.store(addresses);
+    }
+
+    /// Hands on what somebody sent.
+    pub(crate) fn push_datagram(&self, from: Endpoint, message: &[u8]) {
+        let places = self.bucket(from);
+        let others = places.fetch_add(1, Relaxed);
+        let all = self.datagrams.fetch_add(1, Relaxed);
+        let input = || EngineInput::Datagram {
+            from,
+            message: message.to_vec(),
+            needs_cookie: others >= COOKIE_REQUIRED_FROM,
+        };
+        let is_known = || self.known.load().contains(&from.address.ip());
+        let has_room = all < DATAGRAMS_MAX || all < DATAGRAMS_MAX + RESERVED && is_known();
+        let is_told = others < ADDRESS_MAX && has_room && self.push(input());
+        if !is_told {
+            self.leave(from);
+        }
+    }
+
+    /// Has to be told of all news that are taken.
+    pub(crate) fn note_dequeued(&self, input: &EngineInput) {
+        if let EngineInput::Datagram { from, .. } = input {
+            self.leave(*from);
+        }
+    }
+
+    /// Datagrams that wait.
+    pub(crate) fn datagrams(&self) -> usize {
+        self.datagrams.load(Relaxed)
+    }
+
+    fn leave(&self, from: Endpoint) {
+        self.bucket(from).fetch_sub(1, Relaxed);
+        self.datagrams.fetch_sub(1, Relaxed);
+    }
+
+    fn bucket(&self, from: Endpoint) -> &AtomicUsize {
+        // Who has one address of IPv6 has all beside it.
+        let address = match from.address.ip() {
+            IpAddr::V4(ip) => u64::from(ip.to_bits()),
+            IpAddr::V6(ip) => (ip.to_bits() >> 64) as u64,
+        };
+        let kind = self.hasher.hash_one(address) % BUCKETS as u64;
+        &self.by_address[kind as usize]
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn from(address: &str) -> Endpoint {
+        Endpoint {
+            address: address.parse().expect("an address"),
+            local: None,
+        }
+    }
+
+    #[test]
+    fn who_floods_leaves_room_for_others_and_for_ourselves() {
+        let (waiting, input) = HandshakeQueue::new();
+        let count = || waiting.datagrams();
+        for port in 1..=1000 {
+            waiting.push_datagram(from(&format!("192.0.2.1:{port}")), b"hello");
+            waiting.push_datagram(from(&format!("[2001:db8::{port}]:1")), b"hello");
+        }
+        assert!(count() <= 2 * ADDRESS_MAX);
+        for ip in 0..100_000_u32 {
+            let ip = std::net::Ipv4Addr::from(0x0a00_0000 + ip);
+            waiting.push_datagram(from(&format!("{ip}:1")), b"hello");
+        }
+        assert_eq!(count(), DATAGRAMS_MAX);
+        let peer = from("198.51.100.1:1");
+        waiting.reserve_for(Arc::new([peer.address.ip()].into()));
+        waiting.push_datagram(from("198.51.100.2:1"), b"hello");
+        waiting.push_datagram(peer, b"hello");
+        // One time in some thousands its address is counted with one that floods.
+        assert!(count() == DATAGRAMS_MAX + 1 || waiting.bucket(peer).load(Relaxed) >= ADDRESS_MAX);
+        assert!(waiting.push(EngineInput::Changed));
+        let pressing = |input: &EngineInput| matches!(input, EngineInput::Datagram { needs_cookie: is_pressing, .. } if *is_pressing);
+        let mut pressed = 0;
+        while let Ok(input) = input.try_recv() {
+            pressed += usize::from(pressing(&input));
+            waiting.note_dequeued(&input);
+        }
+        assert!(pressed >= ADDRESS_MAX - COOKIE_REQUIRED_FROM);
+        assert_eq!(count(), 0);
+        assert!(
+            waiting
+                .by_address
+                .iter()
+                .all(|places| places.load(Relaxed) == 0)
+        );
+    }
+}

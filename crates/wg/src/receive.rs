@@ -1,0 +1,171 @@
+//! The way in: datagrams of peers are opened, and their packets given to the interface.
+//!
+//! Packets are merged as frames are (`overlay::frame::merge`): where the head of a message was, an Ethernet header is
+//! written, which is left out when the interface gets them.
+
+use std::io::IoSlice;
+use std::ops::Range;
+use std::time::Duration;
+
+use linux::port::{ReceivedBatch, receive};
+use linux::tap::Tap;
+use linux::udp::RECEIVE_BYTES;
+use overlay::forward::HandshakeHandler as _;
+use overlay::frame::gro::{GroCoalescer, PARTS_MAX};
+use overlay::frame::segment::{NEEDS_CHECKSUM, VnetHeader};
+use rustix::fd::BorrowedFd;
+use wire::ethernet::{ETHERNET_HEADER_BYTES, ethertype};
+use wireguard::inbound::Inbound;
+use wireguard::message::{MessageType, message_type};
+use wireguard::packet::decapsulate_ecn;
+use wireguard::shared_peer::{Endpoint, Event};
+
+use crate::clock;
+use crate::shared::{Queue, SUPER_PACKET_BYTES_MAX, Shared};
+
+/// Largest merged frame, bytes: what another `weft wg` cut comes out whole, and what a hub passes on to the next peer is not cut
+/// by the kernel.
+const WHOLE_BYTES_MAX: usize = ETHERNET_HEADER_BYTES + SUPER_PACKET_BYTES_MAX as usize - 1;
+
+/// Room for what is received before packets are handed on; a batch ends when another full receive might not fit.
+const ARENA_BYTES: usize = 8 * RECEIVE_BYTES;
+
+/// Receives of one batch: datagrams may be small, and others wait.
+const RECEIVES_MAX: usize = 128;
+
+/// So many batches in a row without a packet of a peer are a flood.
+const FLOOD_FROM: u8 = 8;
+
+/// What the way in remembers.
+pub(crate) struct Receiver<'s> {
+    shared: &'s Shared,
+    tun: &'s Tap,
+    inbound: Inbound,
+    merger: GroCoalescer,
+    arena: Box<[u8]>,
+    /// Batches since the last one in which a peer sent a packet or a keepalive.
+    batches_without_data: u8,
+}
+
+impl<'s> Receiver<'s> {
+    pub(crate) fn new(shared: &'s Shared, queue: &'s Queue) -> Self {
+        let tun = &queue.tun;
+        Self {
+            shared,
+            tun,
+            inbound: Inbound::default(),
+            merger: GroCoalescer::new(tun.takes_udp_super_frames(), WHOLE_BYTES_MAX),
+            arena: vec![0; ARENA_BYTES].into(),
+            batches_without_data: 0,
+        }
+    }
+
+    /// Takes what a socket has, as much as there is room for. True: that was all, and a flood with nobody's packets in it.
+    pub(crate) fn receive_batch(&mut self, socket: BorrowedFd<'_>) -> bool {
+        self.inbound.begin(self.shared.engine.table());
+        let now = clock::uptime();
+        self.batches_without_data = self.batches_without_data.saturating_add(1);
+        let (mut filled, mut is_drained) = (0, false);
+        for _ in 0..RECEIVES_MAX {
+            if filled + RECEIVE_BYTES > self.arena.len() {
+                break;
+            }
+            // Errors tell of datagrams sent before.
+            let Ok(arrival) = receive(socket, &mut self.arena[filled..filled + RECEIVE_BYTES])
+            else {
+                is_drained = true;
+                break;
+            };
+            let end = filled + arrival.bytes;
+            let mut start = filled;
+            while start < end {
+                let stop = end.min(start + arrival.datagram_bytes.max(1));
+                self.take(&arrival, start..stop, now);
+                start = stop;
+            }
+            // What is merged stays where it is until all is written.
+            filled = end;
+        }
+        let (shared, tun) = (self.shared, self.tun);
+        self.inbound
+            .flush(now, &mut |event: Event| shared.engine.tell(event));
+        self.merger
+            .flush(&mut self.arena, &mut |header: &_, arena: &_, parts: &_| {
+                inject(tun, *header, arena, parts);
+            });
+        is_drained && self.batches_without_data >= FLOOD_FROM
+    }
+
+    fn take(&mut self, arrival: &ReceivedBatch, range: Range<usize>, now: Duration) {
+        let (shared, tun) = (self.shared, self.tun);
+        let from = Endpoint {
+            address: arrival.from.address,
+            local: arrival.from.local,
+        };
+        let datagram = &mut self.arena[range.clone()];
+        match message_type(datagram) {
+            Some(MessageType::Data) => {}
+            Some(MessageType::Initiation | MessageType::Response | MessageType::Cookie) => {
+                shared.engine.hand_over(from, datagram);
+                return;
+            }
+            None => return,
+        }
+        let mut tell = |event: Event| shared.engine.tell(event);
+        let opened = self
+            .inbound
+            .open(shared.engine.table(), from, datagram, now, &mut tell);
+        if opened.is_ok() {
+            self.batches_without_data = 0;
+        }
+        let packet = match opened {
+            Ok(Some(packet)) => packet,
+            Ok(None) => return,
+            Err(refused) => {
+                return tracing::trace!(from = %from.address, %refused, "message dropped");
+            }
+        };
+        decapsulate_ecn(&mut datagram[packet.clone()], arrival.ecn);
+        let is_v4 = datagram[packet.start] >> 4 == 4;
+        let kind = if is_v4 {
+            ethertype::IPV4
+        } else {
+            ethertype::IPV6
+        };
+        let front = packet.start - ETHERNET_HEADER_BYTES;
+        datagram[front..packet.start - 2].fill(0);
+        datagram[packet.start - 2..packet.start].copy_from_slice(&kind.to_be_bytes());
+        let frame = range.start + front..range.start + packet.end;
+        self.merger.push(
+            &mut self.arena,
+            frame,
+            &mut |header: &_, arena: &_, parts: &_| {
+                inject(tun, *header, arena, parts);
+            },
+        );
+    }
+}
+
+/// Gives a packet, or several merged ones, to the interface.
+fn inject(tun: &Tap, header: VnetHeader, arena: &[u8], parts: &[Range<usize>]) {
+    let shift = ETHERNET_HEADER_BYTES as u16;
+    let header = if header.flags & NEEDS_CHECKSUM == 0 {
+        header
+    } else {
+        VnetHeader {
+            header_bytes: header.header_bytes - shift,
+            checksum_start: header.checksum_start - shift,
+            ..header
+        }
+    };
+    let header = header.to_bytes();
+    let mut slices = [IoSlice::new(&header); PARTS_MAX + 1];
+    for (at, (slice, part)) in slices[1..].iter_mut().zip(parts).enumerate() {
+        let skipped = if at == 0 { ETHERNET_HEADER_BYTES } else { 0 };
+        *slice = IoSlice::new(&arena[part.start + skipped..part.end]);
+    }
+    if let Err(error) = tun.write(&slices[..=parts.len().min(PARTS_MAX)]) {
+        // While it is down, for one.
+        tracing::trace!(%error, "packet not handed on");
+    }
+}

@@ -1,0 +1,83 @@
+//! What is known of another machine with our peer name. It never travels; it lives here because the
+//! mesh finds out, address allocation refuses by it, and the shell shows it.
+
+use std::fmt;
+use std::net::IpAddr;
+
+use crate::PeerName;
+use crate::quote::printable;
+
+/// Another live machine with our peer name.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct DuplicatePeer {
+    /// The name of both.
+    pub name: PeerName,
+    /// What we know it by.
+    pub evidence: DuplicateEvidence,
+}
+
+/// How another machine showed that it has our name.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum DuplicateEvidence {
+    /// It introduced itself on a link.
+    Met {
+        /// Its nickname, as it says.
+        nickname: String,
+        /// Where it is.
+        address: IpAddr,
+    },
+    /// It goes on answering our entry in the topology.
+    Heard {
+        /// Its process incarnation.
+        uid: u64,
+    },
+}
+
+impl DuplicatePeer {
+    /// Who it is, as far as known.
+    pub fn whom(&self) -> String {
+        match &self.evidence {
+            DuplicateEvidence::Met { nickname, address } => {
+                format!("{}({}) at {address}", self.name, printable(nickname))
+            }
+            DuplicateEvidence::Heard { uid } => format!("process {uid:016x}"),
+        }
+    }
+}
+
+impl fmt::Display for DuplicatePeer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (name, whom) = (self.name, self.whom());
+        write!(f, "another machine has our peer name {name}: {whom}")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_namesake_is_named_by_what_is_known_of_it() {
+        let said = |trace| {
+            let name = PeerName::from_u64(1);
+            DuplicatePeer {
+                name,
+                evidence: trace,
+            }
+            .to_string()
+        };
+        let met = DuplicateEvidence::Met {
+            nickname: "co\u{1b}py".to_owned(),
+            address: [10, 0, 0, 2].into(),
+        };
+        assert_eq!(
+            said(met),
+            "another machine has our peer name 00:00:00:00:00:01: \
+             00:00:00:00:00:01(co\u{fffd}py) at 10.0.0.2"
+        );
+        assert_eq!(
+            said(DuplicateEvidence::Heard { uid: 0xab }),
+            "another machine has our peer name 00:00:00:00:00:01: process 00000000000000ab"
+        );
+    }
+}
