@@ -12,8 +12,8 @@
 /* For how long what was heard is known, and who has asked is remembered; milliseconds. */
 #define BINDING_LIFE 60000
 
-#define BIG16 __builtin_bswap16
-#define BIG32 __builtin_bswap32
+#define HTONS __builtin_bswap16
+#define HTONL __builtin_bswap32
 
 struct arp {
 	u32 spaces;
@@ -25,7 +25,7 @@ struct arp {
 	u8 target[4];
 };
 
-enum { ETHERNET_AND_IPV4 = 0x00010800, THEIR_LENGTHS = 0x0604, REQUEST = 1, REPLY = 2 };
+enum { ETHERNET_AND_IPV4 = 0x00010800, ADDRESS_LENGTHS = 0x0604, REQUEST = 1, REPLY = 2 };
 
 /* A solicitation or an advertisement with its IPv6 header and one option. */
 struct nd {
@@ -57,13 +57,13 @@ struct binding {
 	u64 flags;
 };
 
-struct question {
+struct request {
 	u32 target[4];
 	u64 asker;
 };
 
 /* That a question was answered. The daemon finds out whether rightly (plane::inquiry). */
-struct answer {
+struct proxy_reply {
 	u32 target[4];
 	u64 mac;
 	u64 time;
@@ -72,13 +72,13 @@ struct answer {
 
 MAP(bindings, LRU_HASH, 4 * sizeof(u32), sizeof(struct binding), SET_BY_LOADER);
 /* When each was asked last. */
-MAP(questions, LRU_HASH, sizeof(struct question), sizeof(u64), SET_BY_LOADER);
+MAP(questions, LRU_HASH, sizeof(struct request), sizeof(u64), SET_BY_LOADER);
 /* The addresses of this host's containers. */
-MAP(attached, HASH, 4 * sizeof(u32), sizeof(u8), ATTACHED, GROWS);
+MAP(attached, HASH, 4 * sizeof(u32), sizeof(u8), ATTACHED, NO_PREALLOC);
 MAP(answers, RING, 0, 0, 65536);
 
 /* Notes who has an address. Whether that was known: else others may have to learn it from this frame too. */
-INLINE int bind(const u32 *address, u64 mac, u64 stated, u8 flags)
+INLINE int learn_binding(const u32 *address, u64 mac, u64 stated, u8 flags)
 {
 	struct binding *old = lookup(&bindings, address);
 	struct binding new = { mac, stated, flags };
@@ -92,85 +92,85 @@ INLINE int bind(const u32 *address, u64 mac, u64 stated, u8 flags)
 }
 
 /* Of an address that is about to be another's, or is spoken for by others, nothing is known. */
-INLINE int unbind(const u32 *address)
+INLINE int forget_binding(const u32 *address)
 {
 	delete(&bindings, address);
 	return 0;
 }
 
-INLINE int overhear_arp(struct __sk_buff *skb, struct question *question, u64 time)
+INLINE int snoop_arp(struct __sk_buff *skb, struct request *question, u64 time)
 {
 	struct arp arp;
-	if (load_bytes(skb, 14, &arp, sizeof(arp)) || arp.spaces != BIG32(ETHERNET_AND_IPV4) ||
-	    arp.lengths != BIG16(THEIR_LENGTHS))
+	if (load_bytes(skb, 14, &arp, sizeof(arp)) || arp.spaces != HTONL(ETHERNET_AND_IPV4) ||
+	    arp.lengths != HTONS(ADDRESS_LENGTHS))
 		return 0;
-	u32 sender[4] = { 0, 0, BIG32(0xffff) };
+	u32 sender[4] = { 0, 0, HTONL(0xffff) };
 	__builtin_memcpy(question->target, sender, sizeof(sender));
 	__builtin_memcpy(&question->target[3], arp.target, 4);
 	__builtin_memcpy(&sender[3], arp.sender, 4);
 	if (!sender[3])
-		return unbind(question->target);
-	if (number(arp.sender_mac) != question->asker)
-		return unbind(sender);
-	return bind(sender, question->asker, time, 0) && arp.operation == BIG16(REQUEST) &&
+		return forget_binding(question->target);
+	if (load_u48(arp.sender_mac) != question->asker)
+		return forget_binding(sender);
+	return learn_binding(sender, question->asker, time, 0) && arp.operation == HTONS(REQUEST) &&
 	       sender[3] != question->target[3];
 }
 
-INLINE int overhear_nd(struct __sk_buff *skb, struct question *question, u64 time)
+INLINE int snoop_nd(struct __sk_buff *skb, struct request *question, u64 time)
 {
 	struct nd nd;
 	u32 bare = __builtin_offsetof(struct nd, option);
 	if (load_bytes(skb, 14, &nd, bare) || nd.next != ICMP6 || nd.hops != 255 || nd.code)
 		return 0;
-	int names_itself = nd.length == BIG16(WITH_MAC_BYTES) && !load_bytes(skb, 14, &nd, sizeof(nd)) &&
-			   number(nd.mac) == question->asker;
+	int names_itself = nd.length == HTONS(WITH_MAC_BYTES) && !load_bytes(skb, 14, &nd, sizeof(nd)) &&
+			   load_u48(nd.mac) == question->asker;
 	if (nd.type == ADVERTISEMENT) {
 		/* Those for anycast addresses and of proxies do not override. One without options says nothing new. */
-		if (names_itself && nd.option == BIG16(TARGET_MAC) && nd.flags & OVERRIDE)
-			bind(nd.target, question->asker, time, nd.flags & ROUTER);
-		else if (nd.length != BIG16(BARE_BYTES))
-			unbind(nd.target);
+		if (names_itself && nd.option == HTONS(TARGET_MAC) && nd.flags & OVERRIDE)
+			learn_binding(nd.target, question->asker, time, nd.flags & ROUTER);
+		else if (nd.length != HTONS(BARE_BYTES))
+			forget_binding(nd.target);
 		return 0;
 	}
 	if (nd.type != SOLICITATION)
 		return 0;
 	if (!(nd.source[0] | nd.source[1] | nd.source[2] | nd.source[3]))
-		return unbind(nd.target);
+		return forget_binding(nd.target);
 	__builtin_memcpy(question->target, nd.target, sizeof(nd.target));
 	/* It does not say whether its sender is a router. */
-	return names_itself && nd.option == BIG16(SOURCE_MAC) && bind(nd.source, question->asker, 0, 0);
+	return names_itself && nd.option == HTONS(SOURCE_MAC) && learn_binding(nd.source, question->asker, 0, 0);
 }
 
 /* Learns from a frame. Whether it is nothing but a question, which is then written down. A VLAN has addresses of its own. */
-INLINE int overhear(struct __sk_buff *skb, const struct ethernet *ethernet, struct question *question, u64 time)
+INLINE int snoop(struct __sk_buff *skb, const struct ethernet *ethernet, struct request *question, u64 time)
 {
 	int is_arp = ethernet->type[0] == 8 && ethernet->type[1] == 6;
 	int is_ipv6 = ethernet->type[0] == 0x86 && ethernet->type[1] == 0xdd;
 	if (!(is_arp || is_ipv6) || skb->vlan_present)
 		return 0;
-	question->asker = number(ethernet->source);
-	return is_arp ? overhear_arp(skb, question, time) : overhear_nd(skb, question, time);
+	question->asker = load_u48(ethernet->source);
+	return is_arp ? snoop_arp(skb, question, time) : snoop_nd(skb, question, time);
 }
 
 /* Notes a question. Who asks again was not content with what it had, and has to hear the owner. */
-INLINE int is_repeated(const struct question *question, u64 time)
+INLINE int is_repeated(const struct request *question, u64 time)
 {
 	u64 *asked = lookup(&questions, question);
-	int is_repeated = asked && !is_past(*asked, time, BINDING_LIFE);
+	int is_repeated = asked && !has_elapsed(*asked, time, BINDING_LIFE);
 	update(&questions, question, &time, 0);
 	return is_repeated;
 }
 
 INLINE int is_fresh(const struct binding *binding, u64 time)
 {
-	return binding->stated && !is_past(binding->stated, time, BINDING_LIFE);
+	return binding->stated && !has_elapsed(binding->stated, time, BINDING_LIFE);
 }
 
 /* Tells the daemon of the answer that this question is about to get. 0 if that worked. */
-INLINE long tell_answer(struct __sk_buff *skb, const struct ethernet *ethernet, const struct question *question, u64 mac,
-			u64 time)
+INLINE long report_reply(struct __sk_buff *skb, const struct ethernet *ethernet, const struct request *question,
+			 u64 mac, u64 time)
 {
-	struct answer answer = { .mac = mac, .time = time };
+	struct proxy_reply answer = { .mac = mac, .time = time };
 	__builtin_memcpy(answer.target, question->target, sizeof(answer.target));
 	if (ethernet->type[0] == 8)
 		load_bytes(skb, 0, answer.question, sizeof(*ethernet) + sizeof(struct arp));
@@ -179,13 +179,13 @@ INLINE long tell_answer(struct __sk_buff *skb, const struct ethernet *ethernet, 
 	return ring_output(&answers, &answer, sizeof(answer), 0);
 }
 
-INLINE long answer_arp(struct __sk_buff *skb, u64 mac)
+INLINE long make_arp_reply(struct __sk_buff *skb, u64 mac)
 {
 	struct arp asked;
 	if (load_bytes(skb, 14, &asked, sizeof(asked)))
 		return 1;
-	struct arp arp = { .spaces = asked.spaces, .lengths = asked.lengths, .operation = BIG16(REPLY) };
-	six_bytes(arp.sender_mac, mac);
+	struct arp arp = { .spaces = asked.spaces, .lengths = asked.lengths, .operation = HTONS(REPLY) };
+	store_u48(arp.sender_mac, mac);
 	__builtin_memcpy(arp.sender, asked.target, 4);
 	__builtin_memcpy(arp.target_mac, asked.sender_mac, 6);
 	__builtin_memcpy(arp.target, asked.sender, 4);
@@ -193,7 +193,7 @@ INLINE long answer_arp(struct __sk_buff *skb, u64 mac)
 }
 
 /* As a proxy's it does not override what the owner says (RFC 4861, 7.2.8). */
-INLINE long answer_nd(struct __sk_buff *skb, u64 mac, u8 flags)
+INLINE long make_nd_reply(struct __sk_buff *skb, u64 mac, u8 flags)
 {
 	struct nd nd;
 	if (load_bytes(skb, 14, &nd, sizeof(nd)))
@@ -203,21 +203,21 @@ INLINE long answer_nd(struct __sk_buff *skb, u64 mac, u8 flags)
 	nd.type = ADVERTISEMENT;
 	nd.checksum = 0;
 	nd.flags = SOLICITED | flags;
-	nd.option = BIG16(TARGET_MAC);
-	six_bytes(nd.mac, mac);
-	u32 sum = sum_difference(0, 0, nd.source, 2 * sizeof(nd.source) + WITH_MAC_BYTES, BIG16(WITH_MAC_BYTES + ICMP6));
+	nd.option = HTONS(TARGET_MAC);
+	store_u48(nd.mac, mac);
+	u32 sum = sum_difference(0, 0, nd.source, 2 * sizeof(nd.source) + WITH_MAC_BYTES, HTONS(WITH_MAC_BYTES + ICMP6));
 	sum = (sum & 0xffff) + (sum >> 16);
 	nd.checksum = ~(sum + (sum >> 16));
 	return store_bytes(skb, 14, &nd, sizeof(nd), 0);
 }
 
 /* Makes the answer of a question, as from the owner. 0 if that worked. */
-INLINE long answer(struct __sk_buff *skb, const struct ethernet *ethernet, const struct binding *binding)
+INLINE long make_reply(struct __sk_buff *skb, const struct ethernet *ethernet, const struct binding *binding)
 {
 	u64 mac = binding->mac;
 	u8 addresses[12];
 	__builtin_memcpy(addresses, ethernet->source, 6);
-	six_bytes(addresses + 6, mac);
+	store_u48(addresses + 6, mac);
 	return store_bytes(skb, 0, addresses, sizeof(addresses), 0) ||
-	       (ethernet->type[0] == 8 ? answer_arp(skb, mac) : answer_nd(skb, mac, binding->flags));
+	       (ethernet->type[0] == 8 ? make_arp_reply(skb, mac) : make_nd_reply(skb, mac, binding->flags));
 }

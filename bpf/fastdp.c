@@ -24,29 +24,29 @@
 #define COPIES_PER_RUN 32
 #define RUNS 32
 /* In the place of a tunnel id, which has 24 bits: `spread` is to run on this frame. */
-#define TO_SPREAD (1 << 24)
+#define SEND_COPIES_ID (1 << 24)
 /* Flooded frames that are known again. */
-#define PASSAGES 4096
+#define FLOOD_RECORDS 4096
 #define COUNTERS 32
 /* Ports of the bridge that have shortcuts, and of how many frames one tells the daemon that its port is busy; those that
  * the flow cache serves tell nothing. */
-#define SHORTCUTS 32
-#define SAMPLE 256
+#define BYPASS_PORTS 32
+#define SAMPLE_RATE 256
 
 /* Milliseconds, as the daemon's own table has them (overlay::mac). */
-#define EXPIRY 600000
-#define CLAIM 2000
-#define ANNOUNCEMENT 500
+#define MAC_EXPIRY 600000
+#define MOVE_DELAY 2000
+#define LOOP_WINDOW 500
 /* Times that each frame would note are that far apart, so that processors do not fight over them. */
-#define PAUSE 1000
+#define REFRESH 1000
 /* Between two heartbeats from unknown addresses that a processor hands to the daemon. */
-#define STRAY_PAUSE 10
+#define STRAY_INTERVAL 10
 /* Between two words to the daemon that frames go to a neighbour, floods aside; its heartbeats are then as frequent. */
-#define BUSY_PAUSE 500
+#define BUSY_INTERVAL 500
 /* For how long a machine that only listens is taken to be at its port. It is asked by ARP or ND more often. */
 #define PORT_LIFE 60000
 /* Between two frames from a machine elsewhere that take the bridge, which else forgets it and floods what is for it. */
-#define REMINDER 10000
+#define FDB_REFRESH 10000
 
 /* Who and where we are. */
 struct settings {
@@ -64,7 +64,7 @@ enum { BY_DAEMON = 1, BY_VXLAN = 2 };
 enum { NO_SHORT_ID = 0xffff };
 
 /* How frames for a peer leave. */
-struct way {
+struct kernel_next_hop {
 	u16 by; /* VXLAN only if the peer has a short id */
 	u16 short_id;
 	u32 how; /* KEY_... */
@@ -94,7 +94,7 @@ enum counter {
 };
 
 /* What went one way. A buffer with many segments is as many packets. */
-struct volume {
+struct traffic_stats {
 	u64 buffers;
 	u64 packets;
 	u64 bytes;
@@ -103,8 +103,8 @@ struct volume {
 /* From where packets are taken, what went there, and what came. */
 struct neighbour {
 	u64 peer;
-	struct volume out;
-	struct volume in;
+	struct traffic_stats out;
+	struct traffic_stats in;
 	u64 dropped[NO_ROUTE - UNKNOWN_PEER + 1];
 	u64 heard; /* when a frame came last */
 	u64 told; /* when the daemon was last, that frames go there */
@@ -119,7 +119,7 @@ struct flood {
 };
 
 /* Where a machine is. Times are 0 for what never happened. */
-struct place {
+struct mac_entry {
 	u64 peer;
 	u64 seen;
 	u64 claimed; /* since when somebody else says it is with him */
@@ -131,33 +131,33 @@ struct place {
 };
 
 /* That the frames of a port may go past the bridge. */
-struct lease {
+struct bypass_lease {
 	u64 until;
 	u64 bridge; /* its own address, which is at no port, whoever claims it */
 };
 
 /* That a machine is at another peer, and perhaps was elsewhere; else that is 0. */
-struct arrival {
+struct learned_mac {
 	u64 mac;
 	u64 peer;
 	u64 was_at;
 };
 
 /* By what a frame is known again. */
-struct gist {
+struct frame_fingerprint {
 	struct ethernet ethernet;
 	u8 start[28]; /* all of ARP; zeros if it is shorter */
 	u16 bytes;
 };
 
 /* When it last went to all, and by which port of the bridge it had come. */
-struct passage {
+struct flood_record {
 	u64 time;
 	u64 port;
 };
 
 /* A flood under way. */
-struct errand {
+struct flood_cursor {
 	u32 next; /* place of the next copy */
 	u32 end;
 	u32 skipped;
@@ -169,7 +169,7 @@ enum { AT_OUTWARD, AT_INWARD, AT_FROM_DAEMON, AT_SHORTCUT };
 
 /* What the daemon and we say of a frame to each other. Behind the Ethernet header on the way here, in front of it on
  * the way there. */
-struct label {
+struct frame_metadata {
 	u16 type; /* to us: the frame's own, where another stands in its place; from us: that of its VLAN tag, or 0 */
 	u16 what;
 	u8 origin[6];
@@ -182,16 +182,16 @@ struct label {
 enum { FRAME = 1, FLOOD = 2, FLOOD_ALL = 3, PROBE = 4, AS_FROM_BRIDGE = 5, FOR_BRIDGE = 6, NOT_TO_FLOOD = 7 };
 
 MAP(settings, ARRAY, sizeof(u32), sizeof(struct settings), 1);
-MAP(ways, HASH, sizeof(u64), sizeof(struct way), PEERS, GROWS);
+MAP(ways, HASH, sizeof(u64), sizeof(struct kernel_next_hop), PEERS, NO_PREALLOC);
 MAP(short_ids, ARRAY, sizeof(u32), sizeof(u64), SHORT_IDS);
-MAP(floods, HASH, sizeof(u64), sizeof(struct flood), PEERS, GROWS);
-MAP(copies, ARRAY, sizeof(u32), sizeof(struct way), COPIES);
-MAP(neighbours, PER_CPU_HASH, 4 * sizeof(u32), sizeof(struct neighbour), PEERS, GROWS);
-MAP(places, LRU_HASH, sizeof(u64), sizeof(struct place), SET_BY_LOADER);
-MAP(passages, LRU_HASH, sizeof(struct gist), sizeof(struct passage), PASSAGES);
-MAP(errands, PER_CPU_ARRAY, sizeof(u32), sizeof(struct errand), 1);
+MAP(floods, HASH, sizeof(u64), sizeof(struct flood), PEERS, NO_PREALLOC);
+MAP(copies, ARRAY, sizeof(u32), sizeof(struct kernel_next_hop), COPIES);
+MAP(neighbours, PER_CPU_HASH, 4 * sizeof(u32), sizeof(struct neighbour), PEERS, NO_PREALLOC);
+MAP(places, LRU_HASH, sizeof(u64), sizeof(struct mac_entry), SET_BY_LOADER);
+MAP(passages, LRU_HASH, sizeof(struct frame_fingerprint), sizeof(struct flood_record), FLOOD_RECORDS);
+MAP(errands, PER_CPU_ARRAY, sizeof(u32), sizeof(struct flood_cursor), 1);
 MAP(last_stray, PER_CPU_ARRAY, sizeof(u32), sizeof(u64), 1);
-MAP(leases, HASH, sizeof(u32), sizeof(struct lease), SHORTCUTS);
+MAP(leases, HASH, sizeof(u32), sizeof(struct bypass_lease), BYPASS_PORTS);
 MAP(busy_ports, RING, 0, 0, 4096);
 MAP(busy_neighbours, RING, 0, 0, 16384);
 MAP(destinations, RING, 0, 0, 16384);
@@ -223,36 +223,36 @@ INLINE int drop_from(const u32 *via, u32 why)
 }
 
 /* Where a machine is, unless it was not heard of for long. */
-INLINE struct place *find(u64 mac, u64 time)
+INLINE struct mac_entry *find_mac(u64 mac, u64 time)
 {
-	struct place *place = lookup(&places, &mac);
-	return place && !is_past(place->seen, time, EXPIRY) ? place : 0;
+	struct mac_entry *entry = lookup(&places, &mac);
+	return entry && !has_elapsed(entry->seen, time, MAC_EXPIRY) ? entry : 0;
 }
 
 /* Notes behind whom a machine is. Its place, if that is no news. */
-INLINE struct place *learn(const struct settings *our, u64 mac, u64 peer, int is_announced, u64 time)
+INLINE struct mac_entry *learn_mac(const struct settings *our, u64 mac, u64 peer, int is_announced, u64 time)
 {
-	struct place *place = lookup(&places, &mac);
-	if (place && place->peer == peer) {
-		if (is_past(place->seen, time, PAUSE))
-			place->seen = time;
-		if (place->claimed)
-			place->claimed = 0;
+	struct mac_entry *entry = lookup(&places, &mac);
+	if (entry && entry->peer == peer) {
+		if (has_elapsed(entry->seen, time, REFRESH))
+			entry->seen = time;
+		if (entry->claimed)
+			entry->claimed = 0;
 		if (is_announced)
-			place->announced = time;
-		return place;
+			entry->announced = time;
+		return entry;
 	}
 	if (is_group(mac))
 		return 0;
-	struct place new = { .peer = peer, .seen = time };
+	struct mac_entry new = { .peer = peer, .seen = time };
 	if (is_announced)
 		new.announced = time;
-	struct arrival arrival = { mac, peer, place ? place->peer : 0 };
-	if (place)
+	struct learned_mac learned = { mac, peer, entry ? entry->peer : 0 };
+	if (entry)
 		new.moved = time;
 	update(&places, &mac, &new, 0);
 	if (peer != our->us)
-		ring_output(&arrivals, &arrival, sizeof(arrival), 0);
+		ring_output(&arrivals, &learned, sizeof(learned), 0);
 	return 0;
 }
 
@@ -275,62 +275,62 @@ INLINE int is_announcement(struct __sk_buff *skb, const struct ethernet *etherne
 
 /* Whether an announcement elsewhere tells that a machine has moved, and is no echo by a loop. Who pretends to be it cannot
  * have it move to and fro with each frame. */
-INLINE int heeds_announcement(const struct place *place, u64 time)
+INLINE int heeds_announcement(const struct mac_entry *entry, u64 time)
 {
-	return (!place->announced || is_past(place->announced, time, ANNOUNCEMENT)) &&
-	       (!place->moved || is_past(place->moved, time, CLAIM));
+	return (!entry->announced || has_elapsed(entry->announced, time, LOOP_WINDOW)) &&
+	       (!entry->moved || has_elapsed(entry->moved, time, MOVE_DELAY));
 }
 
 /* Whether a frame out of the bridge is from a machine that is there. What comes back by a loop is not: its machine is at
  * a peer that spoke for it just before. One that moved here is believed once that peer is silent about it. */
-INLINE int is_here(struct __sk_buff *skb, const struct settings *our, const struct ethernet *ethernet, u64 time)
+INLINE int is_local_source(struct __sk_buff *skb, const struct settings *our, const struct ethernet *ethernet, u64 time)
 {
-	u64 mac = number(ethernet->source);
+	u64 mac = load_u48(ethernet->source);
 	u32 port = skb->ingress_ifindex;
-	struct place *place = lookup(&places, &mac);
-	if (place && place->peer == our->us) {
+	struct mac_entry *entry = lookup(&places, &mac);
+	if (entry && entry->peer == our->us) {
 		/* The daemon asks in a machine's name. */
-		if (port != our->tap && (is_past(place->bridged, time, PAUSE) || place->port != port)) {
-			place->seen = place->bridged = time;
-			place->port = port;
+		if (port != our->tap && (has_elapsed(entry->bridged, time, REFRESH) || entry->port != port)) {
+			entry->seen = entry->bridged = time;
+			entry->port = port;
 		}
 		return 1;
 	}
-	place = place && !is_past(place->seen, time, EXPIRY) ? place : 0;
-	if (place && !(is_announcement(skb, ethernet) && heeds_announcement(place, time))) {
-		if (!place->claimed) {
-			if (is_past(place->seen, time, PAUSE))
-				place->claimed = time;
+	entry = entry && !has_elapsed(entry->seen, time, MAC_EXPIRY) ? entry : 0;
+	if (entry && !(is_announcement(skb, ethernet) && heeds_announcement(entry, time))) {
+		if (!entry->claimed) {
+			if (has_elapsed(entry->seen, time, REFRESH))
+				entry->claimed = time;
 			return 0;
 		}
-		if (!is_past(place->claimed, time, CLAIM))
+		if (!has_elapsed(entry->claimed, time, MOVE_DELAY))
 			return 0;
 	}
-	learn(our, mac, our->us, 0, time);
+	learn_mac(our, mac, our->us, 0, time);
 	return 1;
 }
 
 /* Whether a frame that is about to go to all has just done so, and is back by another port of the bridge: by a loop, in which
  * it would go round for ever. */
-INLINE int is_echo(struct __sk_buff *skb, const struct ethernet *ethernet, u64 time)
+INLINE int is_looped(struct __sk_buff *skb, const struct ethernet *ethernet, u64 time)
 {
-	struct gist gist = { .bytes = skb->len };
-	struct passage now = { time, skb->ingress_ifindex };
-	gist.ethernet = *ethernet;
-	load_bytes(skb, sizeof(*ethernet), gist.start, sizeof(gist.start));
-	struct passage *last = lookup(&passages, &gist);
+	struct frame_fingerprint fingerprint = { .bytes = skb->len };
+	struct flood_record now = { time, skb->ingress_ifindex };
+	fingerprint.ethernet = *ethernet;
+	load_bytes(skb, sizeof(*ethernet), fingerprint.start, sizeof(fingerprint.start));
+	struct flood_record *last = lookup(&passages, &fingerprint);
 	if (!last) {
-		update(&passages, &gist, &now, 0);
+		update(&passages, &fingerprint, &now, 0);
 		return 0;
 	}
-	if (last->port != now.port && !is_past(last->time, time, ANNOUNCEMENT))
+	if (last->port != now.port && !has_elapsed(last->time, time, LOOP_WINDOW))
 		return 1;
 	*last = now;
 	return 0;
 }
 
 /* Has the frame leave the VXLAN device in a packet to this address. */
-INLINE int address(struct __sk_buff *skb, u32 id, u32 how, const u32 *to, const u32 *from)
+INLINE int set_tunnel(struct __sk_buff *skb, u32 id, u32 how, const u32 *to, const u32 *from)
 {
 	struct tunnel_key key = {
 		.id = id,
@@ -342,7 +342,7 @@ INLINE int address(struct __sk_buff *skb, u32 id, u32 how, const u32 *to, const 
 	return failed ? set_tunnel_key(skb, &key, OLD_KEY_BYTES, how) : 0;
 }
 
-INLINE void add(struct volume *volume, const struct __sk_buff *skb)
+INLINE void count_traffic(struct traffic_stats *volume, const struct __sk_buff *skb)
 {
 	u32 segments = skb->gso_segs;
 	volume->buffers += 1;
@@ -351,11 +351,11 @@ INLINE void add(struct volume *volume, const struct __sk_buff *skb)
 }
 
 /* Notes that a frame goes there. */
-INLINE struct neighbour *note_traffic(const struct __sk_buff *skb, const struct way *way)
+INLINE struct neighbour *note_traffic(const struct __sk_buff *skb, const struct kernel_next_hop *hop)
 {
-	struct neighbour *neighbour = lookup(&neighbours, way->address);
+	struct neighbour *neighbour = lookup(&neighbours, hop->address);
 	if (neighbour)
-		add(&neighbour->out, skb);
+		count_traffic(&neighbour->out, skb);
 	return neighbour;
 }
 
@@ -365,7 +365,7 @@ INLINE u32 tunnel_id(u16 destination, u16 origin)
 }
 
 /* What to_daemon writes down: the packet's own memory keeps it that long. */
-INLINE void note(struct __sk_buff *skb, u32 what, u64 origin, u64 destination)
+INLINE void set_punt_metadata(struct __sk_buff *skb, u32 what, u64 origin, u64 destination)
 {
 	skb->cb[0] = what;
 	skb->cb[1] = origin;
@@ -375,9 +375,9 @@ INLINE void note(struct __sk_buff *skb, u32 what, u64 origin, u64 destination)
 		count(TO_DAEMON);
 }
 
-INLINE int to_tap(struct __sk_buff *skb, const struct settings *our, u32 what, u64 origin, u64 destination)
+INLINE int punt(struct __sk_buff *skb, const struct settings *our, u32 what, u64 origin, u64 destination)
 {
-	note(skb, what, origin, destination);
+	set_punt_metadata(skb, what, origin, destination);
 	return redirect(our->tap, 0);
 }
 
@@ -385,7 +385,7 @@ INLINE int to_tap(struct __sk_buff *skb, const struct settings *our, u32 what, u
 INLINE void report_destination(const struct __sk_buff *skb, u64 peer, u32 short_id, u64 time)
 {
 	u64 *last = lookup(&reported, &short_id);
-	if (!last || !is_past(*last, time, PAUSE))
+	if (!last || !has_elapsed(*last, time, REFRESH))
 		return;
 	if (skb->protocol != __builtin_bswap16(0x0800) && skb->protocol != __builtin_bswap16(0x86dd))
 		return;
@@ -394,35 +394,35 @@ INLINE void report_destination(const struct __sk_buff *skb, u64 peer, u32 short_
 }
 
 /* Hands a frame on to a peer this way. `from` is the short id of its origin, `via` where it came from, or 0. */
-INLINE int carry(struct __sk_buff *skb, const struct settings *our, u64 origin, u16 from, u64 destination,
-		 const struct way *way, const u32 *via, u32 hook, u64 time)
+INLINE int forward(struct __sk_buff *skb, const struct settings *our, u64 origin, u16 from, u64 destination,
+		   const struct kernel_next_hop *hop, const u32 *via, u32 hook, u64 time)
 {
-	if (!way || !way->by)
+	if (!hop || !hop->by)
 		return drop_from(via, NO_ROUTE);
-	if (from == NO_SHORT_ID || way->by != BY_VXLAN)
-		return to_tap(skb, our, FRAME, origin, destination);
-	if (is_same(way->address, via))
+	if (from == NO_SHORT_ID || hop->by != BY_VXLAN)
+		return punt(skb, our, FRAME, origin, destination);
+	if (is_same_ip(hop->address, via))
 		return drop_from(via, RELAY_LOOP);
-	if (address(skb, tunnel_id(way->short_id, from), way->how, way->address, way->local))
+	if (set_tunnel(skb, tunnel_id(hop->short_id, from), hop->how, hop->address, hop->local))
 		return drop_from(via, NO_ROUTE);
-	struct neighbour *neighbour = note_traffic(skb, way);
-	if (neighbour && is_past(neighbour->told, time, BUSY_PAUSE)) {
+	struct neighbour *neighbour = note_traffic(skb, hop);
+	if (neighbour && has_elapsed(neighbour->told, time, BUSY_INTERVAL)) {
 		neighbour->told = time;
 		ring_output(&busy_neighbours, &neighbour->peer, sizeof(neighbour->peer), 0);
 	}
 	if ((hook == AT_OUTWARD || hook == AT_SHORTCUT) && time)
-		report_destination(skb, destination, way->short_id, time);
+		report_destination(skb, destination, hop->short_id, time);
 	count(FRAMES_OUT);
 	return hook == AT_OUTWARD ? PASS : redirect(our->port, 0);
 }
 
 /* What becomes of a frame itself once its copies are made; `rest` is for the daemon to do. */
-INLINE int finish(struct __sk_buff *skb, const struct settings *our, u64 origin, u32 rest, u32 hook)
+INLINE int finish_frame(struct __sk_buff *skb, const struct settings *our, u64 origin, u32 rest, u32 hook)
 {
 	if (hook == AT_OUTWARD)
-		return rest ? to_tap(skb, our, rest, origin, 0) : DROP;
+		return rest ? punt(skb, our, rest, origin, 0) : DROP;
 	if (rest) {
-		note(skb, rest, origin, 0);
+		set_punt_metadata(skb, rest, origin, 0);
 		clone_redirect(skb, our->tap, 0);
 	}
 	count(FRAMES_IN);
@@ -435,14 +435,14 @@ INLINE int flood(struct __sk_buff *skb, const struct settings *our, u64 origin, 
 {
 	u32 zero = 0, nowhere[4] = { 0 };
 	struct flood *flood = lookup(&floods, &origin);
-	struct way *from = lookup(&ways, &origin);
-	struct errand *errand = lookup(&errands, &zero);
-	if (!flood || !from || !errand)
-		return finish(skb, our, origin, 0, hook);
+	struct kernel_next_hop *from = lookup(&ways, &origin);
+	struct flood_cursor *cursor = lookup(&errands, &zero);
+	if (!flood || !from || !cursor)
+		return finish_frame(skb, our, origin, 0, hook);
 	u32 rest = flood->rest;
 	if (from->short_id == NO_SHORT_ID || !flood->count)
-		return finish(skb, our, origin, flood->count ? FLOOD_ALL : rest, hook);
-	*errand = (struct errand){
+		return finish_frame(skb, our, origin, flood->count ? FLOOD_ALL : rest, hook);
+	*cursor = (struct flood_cursor){
 		.next = flood->first,
 		.end = flood->first + flood->count,
 		.skipped = flood->skipped,
@@ -450,34 +450,34 @@ INLINE int flood(struct __sk_buff *skb, const struct settings *our, u64 origin, 
 		.via = { via[0], via[1], via[2], via[3] },
 	};
 	count(FLOODS);
-	for (u32 run = 0; run < RUNS && errand->next != errand->end; run++)
-		if (!address(skb, TO_SPREAD, 0, nowhere, nowhere))
+	for (u32 run = 0; run < RUNS && cursor->next != cursor->end; run++)
+		if (!set_tunnel(skb, SEND_COPIES_ID, 0, nowhere, nowhere))
 			clone_redirect(skb, our->port, 0);
-	return finish(skb, our, origin, rest, hook);
+	return finish_frame(skb, our, origin, rest, hook);
 }
 
 /* Makes some copies of the flood under way. */
-INLINE int spread(struct __sk_buff *skb)
+INLINE int send_copies(struct __sk_buff *skb)
 {
 	u32 zero = 0;
-	struct errand *errand = lookup(&errands, &zero);
-	for (u32 i = 0; errand && i < COPIES_PER_RUN && errand->next != errand->end; i++) {
-		u32 at = errand->next++;
-		struct way *way = lookup(&copies, &at);
-		if (!way || at == errand->skipped || is_same(way->address, errand->via) ||
-		    address(skb, tunnel_id(way->short_id, errand->from), way->how, way->address, way->local))
+	struct flood_cursor *cursor = lookup(&errands, &zero);
+	for (u32 i = 0; cursor && i < COPIES_PER_RUN && cursor->next != cursor->end; i++) {
+		u32 at = cursor->next++;
+		struct kernel_next_hop *hop = lookup(&copies, &at);
+		if (!hop || at == cursor->skipped || is_same_ip(hop->address, cursor->via) ||
+		    set_tunnel(skb, tunnel_id(hop->short_id, cursor->from), hop->how, hop->address, hop->local))
 			continue;
-		note_traffic(skb, way);
+		note_traffic(skb, hop);
 		clone_redirect(skb, skb->ifindex, 0);
 	}
 	return DROP;
 }
 
 /* Settles a question for an address on this host, if the frame is one and the owner is known. PASS: it has to travel. */
-INLINE int resolve(struct __sk_buff *skb, const struct settings *our, const struct ethernet *ethernet, u64 time)
+INLINE int proxy_request(struct __sk_buff *skb, const struct settings *our, const struct ethernet *ethernet, u64 time)
 {
-	struct question question;
-	if (!our->answers || !overhear(skb, ethernet, &question, time))
+	struct request question;
+	if (!our->answers || !snoop(skb, ethernet, &question, time))
 		return PASS;
 	/* One that goes to the owner alone asks whether it lives. */
 	if (is_repeated(&question, time) || !is_group(ethernet->destination[0]))
@@ -485,42 +485,43 @@ INLINE int resolve(struct __sk_buff *skb, const struct settings *our, const stru
 	struct binding *binding = lookup(&bindings, question.target);
 	if (binding && binding->mac == question.asker)
 		return PASS;
-	struct place *place = binding ? find(binding->mac, time) : 0;
-	int is_known = binding && place && is_fresh(binding, time);
+	struct mac_entry *entry = binding ? find_mac(binding->mac, time) : 0;
+	int is_known = binding && entry && is_fresh(binding, time);
 	/* The bridge has shown it to an owner on this host. */
-	if (!place || place->peer == our->us)
+	if (!entry || entry->peer == our->us)
 		return is_known || lookup(&attached, question.target) ? drop(LOCAL_DESTINATION) : PASS;
-	struct way *way = lookup(&ways, &place->peer);
-	if (!is_known || !way || !way->by || tell_answer(skb, ethernet, &question, binding->mac, time))
+	struct kernel_next_hop *hop = lookup(&ways, &entry->peer);
+	if (!is_known || !hop || !hop->by || report_reply(skb, ethernet, &question, binding->mac, time))
 		return PASS;
-	if (answer(skb, ethernet, binding))
+	if (make_reply(skb, ethernet, binding))
 		return drop(MALFORMED_FRAME);
 	count(ANSWERS);
 	return redirect(our->port, TO_INGRESS);
 }
 
-INLINE void sample(u32 port)
+INLINE void sample_port(u32 port)
 {
-	if (port && random_number() % SAMPLE == 0)
+	if (port && random_number() % SAMPLE_RATE == 0)
 		ring_output(&busy_ports, &port, sizeof(port), 0);
 }
 
 INLINE int is_leased(const struct ethernet *ethernet, u32 port, u64 time)
 {
-	struct lease *lease = lookup(&leases, &port);
-	return lease && time < lease->until && number(ethernet->destination) != lease->bridge;
+	struct bypass_lease *lease = lookup(&leases, &port);
+	return lease && time < lease->until && load_u48(ethernet->destination) != lease->bridge;
 }
 
 /* The peer to which the bridge sent the like of a frame out of this port within the last second; else 0. */
-INLINE u64 peer_past_bridge(const struct settings *our, const struct ethernet *ethernet, u32 port, u64 time)
+INLINE u64 bypass_peer(const struct settings *our, const struct ethernet *ethernet, u32 port, u64 time)
 {
-	u64 source = number(ethernet->source), destination = number(ethernet->destination);
-	struct place *to = lookup(&places, &destination);
+	u64 source = load_u48(ethernet->source), destination = load_u48(ethernet->destination);
+	struct mac_entry *to = lookup(&places, &destination);
 	/* What is for another host itself is our firewall's business. */
 	if (!to || to->peer == our->us || to->peer == destination)
 		return 0;
-	struct place *from = lookup(&places, &source);
-	if (!from || from->port != port || is_past(from->bridged, time, PAUSE) || is_past(to->bridged, time, PAUSE))
+	struct mac_entry *from = lookup(&places, &source);
+	if (!from || from->port != port || has_elapsed(from->bridged, time, REFRESH) ||
+	    has_elapsed(to->bridged, time, REFRESH))
 		return 0;
 	return is_leased(ethernet, port, time) ? to->peer : 0;
 }
@@ -535,30 +536,30 @@ int weft_shortcut(struct __sk_buff *skb)
 	struct settings *our = lookup(&settings, &zero);
 	if (!our || load_bytes(skb, 0, &header, sizeof(header.ethernet)))
 		return PASS;
-	struct flow *flow = slot(&flows_out, skb, &header);
+	struct flow *flow = flow_slot(&flows_out, skb, &header);
 	if (!flow)
 		return PASS;
 	/* Nothing is due at 0: what goes by the clock is left to the first frame of each tick. */
 	u64 time = 0;
-	if (__builtin_expect(!holds(flow, &header, port), 0)) {
+	if (__builtin_expect(!flow_matches(flow, &header, port), 0)) {
 		time = now();
-		u64 peer = peer_past_bridge(our, &header.ethernet, port, time);
+		u64 peer = bypass_peer(our, &header.ethernet, port, time);
 		if (!peer)
 			return PASS;
-		keep(flow, &header, port, peer);
-		sample(port);
+		cache_flow(flow, &header, port, peer);
+		sample_port(port);
 	}
 	/* Never from the cache: a way is taken away just before its seal. */
 	u64 peer = flow->to;
-	struct way *way = lookup(&ways, &peer);
-	if (!way || !way->by)
+	struct kernel_next_hop *hop = lookup(&ways, &peer);
+	if (!hop || !hop->by)
 		return PASS;
 	count(SHORTCUTS_OUT);
-	return carry(skb, our, our->us, our->short_id, peer, way, nowhere, AT_SHORTCUT, time);
+	return forward(skb, our, our->us, our->short_id, peer, hop, nowhere, AT_SHORTCUT, time);
 }
 
 /* Puts a frame into the container at this port, as a veth would. */
-INLINE int hand_in(struct __sk_buff *skb, u32 port)
+INLINE int redirect_to_container(struct __sk_buff *skb, u32 port)
 {
 	count(FRAMES_IN);
 	count(SHORTCUTS_IN);
@@ -569,22 +570,22 @@ INLINE int hand_in(struct __sk_buff *skb, u32 port)
 
 /* Has a frame from the daemon, or out of a VXLAN packet with this tunnel id, reach a machine that is here. */
 INLINE int deliver(struct __sk_buff *skb, const struct settings *our, const union header *header, u32 id, u64 sender,
-		   struct place *from, const struct place *to, u32 hook, u64 time)
+		   struct mac_entry *from, const struct mac_entry *to, u32 hook, u64 time)
 {
 	u32 port = to->port;
-	struct flow *flow = slot(&flows_in, skb, header);
-	sample(port);
-	if (flow && from && !is_past(to->bridged, time, PORT_LIFE) && is_leased(&header->ethernet, port, time)) {
-		if (!is_past(from->reminded, time, REMINDER)) {
+	struct flow *flow = flow_slot(&flows_in, skb, header);
+	sample_port(port);
+	if (flow && from && !has_elapsed(to->bridged, time, PORT_LIFE) && is_leased(&header->ethernet, port, time)) {
+		if (!has_elapsed(from->reminded, time, FDB_REFRESH)) {
 			if (hook == AT_INWARD) {
-				keep(flow, header, id, port);
+				cache_flow(flow, header, id, port);
 				flow->sender = sender;
 			}
-			return hand_in(skb, port);
+			return redirect_to_container(skb, port);
 		}
 		from->reminded = time;
 	}
-	return finish(skb, our, 0, 0, hook);
+	return finish_frame(skb, our, 0, 0, hook);
 }
 
 /* A frame out of the bridge. */
@@ -596,39 +597,39 @@ int weft_outward(struct __sk_buff *skb)
 	u32 zero = 0;
 
 	long failed = get_tunnel_key(skb, &key, OLD_KEY_BYTES, 0);
-	if (failed && failed != NOT_THERE)
+	if (failed && failed != NO_TUNNEL_KEY)
 		failed = get_tunnel_key(skb, &key, OLD_KEY_BYTES, KEY_IPV6);
 	/* It has an outer header already, which we gave it. This host's answers to ARP have one too, without a time to live: the
 	 * kernel turns that of the question round, and leaves the tunnel id as it is. */
 	if (!failed && key.ttl)
-		return key.id == TO_SPREAD ? spread(skb) : PASS;
+		return key.id == SEND_COPIES_ID ? send_copies(skb) : PASS;
 	struct settings *our = lookup(&settings, &zero);
 	if (!our || load_bytes(skb, 0, &ethernet, sizeof(ethernet)))
 		return drop(MALFORMED_FRAME);
-	u64 us = our->us, destination = number(ethernet.destination);
+	u64 us = our->us, destination = load_u48(ethernet.destination);
 	u64 time = now();
 	u32 nowhere[4] = { 0 };
 	if (destination == 0xc28001) /* 01:80:c2:00:00:00, spanning tree */
 		return drop(SPANNING_TREE);
-	if (!is_here(skb, our, &ethernet, time))
+	if (!is_local_source(skb, our, &ethernet, time))
 		return drop(INJECTED);
-	int verdict = resolve(skb, our, &ethernet, time);
+	int verdict = proxy_request(skb, our, &ethernet, time);
 	if (verdict != PASS)
 		return verdict;
-	struct place *place = is_group(destination) ? 0 : find(destination, time);
-	if (place) {
-		u64 peer = place->peer;
+	struct mac_entry *entry = is_group(destination) ? 0 : find_mac(destination, time);
+	if (entry) {
+		u64 peer = entry->peer;
 		if (peer == us)
 			return drop(LOCAL_DESTINATION);
-		if (is_past(place->bridged, time, PAUSE))
-			place->bridged = time;
-		sample(skb->ingress_ifindex);
+		if (has_elapsed(entry->bridged, time, REFRESH))
+			entry->bridged = time;
+		sample_port(skb->ingress_ifindex);
 		/* Of a peer that is gone nothing is known: the machine may be elsewhere. */
-		struct way *way = lookup(&ways, &peer);
-		if (way)
-			return carry(skb, our, us, our->short_id, peer, way, nowhere, AT_OUTWARD, time);
+		struct kernel_next_hop *hop = lookup(&ways, &peer);
+		if (hop)
+			return forward(skb, our, us, our->short_id, peer, hop, nowhere, AT_OUTWARD, time);
 	}
-	if (is_echo(skb, &ethernet, time))
+	if (is_looped(skb, &ethernet, time))
 		return drop(INJECTED);
 	return flood(skb, our, us, nowhere, AT_OUTWARD);
 }
@@ -641,8 +642,8 @@ INLINE int may_relay(u64 origin, u64 destination, u64 sender)
 
 /* A frame from a peer: on to others, and to the bridge. `sender` is the neighbour that it came from by VXLAN, and `id` its
  * tunnel id. The daemon has checked the reverse path of its own frames, and says whether they may be flooded. */
-INLINE int arrive(struct __sk_buff *skb, const struct settings *our, u64 origin, u64 destination, const u32 *via, u32 id,
-		  u64 sender, int may_flood, u32 hook, u64 time)
+INLINE int receive_frame(struct __sk_buff *skb, const struct settings *our, u64 origin, u64 destination, const u32 *via,
+			 u32 id, u64 sender, int may_flood, u32 hook, u64 time)
 {
 	union header header;
 	const struct ethernet *ethernet = &header.ethernet;
@@ -653,25 +654,27 @@ INLINE int arrive(struct __sk_buff *skb, const struct settings *our, u64 origin,
 	/* The daemon sends ICMP errors to other peers in our name. */
 	if (origin == us && (hook == AT_INWARD || destination == us))
 		return drop_from(via, OWN_ORIGIN);
-	u64 to = number(ethernet->destination);
+	u64 to = load_u48(ethernet->destination);
 	if (hook == AT_INWARD &&
-	    !(destination == us ? accepts(origin, sender, is_group(to), time) : may_relay(origin, destination, sender)))
+	    !(destination == us ? rpf_accepts(origin, sender, is_group(to), time)
+				: may_relay(origin, destination, sender)))
 		return drop(REVERSE_PATH);
 	if (destination != us) {
-		struct way *from = lookup(&ways, &origin);
+		struct kernel_next_hop *from = lookup(&ways, &origin);
 		u16 from_id = from ? from->short_id : NO_SHORT_ID;
-		return carry(skb, our, origin, from_id, destination, lookup(&ways, &destination), via, hook, time);
+		return forward(skb, our, origin, from_id, destination, lookup(&ways, &destination), via, hook, time);
 	}
-	struct place *source = learn(our, number(ethernet->source), origin, is_announcement(skb, ethernet), time);
-	struct question question;
+	struct mac_entry *source =
+		learn_mac(our, load_u48(ethernet->source), origin, is_announcement(skb, ethernet), time);
+	struct request question;
 	if (our->answers)
-		overhear(skb, ethernet, &question, time);
-	struct place *place = is_group(to) ? 0 : find(to, time);
-	if (place && place->peer == us)
-		return deliver(skb, our, &header, id, sender, source, place, hook, time);
+		snoop(skb, ethernet, &question, time);
+	struct mac_entry *entry = is_group(to) ? 0 : find_mac(to, time);
+	if (entry && entry->peer == us)
+		return deliver(skb, our, &header, id, sender, source, entry, hook, time);
 	if (hook == AT_INWARD ? is_parent(origin, sender) : may_flood)
 		return flood(skb, our, origin, via, hook);
-	return finish(skb, our, origin, 0, hook);
+	return finish_frame(skb, our, origin, 0, hook);
 }
 
 /* Whether a heartbeat from an unknown address is looked at: a neighbour may have a new one, but anybody can send them. */
@@ -679,7 +682,7 @@ INLINE int admits_stray(void)
 {
 	u32 zero = 0;
 	u64 time = now(), *last = lookup(&last_stray, &zero);
-	if (!last || !is_past(*last, time, STRAY_PAUSE))
+	if (!last || !has_elapsed(*last, time, STRAY_INTERVAL))
 		return 0;
 	*last = time;
 	return 1;
@@ -693,7 +696,7 @@ int weft_inward(struct __sk_buff *skb)
 	u32 zero = 0;
 
 	long failed = get_tunnel_key(skb, &key, OLD_KEY_BYTES, 0);
-	if (failed == NOT_THERE)
+	if (failed == NO_TUNNEL_KEY)
 		return PASS;
 	if (!failed) {
 		key.address[1] = key.address[2] = key.address[3] = 0;
@@ -707,10 +710,10 @@ int weft_inward(struct __sk_buff *skb)
 	if (load_bytes(skb, 0, &header, sizeof(header.ethernet)))
 		return drop(MALFORMED_FRAME);
 	struct neighbour *neighbour = lookup(&neighbours, key.address);
-	struct flow *flow = slot(&flows_in, skb, &header);
-	if (__builtin_expect(neighbour && holds(flow, &header, key.id) && flow->sender == neighbour->peer, 1)) {
-		add(&neighbour->in, skb);
-		return hand_in(skb, flow->to);
+	struct flow *flow = flow_slot(&flows_in, skb, &header);
+	if (__builtin_expect(neighbour && flow_matches(flow, &header, key.id) && flow->sender == neighbour->peer, 1)) {
+		count_traffic(&neighbour->in, skb);
+		return redirect_to_container(skb, flow->to);
 	}
 	/* This frame may say that the machine of that flow has moved. */
 	if (flow)
@@ -727,40 +730,42 @@ int weft_inward(struct __sk_buff *skb)
 		return is_probe ? DROP : drop_from(key.address, UNKNOWN_PEER);
 	u64 origin = *from, destination = *to;
 	if (is_probe && (neighbour || admits_stray()))
-		return to_tap(skb, our, PROBE, origin, destination);
+		return punt(skb, our, PROBE, origin, destination);
 	if (!neighbour)
 		return drop(UNKNOWN_SENDER);
-	add(&neighbour->in, skb);
+	count_traffic(&neighbour->in, skb);
 	neighbour->heard = now();
-	return arrive(skb, our, origin, destination, key.address, key.id, neighbour->peer, 0, AT_INWARD, neighbour->heard);
+	return receive_frame(skb, our, origin, destination, key.address, key.id, neighbour->peer, 0, AT_INWARD,
+			     neighbour->heard);
 }
 
 /* A frame from the daemon: out of a datagram of sleeve, a probe to be sent, or one of its inquiries. */
 SECTION("classifier")
 int from_daemon(struct __sk_buff *skb)
 {
-	struct label label;
+	struct frame_metadata meta;
 	u32 zero = 0;
 
 	struct settings *our = lookup(&settings, &zero);
-	if (!our || load_bytes(skb, 14, &label, sizeof(label)))
+	if (!our || load_bytes(skb, 14, &meta, sizeof(meta)))
 		return drop(MALFORMED_FRAME);
 	u64 how = ROOM_KEEPS_GSO | ROOM_KEEPS_CHECKSUM;
-	if (adjust_room(skb, -(s32)sizeof(label), ROOM_AT_MAC, how) || store_bytes(skb, 12, &label.type, 2, 0))
+	if (adjust_room(skb, -(s32)sizeof(meta), ROOM_AT_MAC, how) || store_bytes(skb, 12, &meta.type, 2, 0))
 		return drop(MALFORMED_FRAME);
-	if (label.what == AS_FROM_BRIDGE || label.what == FOR_BRIDGE)
-		return redirect(our->port, label.what == FOR_BRIDGE ? TO_INGRESS : 0);
-	u64 origin = number(label.origin), destination = number(label.destination);
-	if (label.what == PROBE) {
-		struct way *from = lookup(&ways, &origin), *to = lookup(&ways, &destination);
+	if (meta.what == AS_FROM_BRIDGE || meta.what == FOR_BRIDGE)
+		return redirect(our->port, meta.what == FOR_BRIDGE ? TO_INGRESS : 0);
+	u64 origin = load_u48(meta.origin), destination = load_u48(meta.destination);
+	if (meta.what == PROBE) {
+		struct kernel_next_hop *from = lookup(&ways, &origin), *to = lookup(&ways, &destination);
 		if (!from || !to || from->short_id == NO_SHORT_ID || to->short_id == NO_SHORT_ID)
 			return DROP;
-		if (address(skb, tunnel_id(to->short_id, from->short_id), label.how, label.address, label.local))
+		if (set_tunnel(skb, tunnel_id(to->short_id, from->short_id), meta.how, meta.address, meta.local))
 			return DROP;
 		return redirect(our->port, 0);
 	}
 	u32 nowhere[4] = { 0 };
-	return arrive(skb, our, origin, destination, nowhere, 0, 0, label.what != NOT_TO_FLOOD, AT_FROM_DAEMON, now());
+	return receive_frame(skb, our, origin, destination, nowhere, 0, 0, meta.what != NOT_TO_FLOOD,
+			     AT_FROM_DAEMON, now());
 }
 
 /* A frame for the daemon gets its label. */
@@ -769,23 +774,23 @@ int to_daemon(struct __sk_buff *skb)
 {
 	u64 origin = skb->cb[1] | (u64)(skb->cb[2] & 0xffff) << 32;
 	u64 destination = skb->cb[2] >> 16 | (u64)skb->cb[3] << 16;
-	struct label label = { .type = skb->vlan_present ? skb->vlan_proto : 0, .what = skb->cb[0] };
+	struct frame_metadata meta = { .type = skb->vlan_present ? skb->vlan_proto : 0, .what = skb->cb[0] };
 	struct tunnel_key key;
 
-	six_bytes(label.origin, origin);
-	six_bytes(label.destination, destination);
-	if (label.what == PROBE) {
+	store_u48(meta.origin, origin);
+	store_u48(meta.destination, destination);
+	if (meta.what == PROBE) {
 		if (get_tunnel_key(skb, &key, OLD_KEY_BYTES, 0)) {
 			if (get_tunnel_key(skb, &key, OLD_KEY_BYTES, KEY_IPV6))
 				return drop(MALFORMED_FRAME);
-			label.how = KEY_IPV6;
-			label.address[1] = key.address[1];
-			label.address[2] = key.address[2];
-			label.address[3] = key.address[3];
+			meta.how = KEY_IPV6;
+			meta.address[1] = key.address[1];
+			meta.address[2] = key.address[2];
+			meta.address[3] = key.address[3];
 		}
-		label.address[0] = key.address[0];
+		meta.address[0] = key.address[0];
 	}
-	if (change_head(skb, sizeof(label), 0) || store_bytes(skb, 0, &label, sizeof(label), 0))
+	if (change_head(skb, sizeof(meta), 0) || store_bytes(skb, 0, &meta, sizeof(meta), 0))
 		return drop(MALFORMED_FRAME);
 	return PASS;
 }

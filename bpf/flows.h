@@ -25,7 +25,7 @@ MAP(flows_in, PER_CPU_ARRAY, sizeof(u32), sizeof(struct flow), FLOWS);
 
 /* Whether a frame is of a kind that may go past the bridge. What asks for addresses or answers is not, so the bridge keeps
  * learning. */
-INLINE int is_plain(struct __sk_buff *skb, const struct ethernet *ethernet)
+INLINE int may_bypass(struct __sk_buff *skb, const struct ethernet *ethernet)
 {
 	u8 next;
 	if (skb->vlan_present)
@@ -45,19 +45,19 @@ union header {
 };
 
 /* Where the flow of a frame is kept, if it may have one. */
-INLINE struct flow *slot(const void *flows, struct __sk_buff *skb, const union header *header)
+INLINE struct flow *flow_slot(const void *flows, struct __sk_buff *skb, const union header *header)
 {
 	u32 at = (header->ethernet.destination[5] * 31 + header->ethernet.source[5]) % FLOWS;
-	return is_plain(skb, &header->ethernet) ? lookup(flows, &at) : 0;
+	return may_bypass(skb, &header->ethernet) ? lookup(flows, &at) : 0;
 }
 
-INLINE int holds(const struct flow *flow, const union header *header, u32 from)
+INLINE int flow_matches(const struct flow *flow, const union header *header, u32 from)
 {
 	return flow && flow->tick == ticks() && flow->addresses == header->addresses &&
 	       flow->more_addresses == header->more_addresses && flow->from == from;
 }
 
-INLINE void keep(struct flow *flow, const union header *header, u32 from, u64 to)
+INLINE void cache_flow(struct flow *flow, const union header *header, u32 from, u64 to)
 {
 	flow->tick = ticks();
 	flow->addresses = header->addresses;

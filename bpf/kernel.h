@@ -48,7 +48,7 @@ struct map {
 };
 
 enum { HASH = 1, ARRAY = 2, PER_CPU_HASH = 5, PER_CPU_ARRAY = 6, LRU_HASH = 9, RING = 27 };
-enum { GROWS = 1 }; /* BPF_F_NO_PREALLOC */
+enum { NO_PREALLOC = 1 }; /* BPF_F_NO_PREALLOC */
 enum { SET_BY_LOADER = 1 }; /* entries of an LRU map, which cannot grow; see linux::fastdp::sizes */
 
 /* Defines one: kind, bytes of key and of value, entries, and perhaps flags. */
@@ -72,7 +72,7 @@ enum { KEY_IPV6 = 1, KEY_NO_CHECKSUM = 2, KEY_DONT_FRAGMENT = 4 };
 enum { TO_INGRESS = 1 };
 enum { FOR_THIS_HOST = 0 }; /* PACKET_HOST */
 enum { ROOM_AT_MAC = 1, ROOM_KEEPS_GSO = 1, ROOM_KEEPS_CHECKSUM = 1 << 5 };
-enum { NOT_THERE = -22 };
+enum { NO_TUNNEL_KEY = -22 };
 
 static void *(*lookup)(const void *map, const void *key) = (void *)1;
 static long (*update)(const void *map, const void *key, const void *value, u64 flags) = (void *)2;

@@ -16,7 +16,7 @@ struct reverse_path {
 	u64 alternate_seen;
 };
 
-MAP(reverse_paths, HASH, sizeof(u64), sizeof(struct reverse_path), PEERS, GROWS);
+MAP(reverse_paths, HASH, sizeof(u64), sizeof(struct reverse_path), PEERS, NO_PREALLOC);
 
 /* Whether the frames of an origin may be passed on if they come from this neighbour. */
 INLINE int is_parent(u64 origin, u64 sender)
@@ -26,7 +26,7 @@ INLINE int is_parent(u64 origin, u64 sender)
 }
 
 /* Whether a frame for this host is delivered if it comes from this neighbour. */
-INLINE int accepts(u64 origin, u64 sender, int is_multicast, u64 time)
+INLINE int rpf_accepts(u64 origin, u64 sender, int is_multicast, u64 time)
 {
 	if (sender == origin)
 		return 1;
@@ -38,7 +38,7 @@ INLINE int accepts(u64 origin, u64 sender, int is_multicast, u64 time)
 	/* An origin that is our neighbour sends us its own copy. */
 	if (is_multicast && path->parent == origin)
 		return 0;
-	if (path->alternate != sender && !is_past(path->alternate_seen, time, ALTERNATE_IDLE))
+	if (path->alternate != sender && !has_elapsed(path->alternate_seen, time, ALTERNATE_IDLE))
 		return 0;
 	if (path->alternate_seen != time)
 		path->alternate_seen = time;

@@ -15,13 +15,13 @@ struct ethernet {
 	u8 type[2];
 };
 
-INLINE u64 number(const u8 *six)
+INLINE u64 load_u48(const u8 *six)
 {
 	return (u64)six[0] | (u64)six[1] << 8 | (u64)six[2] << 16 | (u64)six[3] << 24 | (u64)six[4] << 32 |
 	       (u64)six[5] << 40;
 }
 
-INLINE void six_bytes(u8 *six, u64 number)
+INLINE void store_u48(u8 *six, u64 number)
 {
 	for (int i = 0; i < 6; i++)
 		six[i] = number >> 8 * i;
@@ -38,13 +38,13 @@ INLINE u64 now(void)
 }
 
 /* Whether something was so long ago. Another processor may have noted a time that is later than ours. */
-INLINE int is_past(u64 then, u64 time, s64 millis)
+INLINE int has_elapsed(u64 then, u64 time, s64 millis)
 {
 	return (s64)(time - then) >= millis;
 }
 
 /* Of two IP addresses. */
-INLINE int is_same(const u32 *one, const u32 *other)
+INLINE int is_same_ip(const u32 *one, const u32 *other)
 {
 	return !((one[0] ^ other[0]) | (one[1] ^ other[1]) | (one[2] ^ other[2]) | (one[3] ^ other[3]));
 }
