@@ -1,15 +1,15 @@
-/* Address resolution, ARP (RFC 826) and neighbour discovery (RFC 4861), overheard and answered so that a question need not
- * go to every host (RFC 9161). Whatever is in doubt travels: docs/internals/datapath.md, "ARP and neighbour discovery".
+/* Proxy ARP and ND (RFC 9161): snoops ARP (RFC 826) and neighbour discovery (RFC 4861), and answers requests locally
+ * instead of flooding them. Doubtful ones are forwarded: docs/internals/datapath.md, "ARP and neighbour discovery".
  *
- * Addresses of IPv4 are kept as those of IPv6 that stand for them, ::ffff:a.b.c.d. */
+ * IPv4 addresses are stored as IPv4-mapped IPv6 addresses, ::ffff:a.b.c.d. */
 
 #pragma once
 
 #include "values.h"
 
-/* Addresses of local containers. Questions for further ones go to all peers. */
+/* The maximum number of local container addresses. Requests for further ones are flooded to all peers. */
 #define ATTACHED 8192
-/* For how long what was heard is known, and who has asked is remembered; milliseconds. */
+/* How long a snooped binding is valid and a request is remembered, in milliseconds. */
 #define BINDING_LIFE 60000
 
 #define HTONS __builtin_bswap16
@@ -50,10 +50,10 @@ enum { BARE_BYTES = 24, WITH_MAC_BYTES = 32, SOURCE_MAC = 0x0101, TARGET_MAC = 0
 /* Flags of an advertisement. */
 enum { ROUTER = 0x80, SOLICITED = 0x40, OVERRIDE = 0x20 };
 
-/* Who has an address. */
+/* The binding of an IP address to a MAC. */
 struct binding {
 	u64 mac;
-	u64 stated; /* when it said all that an answer needs, or 0 */
+	u64 stated; /* when the owner last stated all that a reply needs, or 0 */
 	u64 flags;
 };
 
@@ -62,7 +62,7 @@ struct request {
 	u64 asker;
 };
 
-/* That a question was answered. The daemon finds out whether rightly (plane::inquiry). */
+/* Reports a proxy reply to the daemon, which verifies it (plane::proxy_arp_check). */
 struct proxy_reply {
 	u32 target[4];
 	u64 mac;
@@ -71,13 +71,13 @@ struct proxy_reply {
 };
 
 MAP(bindings, LRU_HASH, 4 * sizeof(u32), sizeof(struct binding), SET_BY_LOADER);
-/* When each was asked last. */
+/* When each request was last seen. */
 MAP(questions, LRU_HASH, sizeof(struct request), sizeof(u64), SET_BY_LOADER);
 /* The addresses of this host's containers. */
 MAP(attached, HASH, 4 * sizeof(u32), sizeof(u8), ATTACHED, NO_PREALLOC);
 MAP(answers, RING, 0, 0, 65536);
 
-/* Notes who has an address. Whether that was known: else others may have to learn it from this frame too. */
+/* Records a binding. Returns whether it was known; if not, other hosts may have to learn it from this frame too. */
 INLINE int learn_binding(const u32 *address, u64 mac, u64 stated, u8 flags)
 {
 	struct binding *old = lookup(&bindings, address);
@@ -91,7 +91,7 @@ INLINE int learn_binding(const u32 *address, u64 mac, u64 stated, u8 flags)
 	return 1;
 }
 
-/* Of an address that is about to be another's, or is spoken for by others, nothing is known. */
+/* Forgets an address that is about to change owner, or for which a proxy answers. */
 INLINE int forget_binding(const u32 *address)
 {
 	delete(&bindings, address);
@@ -125,7 +125,8 @@ INLINE int snoop_nd(struct __sk_buff *skb, struct request *question, u64 time)
 	int names_itself = nd.length == HTONS(WITH_MAC_BYTES) && !load_bytes(skb, 14, &nd, sizeof(nd)) &&
 			   load_u48(nd.mac) == question->asker;
 	if (nd.type == ADVERTISEMENT) {
-		/* Those for anycast addresses and of proxies do not override. One without options says nothing new. */
+		/* Advertisements for anycast addresses and from proxies do not override. One without options says
+		 * nothing new. */
 		if (names_itself && nd.option == HTONS(TARGET_MAC) && nd.flags & OVERRIDE)
 			learn_binding(nd.target, question->asker, time, nd.flags & ROUTER);
 		else if (nd.length != HTONS(BARE_BYTES))
@@ -137,11 +138,12 @@ INLINE int snoop_nd(struct __sk_buff *skb, struct request *question, u64 time)
 	if (!(nd.source[0] | nd.source[1] | nd.source[2] | nd.source[3]))
 		return forget_binding(nd.target);
 	__builtin_memcpy(question->target, nd.target, sizeof(nd.target));
-	/* It does not say whether its sender is a router. */
+	/* A solicitation does not say whether its sender is a router. */
 	return names_itself && nd.option == HTONS(SOURCE_MAC) && learn_binding(nd.source, question->asker, 0, 0);
 }
 
-/* Learns from a frame. Whether it is nothing but a question, which is then written down. A VLAN has addresses of its own. */
+/* Learns bindings from an ARP or ND frame. Returns whether it is a plain request, and then fills in `question`. Tagged
+ * frames are ignored, because a VLAN has its own addresses. */
 INLINE int snoop(struct __sk_buff *skb, const struct ethernet *ethernet, struct request *question, u64 time)
 {
 	int is_arp = ethernet->type[0] == 8 && ethernet->type[1] == 6;
@@ -152,7 +154,8 @@ INLINE int snoop(struct __sk_buff *skb, const struct ethernet *ethernet, struct 
 	return is_arp ? snoop_arp(skb, question, time) : snoop_nd(skb, question, time);
 }
 
-/* Notes a question. Who asks again was not content with what it had, and has to hear the owner. */
+/* Records a request, and returns whether it is a repeat. A repeat means that the reply did not help, so the owner
+ * itself must answer. */
 INLINE int is_repeated(const struct request *question, u64 time)
 {
 	u64 *asked = lookup(&questions, question);
@@ -166,7 +169,7 @@ INLINE int is_fresh(const struct binding *binding, u64 time)
 	return binding->stated && !has_elapsed(binding->stated, time, BINDING_LIFE);
 }
 
-/* Tells the daemon of the answer that this question is about to get. 0 if that worked. */
+/* Reports to the daemon the proxy reply that this request is about to get. Returns 0 on success. */
 INLINE long report_reply(struct __sk_buff *skb, const struct ethernet *ethernet, const struct request *question,
 			 u64 mac, u64 time)
 {
@@ -192,7 +195,7 @@ INLINE long make_arp_reply(struct __sk_buff *skb, u64 mac)
 	return store_bytes(skb, 14, &arp, sizeof(arp), 0);
 }
 
-/* As a proxy's it does not override what the owner says (RFC 4861, 7.2.8). */
+/* Builds an advertisement without the override flag, as a proxy must (RFC 4861, 7.2.8). */
 INLINE long make_nd_reply(struct __sk_buff *skb, u64 mac, u8 flags)
 {
 	struct nd nd;
@@ -211,7 +214,7 @@ INLINE long make_nd_reply(struct __sk_buff *skb, u64 mac, u8 flags)
 	return store_bytes(skb, 14, &nd, sizeof(nd), 0);
 }
 
-/* Makes the answer of a question, as from the owner. 0 if that worked. */
+/* Rewrites a request into the owner's reply. Returns 0 on success. */
 INLINE long make_reply(struct __sk_buff *skb, const struct ethernet *ethernet, const struct binding *binding)
 {
 	u64 mac = binding->mac;

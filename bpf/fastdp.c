@@ -1,13 +1,12 @@
-/* The switch of the overlay in the kernel: what leaves the bridge goes to the peers it is for, and what arrives from
- * peers goes on to others or into the bridge. The daemon tells it by maps who there is and how each is reached; it
- * learns by itself behind whom Ethernet addresses are. Without the daemon all of this goes on as it is.
- * docs/internals/datapath.md draws a frame's way.
+/* The fast datapath: a learning Ethernet switch over VXLAN (RFC 7348), as tc programs. It sends frames from the bridge
+ * to their peers, and relays or delivers frames from peers. The daemon writes peers and next hops into the maps; the
+ * programs learn MAC addresses, and keep forwarding without the daemon. docs/internals/datapath.md shows the path.
  *
  *   bridge ── port ──► outward ──► VXLAN to a peer, or TAP ──► to_daemon ──► the daemon (sleeve)
  *          ◄─ port ◄── inward ◄─── VXLAN from a peer
  *                  ◄── from_daemon ◄── TAP ◄── the daemon
  *
- * Frames of busy containers go past the bridge where nobody would notice: out by `shortcut`, in by `deliver`.
+ * Frames of busy containers bypass the bridge where that changes nothing: out in `weft_shortcut`, in through `deliver`.
  */
 
 #include "discovery.h"
@@ -18,44 +17,44 @@
 
 /* Short ids have 12 bits. */
 #define SHORT_IDS 4096
-/* Copies of all floods together. */
+/* The total number of entries in all flood lists. */
 #define COPIES 8192
-/* Copies of a flood that one run of `spread` makes, and how often it runs: beyond 1,024 copies the daemon makes all. */
+/* Copies per run of `send_copies`, and runs per flood. Beyond 1,024 copies the daemon makes all of them. */
 #define COPIES_PER_RUN 32
 #define RUNS 32
-/* In the place of a tunnel id, which has 24 bits: `spread` is to run on this frame. */
+/* A pseudo tunnel id, outside the 24 bits of a VNI, that makes `send_copies` run on the frame. */
 #define SEND_COPIES_ID (1 << 24)
-/* Flooded frames that are known again. */
+/* The number of flooded frames that are remembered for loop detection. */
 #define FLOOD_RECORDS 4096
 #define COUNTERS 32
-/* Ports of the bridge that have shortcuts, and of how many frames one tells the daemon that its port is busy; those that
- * the flow cache serves tell nothing. */
+/* The number of bridge ports that can bypass the bridge. One frame in SAMPLE_RATE reports its port to the daemon as
+ * busy; frames served by the flow cache report nothing. */
 #define BYPASS_PORTS 32
 #define SAMPLE_RATE 256
 
-/* Milliseconds, as the daemon's own table has them (overlay::mac). */
+/* Timers in milliseconds, the same as in the daemon's MAC table (overlay::mac). */
 #define MAC_EXPIRY 600000
 #define MOVE_DELAY 2000
 #define LOOP_WINDOW 500
-/* Times that each frame would note are that far apart, so that processors do not fight over them. */
+/* Per-frame timestamps are rewritten at most this often, so that CPUs do not contend for their cache lines. */
 #define REFRESH 1000
-/* Between two heartbeats from unknown addresses that a processor hands to the daemon. */
+/* The minimum interval, per CPU, between heartbeats from unknown addresses that are passed to the daemon. */
 #define STRAY_INTERVAL 10
-/* Between two words to the daemon that frames go to a neighbour, floods aside; its heartbeats are then as frequent. */
+/* The interval between reports of unicast traffic to a neighbour. The daemon then sends heartbeats as often. */
 #define BUSY_INTERVAL 500
-/* For how long a machine that only listens is taken to be at its port. It is asked by ARP or ND more often. */
+/* How long a machine that only receives is assumed to stay on its port. ARP or ND makes it send more often. */
 #define PORT_LIFE 60000
-/* Between two frames from a machine elsewhere that take the bridge, which else forgets it and floods what is for it. */
+/* A frame from a remote MAC crosses the bridge this often. Otherwise its FDB entry expires and the bridge floods. */
 #define FDB_REFRESH 10000
 
-/* Who and where we are. */
+/* This host's identity and devices. */
 struct settings {
 	u64 us;
 	u32 port; /* the VXLAN device, which is a port of the bridge */
 	u32 tap;
 	u16 short_id;
-	u16 answers; /* whether questions for addresses are answered here */
-	/* For the next daemon: to know that all this is its own. */
+	u16 answers; /* whether proxy ARP and ND are on */
+	/* These let the next daemon recognise the programs as its own. */
 	u32 udp_port;
 	u64 namespace;
 };
@@ -63,7 +62,7 @@ struct settings {
 enum { BY_DAEMON = 1, BY_VXLAN = 2 };
 enum { NO_SHORT_ID = 0xffff };
 
-/* How frames for a peer leave. */
+/* How frames for a peer are forwarded. */
 struct kernel_next_hop {
 	u16 by; /* VXLAN only if the peer has a short id */
 	u16 short_id;
@@ -72,7 +71,7 @@ struct kernel_next_hop {
 	u32 local[4]; /* where it expects us */
 };
 
-/* What is counted: the order is that of linux::fastdp. */
+/* The global counters, in the same order as in linux::fastdp. */
 enum counter {
 	FRAMES_OUT,
 	FRAMES_IN,
@@ -93,36 +92,36 @@ enum counter {
 	REVERSE_PATH,
 };
 
-/* What went one way. A buffer with many segments is as many packets. */
+/* The traffic of one direction. A GSO buffer counts as one packet per segment. */
 struct traffic_stats {
 	u64 buffers;
 	u64 packets;
 	u64 bytes;
 };
 
-/* From where packets are taken, what went there, and what came. */
+/* A neighbour's address from which VXLAN packets are accepted, with its counters. */
 struct neighbour {
 	u64 peer;
 	struct traffic_stats out;
 	struct traffic_stats in;
 	u64 dropped[NO_ROUTE - UNKNOWN_PEER + 1];
 	u64 heard; /* when a frame came last */
-	u64 told; /* when the daemon was last, that frames go there */
+	u64 told; /* when traffic to it was last reported to the daemon */
 };
 
-/* Who gets a copy of what a peer floods. */
+/* The flood list for the frames of one origin. */
 struct flood {
-	u32 first; /* place among the copies, which are ways by VXLAN */
+	u32 first; /* index into `copies`, which holds VXLAN next hops */
 	u32 count;
-	u32 skipped; /* place of one that gets none, so that origins can share a list */
-	u32 rest; /* what the daemon is given: 0, FLOOD or FLOOD_ALL */
+	u32 skipped; /* index of an entry that gets no copy, so that origins can share a list */
+	u32 rest; /* what is punted to the daemon: 0, FLOOD or FLOOD_ALL */
 };
 
-/* Where a machine is. Times are 0 for what never happened. */
+/* An entry of the MAC table. A time is 0 if the event never happened. */
 struct mac_entry {
 	u64 peer;
 	u64 seen;
-	u64 claimed; /* since when somebody else says it is with him */
+	u64 claimed; /* since when the MAC has also been seen locally while its peer is silent */
 	u64 announced;
 	u64 moved; /* from another peer */
 	u64 bridged; /* when the bridge last gave us a frame from it, if it is here; else one for it */
@@ -130,35 +129,35 @@ struct mac_entry {
 	u64 reminded; /* when a frame from it was last kept from a shortcut, if it is elsewhere */
 };
 
-/* That the frames of a port may go past the bridge. */
+/* A time-limited permission for the frames of a port to bypass the bridge. */
 struct bypass_lease {
 	u64 until;
-	u64 bridge; /* its own address, which is at no port, whoever claims it */
+	u64 bridge; /* the bridge's own MAC, which is on no port, whoever claims it */
 };
 
-/* That a machine is at another peer, and perhaps was elsewhere; else that is 0. */
+/* Reports a MAC learned at another peer. `was_at` is its previous peer, or 0. */
 struct learned_mac {
 	u64 mac;
 	u64 peer;
 	u64 was_at;
 };
 
-/* By what a frame is known again. */
+/* The key by which loop detection recognises a flooded frame. */
 struct frame_fingerprint {
 	struct ethernet ethernet;
 	u8 start[28]; /* all of ARP; zeros if it is shorter */
 	u16 bytes;
 };
 
-/* When it last went to all, and by which port of the bridge it had come. */
+/* When a frame was last flooded, and the bridge port that it came from. */
 struct flood_record {
 	u64 time;
 	u64 port;
 };
 
-/* A flood under way. */
+/* The progress of the flood that this CPU is sending. */
 struct flood_cursor {
-	u32 next; /* place of the next copy */
+	u32 next; /* index of the next copy */
 	u32 end;
 	u32 skipped;
 	u32 from; /* short id of the origin */
@@ -167,8 +166,8 @@ struct flood_cursor {
 
 enum { AT_OUTWARD, AT_INWARD, AT_FROM_DAEMON, AT_SHORTCUT };
 
-/* What the daemon and we say of a frame to each other. Behind the Ethernet header on the way here, in front of it on
- * the way there. */
+/* The metadata exchanged with the daemon for each frame. It follows the Ethernet header in frames from the daemon, and
+ * precedes it in frames to the daemon. */
 struct frame_metadata {
 	u16 type; /* to us: the frame's own, where another stands in its place; from us: that of its VLAN tag, or 0 */
 	u16 what;
@@ -195,7 +194,7 @@ MAP(leases, HASH, sizeof(u32), sizeof(struct bypass_lease), BYPASS_PORTS);
 MAP(busy_ports, RING, 0, 0, 4096);
 MAP(busy_neighbours, RING, 0, 0, 16384);
 MAP(destinations, RING, 0, 0, 16384);
-/* When each peer was last put there, by short id. */
+/* When each peer was last reported in `destinations`, by short id. */
 MAP(reported, ARRAY, sizeof(u32), sizeof(u64), SHORT_IDS);
 MAP(arrivals, RING, 0, 0, 16384);
 MAP(counters, PER_CPU_ARRAY, sizeof(u32), sizeof(u64), COUNTERS);
@@ -213,7 +212,7 @@ INLINE int drop(u32 why)
 	return DROP;
 }
 
-/* The same for a frame that may have come from a neighbour. */
+/* Drops a frame, and also counts the drop for the neighbour at `via`, if there is one. */
 INLINE int drop_from(const u32 *via, u32 why)
 {
 	struct neighbour *neighbour = lookup(&neighbours, via);
@@ -222,14 +221,14 @@ INLINE int drop_from(const u32 *via, u32 why)
 	return drop(why);
 }
 
-/* Where a machine is, unless it was not heard of for long. */
+/* Returns the entry of a MAC, unless it has expired. */
 INLINE struct mac_entry *find_mac(u64 mac, u64 time)
 {
 	struct mac_entry *entry = lookup(&places, &mac);
 	return entry && !has_elapsed(entry->seen, time, MAC_EXPIRY) ? entry : 0;
 }
 
-/* Notes behind whom a machine is. Its place, if that is no news. */
+/* Learns that a MAC is at a peer. Returns its entry if it was already known there. */
 INLINE struct mac_entry *learn_mac(const struct settings *our, u64 mac, u64 peer, int is_announced, u64 time)
 {
 	struct mac_entry *entry = lookup(&places, &mac);
@@ -256,8 +255,7 @@ INLINE struct mac_entry *learn_mac(const struct settings *our, u64 mac, u64 peer
 	return 0;
 }
 
-/* Whether a machine says by this frame where it is, and perhaps no more: ARP or, to everybody, ICMPv6 about its own
- * address, or RARP. */
+/* Returns whether the frame is a gratuitous ARP, an unsolicited neighbour advertisement to a group, or RARP. */
 INLINE int is_announcement(struct __sk_buff *skb, const struct ethernet *ethernet)
 {
 	if (ethernet->type[0] == 0x80 && ethernet->type[1] == 0x35)
@@ -273,23 +271,23 @@ INLINE int is_announcement(struct __sk_buff *skb, const struct ethernet *etherne
 	return !load_bytes(skb, 28, &sender, 4) && !load_bytes(skb, 38, &target, 4) && sender == target;
 }
 
-/* Whether an announcement elsewhere tells that a machine has moved, and is no echo by a loop. Who pretends to be it cannot
- * have it move to and fro with each frame. */
+/* Returns whether an announcement from elsewhere counts as a move and not as a looped copy. The hold time keeps a
+ * spoofer from making the MAC flap with every frame. */
 INLINE int heeds_announcement(const struct mac_entry *entry, u64 time)
 {
 	return (!entry->announced || has_elapsed(entry->announced, time, LOOP_WINDOW)) &&
 	       (!entry->moved || has_elapsed(entry->moved, time, MOVE_DELAY));
 }
 
-/* Whether a frame out of the bridge is from a machine that is there. What comes back by a loop is not: its machine is at
- * a peer that spoke for it just before. One that moved here is believed once that peer is silent about it. */
+/* Returns whether a frame from the bridge has a local source, and learns it. A looped frame does not: its MAC was just
+ * seen at another peer. A MAC that moved here is accepted once that peer has been silent about it. */
 INLINE int is_local_source(struct __sk_buff *skb, const struct settings *our, const struct ethernet *ethernet, u64 time)
 {
 	u64 mac = load_u48(ethernet->source);
 	u32 port = skb->ingress_ifindex;
 	struct mac_entry *entry = lookup(&places, &mac);
 	if (entry && entry->peer == our->us) {
-		/* The daemon asks in a machine's name. */
+		/* The daemon sends ARP and ND requests with a container's MAC. */
 		if (port != our->tap && (has_elapsed(entry->bridged, time, REFRESH) || entry->port != port)) {
 			entry->seen = entry->bridged = time;
 			entry->port = port;
@@ -310,8 +308,8 @@ INLINE int is_local_source(struct __sk_buff *skb, const struct settings *our, co
 	return 1;
 }
 
-/* Whether a frame that is about to go to all has just done so, and is back by another port of the bridge: by a loop, in which
- * it would go round for ever. */
+/* Returns whether this frame was just flooded and has returned on another bridge port, so that it would loop for
+ * ever. */
 INLINE int is_looped(struct __sk_buff *skb, const struct ethernet *ethernet, u64 time)
 {
 	struct frame_fingerprint fingerprint = { .bytes = skb->len };
@@ -329,7 +327,7 @@ INLINE int is_looped(struct __sk_buff *skb, const struct ethernet *ethernet, u64
 	return 0;
 }
 
-/* Has the frame leave the VXLAN device in a packet to this address. */
+/* Sets the tunnel key, so that the VXLAN device sends the frame to this address. */
 INLINE int set_tunnel(struct __sk_buff *skb, u32 id, u32 how, const u32 *to, const u32 *from)
 {
 	struct tunnel_key key = {
@@ -350,7 +348,7 @@ INLINE void count_traffic(struct traffic_stats *volume, const struct __sk_buff *
 	volume->bytes += skb->len;
 }
 
-/* Notes that a frame goes there. */
+/* Counts a frame sent to a next hop, and returns that neighbour. */
 INLINE struct neighbour *note_traffic(const struct __sk_buff *skb, const struct kernel_next_hop *hop)
 {
 	struct neighbour *neighbour = lookup(&neighbours, hop->address);
@@ -364,7 +362,7 @@ INLINE u32 tunnel_id(u16 destination, u16 origin)
 	return (u32)destination << 12 | origin;
 }
 
-/* What to_daemon writes down: the packet's own memory keeps it that long. */
+/* Stores the metadata in the packet's control block, where to_daemon reads it. */
 INLINE void set_punt_metadata(struct __sk_buff *skb, u32 what, u64 origin, u64 destination)
 {
 	skb->cb[0] = what;
@@ -393,7 +391,7 @@ INLINE void report_destination(const struct __sk_buff *skb, u64 peer, u32 short_
 		*last = time;
 }
 
-/* Hands a frame on to a peer this way. `from` is the short id of its origin, `via` where it came from, or 0. */
+/* Forwards a frame to a next hop. `from` is the short id of its origin, `via` the address that it came from, or 0. */
 INLINE int forward(struct __sk_buff *skb, const struct settings *our, u64 origin, u16 from, u64 destination,
 		   const struct kernel_next_hop *hop, const u32 *via, u32 hook, u64 time)
 {
@@ -416,7 +414,7 @@ INLINE int forward(struct __sk_buff *skb, const struct settings *our, u64 origin
 	return hook == AT_OUTWARD ? PASS : redirect(our->port, 0);
 }
 
-/* What becomes of a frame itself once its copies are made; `rest` is for the daemon to do. */
+/* Returns the verdict for a frame after its copies are sent. `rest` is the flooding left to the daemon. */
 INLINE int finish_frame(struct __sk_buff *skb, const struct settings *our, u64 origin, u32 rest, u32 hook)
 {
 	if (hook == AT_OUTWARD)
@@ -429,8 +427,8 @@ INLINE int finish_frame(struct __sk_buff *skb, const struct settings *our, u64 o
 	return hook == AT_INWARD ? PASS : redirect(our->port, TO_INGRESS);
 }
 
-/* Has a copy sent to each neighbour that gets one, and then does the rest. One loop for all would be too much for old
- * kernels to check, and what tail calls go by ends with the daemon: so clones meet `spread` on their way out of the port. */
+/* Floods a frame by head-end replication. One loop over all copies is too much for old verifiers, and tail-call maps
+ * are emptied when the daemon exits. So clones of the frame run `send_copies` as they leave the port. */
 INLINE int flood(struct __sk_buff *skb, const struct settings *our, u64 origin, const u32 *via, u32 hook)
 {
 	u32 zero = 0, nowhere[4] = { 0 };
@@ -456,7 +454,7 @@ INLINE int flood(struct __sk_buff *skb, const struct settings *our, u64 origin, 
 	return finish_frame(skb, our, origin, rest, hook);
 }
 
-/* Makes some copies of the flood under way. */
+/* Sends the next copies of the current flood. */
 INLINE int send_copies(struct __sk_buff *skb)
 {
 	u32 zero = 0;
@@ -473,13 +471,13 @@ INLINE int send_copies(struct __sk_buff *skb)
 	return DROP;
 }
 
-/* Settles a question for an address on this host, if the frame is one and the owner is known. PASS: it has to travel. */
+/* Proxy ARP and ND: answers or drops a request whose target is known. Returns PASS if the frame must be forwarded. */
 INLINE int proxy_request(struct __sk_buff *skb, const struct settings *our, const struct ethernet *ethernet, u64 time)
 {
 	struct request question;
 	if (!our->answers || !snoop(skb, ethernet, &question, time))
 		return PASS;
-	/* One that goes to the owner alone asks whether it lives. */
+	/* A unicast request checks that the owner is alive, so it must reach the owner. */
 	if (is_repeated(&question, time) || !is_group(ethernet->destination[0]))
 		return PASS;
 	struct binding *binding = lookup(&bindings, question.target);
@@ -487,7 +485,7 @@ INLINE int proxy_request(struct __sk_buff *skb, const struct settings *our, cons
 		return PASS;
 	struct mac_entry *entry = binding ? find_mac(binding->mac, time) : 0;
 	int is_known = binding && entry && is_fresh(binding, time);
-	/* The bridge has shown it to an owner on this host. */
+	/* The bridge has already delivered the request to any local owner. */
 	if (!entry || entry->peer == our->us)
 		return is_known || lookup(&attached, question.target) ? drop(LOCAL_DESTINATION) : PASS;
 	struct kernel_next_hop *hop = lookup(&ways, &entry->peer);
@@ -511,12 +509,12 @@ INLINE int is_leased(const struct ethernet *ethernet, u32 port, u64 time)
 	return lease && time < lease->until && load_u48(ethernet->destination) != lease->bridge;
 }
 
-/* The peer to which the bridge sent the like of a frame out of this port within the last second; else 0. */
+/* Returns the peer to which the bridge sent such a frame from this port within the last second, or else 0. */
 INLINE u64 bypass_peer(const struct settings *our, const struct ethernet *ethernet, u32 port, u64 time)
 {
 	u64 source = load_u48(ethernet->source), destination = load_u48(ethernet->destination);
 	struct mac_entry *to = lookup(&places, &destination);
-	/* What is for another host itself is our firewall's business. */
+	/* Frames for another host's own bridge address must pass our firewall. */
 	if (!to || to->peer == our->us || to->peer == destination)
 		return 0;
 	struct mac_entry *from = lookup(&places, &source);
@@ -526,7 +524,7 @@ INLINE u64 bypass_peer(const struct settings *our, const struct ethernet *ethern
 	return is_leased(ethernet, port, time) ? to->peer : 0;
 }
 
-/* A frame out of a container. */
+/* Bridge bypass: handles a frame as it leaves a container's veth. */
 SECTION("classifier")
 int weft_shortcut(struct __sk_buff *skb)
 {
@@ -539,7 +537,7 @@ int weft_shortcut(struct __sk_buff *skb)
 	struct flow *flow = flow_slot(&flows_out, skb, &header);
 	if (!flow)
 		return PASS;
-	/* Nothing is due at 0: what goes by the clock is left to the first frame of each tick. */
+	/* With time 0 no timer fires, so only the first frame of each tick does the periodic work. */
 	u64 time = 0;
 	if (__builtin_expect(!flow_matches(flow, &header, port), 0)) {
 		time = now();
@@ -549,7 +547,7 @@ int weft_shortcut(struct __sk_buff *skb)
 		cache_flow(flow, &header, port, peer);
 		sample_port(port);
 	}
-	/* Never from the cache: a way is taken away just before its seal. */
+	/* The next hop is never cached: it is removed just before its encryption is. */
 	u64 peer = flow->to;
 	struct kernel_next_hop *hop = lookup(&ways, &peer);
 	if (!hop || !hop->by)
@@ -568,7 +566,7 @@ INLINE int redirect_to_container(struct __sk_buff *skb, u32 port)
 	return redirect_peer(port, 0);
 }
 
-/* Has a frame from the daemon, or out of a VXLAN packet with this tunnel id, reach a machine that is here. */
+/* Delivers a frame from the daemon, or from a VXLAN packet with this tunnel id, to a local MAC. */
 INLINE int deliver(struct __sk_buff *skb, const struct settings *our, const union header *header, u32 id, u64 sender,
 		   struct mac_entry *from, const struct mac_entry *to, u32 hook, u64 time)
 {
@@ -588,7 +586,7 @@ INLINE int deliver(struct __sk_buff *skb, const struct settings *our, const unio
 	return finish_frame(skb, our, 0, 0, hook);
 }
 
-/* A frame out of the bridge. */
+/* Handles a frame that the bridge sends to the overlay port. */
 SECTION("classifier")
 int weft_outward(struct __sk_buff *skb)
 {
@@ -599,8 +597,8 @@ int weft_outward(struct __sk_buff *skb)
 	long failed = get_tunnel_key(skb, &key, OLD_KEY_BYTES, 0);
 	if (failed && failed != NO_TUNNEL_KEY)
 		failed = get_tunnel_key(skb, &key, OLD_KEY_BYTES, KEY_IPV6);
-	/* It has an outer header already, which we gave it. This host's answers to ARP have one too, without a time to live: the
-	 * kernel turns that of the question round, and leaves the tunnel id as it is. */
+	/* The frame already has a tunnel key that we set. This host's ARP replies have one too, but without a TTL: the
+	 * kernel reverses the request's key and keeps its tunnel id. */
 	if (!failed && key.ttl)
 		return key.id == SEND_COPIES_ID ? send_copies(skb) : PASS;
 	struct settings *our = lookup(&settings, &zero);
@@ -624,7 +622,7 @@ int weft_outward(struct __sk_buff *skb)
 		if (has_elapsed(entry->bridged, time, REFRESH))
 			entry->bridged = time;
 		sample_port(skb->ingress_ifindex);
-		/* Of a peer that is gone nothing is known: the machine may be elsewhere. */
+		/* If the peer has left, the MAC may be elsewhere, so the frame is flooded. */
 		struct kernel_next_hop *hop = lookup(&ways, &peer);
 		if (hop)
 			return forward(skb, our, us, our->short_id, peer, hop, nowhere, AT_OUTWARD, time);
@@ -640,7 +638,7 @@ INLINE int may_relay(u64 origin, u64 destination, u64 sender)
 	return is_parent(origin, sender) || (is_parent(destination, destination) && !lookup(&floods, &origin));
 }
 
-/* A frame from a peer: on to others, and to the bridge. `sender` is the neighbour that it came from by VXLAN, and `id` its
+/* Relays, floods or delivers a frame from a peer. `sender` is the VXLAN neighbour that it came from, and `id` its
  * tunnel id. The daemon has checked the reverse path of its own frames, and says whether they may be flooded. */
 INLINE int receive_frame(struct __sk_buff *skb, const struct settings *our, u64 origin, u64 destination, const u32 *via,
 			 u32 id, u64 sender, int may_flood, u32 hook, u64 time)
@@ -677,7 +675,7 @@ INLINE int receive_frame(struct __sk_buff *skb, const struct settings *our, u64 
 	return finish_frame(skb, our, origin, 0, hook);
 }
 
-/* Whether a heartbeat from an unknown address is looked at: a neighbour may have a new one, but anybody can send them. */
+/* Rate-limits heartbeats from unknown addresses. A neighbour may have a new address, but anybody can send them. */
 INLINE int admits_stray(void)
 {
 	u32 zero = 0;
@@ -688,7 +686,7 @@ INLINE int admits_stray(void)
 	return 1;
 }
 
-/* A frame out of a VXLAN packet, or one that from_daemon has let in. */
+/* Handles a frame from a VXLAN packet, or one that from_daemon has let in. */
 SECTION("classifier")
 int weft_inward(struct __sk_buff *skb)
 {
@@ -703,7 +701,7 @@ int weft_inward(struct __sk_buff *skb)
 	} else if (get_tunnel_key(skb, &key, OLD_KEY_BYTES, KEY_IPV6)) {
 		return drop(MALFORMED_FRAME);
 	} else if (!(key.address[1] | key.address[2] | key.address[3])) {
-		/* It would pass for one of IPv4. */
+		/* This IPv6 source would be mistaken for an IPv4 one. */
 		return drop(UNKNOWN_SENDER);
 	}
 	union header header;
@@ -725,7 +723,8 @@ int weft_inward(struct __sk_buff *skb)
 	u64 *from = lookup(&short_ids, &from_id);
 	u64 *to = lookup(&short_ids, &to_id);
 	int is_probe = !header.addresses && !header.more_addresses;
-	/* A probe may come before the news of its sender; nobody's frame is lost with it. */
+	/* A probe may arrive before gossip has announced its sender. No container's frame is lost, so no drop is
+	 * counted. */
 	if (!from || !to || !*from || !*to)
 		return is_probe ? DROP : drop_from(key.address, UNKNOWN_PEER);
 	u64 origin = *from, destination = *to;
@@ -739,7 +738,7 @@ int weft_inward(struct __sk_buff *skb)
 			     neighbour->heard);
 }
 
-/* A frame from the daemon: out of a datagram of sleeve, a probe to be sent, or one of its inquiries. */
+/* Handles a frame from the daemon: one received by its threads, a probe to send, or a proxy-ARP check. */
 SECTION("classifier")
 int from_daemon(struct __sk_buff *skb)
 {
@@ -768,7 +767,7 @@ int from_daemon(struct __sk_buff *skb)
 			     AT_FROM_DAEMON, now());
 }
 
-/* A frame for the daemon gets its label. */
+/* Prepends the metadata to a frame for the daemon. */
 SECTION("classifier")
 int to_daemon(struct __sk_buff *skb)
 {

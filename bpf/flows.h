@@ -1,5 +1,5 @@
-/* The flow cache: shortcuts that frames have just taken. Until the kernel's next tick, 10 ms at most, their like take them
- * without a look at where machines are, or at leases. So nobody has to say when those change. */
+/* The flow cache of the bridge bypass. Until the kernel's next tick, 10 ms at most, frames with the same addresses skip
+ * the lookups of MACs and leases. Entries expire that fast, so changes need no invalidation. */
 
 #pragma once
 
@@ -7,10 +7,10 @@
 #include "kernel.h"
 #include "values.h"
 
-/* Flows that a processor has at hand, each way. */
+/* The number of cached flows per CPU and direction. */
 #define FLOWS 64
 
-/* Frames between two Ethernet addresses. */
+/* A cached flow, identified by its two MAC addresses. */
 struct flow {
 	u64 tick;
 	u64 addresses;
@@ -23,8 +23,7 @@ struct flow {
 MAP(flows_out, PER_CPU_ARRAY, sizeof(u32), sizeof(struct flow), FLOWS);
 MAP(flows_in, PER_CPU_ARRAY, sizeof(u32), sizeof(struct flow), FLOWS);
 
-/* Whether a frame is of a kind that may go past the bridge. What asks for addresses or answers is not, so the bridge keeps
- * learning. */
+/* Returns whether a frame may bypass the bridge. ARP and ICMPv6 may not, so that the bridge keeps learning. */
 INLINE int may_bypass(struct __sk_buff *skb, const struct ethernet *ethernet)
 {
 	u8 next;
@@ -35,7 +34,7 @@ INLINE int may_bypass(struct __sk_buff *skb, const struct ethernet *ethernet)
 	return ethernet->type[0] == 0x86 && ethernet->type[1] == 0xdd && !load_bytes(skb, 20, &next, 1) && next != ICMP6;
 }
 
-/* The start of a frame, as words too. */
+/* The Ethernet header, also readable as words. */
 union header {
 	struct ethernet ethernet;
 	struct {
@@ -44,7 +43,7 @@ union header {
 	};
 };
 
-/* Where the flow of a frame is kept, if it may have one. */
+/* Returns the cache slot for a frame's flow, or 0 if the frame may not bypass the bridge. */
 INLINE struct flow *flow_slot(const void *flows, struct __sk_buff *skb, const union header *header)
 {
 	u32 at = (header->ethernet.destination[5] * 31 + header->ethernet.source[5]) % FLOWS;

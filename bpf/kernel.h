@@ -1,6 +1,5 @@
-/* What the kernel gives eBPF programs, as far as ours use it: helpers by their numbers, and the layouts of what they
- * take (linux/bpf.h, linux/pkt_cls.h). Stated here so that an object depends on nothing but its sources and the
- * compiler. */
+/* The parts of the kernel's eBPF API that the programs use: helpers by number, and their argument layouts (linux/bpf.h,
+ * linux/pkt_cls.h). They are declared here so that the object depends only on its sources and the compiler. */
 
 #pragma once
 
@@ -33,10 +32,10 @@ struct __sk_buff {
 	u32 gso_segs;
 };
 
-/* Verdicts. What passes is shown to the programs of others, if there are any (TC_ACT_UNSPEC, TCX_NEXT). */
+/* Verdicts. PASS continues with other tc programs, if there are any (TC_ACT_UNSPEC, TCX_NEXT). */
 enum { PASS = -1, DROP = 2 };
 
-/* A map of the section "maps". */
+/* A legacy map definition in the section "maps". */
 struct map {
 	u32 kind;
 	u32 key_bytes;
@@ -51,21 +50,21 @@ enum { HASH = 1, ARRAY = 2, PER_CPU_HASH = 5, PER_CPU_ARRAY = 6, LRU_HASH = 9, R
 enum { NO_PREALLOC = 1 }; /* BPF_F_NO_PREALLOC */
 enum { SET_BY_LOADER = 1 }; /* entries of an LRU map, which cannot grow; see linux::fastdp::sizes */
 
-/* Defines one: kind, bytes of key and of value, entries, and perhaps flags. */
+/* Defines a map: type, key size, value size, number of entries, and optional flags. */
 #define MAP(name, ...) struct map SECTION("maps") name = { .kind = __VA_ARGS__ }
 
-/* The outer header of a packet that comes out of a tunnel or goes into one. */
+/* The outer header of a tunnel packet (struct bpf_tunnel_key). */
 struct tunnel_key {
 	u32 id;
-	u32 address[4]; /* IPv4: the first, in the order of this machine; IPv6: all, in that of the network */
+	u32 address[4]; /* IPv4: the first word, in host byte order; IPv6: all, in network byte order */
 	u8 tos;
 	u8 ttl;
 	u16 unused;
 	u32 label;
-	u32 local[4]; /* where it leaves from; since Linux 6.0 */
+	u32 local[4]; /* the source address; since Linux 6.0 */
 };
 
-/* What older kernels take of it. */
+/* The size of the tunnel key that older kernels accept. */
 #define OLD_KEY_BYTES __builtin_offsetof(struct tunnel_key, local)
 
 enum { KEY_IPV6 = 1, KEY_NO_CHECKSUM = 2, KEY_DONT_FRAGMENT = 4 };

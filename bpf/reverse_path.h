@@ -1,4 +1,4 @@
-/* The reverse path check, which keeps frames from looping while peers disagree about the topology
+/* The reverse-path forwarding (RPF) check, which keeps frames from looping while peers disagree about the topology
  * (docs/internals/forwarding.md). overlay::frame::reverse_path is the same check for the daemon's threads. */
 
 #pragma once
@@ -18,14 +18,14 @@ struct reverse_path {
 
 MAP(reverse_paths, HASH, sizeof(u64), sizeof(struct reverse_path), PEERS, NO_PREALLOC);
 
-/* Whether the frames of an origin may be passed on if they come from this neighbour. */
+/* Returns whether the frames of an origin may be passed on if they come from this neighbour. */
 INLINE int is_parent(u64 origin, u64 sender)
 {
 	struct reverse_path *path = lookup(&reverse_paths, &origin);
 	return path && path->parent == sender;
 }
 
-/* Whether a frame for this host is delivered if it comes from this neighbour. */
+/* Returns whether a frame for this host is delivered if it comes from this neighbour. */
 INLINE int rpf_accepts(u64 origin, u64 sender, int is_multicast, u64 time)
 {
 	if (sender == origin)

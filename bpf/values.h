@@ -1,7 +1,7 @@
-/* Addresses and times, as all programs have them.
+/* The representation of addresses and times that all programs share.
  *
- * Names of peers and Ethernet addresses are numbers whose first six bytes in memory are theirs, the others 0. Times are
- * milliseconds since the machine started. */
+ * A peer name or MAC address is a u64 whose first six bytes in memory hold it, and whose others are 0. Times are
+ * milliseconds since boot. */
 
 #pragma once
 
@@ -37,13 +37,13 @@ INLINE u64 now(void)
 	return time_ns() / 1000000;
 }
 
-/* Whether something was so long ago. Another processor may have noted a time that is later than ours. */
+/* Returns whether `millis` have passed since `then`. Another CPU may have stored a time that is later than ours. */
 INLINE int has_elapsed(u64 then, u64 time, s64 millis)
 {
 	return (s64)(time - then) >= millis;
 }
 
-/* Of two IP addresses. */
+/* Returns whether two IP addresses are equal. */
 INLINE int is_same_ip(const u32 *one, const u32 *other)
 {
 	return !((one[0] ^ other[0]) | (one[1] ^ other[1]) | (one[2] ^ other[2]) | (one[3] ^ other[3]));

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, sendmsg};
 
-/// How long to wait for a TCP connection (the original's limit).
+/// How long to wait for a TCP connection (Weave Net's limit).
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Largest answer accepted, bytes: a report of thousands of peers fits many times.
 const BODY_BYTES_MAX: u64 = 256 << 20;

@@ -1,4 +1,4 @@
-//! JSON text as the original writes it.
+//! JSON text as Weave Net writes it.
 
 use serde::Serialize;
 use serde_json::ser::PrettyFormatter;

@@ -1,7 +1,7 @@
 //! Serializable types of the HTTP API and a small blocking client for the command line.
 //!
-//! `report` is the original's report (docs/protocol/cli-api.md 6), field names included; `v1` is Weft's own
-//! JSON API under `/v1/`; `json` writes JSON the way the original does; `client` speaks HTTP/1.1
+//! `report` is Weave Net's report (docs/protocol/cli-api.md 6), field names included; `v1` is Weft's own
+//! JSON API under `/v1/`; `json` writes JSON the way Weave Net does; `client` speaks HTTP/1.1
 //! over a Unix socket or loopback TCP. Nothing here knows the node.
 
 pub mod client;
@@ -17,7 +17,7 @@ pub mod verification;
 pub const DEFAULT_HTTP_ADDR: &str = "127.0.0.1:6784";
 /// Address of the status API unless configured otherwise.
 pub const DEFAULT_STATUS_ADDR: &str = "127.0.0.1:6782";
-/// Header of the original's routes that has what `v1::Failure::code` is in our own.
+/// The header that carries the error code on Weave Net's routes, as `v1::Failure::code` does on Weft's own.
 pub const REFUSAL_HEADER: &str = "weft-refusal";
 /// File name of the control socket in the run directory.
 pub const SOCKET_NAME: &str = "weft.sock";

@@ -96,7 +96,7 @@ pub struct Test {
     pub rtt_us: u64,
     /// The IP packet that got through between the hosts.
     pub packet_bytes: usize,
-    /// The kind of tunnel it went by: the fast datapath of an original answers none.
+    /// The kind of tunnel it went by: the fast datapath of a Weave Net peer answers none.
     pub tested_by: String,
 }
 

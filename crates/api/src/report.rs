@@ -1,4 +1,4 @@
-//! The report: everything `status` and `report` print, with the original's field names.
+//! The report: everything `status` and `report` print, with Weave Net's field names.
 //!
 //! Format: docs/protocol/cli-api.md 6. Empty lists are `null` except `TrustedSubnets`; sections of
 //! components that are off are absent.
@@ -359,7 +359,7 @@ pub struct Mac {
 }
 
 impl Report {
-    /// The report in the original's JSON form: four-space indent, HTML characters escaped, no
+    /// The report in Weave Net's JSON form: four-space indent, HTML characters escaped, no
     /// newline at the end.
     pub fn to_json(&self) -> String {
         crate::json::pretty(self)

@@ -32,7 +32,7 @@ pub struct WrongPattern {
 }
 
 impl Naming {
-    /// With the original's words. The syntax of patterns is the original's as well, without `\p{…}`.
+    /// With Weave Net's words. The syntax of patterns is Weave Net's as well, without `\p{…}`.
     pub fn new(
         from_label: Option<String>,
         pattern: &str,

@@ -470,7 +470,7 @@ impl Ipam {
         if self.ring.renew(&opened) {
             debug!(ranges = opened.len(), "a held range begins anew");
             self.ring_changed();
-            // If we die with it unheard, an original that takes over from us says less than we will.
+            // If we die with it unheard, a Weave Net peer that takes over from us says less than we will.
             self.effect(IpamOutput::Broadcast);
             // Who comes late may tell an owner of a gift it never heard of. It has to know better by then.
             let witnesses = self.ring.owners();
@@ -581,7 +581,7 @@ impl Ipam {
         }
     }
 
-    /// Logs in the words of the original.
+    /// Logs in the words of Weave Net.
     fn say(&self, text: impl std::fmt::Display) {
         info!("[allocator {}] {text}", self.config.name);
     }

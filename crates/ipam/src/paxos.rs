@@ -1,13 +1,12 @@
 //! Who gets the first shares: an election by gossip (docs/protocol/ipam.md 4.1).
 //!
-//! Each node keeps what every node promised and accepted, and tells all of it to everybody. A node
-//! that is elected by nobody, an observer, has no [`Paxos`]. Whoever owns one makes our own claims
-//! ([`Paxos::ours`]) durable before they are sent, together with our [`NodeId`]: restored they keep
-//! every promise, so a restart changes nothing.
+//! Each node keeps what every node promised and accepted, and tells all of it to everybody. A node that is elected by
+//! nobody, an observer, has no [`Paxos`]. Whoever owns one makes our own claims ([`Paxos::ours`]) durable before they
+//! are sent, together with our [`NodeId`]: restored they keep every promise, so a restart changes nothing.
 //!
-//! The original takes a value for chosen when a quorum accepted it in whatever ballots. That is not
-//! enough: a later ballot may see none of those votes but the lower one of two that disagree. Here
-//! a value is chosen when a quorum accepted it in the same ballot.
+//! Weave Net takes a value for chosen when a quorum accepted it in whatever ballots. That is not enough: a later ballot
+//! may see none of those votes but the lower one of two that disagree. Here a value is chosen when a quorum accepted it
+//! in the same ballot.
 
 use std::collections::BTreeMap;
 
@@ -130,7 +129,8 @@ impl Paxos {
         }
     }
 
-    /// Promises and accepts what can be; returns whether our own claims changed.
+    /// Runs one Paxos step: makes every promise and acceptance that is possible. Returns whether our own claims
+    /// changed.
     pub fn step(&mut self) -> bool {
         let before = self.ours().cloned().unwrap_or_default();
         let mut ours = before.clone();

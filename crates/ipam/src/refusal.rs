@@ -1,7 +1,7 @@
 //! Why a request is not served.
 //!
-//! Conditions, not advice: what to do about them is for the edge to say, in the words of whoever
-//! reads it. Where the original has a text for one, `Display` is that text.
+//! Conditions, not advice: what to do about them is for the edge to say, in the words of whoever reads it. Where Weave
+//! Net has a text for one, `Display` is that text.
 
 use std::fmt;
 use std::net::Ipv4Addr;
@@ -214,7 +214,7 @@ pub enum Dispute {
     },
 }
 
-/// What the owner of an address says to a request for it.
+/// How the peer that owns an address has responded to a request for it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum OwnerResponse {
     /// It does not give it.
@@ -288,7 +288,7 @@ impl Refusal {
         }
     }
 
-    /// Whether the same request may be served later: it was asked with little patience.
+    /// Returns whether the same request may succeed later, because it failed only for not waiting long enough.
     pub const fn is_retryable(&self) -> bool {
         match self {
             Self::NoRing(_)

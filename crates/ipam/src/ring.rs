@@ -25,8 +25,8 @@ pub use merge::{Contest, Gain, Merged};
 /// Most entries a ring may grow to by what others say. Each address given to another peer by name
 /// costs two; a ring of this size still fits into a message of 10 MB.
 pub const ENTRIES_MAX: usize = 1 << 18;
-/// So many versions are one *generation*. A range that is taken over begins a new one, whatever its old owner
-/// changes meanwhile, and so do all cuts in it (the original adds 100, and leaves cuts at 0).
+/// So many versions are one *generation*. A range that is taken over begins a new one, whatever its old owner changes
+/// meanwhile, and so do all cuts in it (Weave Net adds 100, and leaves cuts at 0).
 pub(crate) const GENERATION: u32 = 1 << 16;
 /// What is left to an heir is so many generations later: what its old owner begins anew meanwhile is earlier.
 const HEIR_GENERATIONS: u32 = 4;
@@ -444,9 +444,9 @@ impl Ring {
         ranges
     }
 
-    /// We let go of `lost` ranges (ascending), as a ring of another told. What was ours `before` and is shorter now is said in a
-    /// new version: originals compare versions alone and would go on taking the old length for right. Not what is in
-    /// `frozen` ranges: we are about to lose it.
+    /// We let go of `lost` ranges (ascending), as a ring of another told. What was ours `before` and is shorter now is
+    /// said in a new version: Weave Net peers compare versions alone and would go on taking the old length for right.
+    /// Not what is in `frozen` ranges: we are about to lose it.
     pub fn shorten(&mut self, before: &Self, lost: &[Range], frozen: &[Range]) {
         for index in 0..self.entries.len() {
             let Entry { token, peer, .. } = self.entries[index];
@@ -463,9 +463,9 @@ impl Ring {
         }
     }
 
-    /// Takes later words of our own that a merge has just outbid as they were `told`, where they begin in `forgotten` ranges
-    /// (ascending): somebody may know a later one still, by which the entry is another's. Not those that report more free
-    /// addresses than there is room for by now, which originals refuse.
+    /// Takes later words of our own that a merge has just outbid as they were `told`, where they begin in `forgotten`
+    /// ranges (ascending): somebody may know a later one still, by which the entry is another's. Not those that report
+    /// more free addresses than there is room for by now, which Weave Net peers refuse.
     pub(crate) fn recall(&mut self, before: &Self, told: &[Entry], forgotten: &[Range]) {
         let us = self.us;
         let is_forgotten =

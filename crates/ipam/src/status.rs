@@ -41,7 +41,7 @@ pub struct IpamStatus {
     pub hoarders: Vec<OwnerStatus>,
 }
 
-/// How far allocation is. `Display` is the one line the original shows of it, without its advice.
+/// How far allocation is. `Display` is the one line Weave Net shows of it, without its advice.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Phase {
     /// Nobody here needed a ring yet.

@@ -1,4 +1,4 @@
-//! Gratuitous ARP (RFC 5227 section 3, RFC 826): tells the network where an address lives now.
+//! Gratuitous ARP (RFC 5227 section 3, RFC 826): announces the MAC address that an IP address now has.
 
 use std::io;
 use std::net::Ipv4Addr;
@@ -33,14 +33,14 @@ fn send(index: u32, frames: &[[u8; FRAME_LEN]]) -> io::Result<()> {
     for frame in frames {
         socket.send_to(frame, &to)?;
     }
-    // The kernel lets no such socket go before every processor is done with it, which takes up to 20 ms.
+    // Closing a packet socket waits for an RCU grace period, which takes up to 20 ms.
     let thread = std::thread::Builder::new().name("close".to_owned());
     // Without a thread it is closed here.
     let _ = thread.spawn(move || drop(socket));
     Ok(())
 }
 
-/// Frames of one protocol on an interface, to all.
+/// Returns the packet socket address for broadcasting frames of one protocol on an interface.
 pub(crate) fn link_address(index: u32, protocol: libc::c_int) -> io::Result<socket2::SockAddr> {
     let index = i32::try_from(index).map_err(|_| io::ErrorKind::InvalidInput)?;
     // SAFETY: the storage is large enough and aligned for every socket address, all-zero bytes are a
@@ -74,7 +74,7 @@ fn announcement(mac: MacAddr, address: Ipv4Addr) -> [u8; FRAME_LEN] {
 }
 
 const FRAME_LEN: usize = 42;
-/// A link that has just come up drops its first frames; the original waits as long.
+/// A link that has just come up drops its first frames. Weave Net waits equally long.
 const SETTLE: Duration = Duration::from_millis(1);
 
 #[cfg(test)]

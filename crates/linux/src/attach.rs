@@ -252,7 +252,7 @@ impl Sandbox {
         Ok(plugged?)
     }
 
-    /// Removes an interface that was only announced.
+    /// Removes the interface if it is still a placeholder.
     pub fn remove_placeholder(&mut self, interface: &str) -> Result<(), AttachError> {
         if let Some(pair) = self.find(&mut Netlink::open()?, interface)?
             && self.is_bare(&pair)?

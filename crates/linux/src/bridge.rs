@@ -1,7 +1,7 @@
-//! The bridge: one Linux bridge per host, reconciled to what it should be, and its ports.
+//! Creates and repairs the host's Linux bridge, and adds ports to it.
 //!
-//! `docs/protocol/cli-api.md` section 9 (bridge type `bridge`). Called by the daemon at every start and whenever
-//! it sees the bridge change; each call repairs what someone else altered.
+//! `docs/protocol/cli-api.md` section 9 (bridge type `bridge`). The daemon calls this at every start and whenever the
+//! bridge changes; each call reverts what other programs have altered.
 use wire::ethernet::MacAddr;
 
 use crate::netlink::{Link, LinkError, LinkKind, LinkProperty, Netlink};
@@ -13,18 +13,17 @@ pub const DEFAULT_BRIDGE: &str = "weave";
 /// Default MTU of bridge and containers in bytes: fits every tunnel kind on a 1500-byte underlay.
 pub const DEFAULT_MTU_BYTES: u32 = 1376;
 
-/// Largest segmentation-offload packet containers and the TAP may build, in bytes.
+/// The largest GSO packet that containers and the TAP may build, in bytes.
 ///
-/// What becomes of one must fit one UDP send of 65507 bytes, or its last segments need a send, a
-/// receive and an injection of their own. TCP takes as many whole segments as fit this less up to
-/// 321 bytes it sets aside for headers. By sleeve and by WireGuard alike, a segment then fills a
-/// datagram of up to 1472 bytes on a path of 1500, of which 44 fit; so 44 segments of 1324 bytes
-/// (containers of the default MTU) have to fit this, and no more.
+/// Its segments must fit one UDP send of 65507 bytes, or the last ones need a send, a receive and an injection of their
+/// own. TCP takes as many whole segments as fit this limit, less up to 321 bytes that it reserves for headers. With
+/// both sleeve and WireGuard, a segment fills a datagram of up to 1472 bytes on a 1500-byte path, and 44 of those fit
+/// one send. So the limit allows exactly 44 segments of 1324 bytes (the MSS at the default MTU).
 pub const GSO_MAX_BYTES: u32 = 59_500;
-/// The same where the kernel forwards in clear, and sleeve is the exception: what interfaces have by default.
+/// The GSO limit where the kernel forwards unencrypted traffic and sleeve is the exception. It is the kernel's default.
 pub const KERNEL_GSO_MAX_BYTES: u32 = 65_536;
 
-/// What the bridge should be.
+/// The desired configuration of the bridge.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BridgeConfig {
     /// Interface name.
@@ -35,16 +34,16 @@ pub struct BridgeConfig {
     pub mtu_bytes: u32,
 }
 
-/// What the bridge is, and its ports.
+/// The current state of the bridge and its ports.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BridgeState {
     /// The bridge itself.
     pub link: Link,
-    /// The interfaces plugged into it, by index.
+    /// The bridge's ports, in the order of their indexes.
     pub ports: Vec<Link>,
 }
 
-/// Why the bridge is not as it should be.
+/// Why the bridge could not be configured or used.
 #[derive(Debug, thiserror::Error)]
 pub enum BridgeError {
     /// Another kind of interface has the bridge's name.
@@ -52,12 +51,12 @@ pub enum BridgeError {
         "interface {name} exists and is a {kind}, not a bridge; run 'weft reset' and try again"
     )]
     NotBridge {
-        /// The name both want.
+        /// The name of the interface.
         name: String,
-        /// The kernel's word for what is there.
+        /// The interface's link type.
         kind: String,
     },
-    /// The bridge is not there.
+    /// The bridge does not exist.
     #[error("bridge {0:?} not present; did you launch weave?")]
     NoBridge(String),
     /// `attach-bridge` names an interface that it cannot attach.
@@ -71,17 +70,17 @@ pub enum BridgeError {
         /// The interface that was to be plugged in.
         port: String,
     },
-    /// The address cannot belong to an interface.
+    /// The peer name is not a valid MAC address for an interface.
     #[error("peer name {0} cannot be the address of a bridge: it is {kind}", kind = unfit(*.0))]
     Mac(MacAddr),
-    /// The kernel refused.
+    /// A netlink request failed.
     #[error(transparent)]
     Link(#[from] LinkError),
 }
 
-/// Makes the bridge be as `config` says, creating it if needed; `true` if it was created.
+/// Creates the bridge or updates it to match `config`. Returns whether it was created.
 ///
-/// Addresses and ports of an existing bridge stay.
+/// An existing bridge keeps its addresses and ports.
 pub fn ensure_bridge(config: &BridgeConfig) -> Result<bool, BridgeError> {
     if is_unfit(config.mac) {
         return Err(BridgeError::Mac(config.mac));
@@ -104,13 +103,13 @@ pub fn ensure_bridge(config: &BridgeConfig) -> Result<bool, BridgeError> {
 fn create(netlink: &mut Netlink, config: &BridgeConfig) -> Result<bool, BridgeError> {
     match netlink.create_bridge(&config.name, config.mac) {
         Ok(()) => Ok(true),
-        // Someone else was quicker; what they made is checked like any existing link.
+        // Another process has just created it. It is checked like any existing link.
         Err(LinkError::Exists(_)) => Ok(false),
         Err(error) => Err(error.into()),
     }
 }
 
-/// Changes what is not as it should be.
+/// Changes the properties that differ from `config`.
 fn settle(netlink: &mut Netlink, config: &BridgeConfig, created: bool) -> Result<(), BridgeError> {
     let mut bridge = require_bridge(netlink, &config.name)?;
     // A bridge follows the smallest MTU of its ports until its own is *changed* once, and setting
@@ -143,8 +142,8 @@ fn settle(netlink: &mut Netlink, config: &BridgeConfig, created: bool) -> Result
     Ok(())
 }
 
-/// Takes away the IPv6 address that the kernel gave a bridge by itself, for good: containers would reach this host by it
-/// though it is not exposed.
+/// Removes the IPv6 link-local address that the kernel generated for a bridge, and keeps it from generating another.
+/// Containers could otherwise reach a host that is not exposed.
 pub(crate) fn remove_link_local(netlink: &mut Netlink, bridge: &Link) -> Result<(), LinkError> {
     sysctl::generate_no_addresses(&bridge.name);
     for generated in netlink.generated_addresses(bridge)? {
@@ -165,14 +164,13 @@ fn unfit(mac: MacAddr) -> &'static str {
     }
 }
 
-/// The address of whatever interface has the bridge's name: an upgraded host takes its peer name from
-/// it, also where the original made something else than a bridge.
+/// Returns the MAC address of the interface with the bridge's name. An upgraded host takes its peer name from it, even
+/// where Weave Net created something other than a bridge.
 pub fn existing_mac(name: &str) -> Result<Option<MacAddr>, LinkError> {
     Ok(Netlink::open()?.link(name)?.and_then(|l| l.mac))
 }
 
-/// Gives Docker's bridge an address of its own, so that it does not change with its ports; `true` if
-/// that was needed.
+/// Sets the MAC address of Docker's bridge, so that it does not change with its ports. Returns whether that was needed.
 ///
 /// A bridge whose address nobody set takes the lowest of its ports' addresses, and containers lose
 /// their gateway whenever that one goes (`docs/protocol/docker.md` C3).
@@ -192,7 +190,7 @@ pub fn pin_docker_mac(docker_bridge: &str, random: [u8; 6]) -> Result<bool, Link
     Ok(true)
 }
 
-/// The bridge and its ports; `None` if there is no link of that name.
+/// Returns the bridge and its ports, or `None` if there is no link of that name.
 pub fn bridge_state(name: &str) -> Result<Option<BridgeState>, BridgeError> {
     let mut netlink = Netlink::open()?;
     if netlink.link(name)?.is_none() {
@@ -204,10 +202,10 @@ pub fn bridge_state(name: &str) -> Result<Option<BridgeState>, BridgeError> {
     Ok(Some(BridgeState { link, ports }))
 }
 
-/// Plugs an interface into the bridge and brings it up; does nothing that is done already.
+/// Makes an interface a port of the bridge and sets it up. It is idempotent.
 ///
-/// Its MTU, as far as the device can, and segmentation-offload limit become the bridge's: a port must never offer the host or a
-/// tunnel a packet the others cannot take.
+/// The port gets the bridge's MTU, as far as the device allows, and the limit [`GSO_MAX_BYTES`]: a port must never pass
+/// the host or a tunnel a packet that the others cannot take.
 pub fn add_port(bridge: &str, port: &str) -> Result<(), BridgeError> {
     let mut netlink = Netlink::open()?;
     let bridge = require_bridge(&mut netlink, bridge)?;
@@ -241,7 +239,7 @@ pub fn add_port(bridge: &str, port: &str) -> Result<(), BridgeError> {
     Ok(())
 }
 
-/// The link of that name, which has to exist and be a bridge.
+/// Returns the bridge of that name. Fails if the link is missing or is not a bridge.
 pub(crate) fn require_bridge(netlink: &mut Netlink, name: &str) -> Result<Link, BridgeError> {
     let Some(link) = netlink.link(name)? else {
         return Err(BridgeError::NoBridge(name.to_owned()));

@@ -1,4 +1,4 @@
-//! Watching what leaves the host, as `tcpdump -i any -Q out` would, and sending frames to watch for (`packet(7)`).
+//! Captures outgoing frames, as `tcpdump -i any -Q out` would, and sends test frames to look for (`packet(7)`).
 
 use std::io;
 use std::os::fd::AsRawFd;
@@ -10,33 +10,33 @@ use socket2::{SockAddr, SockFilter, Socket};
 use crate::arp::link_address;
 use crate::udp::set_buffer;
 
-/// Copies of some of what any interface sends. No interface becomes promiscuous.
+/// A filtered capture of outgoing frames. No interface becomes promiscuous.
 #[derive(Debug)]
 pub struct Capture {
     socket: Socket,
     packet: Vec<u8>,
 }
 
-/// A frame that was sent.
+/// An outgoing frame that was captured.
 #[derive(Debug, Clone, Copy)]
 pub struct CapturedFrame<'a> {
     /// The index of its interface.
     pub interface: u32,
-    /// Its type.
+    /// Its EtherType.
     pub ethertype: u16,
-    /// What follows the header of the link.
+    /// The bytes after the link-layer header.
     pub payload: &'a [u8],
 }
 
 impl Capture {
-    /// Begins to keep frames of one type, and IP packets of `least_bytes` to `most_bytes`. The kernel leaves out the rest, so
-    /// bulk traffic and its acknowledgements need not crowd these out.
+    /// Starts to capture frames of one EtherType, and IP packets of `least_bytes` to `most_bytes`, on all interfaces.
+    /// The kernel filters out the rest, so that bulk traffic and its acknowledgements do not fill the buffer.
     pub fn open(ethertype: u16, least_bytes: u16, most_bytes: u16) -> io::Result<Self> {
         Self::bind(0, ethertype, least_bytes, most_bytes)
     }
 
-    /// Begins to keep the IP packets of `least_bytes` to `most_bytes` that one interface sends. On a bridge, these are the
-    /// packets that the host itself sends or routes into it.
+    /// Starts to capture the IP packets of `least_bytes` to `most_bytes` that one interface sends. On a bridge, these
+    /// are the packets that the host itself sends or routes into it.
     pub fn open_on(index: u32, least_bytes: u16, most_bytes: u16) -> io::Result<Self> {
         // No frame has the type 0.
         Self::bind(index, 0, least_bytes, most_bytes)
@@ -53,7 +53,7 @@ impl Capture {
         Ok(Self { socket, packet })
     }
 
-    /// The next; `None` if there is none yet.
+    /// Returns the next captured frame, or `None` if none is waiting.
     pub fn receive(&mut self) -> io::Result<Option<CapturedFrame<'_>>> {
         // SAFETY: all-zero bytes are a valid `sockaddr_ll`.
         let mut from: libc::sockaddr_ll = unsafe { std::mem::zeroed() };
@@ -81,7 +81,7 @@ impl Capture {
         }))
     }
 
-    /// Waits for a packet, so long at most.
+    /// Waits until a frame can be received or the timeout expires.
     pub fn wait(&self, timeout: Duration) -> io::Result<()> {
         let timeout = Timespec::try_from(timeout).map_err(io::Error::other)?;
         let mut wanted = [PollFd::new(&self.socket, PollFlags::IN)];
@@ -91,7 +91,7 @@ impl Capture {
         }
     }
 
-    /// Keeps no more; what was kept can still be received. Returns how many packets had found no room.
+    /// Stops capturing; buffered frames can still be received. Returns the number of packets that the kernel dropped.
     pub fn stop(&self) -> io::Result<u32> {
         self.socket.attach_filter(&[keep(0)])?;
         let mut counts = libc::tpacket_stats {
@@ -116,7 +116,7 @@ impl Capture {
     }
 }
 
-/// Sends whole Ethernet frames from one interface, and hears nothing.
+/// A send-only packet socket for whole Ethernet frames on one interface.
 #[derive(Debug)]
 pub struct Sender {
     socket: Socket,
@@ -124,7 +124,7 @@ pub struct Sender {
 }
 
 impl Sender {
-    /// For frames of this type, from the interface with this index.
+    /// Opens a socket for frames of this EtherType on the interface with this index.
     pub fn open(index: u32, ethertype: u16) -> io::Result<Self> {
         let socket = Socket::new(libc::AF_PACKET.into(), libc::SOCK_RAW.into(), None)?;
         set_buffer(&socket, libc::SO_SNDBUFFORCE, libc::SO_SNDBUF)?;
@@ -133,7 +133,7 @@ impl Sender {
         Ok(Self { socket, from })
     }
 
-    /// A frame that finds no room is lost, as on a wire.
+    /// Sends a frame. If the buffer is full, the frame is dropped without an error.
     pub fn send(&self, frame: &[u8]) -> io::Result<()> {
         match self.socket.send_to(frame, &self.from) {
             Err(error) if !matches!(error.raw_os_error(), Some(libc::EAGAIN | libc::ENOBUFS)) => {

@@ -1,26 +1,26 @@
-//! Control messages that go with datagrams: by which address of ours they leave, and where the kernel cuts them.
+//! Builds the control messages (`cmsg(3)`) of outgoing datagrams: the source address and the UDP GSO segment size.
 
 use std::mem::{size_of, zeroed};
 use std::net::{IpAddr, SocketAddr};
 
 use libc::{c_int, c_uint};
 
-/// The option by which one packet is cut into datagrams.
+/// The socket option that sets the segment size of UDP GSO.
 pub(crate) const UDP_SEGMENT: c_int = 103;
-/// Room for an address of ours, a traffic class or hop limit and a size, bytes.
+/// Room for a source address, a traffic class or hop limit, and a segment size, in bytes.
 pub(crate) const CONTROL_BYTES: usize = 96;
 
-/// That room, aligned as the kernel wants it.
+/// A buffer for control messages, aligned as the kernel requires.
 #[repr(C, align(8))]
 #[derive(Clone, Copy)]
 pub(crate) struct CmsgBuffer(pub(crate) [u8; CONTROL_BYTES]);
 
-/// Another end, and the address of ours it knows, where that is not plain.
+/// The remote address of a UDP exchange, and the local address that it uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct UdpPeer {
-    /// Its address.
+    /// The remote address and port.
     pub address: SocketAddr,
-    /// Ours, if the socket has several.
+    /// The local address, where the socket is bound to all addresses. With `None` the kernel chooses the source.
     pub local: Option<IpAddr>,
 }
 
@@ -31,7 +31,7 @@ impl From<SocketAddr> for UdpPeer {
     }
 }
 
-/// Says which address of ours is the source, and where to cut. Returns the length of what was written.
+/// Writes the control messages for a source address and a GSO segment size (`cut`). Returns their length.
 pub(crate) fn write_control(
     local: Option<IpAddr>,
     cut: Option<u16>,
@@ -66,7 +66,7 @@ pub(crate) fn write_control(
     }
 }
 
-/// Puts a control message behind others that end at `start`; returns where it ends.
+/// Writes a control message at offset `start`, and returns the offset after it.
 pub(crate) fn put_cmsg<T: Copy>(
     control: &mut CmsgBuffer,
     start: usize,

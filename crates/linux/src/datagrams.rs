@@ -1,8 +1,8 @@
-//! A UDP socket that many ask: datagrams in and answers out, many by one call (recvmmsg, sendmmsg).
+//! A UDP server socket that receives and sends in batches (`recvmmsg`, `sendmmsg`).
 //!
-//! An answer leaves with the address the question came to, also where the socket is bound to all
-//! addresses: whoever asked one address would not take it from another. Answers of one size to one asker leave
-//! as one packet that the kernel cuts (UDP GSO), which costs a fraction.
+//! A response leaves from the address that the query was sent to, even if the socket is bound to all addresses, because
+//! clients reject any other source. Responses of one size to one client are sent as one UDP GSO packet, which costs
+//! much less.
 
 use std::cmp::Reverse;
 use std::io;
@@ -18,18 +18,18 @@ use crate::cmsg::{CONTROL_BYTES, CmsgBuffer, UdpPeer, write_control};
 use crate::inherited;
 use crate::udp::{SEND_TIMEOUT, UdpError, bound, set, set_buffer, to_socket_addr};
 
-/// "Never heed what routers say about the path's MTU, and do not forbid fragments" (RFC 9715, 3.1).
+/// Ignores ICMP reports of the path MTU, and does not set "don't fragment" (RFC 9715, 3.1).
 const IP_PMTUDISC_OMIT: c_int = 5;
-/// Most datagrams in one packet that the kernel cuts.
+/// The most datagrams in one GSO packet.
 const SEGMENTS_MAX: usize = 64;
-/// Largest datagram in one, bytes: what needs to be sent in fragments cannot be cut.
+/// The largest datagram in a GSO packet, in bytes. One that needs fragmentation cannot use GSO.
 const SEGMENT_BYTES_MAX: usize = 1200;
-/// Sends between two attempts.
+/// The number of sends without GSO after the kernel has rejected a GSO packet.
 const PAUSE: u32 = 1000;
-/// Largest such packet, bytes: what fits into one of IP.
+/// The largest GSO packet, in bytes. It must fit one IP packet.
 const CUT_BYTES_MAX: usize = 65_000;
 
-/// A bound socket.
+/// A bound UDP socket for a server.
 #[derive(Debug)]
 pub struct ServerSocket {
     socket: Socket,
@@ -37,7 +37,7 @@ pub struct ServerSocket {
 }
 
 impl ServerSocket {
-    /// Binds one in the namespace of the calling thread.
+    /// Binds a socket in the namespace of the calling thread, or takes an inherited one.
     pub fn bind(address: SocketAddr) -> Result<Self, UdpError> {
         Self::try_bind(address).map_err(|source| UdpError { address, source })
     }
@@ -52,7 +52,7 @@ impl ServerSocket {
                 libc::IPV6_RECVPKTINFO,
             ),
         };
-        // Kernels of old lack it; then answers heed the path's MTU.
+        // Old kernels lack the option; responses then follow the path MTU.
         let _ = set(&socket, level, mtu, IP_PMTUDISC_OMIT);
         if address.ip().is_unspecified() {
             set(&socket, level, told, 1)?;
@@ -77,9 +77,9 @@ impl AsFd for ServerSocket {
     }
 }
 
-/// Room for datagrams that come together.
+/// The buffers for one `recvmmsg` call, and the datagrams that it received.
 pub struct RecvBatch {
-    /// Of `headers`, one after the other.
+    /// The payloads, one slot of `datagram_bytes` for each header.
     buffer: Box<[u8]>,
     datagram_bytes: usize,
     addresses: Box<[sockaddr_storage]>,
@@ -90,7 +90,7 @@ pub struct RecvBatch {
 }
 
 impl RecvBatch {
-    /// For so many datagrams; of larger ones the end is lost.
+    /// Allocates room for `datagrams` datagrams. Any that is longer than `datagram_bytes` is truncated.
     pub fn new(datagrams: usize, datagram_bytes: usize) -> Self {
         // SAFETY: all-zero is a valid address, part and header: numbers and null pointers.
         let (address, part, header) = unsafe { (zeroed(), zeroed(), zeroed()) };
@@ -105,7 +105,7 @@ impl RecvBatch {
         }
     }
 
-    /// Receives what is there, without waiting. Returns how many datagrams came.
+    /// Receives the waiting datagrams without blocking, and returns their number.
     pub fn receive(&mut self, socket: &impl AsFd) -> io::Result<usize> {
         // Only what the kernel wrote to has to be set anew.
         let all = self.headers.len();
@@ -152,7 +152,7 @@ impl RecvBatch {
         }
     }
 
-    /// One of those that came last: who sent it, and what.
+    /// Returns the sender and payload of the datagram at index `at` of the last batch.
     pub fn get(&self, at: usize) -> Option<(UdpPeer, &[u8])> {
         let header = self.headers[..self.count].get(at)?;
         let start = at * self.datagram_bytes;
@@ -193,7 +193,7 @@ unsafe fn destination(message: &libc::msghdr) -> Option<IpAddr> {
     }
 }
 
-/// Datagrams that leave together: answers, or questions to whom a socket is connected to.
+/// Datagrams that are collected for one `sendmmsg` call: responses, or queries on a connected socket.
 #[derive(Default)]
 pub struct SendBatch {
     buffer: Vec<u8>,
@@ -205,11 +205,11 @@ pub struct SendBatch {
     parts: Vec<iovec>,
     /// One for each packet.
     headers: Vec<mmsghdr>,
-    /// How often answers are still sent one by one, after the kernel would not cut a packet.
+    /// The number of further sends that do not use GSO, after the kernel rejected it.
     pause: u32,
 }
 
-/// One answer: to whom, if the socket does not know, and where it stands in the buffer.
+/// One datagram: its destination, unless the socket is connected, and its position in the buffer.
 #[derive(Clone, Copy)]
 struct Answer {
     to: Option<UdpPeer>,
@@ -217,7 +217,7 @@ struct Answer {
     length: usize,
 }
 
-/// Answers to one asker, so many from the first on. All but the last have the size of the first.
+/// Consecutive datagrams to one destination that form a GSO packet. All but the last have the size of the first.
 #[derive(Clone, Copy)]
 struct Packet {
     first: usize,
@@ -225,12 +225,12 @@ struct Packet {
 }
 
 impl SendBatch {
-    /// Adds an answer.
+    /// Adds a datagram for `to`.
     pub fn push(&mut self, to: UdpPeer, answer: &[u8]) {
         self.add(Some(to), answer);
     }
 
-    /// Adds a datagram for whom the socket is connected to.
+    /// Adds a datagram for the address that the socket is connected to.
     pub fn push_connected(&mut self, datagram: &[u8]) {
         self.add(None, datagram);
     }
@@ -246,8 +246,7 @@ impl SendBatch {
         self.answers.is_empty()
     }
 
-    /// Sends all and forgets them. What the kernel refuses is lost, as datagrams may be; the last refusal is
-    /// returned.
+    /// Sends and removes all datagrams. Those that the kernel rejects are lost, and the last error is returned.
     pub fn send(&mut self, socket: &impl AsFd) -> io::Result<()> {
         // The larger ones to the same asker first: only the last of a packet may be smaller.
         let rank = |answer: &Answer| (answer.to.map(|to| to.address), Reverse(answer.length));
@@ -265,7 +264,7 @@ impl SendBatch {
                     socket.as_fd().as_raw_fd(),
                     rest.as_mut_ptr(),
                     rest.len() as c_uint,
-                    // Answers to askers who are not there may fill the buffer: nobody waits for them.
+                    // Responses to unreachable clients may fill the buffer, and must not block the caller.
                     (libc::MSG_NOSIGNAL | libc::MSG_DONTWAIT) as _,
                 )
             };
@@ -277,13 +276,13 @@ impl SendBatch {
             let packet = self.packets[sent];
             let is_full = error.kind() == io::ErrorKind::WouldBlock;
             if packet.count > 1 && !is_full && !is_about_earlier(&error) {
-                // An old kernel, a device that cannot, or somebody who cannot be reached.
+                // The kernel or the device lacks GSO, or the destination is unreachable.
                 self.pause = PAUSE;
                 self.pack(packet.first);
                 sent = 0;
                 continue;
             }
-            // That somebody is not there says more than that there is no room.
+            // An unreachable destination is a more useful error than a full buffer.
             if outcome.is_ok() || !is_full {
                 outcome = Err(error);
             }
@@ -294,7 +293,7 @@ impl SendBatch {
         outcome
     }
 
-    /// Makes packets of the answers from this one on.
+    /// Groups the datagrams from index `first` on into packets.
     fn pack(&mut self, first: usize) {
         self.packets.clear();
         for at in first..self.answers.len() {
@@ -346,7 +345,7 @@ impl SendBatch {
     }
 }
 
-/// Whether a connected socket tells what became of datagrams it sent before.
+/// Returns whether an error of a connected socket is about a datagram that it sent earlier.
 fn is_about_earlier(error: &io::Error) -> bool {
     matches!(
         error.kind(),

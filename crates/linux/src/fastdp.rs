@@ -1,5 +1,6 @@
-//! The fast datapath of the kernel: a VXLAN device as a port of the bridge, and programs on it and on the TAP
-//! (`bpf/fastdp.c`) that forward by tables which are written here. `docs/internals/datapath.md` draws a frame's way.
+//! The fast datapath in the kernel: a VXLAN device as a port of the bridge, and eBPF programs on it and on the TAP
+//! (`bpf/fastdp.c`). This module loads the programs and writes the BPF maps that they forward by.
+//! `docs/internals/datapath.md` draws the path of a frame.
 
 mod bypass;
 mod bypass_check;
@@ -38,10 +39,11 @@ pub use object::FastdpError;
 pub use sizes::MAC_TABLE_SIZES;
 pub use values::{FloodRemainder, KernelNextHop, Tables};
 
-/// The programs, as `cargo xtask bpf` makes them of their source.
+/// The eBPF object, which `cargo xtask bpf` compiles.
 static OBJECT: &[u8] = include_bytes_aligned!("../../../bpf/fastdp.o");
 
-/// What the programs count, in their order. Words of `overlay::frame::counters` where the threads count the same.
+/// The names of the programs' counters, in their order. Where the threads count the same, the name is that of
+/// `overlay::frame::counters`.
 const COUNTERS: [&str; 17] = [
     "kernel_frames_out",
     "kernel_frames_in",
@@ -62,22 +64,22 @@ const COUNTERS: [&str; 17] = [
     "dropped_reverse_path",
 ];
 
-/// What a fast datapath is started with.
+/// The settings with which the fast datapath starts.
 #[derive(Debug, Clone, Copy)]
 pub struct Setup<'a> {
-    /// The port of the bridge, to be made.
+    /// The name of the VXLAN device, which is created as a bridge port.
     pub port: &'a str,
-    /// The TAP, which exists.
+    /// The name of the TAP, which must exist.
     pub tap: &'a str,
-    /// Where packets go and arrive.
+    /// The UDP port on which VXLAN packets are sent and received.
     pub udp_port: u16,
-    /// Our name.
+    /// This host's peer name.
     pub us: PeerName,
     /// Whether ARP requests and neighbour solicitations for known addresses are answered on this host.
     pub has_arp_answers: bool,
     /// The number of MAC addresses to remember, within [`MAC_TABLE_SIZES`]; `None` for the default.
     pub mac_table_size: Option<u32>,
-    /// If not all that a killed daemon forwarded is to go on: only what goes to and comes from these addresses.
+    /// If set, forwarding that is inherited from the previous daemon continues only with neighbours in this range.
     pub keep_only_range: Option<Cidr>,
 }
 
@@ -97,21 +99,21 @@ pub struct Fastdp {
     counters: PerCpuArray<MapData, u64>,
     our: Array<MapData, Settings>,
     settings: Settings,
-    /// Holds the other tables and the programs.
+    /// Owns the programs and the remaining maps.
     programs: Ebpf,
     written: Tables,
-    /// Whether the port had a queueing discipline at the last look.
+    /// Whether the VXLAN device had a queueing discipline at the last reconciliation.
     is_shaped: bool,
 }
 
 impl Fastdp {
-    /// Makes the port, in the network namespace of the calling thread, for packets to this UDP port, and has the programs
-    /// run on it and on the TAP, which exists. Nothing is forwarded before [`Self::program`], unless a daemon of this name
-    /// was killed: then its port is taken over, and all goes on as it was ([`Self::tables`]).
+    /// Creates the VXLAN device in the network namespace of the calling thread, and attaches the programs to it and to
+    /// the TAP. Nothing is forwarded before [`Self::program`], unless a killed daemon with our peer name left its
+    /// device behind: that is taken over, and forwarding continues with its tables ([`Self::tables`]).
     pub fn start(setup: &Setup<'_>) -> Result<(Self, BpfEvents), FastdpError> {
         let is_there = Netlink::open()?.link(setup.port)?.is_some();
         let started = Self::start_on(setup);
-        // What a killed daemon left may be less than it seems. It is gone now.
+        // What a killed daemon left may be incomplete. The failed attempt has removed it.
         match started {
             Err(error) if is_there => {
                 tracing::warn!(%error, "cannot reuse the existing fast datapath; recreating it");
@@ -125,7 +127,7 @@ impl Fastdp {
         let (mut fastdp, events, is_taken_over) = Self::load(setup, take_port)?;
         let port = fastdp.port.index;
         fastdp.attach(|interface| is_taken_over && interface.index == port)?;
-        // Now the UDP port is taken, if it is free.
+        // Setting the device up binds the UDP port.
         match Netlink::open()?.change(&fastdp.port, &[LinkProperty::Up(true)]) {
             Ok(()) => Ok((fastdp, events)),
             Err(error) if error.errno() == Some(libc::EADDRINUSE) => {
@@ -135,7 +137,8 @@ impl Fastdp {
         }
     }
 
-    /// Loads programs for the port and the TAP of a daemon that runs. Its own go on until [`Self::replace_programs`].
+    /// Loads programs for the device and TAP of a running daemon, whose own programs keep forwarding until
+    /// [`Self::replace_programs`].
     pub fn load_successor(setup: &Setup<'_>) -> Result<(Self, BpfEvents), FastdpError> {
         let find = |netlink: &mut _, setup: &Setup<'_>, ours| {
             let (left, link) = find_port(netlink, setup, ours)?.ok_or(FastdpError::Incompatible)?;
@@ -144,12 +147,12 @@ impl Fastdp {
         Self::load(setup, find).map(|(fastdp, events, _)| (fastdp, events))
     }
 
-    /// Puts them into the place of those: no frame meets neither.
+    /// Replaces the running daemon's programs. Each is swapped atomically, so every frame meets the old or the new one.
     pub fn replace_programs(&mut self) -> Result<(), FastdpError> {
         self.attach(|_| true)
     }
 
-    /// Programs that do not run yet; and whether they have the tables of others that do.
+    /// Loads the programs without attaching them. The flag says whether their tables were copied from running ones.
     fn load(setup: &Setup<'_>, get_port: GetPort) -> Result<(Self, BpfEvents, bool), FastdpError> {
         // Before Linux 5.11 tables count as locked memory.
         let all = Rlimit {
@@ -221,7 +224,7 @@ impl Fastdp {
         ]
     }
 
-    /// Has the programs run; on interfaces that have others of ours, in their place.
+    /// Attaches the programs. On interfaces for which `has_others` holds, they replace an earlier daemon's.
     fn attach(&mut self, has_others: impl Fn(&Link) -> bool) -> Result<(), FastdpError> {
         for (name, interface, direction) in self.attach_points() {
             let hook = Hook::new(name, &interface, direction);
@@ -237,7 +240,8 @@ impl Fastdp {
         Ok(())
     }
 
-    /// Puts right what others did to the programs and the TAP. `false`: the port is gone, and only a new start helps.
+    /// Reattaches detached programs and sets the TAP up. Returns `false` if the VXLAN device is gone, and the fast
+    /// datapath must be started again.
     pub fn reconcile(&mut self) -> Result<bool, FastdpError> {
         let mut netlink = Netlink::open()?;
         let port = netlink.link(&self.port.name)?;
@@ -261,7 +265,7 @@ impl Fastdp {
         Ok(true)
     }
 
-    /// What is wrong and only the operator can put right, as of the last [`Self::reconcile`].
+    /// Describes a problem that only the operator can fix, as of the last [`Self::reconcile`].
     pub fn health_problem(&self) -> Option<String> {
         // A processor has one tunnel key for all frames, and the next frame writes over it.
         let port = &self.port.name;
@@ -273,19 +277,20 @@ impl Fastdp {
         })
     }
 
-    /// Goes on with what a killed daemon had.
+    /// Copies the tables and learned MAC addresses of the previous daemon.
     fn take_over(&mut self, left: Leftover) -> Result<(), FastdpError> {
         self.program(left.tables)?;
         self.mac_map.add(left.macs);
         Ok(())
     }
 
-    /// What the programs forward by.
+    /// Returns the forwarding tables that were last written.
     pub const fn tables(&self) -> &Tables {
         &self.written
     }
 
-    /// Has the programs forward by these tables. If one is full the others are still written; the error names the first.
+    /// Writes forwarding tables to the BPF maps. If one map is full the others are still written; the error names the
+    /// first.
     pub fn program(&mut self, tables: Tables) -> Result<(), FastdpError> {
         let by_number = |(peer, hop): (&PeerName, &KernelNextHop)| (number(peer.to_bytes()), *hop);
         let hops = self
@@ -334,7 +339,8 @@ impl Fastdp {
         Ok(())
     }
 
-    /// Says which addresses containers of this host have: questions for them stay here.
+    /// Sets the addresses of this host's containers, so that ARP requests and neighbour solicitations for them stay
+    /// local.
     pub fn set_attached(
         &mut self,
         addresses: impl Iterator<Item = IpAddr>,
@@ -347,22 +353,22 @@ impl Fastdp {
             .write(addresses.map(|address| (key(address), 1)).collect())
     }
 
-    /// Removes the port: nothing is forwarded any more. Safe to repeat.
+    /// Removes the VXLAN device, which stops forwarding. It is idempotent.
     pub fn remove(&self) -> Result<(), LinkError> {
         Netlink::open()?.delete_link(&self.port).map(drop)
     }
 
-    /// What went to this neighbour and came from it.
+    /// Returns the traffic counters of the neighbour with this address.
     pub fn neighbour_stats(&self, ip: IpAddr) -> NeighbourStats {
         self.neighbours.stats(&key_of(ip).1)
     }
 
-    /// Where they have learned Ethernet addresses to be.
+    /// Returns a handle of the map of learned MAC addresses.
     pub fn mac_map(&self) -> MacMap {
         self.mac_map.clone()
     }
 
-    /// What the programs counted so far, by a name for each.
+    /// Returns the name and value of each of the programs' counters.
     pub fn counters(&self) -> impl Iterator<Item = (&'static str, u64)> {
         (0..).zip(COUNTERS).map(|(index, name)| {
             let values = self.counters.get(&index, 0);
@@ -377,7 +383,7 @@ impl Drop for Fastdp {
     }
 }
 
-/// Removes a device, and no later one of its name.
+/// Deletes a device when dropped. It goes by index, so a later device of the same name is safe.
 struct Undo<'a>(&'a Link);
 
 impl Drop for Undo<'_> {
@@ -392,11 +398,11 @@ impl Drop for Undo<'_> {
     }
 }
 
-/// Gets the port for programs with these settings, and what others had there.
+/// Finds or creates the VXLAN device, and returns it with any state of the previous daemon.
 type GetPort =
     fn(&mut Netlink, &Setup<'_>, Settings) -> Result<(Option<Leftover>, Link), FastdpError>;
 
-/// All but the port.
+/// Returns the programs' settings, without the index of the VXLAN device.
 fn settings(setup: &Setup<'_>, tap: &Link) -> Settings {
     Settings {
         us: number(setup.us.to_bytes()),
@@ -423,7 +429,7 @@ fn take_port(
     Ok((None, netlink.require_link(setup.port)?))
 }
 
-/// That of another daemon with our name, if its programs are like ours.
+/// Finds the VXLAN device and state of another daemon with our peer name, if its maps are compatible.
 fn find_port(
     netlink: &mut Netlink,
     setup: &Setup<'_>,
@@ -438,7 +444,7 @@ fn find_port(
     }))
 }
 
-/// Removes the port that a daemon left behind which was killed.
+/// Removes the VXLAN device that a killed daemon left behind.
 pub fn remove_leftover(port: &str) -> Result<(), LinkError> {
     let mut netlink = Netlink::open()?;
     match netlink.link(port)? {
@@ -447,7 +453,8 @@ pub fn remove_leftover(port: &str) -> Result<(), LinkError> {
     }
 }
 
-/// A TAP that takes frames of the programs: wide enough for what stands in front of them, and up.
+/// Sets the TAP up, with its GSO limit and an MTU that leaves room for the metadata that the programs put before a
+/// frame.
 pub fn prepare_tap(tap: &str, mtu_bytes: u32, gso_max_bytes: u32) -> Result<(), LinkError> {
     let mut netlink = Netlink::open()?;
     let link = netlink.require_link(tap)?;
@@ -461,10 +468,10 @@ pub fn prepare_tap(tap: &str, mtu_bytes: u32, gso_max_bytes: u32) -> Result<(), 
     )
 }
 
-/// More than a label has.
+/// An upper bound for the length of that metadata.
 const LABEL_ROOM_BYTES: u32 = 64;
 
-/// Which network namespace the calling thread is in.
+/// Returns the inode of the calling thread's network namespace.
 fn namespace() -> u64 {
     let metadata = std::fs::metadata("/proc/thread-self/ns/net");
     metadata.map_or(0, |metadata| metadata.ino())

@@ -1,7 +1,7 @@
-//! A record and descriptors on their way to another process of this host (docs/internals/upgrade.md).
+//! Passes a record and file descriptors to another process of this host by `SCM_RIGHTS` (docs/internals/upgrade.md).
 //!
-//! The record is in a sealed memory file: it never is on a disk, and nobody changes it once it is sent. The channel is a Unix
-//! stream with one byte for each batch of descriptors, 1 if more follow; the first descriptor is that file.
+//! The record is in a sealed memfd, so it never reaches a disk and cannot change once it is sent. The channel is a Unix
+//! stream with one byte for each batch of descriptors, 1 if more follow. The first descriptor is the memfd.
 
 use std::collections::VecDeque;
 use std::fs::File;
@@ -30,34 +30,34 @@ const SEALS: SealFlags = SealFlags::SEAL
     .union(SealFlags::GROW)
     .union(SealFlags::WRITE);
 
-/// One that is being packed. Its descriptors are taken out in the order in which they were put in.
+/// An outgoing message of a record and descriptors. The receiver gets the descriptors in the order they were added.
 #[derive(Default)]
 pub struct FdMessage<'d> {
-    /// What is said.
+    /// The serialised data.
     pub record: Writer,
     descriptors: Vec<BorrowedFd<'d>>,
 }
 
-/// One that has arrived.
+/// A received message, which owns its record and descriptors.
 pub struct ReceivedFdMessage {
     record: Zeroizing<Vec<u8>>,
     descriptors: VecDeque<OwnedFd>,
 }
 
-/// One that is being unpacked.
+/// Reads the record and descriptors of a [`ReceivedFdMessage`] in order.
 pub struct FdMessageReader<'a> {
-    /// What is said.
+    /// The serialised data.
     pub record: Reader<'a>,
     descriptors: &'a mut VecDeque<OwnedFd>,
 }
 
 impl<'d> FdMessage<'d> {
-    /// Puts a descriptor in.
+    /// Appends a descriptor.
     pub fn push_fd(&mut self, descriptor: &'d impl AsFd) {
         self.descriptors.push(descriptor.as_fd());
     }
 
-    /// Sends it. This process keeps its descriptors.
+    /// Sends the message. This process's descriptors stay open.
     pub fn send(&self, channel: &UnixStream) -> io::Result<()> {
         let flags = MemfdFlags::CLOEXEC | MemfdFlags::ALLOW_SEALING;
         let mut file = File::from(memfd_create("weft-handover", flags)?);
@@ -81,7 +81,7 @@ impl<'d> FdMessage<'d> {
 }
 
 impl ReceivedFdMessage {
-    /// Waits for the next, as long as the channel allows. `UnexpectedEof`: the other process is gone.
+    /// Waits for the next message, up to the channel's timeout. `UnexpectedEof` means that the other process is gone.
     pub fn receive(channel: &UnixStream) -> io::Result<Self> {
         let mut descriptors = VecDeque::new();
         while receive_batch(channel, &mut descriptors)? {}
@@ -104,7 +104,7 @@ impl ReceivedFdMessage {
         })
     }
 
-    /// Opens it.
+    /// Returns a reader of the message.
     pub fn reader(&mut self) -> FdMessageReader<'_> {
         FdMessageReader {
             record: Reader::new(&self.record),
@@ -114,13 +114,13 @@ impl ReceivedFdMessage {
 }
 
 impl FdMessageReader<'_> {
-    /// The next descriptor.
+    /// Takes the next descriptor.
     pub fn pop_fd<T: From<OwnedFd>>(&mut self) -> Option<T> {
         self.descriptors.pop_front().map(T::from)
     }
 }
 
-/// Whether more follow.
+/// Receives one batch of descriptors, and returns whether more follow.
 fn receive_batch(channel: &UnixStream, descriptors: &mut VecDeque<OwnedFd>) -> io::Result<bool> {
     let (mut goes_on, mut room) = ([0], [MaybeUninit::uninit(); CONTROL_BYTES]);
     let mut control = RecvAncillaryBuffer::new(&mut room);

@@ -1,7 +1,8 @@
-//! Sockets that this process was given instead of binding them: by the service manager (sd_listen_fds(3)), or by the daemon
-//! whose place it takes (docs/internals/upgrade.md). Whoever is about to bind one looks here first.
+//! Sockets that this process inherited instead of binding them: from systemd by socket activation (sd_listen_fds(3)),
+//! or from the daemon that it replaces (docs/internals/upgrade.md). Code that is about to bind a socket looks here
+//! first.
 //!
-//! Like descriptors themselves they are the whole process's, and so is the word that nothing [is ours yet](is_handover_pending).
+//! Like descriptors themselves, the sockets and the flag [`is_handover_pending`] are global to the process.
 
 use std::io;
 use std::net::SocketAddr;
@@ -16,9 +17,9 @@ use socket2::{SockAddr, Socket, Type};
 
 use crate::fd_message::{FdMessage, FdMessageReader};
 
-/// Where those of the service manager begin.
+/// The first descriptor that systemd passes (`SD_LISTEN_FDS_START`).
 const FIRST_OF_MANAGER: RawFd = 3;
-/// More than any unit of ours has.
+/// More sockets than any of Weft's units has.
 const OF_MANAGER_MAX: RawFd = 64;
 
 static STOCK: Mutex<Stock> = Mutex::new(Stock {
@@ -29,15 +30,15 @@ static STOCK: Mutex<Stock> = Mutex::new(Stock {
 static IS_HANDOVER_PENDING: AtomicBool = AtomicBool::new(false);
 
 struct Stock {
-    /// Those that nobody has taken yet.
+    /// The sockets that have not been taken yet.
     sockets: Vec<Socket>,
-    /// The files of those that the service manager listens at when we do not.
+    /// The paths of systemd's sockets, at which it keeps listening after we exit.
     of_manager: Vec<PathBuf>,
-    /// Files that we listen at.
+    /// The paths at which this process listens.
     taken: Vec<PathBuf>,
 }
 
-/// Takes those of the service manager, if it has any for us. To be called once, before anything is opened.
+/// Collects the sockets that systemd has passed, if any. Call it once, before anything is opened.
 pub fn take_from_systemd() {
     let number = |name| std::env::var(name).ok()?.parse::<RawFd>().ok();
     let is_for_us = number("LISTEN_PID") == Some(rustix::process::getpid().as_raw_pid());
@@ -49,7 +50,7 @@ pub fn take_from_systemd() {
         }
         // SAFETY: it is open, and as we have opened nothing yet it is one that we were given, which nobody else knows.
         let given = unsafe { OwnedFd::from_raw_fd(number) };
-        // If not, programs that we run have it too.
+        // If this fails, child processes inherit the socket too.
         let _ = fcntl_setfd(&given, FdFlags::CLOEXEC);
         let socket = Socket::from(given);
         let address = socket.local_addr().ok();
@@ -63,14 +64,15 @@ pub fn take_from_systemd() {
     }
 }
 
-/// Copies of all sockets at which this process waits for clients: those that listen, and for each of them that of datagrams
-/// on the same address, unless it is one of several.
+/// Duplicates this process's server sockets: all that listen, and each UDP socket that has the address of one of those
+/// and does not use `SO_REUSEPORT`.
 pub fn listening_sockets() -> io::Result<Vec<Socket>> {
     let entries = std::fs::read_dir("/proc/self/fd")?.flatten();
     let numbers =
         Vec::from_iter(entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()));
     let (mut listening, mut datagrams) = (Vec::new(), Vec::new());
-    // A copy may get a number that is yet to be looked at; then there are two of it, and the second is never taken.
+    // A duplicate may get a number that is still to be visited. The socket is then listed twice, and the second is
+    // never taken.
     for socket in numbers
         .into_iter()
         .filter_map(|number| copy_of(number).ok())
@@ -91,7 +93,7 @@ pub fn listening_sockets() -> io::Result<Vec<Socket>> {
     Ok(listening)
 }
 
-/// Puts those into a parcel.
+/// Adds these sockets to a handover message.
 pub fn hand_over<'d>(served: &'d [Socket], message: &mut FdMessage<'d>) {
     let text = |path: &PathBuf| path.to_string_lossy().into_owned();
     let of_manager = Vec::from_iter(stock().of_manager.iter().map(text));
@@ -99,7 +101,7 @@ pub fn hand_over<'d>(served: &'d [Socket], message: &mut FdMessage<'d>) {
     served.iter().for_each(|socket| message.push_fd(socket));
 }
 
-/// Takes them out. From now on all [is borrowed](is_handover_pending).
+/// Takes the sockets from a handover message, and sets [`is_handover_pending`].
 pub fn adopt_from_handover(reader: &mut FdMessageReader<'_>) -> Option<()> {
     IS_HANDOVER_PENDING.store(true, Ordering::Release);
     let (of_manager, count): (Vec<String>, usize) = reader.record.take()?;
@@ -113,44 +115,44 @@ pub fn adopt_from_handover(reader: &mut FdMessageReader<'_>) -> Option<()> {
     Some(())
 }
 
-/// Whether another daemon still works with the files, devices and programs that we are to have. Then nothing of them is
-/// removed or put right, whatever becomes of us.
+/// Returns whether the previous daemon still uses the files, devices and eBPF programs that this one is taking over.
+/// While it does, this process must not remove or repair any of them, even when it exits.
 pub fn is_handover_pending() -> bool {
     IS_HANDOVER_PENDING.load(Ordering::Acquire)
 }
 
-/// It does not any more.
+/// Records that the previous daemon has stopped using them, so that this process owns them.
 pub fn complete_handover() {
     IS_HANDOVER_PENDING.store(false, Ordering::Release);
 }
 
-/// Whether the file of a socket that we listen at is to go with it.
+/// Returns whether this process should remove a Unix socket's file when it closes the socket.
 pub fn is_ours_to_remove(path: &Path) -> bool {
     !is_handover_pending() && !stock().of_manager.iter().any(|theirs| theirs == path)
 }
 
-/// The one that listens at this file. It may block or not.
+/// Takes the inherited socket that listens at this path. It may be blocking or non-blocking.
 pub fn take_unix(path: &Path) -> Option<Socket> {
     stock().taken.push(path.to_owned());
     take(Type::STREAM, &|address| address.as_pathname() == Some(path))
 }
 
-/// The one that listens at this address, likewise.
+/// Takes the inherited TCP socket that listens at this address. It may be blocking or non-blocking.
 pub fn take_tcp(wanted: SocketAddr) -> Option<Socket> {
     take(Type::STREAM, &|address| address.as_socket() == Some(wanted))
 }
 
-/// The one of datagrams at this address.
+/// Takes the inherited UDP socket that is bound to this address.
 pub fn take_udp(wanted: SocketAddr) -> Option<Socket> {
     take(Type::DGRAM, &|address| address.as_socket() == Some(wanted))
 }
 
-/// Closes those that nobody wanted, and removes their files: clients would wait there.
+/// Closes the inherited sockets that were not taken and removes their files, so that no client waits there.
 pub fn close_unused() {
     let rest = std::mem::take(&mut stock().sockets);
     for address in rest.iter().flat_map(Socket::local_addr) {
         let file = address.as_pathname().filter(|file| is_ours_to_remove(file));
-        // It may be gone; or we listen there, by another copy.
+        // The file may be gone, or this process may listen there through a duplicate.
         if let Some(file) = file.filter(|file| !stock().taken.iter().any(|taken| taken == file)) {
             let _ = std::fs::remove_file(file);
         }
@@ -170,7 +172,7 @@ fn stock() -> MutexGuard<'static, Stock> {
     STOCK.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Another descriptor for whatever has this number now.
+/// Duplicates the descriptor that has this number.
 fn copy_of(number: RawFd) -> io::Result<OwnedFd> {
     // SAFETY: the call takes numbers alone, and changes nothing of what the first stands for.
     let copy = unsafe { libc::fcntl(number, libc::F_DUPFD_CLOEXEC, 0) };

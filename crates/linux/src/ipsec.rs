@@ -1,7 +1,8 @@
-//! IPsec around the fast datapath (docs/protocol/fastdp.md 4), in the network namespace of the calling thread.
+//! IPsec ESP for the fast datapath (docs/protocol/fastdp.md 4), in the network namespace of the calling thread.
 //!
-//! Two things keep clear text off the wire, each enough by itself: the policies of a connection, and a firewall table that lets
-//! nothing to or from the port pass without IPsec, trusted subnets and WireGuard aside. Both outlive a killed daemon, as its programs do.
+//! Two mechanisms keep plaintext off the wire, and each is enough alone: a connection's IPsec policies, and an nftables
+//! table that drops traffic to or from the VXLAN port without IPsec, except on trusted subnets and inside WireGuard.
+//! Both outlive a killed daemon, as its eBPF programs do.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -30,10 +31,10 @@ const CHAINS: [(&str, &str, &str, &str); 2] = [
     ),
 ];
 
-/// Why the kernel does not seal.
+/// Why IPsec could not be set up or removed.
 #[derive(Debug, thiserror::Error)]
 pub enum IpsecError {
-    /// It has no ESP with AES-GCM, or somebody else's object is in the way.
+    /// The kernel lacks ESP with AES-GCM, or another program's association or policy conflicts.
     #[error("IPsec: {0}")]
     Kernel(#[from] io::Error),
     /// The firewall table was not loaded.
@@ -41,7 +42,7 @@ pub enum IpsecError {
     Nft(#[from] NftError),
 }
 
-/// A UDP port that is guarded.
+/// IPsec for one VXLAN port, on which a firewall table blocks plaintext.
 #[derive(Debug)]
 pub struct Ipsec {
     udp_port: u16,
@@ -49,11 +50,11 @@ pub struct Ipsec {
     guard: String,
 }
 
-/// Associations and policies of one connection. Dropping it removes them, the policies last.
+/// The security associations and policies of one connection. Dropping it removes them, the policies last.
 #[derive(Debug, Default)]
 pub struct SecurityAssociations(Vec<Object>);
 
-/// Tries whether the kernel takes an association. No packet meets it.
+/// Tests whether the kernel accepts a security association, with one that matches no packet.
 pub fn probe() -> Result<(), IpsecError> {
     let here = Ipv4Addr::LOCALHOST;
     let trial = Association {
@@ -66,7 +67,7 @@ pub fn probe() -> Result<(), IpsecError> {
 }
 
 impl Ipsec {
-    /// Shuts the port to clear text, until [`remove_all`].
+    /// Blocks plaintext on the port, except with `trusted` subnets, until [`remove_all`].
     pub fn guard(udp_port: u16, trusted: &[Cidr]) -> Result<Self, IpsecError> {
         let mut guard = nft::replacing(GUARD);
         for (chain, interface, other, is_clear) in CHAINS {
@@ -89,7 +90,8 @@ impl Ipsec {
         Ok(Self { udp_port, guard })
     }
 
-    /// Has the kernel seal between two hosts. Once for a key: sequence numbers would begin anew.
+    /// Installs the associations and policies between two hosts. Never install a key twice: sequence numbers would
+    /// restart.
     pub fn install(
         &self,
         inward: &Association<'_>,
@@ -107,12 +109,13 @@ impl Ipsec {
         Ok(associations)
     }
 
-    /// All that the daemon before us has made.
+    /// Takes ownership of all associations and policies that the previous daemon installed.
     pub fn inherit(&self) -> Result<SecurityAssociations, IpsecError> {
         Ok(SecurityAssociations(xfrm::objects()?))
     }
 
-    /// Takes the seal between two hosts out of that, if it is there whole. Its sequence numbers go on.
+    /// Moves one connection's associations and policies out of `all`, if they are complete. Their sequence numbers
+    /// continue.
     pub fn find(
         &self,
         all: &mut SecurityAssociations,
@@ -128,7 +131,8 @@ impl Ipsec {
         })
     }
 
-    /// Puts the table back if it is gone. Whether the kernel still has all of these.
+    /// Restores the firewall table if it is gone. Returns whether the kernel still has all these associations and
+    /// policies.
     pub fn reconcile<'s>(
         &self,
         seals: impl Iterator<Item = &'s SecurityAssociations>,
@@ -153,21 +157,21 @@ impl Drop for SecurityAssociations {
     }
 }
 
-/// Whether a daemon of ours seals here, or did when it was killed.
+/// Returns whether a Weft daemon, running or killed, has IPsec state in this namespace.
 pub fn is_installed() -> bool {
     is_guarded() || xfrm::objects().is_ok_and(|objects| !objects.is_empty())
 }
 
-/// A kernel that cannot be asked has no tables.
+/// Returns whether the firewall table exists. A failed query counts as no table.
 fn is_guarded() -> bool {
     CHAINS
         .iter()
         .any(|(chain, ..)| rules_in(GUARD, chain).is_ok_and(|rules| rules > 0))
 }
 
-/// Removes all that any daemon of ours has made here. Nothing must be forwarded any more.
+/// Removes the IPsec state of any Weft daemon from this namespace. Forwarding must already have stopped.
 pub fn remove_all() -> Result<(), IpsecError> {
-    // Who has never sealed may not be able to ask, or allowed to.
+    // A host that has never used IPsec may lack the kernel support or the permission to list it.
     if is_installed() {
         xfrm::objects()?.iter().try_for_each(Object::remove)?;
         nft::remove_guard(GUARD)?;

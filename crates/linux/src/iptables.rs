@@ -20,9 +20,9 @@ pub enum IptablesError {
     Refused {
         /// Its name.
         program: String,
-        /// What it was asked.
+        /// Its arguments.
         arguments: String,
-        /// What it said.
+        /// Its error output.
         message: String,
     },
 }
@@ -194,8 +194,8 @@ pub fn has_weave_policy_rules() -> bool {
 
 type Rule = Vec<String>;
 
-/// The original's rules in chains that are not its own: jumps to its chains, and the exact forms of
-/// the others, so that a rule a user wrote for the same bridge stays.
+/// Returns Weave Net's rules in chains that are not its own: jumps to its chains, and the exact forms of the others, so
+/// that a user's rule for the same bridge stays.
 fn weave_rules(listing: &str, bridge: &str) -> Vec<(String, Rule)> {
     let exact = [
         format!("-i docker0 -o {bridge} -j DROP"),

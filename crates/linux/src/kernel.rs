@@ -1,4 +1,5 @@
-//! The kernel as the comparison in `host` needs it: facts in one look, changes one by one.
+//! The kernel side of host reconciliation: reads the state that `host` compares with the desired one, and applies each
+//! resulting change.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -18,7 +19,7 @@ use crate::nft::{self, BlockedPorts, Exposed, HostRules, NftError};
 use crate::sandbox_reconcile::{Containers, RepairError};
 use crate::{expose, sysctl};
 
-/// What the firewall has to know beside [`Desired`].
+/// The settings that Weft's firewall table needs besides [`Desired`].
 #[derive(Clone, Debug)]
 pub struct Ports {
     /// Docker's bridge, whose containers must not reach ours through the host; `None` if it uses ours.
@@ -27,33 +28,33 @@ pub struct Ports {
     pub control: u16,
     /// TCP ports that containers must not reach.
     pub tcp: BTreeSet<u16>,
-    /// UDP ports likewise.
+    /// UDP ports that containers must not reach.
     pub udp: BTreeSet<u16>,
     /// Whether connections to published ports keep their client's address.
     pub preserves_client_ip: bool,
 }
 
-/// What the firewall has to know of others, and changes with them.
+/// The inputs of Weft's firewall table that change at run time: the peers' addresses and Docker's bridges.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FirewallInputs {
-    /// Where peers listen.
+    /// The addresses at which peers listen, which containers must not reach.
     pub peers: BTreeSet<SocketAddr>,
-    /// Where some of them are for sure: the way to those stays open.
+    /// The addresses that certainly belong to peers. A bridge that leads to one of them is not blocked.
     pub confirmed_peers: BTreeSet<IpAddr>,
-    /// Bridges of the container engine's networks that do not show it by their names.
+    /// The bridges of Docker networks whose names do not show that they are Docker's.
     pub engine_bridges: BTreeSet<String>,
-    /// The bridges that the engine has been asked about; `None` means all. Newer ones are guarded like the engine's.
+    /// The bridges that Docker Engine has been asked about; `None` means all. Newer ones are guarded like Docker's.
     pub examined_bridges: Option<BTreeSet<String>>,
 }
 
-/// The host's side of the kernel, in the network namespace of the calling thread.
+/// Reads and changes the host's bridge, ports and firewall, in the network namespace of the calling thread.
 #[derive(Debug)]
 pub struct Kernel {
     /// The exposed addresses that only serve as gateways, and admit no connection from other networks.
     pub gateways: BTreeSet<IpAddr>,
     ports: Ports,
     inputs: FirewallInputs,
-    /// Whether the firewall is that of the daemon before us, and better than ours until we know those.
+    /// Whether the previous daemon's firewall is still in place. It is kept until the [`FirewallInputs`] are known.
     is_inherited: bool,
     /// The table as it was loaded, and its fingerprint.
     loaded: Option<(HostRules, Fingerprint)>,
@@ -72,28 +73,28 @@ pub struct Kernel {
     containers: Containers,
 }
 
-/// Why a change was not made.
+/// Why a change could not be applied.
 #[derive(Debug, thiserror::Error)]
 pub enum ApplyError {
-    /// The bridge cannot be.
+    /// The bridge could not be created or configured.
     #[error(transparent)]
     Bridge(#[from] BridgeError),
-    /// A link refused.
+    /// A link operation failed.
     #[error(transparent)]
     Link(#[from] LinkError),
-    /// A container's interface was not made again.
+    /// A container's interface could not be recreated.
     #[error(transparent)]
     Attach(#[from] AttachError),
-    /// A container did.
+    /// The configuration inside a container could not be repaired.
     #[error(transparent)]
     Repair(#[from] RepairError),
-    /// Our table was not loaded.
+    /// Weft's nftables table could not be loaded.
     #[error(transparent)]
     Nft(#[from] NftError),
 }
 
 impl Kernel {
-    /// Of a host whose firewall nobody has seen, and of these containers.
+    /// Creates the state for a host with these containers. The firewall is first read by [`Self::observe`].
     pub fn new(ports: Ports, services: Services, containers: Containers) -> Self {
         let rules = HostRules {
             bridge: String::new(),
@@ -122,7 +123,7 @@ impl Kernel {
         }
     }
 
-    /// Learns of others; `false` if it is known.
+    /// Sets the firewall's inputs. Returns whether they have changed, or end the use of the previous daemon's firewall.
     pub fn set_firewall_inputs(&mut self, inputs: FirewallInputs) -> bool {
         let is_news = std::mem::take(&mut self.is_inherited) || self.inputs != inputs;
         self.inputs = inputs;
@@ -172,7 +173,7 @@ impl Kernel {
         }
     }
 
-    /// Gives Docker's bridge an address that stays, when it has come or come back.
+    /// Pins the MAC address of Docker's bridge whenever that bridge is new or has been recreated.
     pub fn pin_docker_mac(&mut self, observed: &Observed) {
         let Some(name) = &self.ports.docker_bridge else {
             return;
@@ -195,7 +196,8 @@ impl Kernel {
         }
     }
 
-    /// Looks at links and addresses, and at the firewall if it may have changed.
+    /// Reads the links and addresses, and Weft's table if `firewall` says that it may have changed or other rules are
+    /// needed.
     pub fn observe(&mut self, desired: &Desired, firewall: bool) -> Result<Observed, LinkError> {
         let mut netlink = Netlink::open()?;
         let mut changing = self.containers.changing();
@@ -277,7 +279,7 @@ impl Kernel {
         }
     }
 
-    /// Opens other programs' firewalls for the traffic of the last look, and probes them.
+    /// Opens other programs' firewalls for the traffic that [`Self::observe`] last derived, and probes them.
     pub fn reconcile_firewall(&mut self, may_have_changed: bool) {
         if !self.is_inherited {
             self.firewall.reconcile(&self.traffic, may_have_changed);
@@ -289,7 +291,7 @@ impl Kernel {
         self.firewall.blocked()
     }
 
-    /// Whether the bridge is still the one of that look, or still missing.
+    /// Returns whether the bridge is still the link in `observed`, or is still missing.
     pub fn is_same_bridge(&self, desired: &Desired, observed: &Observed) -> bool {
         let name = &desired.bridge.name;
         let seen = observed.links.iter().find(|link| link.name == *name);
@@ -297,12 +299,12 @@ impl Kernel {
         now.is_ok_and(|now| now.map(|link| link.index) == seen.map(|link| link.index))
     }
 
-    /// Makes one change. Repeating it does no harm.
+    /// Applies one change. It is idempotent.
     pub fn apply(&mut self, desired: &Desired, change: &Change) -> Result<(), ApplyError> {
         match change {
             Change::MakeBridge => make_bridge(desired)?,
             Change::SetLink { link, properties } => match set_link(link, properties) {
-                // It has gone; its name may be another's.
+                // The link is gone, and its name may now be another link's.
                 Err(LinkError::NotFound(_)) => {}
                 done => done?,
             },
@@ -346,7 +348,7 @@ fn make_bridge(desired: &Desired) -> Result<(), BridgeError> {
     Ok(netlink.change(&bridge, &[LinkProperty::GsoMax(*gso_max_bytes)])?)
 }
 
-/// Those that one request can set, then the others.
+/// Sets a link's properties: first those that fit one request, then the others.
 fn set_link(link: &Link, properties: &[Property]) -> Result<(), LinkError> {
     let mut netlink = Netlink::open()?;
     let at_once = properties.iter().filter_map(|property| {
@@ -379,7 +381,7 @@ fn set_link(link: &Link, properties: &[Property]) -> Result<(), LinkError> {
     if properties.contains(&Property::NoSnooping) {
         netlink.set_multicast_snooping(link, false)?;
     }
-    // It keeps that as long as it lives. To find the file takes the kernel longer than all the rest.
+    // A link keeps this sysctl for life, and finding its file takes the kernel longer than all the rest.
     if link.kind != LinkKind::Bridge && properties.contains(&Property::Up) {
         // The file goes by the name that it has now.
         let now = netlink.link_by_index(link.index)?;
@@ -388,7 +390,7 @@ fn set_link(link: &Link, properties: &[Property]) -> Result<(), LinkError> {
     Ok(())
 }
 
-/// Whether Docker names bridges so: by the beginning of the network's id.
+/// Returns whether a name has Docker's form for bridges: `br-` and the start of a network's id.
 fn is_engine_name(name: &str) -> bool {
     let id = name.strip_prefix("br-").unwrap_or_default();
     id.len() == 12 && id.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'))

@@ -1,4 +1,4 @@
-//! What tells a network namespace from all others, also from those that are gone.
+//! Identifies a network namespace uniquely, even among those that have ended, by the boot id and `SO_NETNS_COOKIE`.
 
 use std::os::fd::{AsFd, AsRawFd};
 use std::path::Path;
@@ -9,7 +9,7 @@ use rustix::net::{AddressFamily, SocketType, socket};
 
 use crate::netns::Netns;
 
-/// The identity of a namespace whose cookie was read inside it, if the kernel has cookies.
+/// Returns a namespace's id from the cookie that was read inside it, or from its inode if the kernel has no cookies.
 pub(crate) fn namespace_id(netns: &Netns, cookie: Option<u64>) -> NamespaceId {
     let boot = boot_id();
     if let Some(cookie) = cookie {
@@ -42,13 +42,12 @@ pub(crate) fn netns_cookie() -> Option<u64> {
     (result == 0 && cookie != 0).then_some(cookie)
 }
 
-/// Whether the calling thread is in the machine's first network namespace, where some settings are
-/// that no other has.
+/// Returns whether the calling thread is in the initial network namespace, by a sysctl that only that one has.
 pub(crate) fn is_initial_netns() -> bool {
     Path::new("/proc/sys/net/core/dev_weight").exists()
 }
 
-/// The start of the machine: the first 64 bits of its boot id, 0 where there is none.
+/// Returns the first 64 bits of the boot id, or 0 if there is none.
 pub(crate) fn boot_id() -> u64 {
     let text = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
     let digits: String = text

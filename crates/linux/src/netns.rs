@@ -1,10 +1,9 @@
-//! Network namespaces: naming one, telling two apart, running code inside.
+//! Network namespaces: opens them, compares them, and runs code inside them.
 //!
-//! A [`Netns`] is an open handle, so the namespace it names cannot be replaced under us. What a user's
-//! path leads to is opened only if it is one (`netns/judged.rs`). Code runs inside on a thread made for
-//! it and thrown away after, so no thread of a runtime ever changes namespace. `/proc/sys/net` follows
-//! the namespace of the thread that opens a file in it, and a child process that of the thread that
-//! starts it: both work inside [`run_in`].
+//! A [`Netns`] is an open handle, so its namespace cannot be replaced while it is in use. A path from a user is opened
+//! only if it leads to a namespace (`netns/safe_open.rs`). Code runs inside on a temporary thread, so no thread of a
+//! runtime ever changes namespace. `/proc/sys/net` follows the namespace of the thread that opens a file in it, and a
+//! child process that of the thread that starts it: both work inside [`run_in`].
 
 use std::fs::File;
 use std::io;
@@ -31,8 +30,8 @@ pub struct Netns {
     pid: Option<u32>,
 }
 
-/// How a namespace was found, for those who must not keep it: an open handle would hold it, and all
-/// interfaces in it, beyond the end of the container.
+/// The process id or path by which a namespace can be opened again. Unlike an open handle, it does not keep the
+/// namespace and its interfaces alive after the container exits.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NetnsLocator {
     identity: Identity,
@@ -41,7 +40,7 @@ pub struct NetnsLocator {
 }
 
 impl NetnsLocator {
-    /// The namespace, if the way still leads there.
+    /// Opens the namespace, if the process id or path still leads to the same one.
     pub fn reopen(&self) -> Option<Netns> {
         let found = match self.pid {
             Some(pid) => Netns::of_process(pid),
@@ -64,13 +63,13 @@ impl NetnsLocator {
         file.is_ok_and(|file| (file.dev(), file.ino()) == (device, inode))
     }
 
-    /// What tells the namespace from others.
+    /// Returns the namespace's identity.
     pub fn identity(&self) -> Identity {
         self.identity
     }
 }
 
-/// What tells two namespaces apart: device and inode of their handle.
+/// The device and inode of a namespace's handle, which distinguish it from all other live namespaces.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Identity {
     device: u64,
@@ -133,13 +132,13 @@ impl NetnsError {
 }
 
 impl Netns {
-    /// The namespace of the calling thread.
+    /// Opens the namespace of the calling thread.
     pub fn current() -> Result<Self, NetnsError> {
         let path = Path::new("/proc/thread-self/ns/net");
         Self::at_known(path, path.display().to_string())
     }
 
-    /// A namespace as users give it: an absolute path, or else a name as in `ip netns`.
+    /// Opens a namespace that a user names: by an absolute path, or else by a name as in `ip netns`.
     pub fn open(text: &str) -> Result<Self, NetnsError> {
         if text.starts_with('/') {
             Self::at(Path::new(text))
@@ -148,7 +147,7 @@ impl Netns {
         }
     }
 
-    /// A namespace made by `ip netns add`.
+    /// Opens a namespace that `ip netns add` created.
     pub fn named(name: &str) -> Result<Self, NetnsError> {
         if name.is_empty() || name == "." || name == ".." || name.contains(['/', '\0']) {
             return Err(NetnsError::Name(name.to_owned()));
@@ -157,7 +156,7 @@ impl Netns {
         Self::of_file(safe_open::open(&path, name)?, name.to_owned())
     }
 
-    /// The namespace whose handle is at that path, or where its links lead.
+    /// Opens the namespace at a path, following symbolic links.
     pub fn at(path: &Path) -> Result<Self, NetnsError> {
         let label = path.display().to_string();
         Self::of_file(safe_open::open(path, &label)?, label)
@@ -174,10 +173,9 @@ impl Netns {
         Self::of_file(copy.into(), label.to_owned())
     }
 
-    /// The namespace a process is in.
+    /// Opens the namespace of a process.
     ///
-    /// The process is held by a handle while its namespace is opened, so a number that is reused in
-    /// between cannot lead to another container.
+    /// A pidfd holds the process meanwhile, so a reused process id cannot lead to another container.
     pub fn of_process(pid: u32) -> Result<Self, NetnsError> {
         Self::of_process_in(Path::new("/proc"), pid)
     }
@@ -231,12 +229,12 @@ impl Netns {
         })
     }
 
-    /// What tells this namespace from others.
+    /// Returns the namespace's identity.
     pub fn identity(&self) -> Identity {
         self.identity
     }
 
-    /// How to find it again.
+    /// Returns a locator for opening this namespace again.
     pub fn locator(&self) -> NetnsLocator {
         NetnsLocator {
             identity: self.identity,
@@ -263,7 +261,7 @@ impl Netns {
         matches!(poll(&mut fds, Some(&now)), Ok(n) if n > 0)
     }
 
-    /// Refuses the caller's own namespace and that of the machine's first process.
+    /// Fails if this is the caller's own namespace or that of process 1.
     pub fn refuse_host(&self) -> Result<(), NetnsError> {
         let is_own = Self::current()?.identity == self.identity;
         // The first process may be out of sight; then only our own namespace is the host's.

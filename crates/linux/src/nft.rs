@@ -1,7 +1,7 @@
-//! Firewall text and the one way to load it.
+//! Renders Weft's nftables rules, and loads them with `nft`.
 //!
-//! Everything Weft filters or translates is in tables of its own, each made anew by one
-//! transaction of `nft -f -`. Rendering is pure and tested by its text; `nft(8)` gives the language.
+//! Everything that Weft filters or translates is in tables of its own, each replaced by one transaction of `nft -f -`.
+//! Rendering is pure and tested by its text; `nft(8)` describes the language.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -26,7 +26,7 @@ pub struct HostRules {
     pub control_port: u16,
     /// Docker's own bridge, unless it is ours: its containers must not reach the container network through the host.
     pub docker_bridge: Option<String>,
-    /// What containers must not reach, of this host and of peers.
+    /// The ports of this host and of its peers that containers must not reach.
     pub guarded: BlockedPorts,
     /// The subnets the host is exposed to.
     pub exposed: Vec<Exposed>,
@@ -34,23 +34,24 @@ pub struct HostRules {
     pub bridged: BTreeSet<Cidr>,
     /// Whether connections from other machines that were translated to a container's address keep their source address.
     pub preserves_client_ip: bool,
-    /// The subnet that this host allocates addresses from. In it, `keeps_clients` applies only to the addresses that are
-    /// allocated on this host: a container elsewhere would reply through its own host, which cannot undo the translation.
+    /// The subnet that this host allocates addresses from. In it, `preserves_client_ip` applies only to the addresses
+    /// that are allocated on this host: a container elsewhere would reply through its own host, which cannot undo the
+    /// translation.
     pub allocation_subnet: Option<Cidr>,
 }
 
-/// Ports that are for peers and for this host itself.
+/// Weft's ports, on this host and on its peers, that are blocked for containers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct BlockedPorts {
-    /// Names of the interfaces that containers come by.
+    /// The interfaces on which packets from containers arrive.
     pub from: BTreeSet<String>,
     /// The bridges that are known to have no containers. If given, every other bridge is guarded, even before Weft has seen it.
     pub other_bridges: Option<BTreeSet<String>>,
-    /// TCP ports of this host, whatever the address.
+    /// The blocked TCP ports of this host, on any address.
     pub tcp: BTreeSet<u16>,
-    /// UDP ports likewise.
+    /// The blocked UDP ports of this host, on any address.
     pub udp: BTreeSet<u16>,
-    /// Where peers listen. Behind this host containers would have its address.
+    /// The addresses at which peers listen. A masqueraded container would reach them with this host's address.
     pub peers: BTreeSet<SocketAddr>,
 }
 
@@ -71,13 +72,13 @@ impl BlockedPorts {
 pub struct Exposed {
     /// The host's address and its subnet.
     pub cidr: Cidr,
-    /// Whether traffic between the subnet and elsewhere takes the host's address.
+    /// Whether traffic between the subnet and other networks is masqueraded.
     pub masquerade: bool,
     /// Whether other networks reach the subnet only through published ports.
     pub is_gateway_only: bool,
 }
 
-/// Why firewall text could not be loaded.
+/// Why nftables rules could not be loaded.
 #[derive(Debug, thiserror::Error)]
 pub enum NftError {
     /// The `nft` program is not installed.
@@ -129,7 +130,7 @@ impl HostRules {
                 self.control_port
             ),
         );
-        // Nor here: what is dropped is not looked up in any connection.
+        // These rules avoid `ct state` too.
         let BlockedPorts { tcp, udp, .. } = &self.guarded;
         for (protocol, ports) in [("tcp", tcp), ("udp", udp)] {
             for from in self.guarded.sources().filter(|_| !ports.is_empty()) {
@@ -331,8 +332,8 @@ pub fn remove() -> Result<(), NftError> {
     load(&[HOST_TABLE, SCRATCH_TABLE].map(removing).concat())
 }
 
-/// Removes the guard of a tunnel that is gone. Without `nft` it stays, which keeps no daemon from running: it only drops what is
-/// for the kernel's tunnels, and those that need it cannot be had then.
+/// Removes the table that guarded a tunnel. If `nft` is missing the table stays, which is harmless: it only drops
+/// traffic of the kernel's tunnels, and those that need the table cannot be set up without `nft`.
 pub(crate) fn remove_guard(table: &str) -> Result<(), NftError> {
     match load(&removing(table)) {
         Err(error @ NftError::Missing) => {
@@ -352,7 +353,7 @@ fn fingerprint() -> io::Result<Fingerprint> {
 /// Rules of a container's namespace: multicast is accepted from its own subnets only, so that
 /// subnets stay isolated on the shared switch.
 ///
-/// The interface is meant by its number: a container may call it anything, also words that `nft` would obey.
+/// The rules match the interface by index, because a container could rename it to text that `nft` would interpret.
 pub(crate) fn render_multicast_guard(
     interface: &str,
     index: u32,
@@ -366,7 +367,7 @@ pub(crate) fn render_multicast_guard(
         "type filter hook input priority 0; policy accept;",
     );
     close_chain(&mut text);
-    // To delete the table as the host's would have the kernel wait until no packet is in any chain.
+    // Deleting the table, as for the host's, would make the kernel wait until no packet is in any chain.
     writeln!(text, "}}\nflush chain {table} input").expect("writing to a string cannot fail");
     let mut add = |rule: std::fmt::Arguments<'_>| {
         writeln!(text, "add rule {table} input {rule}").expect("writing to a string cannot fail");
@@ -488,7 +489,7 @@ fn set<T: ToString>(elements: &BTreeSet<T>) -> String {
     format!("{{ {} }}", elements.join(", "))
 }
 
-/// One of interface names.
+/// Formats an anonymous set of interface names.
 fn names(names: &BTreeSet<String>) -> String {
     set(&names.iter().map(|name| format!("\"{name}\"")).collect())
 }

@@ -1,8 +1,7 @@
-//! Whether addresses we are to use are already spoken for by routes of this host, and which are not.
+//! Checks whether addresses overlap this host's routes, and finds a private range that does not.
 //!
-//! The question is the original's (docs/protocol/cli-api.md 3): a subnet clashes with a route when either
-//! contains the first address of the other, a single address when a route contains it. The default
-//! route contains everything and says nothing.
+//! The test is Weave Net's (docs/protocol/cli-api.md 3): a subnet overlaps a route if either contains the first address
+//! of the other, and a single address if a route contains it. The default route is ignored.
 
 use std::fmt;
 use std::net::Ipv4Addr;
@@ -11,12 +10,12 @@ use wire::Cidr;
 
 use crate::netlink::{LinkError, Netlink, Route, check_name};
 
-/// A route of this host that leads to addresses we asked about.
+/// A route of this host that overlaps the checked addresses.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Overlap {
-    /// Where it leads.
+    /// The route's destination.
     pub destination: Cidr,
-    /// Interface it leaves by, while there is one.
+    /// The route's outgoing interface, if it still exists.
     pub interface: Option<String>,
 }
 
@@ -102,7 +101,7 @@ fn find_free(prefix_len: u8, taken: &[Cidr]) -> Option<Cidr> {
         .find_map(|block| block.find_free(prefix_len, taken))
 }
 
-/// Addresses anybody may use inside.
+/// A block of private addresses.
 struct Block {
     base: Ipv4Addr,
     prefix_len: u8,
@@ -150,7 +149,7 @@ const PRIVATE: [Block; 4] = [
     },
 ];
 
-/// Small ranges have millions of places; whoever needs one finds it early.
+/// The most candidates tried in a block. A small range has millions, and a free one is found early.
 const CANDIDATES_MAX: u64 = 1 << 16;
 
 #[cfg(test)]

@@ -1,5 +1,5 @@
-//! Measuring paths: what the kernel knows of a TCP connection (`tcp(7)`), and frames that the host itself exchanges with
-//! those on its bridge (`packet(7)`).
+//! Measures network paths: reads the kernel's statistics of a TCP connection (`tcp(7)`), and exchanges raw frames
+//! between the host and the containers on its bridge (`packet(7)`).
 
 use std::io::{self, Read};
 use std::net::Ipv4Addr;
@@ -10,7 +10,7 @@ use socket2::{SockFilter, Socket};
 
 use crate::arp::link_address;
 
-/// Of a frame no more is read, bytes: headers, and what ICMP quotes of others.
+/// The number of bytes that are read of each frame: its headers, and those that an ICMP error quotes.
 const HEAD_BYTES: usize = 128;
 /// Places in `struct tcp_info`, in words of 32 bits: `tcpi_unacked`, `_last_data_sent`, `_last_ack_recv`, `_pmtu`, `_rtt`,
 /// `_segs_in`, `_min_rtt`, `_data_segs_in`.
@@ -26,16 +26,16 @@ const DATA_SEGMENTS_IN: usize = 38;
 /// What the kernel has measured on a TCP connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TcpPath {
-    /// The least round trip of the last five minutes.
+    /// The minimum round-trip time of the last five minutes.
     pub min_rtt: Duration,
-    /// The average of the last few, with the time that acknowledgements were held back.
+    /// The smoothed round-trip time, which includes delayed acknowledgements.
     pub smoothed_rtt: Duration,
-    /// The path MTU it believes in, bytes.
+    /// The path MTU that the kernel assumes, in bytes.
     pub mtu_bytes: usize,
 }
 
 impl TcpPath {
-    /// That of a socket, if it has timed anything.
+    /// Reads a socket's measurements. Returns `None` before the first round-trip sample.
     pub fn of(socket: impl AsFd) -> Option<Self> {
         let words = tcp_info(socket)?;
         (words[LEAST] != u32::MAX).then(|| Self {
@@ -46,21 +46,21 @@ impl TcpPath {
     }
 }
 
-/// What has come of the writes to a TCP connection. Times go by the kernel's ticks, of up to 10 ms.
+/// The acknowledgement state of a TCP connection. Times have the resolution of the kernel's tick, up to 10 ms.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TcpAckState {
     /// Segments that were sent and are not acknowledged.
     pub unacknowledged: u32,
-    /// Since data was sent last, or sent again.
+    /// The time since data was last sent or retransmitted.
     pub since_write: Duration,
-    /// Since a segment was last taken for an acknowledgement, even of nothing new.
+    /// The time since the last acknowledgement was accepted, even a duplicate one.
     pub since_acknowledgement: Duration,
-    /// Segments without data that have arrived, those that were refused too; the count wraps.
+    /// The number of received segments without data, including rejected ones. It wraps.
     pub bare_segments: u32,
 }
 
 impl TcpAckState {
-    /// Those of a socket, also after its connection has ended.
+    /// Reads a socket's state. This also works after its connection has ended.
     pub fn of(socket: impl AsFd) -> Option<Self> {
         let words = tcp_info(socket)?;
         Some(Self {
@@ -88,13 +88,13 @@ fn tcp_info(socket: impl AsFd) -> Option<[u32; DATA_SEGMENTS_IN + 1]> {
     (result == 0).then_some(words)
 }
 
-/// Sends frames from an interface, and hears ARP replies and what is sent to one IPv4 address.
+/// Packet sockets that send frames on an interface, and receive ARP replies and the packets for one IPv4 address.
 #[derive(Debug)]
 pub struct FrameSockets([Socket; 2]);
 
 impl FrameSockets {
-    /// On the interface with this index. Sockets for one protocol each are no capture: the interface does not become
-    /// promiscuous, and nobody copies frames for them that are not the host's.
+    /// Opens the sockets on the interface with this index. Each is bound to one protocol, so they are not a capture:
+    /// the interface does not become promiscuous, and frames for other hosts are not copied.
     pub fn open(index: u32, address: Ipv4Addr) -> io::Result<Self> {
         let open = |protocol: libc::c_int, (offset, word): (u32, u32)| {
             let socket = Socket::new(libc::AF_PACKET.into(), libc::SOCK_RAW.into(), None)?;
@@ -119,7 +119,7 @@ impl FrameSockets {
         self.0[usize::from(is_arp)].send(frame).map(drop)
     }
 
-    /// The beginning of the next frame, packets before ARP; `None` if there was none, which it waits so long at most to say.
+    /// Returns the start of the next frame, IP packets before ARP, or `None` if none arrives before the timeout.
     pub fn receive(&self, timeout: Duration) -> io::Result<Option<Vec<u8>>> {
         use rustix::event::{PollFd, PollFlags, Timespec, poll};
         let timeout = Timespec::try_from(timeout).map_err(io::Error::other)?;

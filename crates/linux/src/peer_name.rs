@@ -1,11 +1,11 @@
-//! Which name this host takes in the mesh.
+//! Chooses this host's peer name.
 //!
-//! A name, once given, stays, whatever becomes of the bridge. So the name given by the user wins, then
-//! the remembered one, unless it came here from another machine. Without either it is as in `docs/protocol/cli-api.md`
-//! section 8, reproduced exactly so that an upgraded host keeps its name: the address of a bridge that
-//! exists; a remembered name of the old style; a hash of the machine's identity; a random one. A host
-//! that was reset because another machine had its name mixes a salt into that hash, and a Kubernetes
-//! node mixes in the name of its Node, because machines from one image may have the same identity.
+//! A name never changes, whatever happens to the bridge. A name from the user has priority, then the stored one, unless
+//! that was copied from another machine. Without either, the choice follows `docs/protocol/cli-api.md` section 8
+//! exactly, so that an upgraded host keeps its name: the MAC address of an existing bridge; a stored name of the old
+//! style; a hash of the machine's identity; a random one. A host that was reset because another machine had its name
+//! mixes a salt into that hash, and a Kubernetes node mixes in the name of its Node, because machines from one image
+//! may have the same identity.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -36,23 +36,23 @@ pub struct PeerNameSources {
     pub random: [u8; 6],
 }
 
-/// A name as an earlier run left it.
+/// The peer name that an earlier run stored, and where it was used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StoredName {
     /// The name.
     pub name: MacAddr,
-    /// The [mark](MachineIdentity::fingerprint) of the machine it was used on; absent if that had none.
+    /// The [fingerprint](MachineIdentity::fingerprint) of the machine that it was used on, if that had one.
     pub machine: Option<MacAddr>,
     /// The [fingerprint](node_fingerprint) of the Node that it was used on, if that was recorded.
     pub node: Option<MacAddr>,
 }
 
-/// What came of the sources.
+/// The result of choosing a peer name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ChosenName {
     /// The name to take.
     pub name: MacAddr,
-    /// Whether what is remembered is of another machine, whose peer this one is not.
+    /// Whether the stored state was copied from another machine, and so belongs to a different peer.
     pub is_copy: bool,
 }
 
@@ -68,10 +68,10 @@ pub struct MachineIdentity {
 /// Why there is no peer name.
 #[derive(Debug, thiserror::Error)]
 pub enum PeerNameError {
-    /// The identity files exist and say nothing: every copy of this machine would get one name.
+    /// The identity files are blank, so every clone of this machine would get the same name.
     #[error("All system IDs are blank")]
     AllBlank,
-    /// An identity file exists and cannot be read; another name than usual would be worse.
+    /// An identity file exists and cannot be read. Failing is better than choosing a different name than usual.
     #[error("{path}: {source}", path = path.display())]
     Unreadable {
         /// The file.
@@ -82,7 +82,7 @@ pub enum PeerNameError {
 }
 
 impl PeerNameSources {
-    /// The name, by the first source that has one.
+    /// Chooses the name from the first source that has one.
     pub fn choose(&self) -> Result<ChosenName, PeerNameError> {
         let remembered = self.remembered.map(|remembered| remembered.name);
         let is_ours = self.remembered.is_some_and(|known| self.is_ours(known));
@@ -104,8 +104,8 @@ impl PeerNameSources {
         })
     }
 
-    /// Whether a name was used on this machine before. Only a machine that is known to be another one
-    /// says no: the identity may be new (an installation was renewed) where the bridge is the old one.
+    /// Returns whether a stored name was used on this machine. It was unless a fingerprint differs, and even then if
+    /// the bridge has that name: a reinstallation changes the identity but may keep the bridge.
     fn is_ours(&self, remembered: StoredName) -> bool {
         let marks = remembered.machine.zip(self.identity.fingerprint());
         let mut known = marks.into_iter().chain(remembered.node.zip(self.node));
@@ -162,8 +162,8 @@ impl MachineIdentity {
         self.machine_id.is_none() && self.uuid.is_none()
     }
 
-    /// What tells this machine from others without giving its identity away, and its name if there is
-    /// no better one; `None` if it has no identity.
+    /// Returns a hash that identifies this machine without revealing its identity files, or `None` if it has no
+    /// identity. It is also the default peer name.
     pub fn fingerprint(&self) -> Option<MacAddr> {
         let parts = [&self.machine_id, &self.uuid].map(|p| p.as_deref().unwrap_or_default());
         hash(&parts.concat())
@@ -192,7 +192,7 @@ fn hash(identity: &[u8]) -> Option<MacAddr> {
     Some(MacAddr::local_unicast(bytes))
 }
 
-/// Fixed by the original, so that names do not reveal the machine's identity.
+/// Weave Net's fixed salt, which keeps names from revealing the machine's identity.
 const SALT: &[u8] = b"9oBJ0Jmip-";
 
 #[cfg(test)]
@@ -260,7 +260,7 @@ mod tests {
             // The machine's identity was renewed under a living bridge.
             (None, copied, Some(KNOWN), (KNOWN, false)),
             (Some(GIVEN), copied, Some(KNOWN), (GIVEN, false)),
-            // The original's rule: half of the identity is enough for a name of the old style.
+            // Weave Net's rule: half of the identity is enough for a name of the old style.
             (
                 None,
                 Some((OLD_STYLE, Some(ELSEWHERE))),

@@ -1,9 +1,9 @@
-//! The UDP port of a WireGuard interface: one number in IPv4 and IPv6, many datagrams by one call each way.
+//! The UDP port of a userspace WireGuard interface: the same number in IPv4 and IPv6, with UDP GSO and GRO.
 //!
-//! An answer leaves by the address the peer reached us at. What the way said about congestion (ECN) comes with each
-//! batch. Datagrams may be fragmented, as those of the kernel's WireGuard.
+//! Replies leave from the address at which the peer reached us. Each received batch comes with its ECN bits. Datagrams
+//! may be fragmented, like those of the kernel's WireGuard.
 //!
-//! Several threads can receive, each at sockets of its own: the kernel gives all of one sender to one of them.
+//! Several threads can receive, each on its own sockets (`SO_REUSEPORT`). All datagrams of one sender reach one thread.
 
 use std::io;
 use std::mem::{MaybeUninit, size_of, size_of_val};
@@ -19,35 +19,36 @@ use crate::udp::{
     to_socket_addr,
 };
 
-/// How often a number that is free in IPv4 alone is drawn again.
+/// How often another port is tried if the chosen one is free only in IPv4.
 const DRAWS: usize = 100;
 
-/// A bound port.
+/// A UDP port that is bound in IPv4 and IPv6.
 #[derive(Debug)]
 pub struct Port {
     /// One for each thread that receives; none where the host does not speak that protocol.
     v4: Vec<Socket>,
     v6: Vec<Socket>,
     number: u16,
-    /// What a socket holds of datagrams that have not left yet, as the kernel counts.
+    /// The size of a socket's send buffer, as the kernel accounts it.
     room_bytes: usize,
 }
 
-/// What one receive call gave.
+/// The datagrams that one receive call returned (a GRO batch).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ReceivedBatch {
     /// Bytes in the buffer.
     pub bytes: usize,
     /// Length of each datagram in it but the last, which may be shorter.
     pub datagram_bytes: usize,
-    /// Who sent them all, and to which address of ours.
+    /// Their sender, and the local address that they were sent to.
     pub from: UdpPeer,
-    /// What the way said about congestion: the two lowest bits of the traffic class.
+    /// Their ECN field: the two lowest bits of the traffic class.
     pub ecn: u8,
 }
 
 impl Port {
-    /// Binds it on all addresses, in the namespace of the calling thread, for so many threads; 0 is any number.
+    /// Binds the port on all addresses in the calling thread's namespace, for `threads` receivers. Port 0 picks a free
+    /// one.
     pub fn bind(number: u16, threads: usize) -> Result<Self, UdpError> {
         let mut draws = 1..=if number == 0 { DRAWS } else { 1 };
         loop {
@@ -82,18 +83,18 @@ impl Port {
         })
     }
 
-    /// Its number.
+    /// Returns the port number.
     pub const fn number(&self) -> u16 {
         self.number
     }
 
-    /// Marks what is sent, for routing; 0 is no mark.
+    /// Sets the fwmark of outgoing datagrams; 0 means none.
     pub fn set_mark(&self, mark: u32) -> io::Result<()> {
         let mut sockets = self.v4.iter().chain(&self.v6);
         sockets.try_for_each(|socket| socket.set_mark(mark))
     }
 
-    /// Where datagrams arrive for this thread, the first being 0.
+    /// Returns the receiving sockets of the thread with this index.
     pub fn sockets(&self, thread: usize) -> impl Iterator<Item = BorrowedFd<'_>> {
         let both = [&self.v4, &self.v6].into_iter();
         both.filter_map(move |sockets| sockets.get(thread).map(AsFd::as_fd))
@@ -114,7 +115,7 @@ impl Port {
             Err(error) => error,
         };
         if bytes.len() > datagram_bytes && is_batch_refused(&error) {
-            // They are larger than the interface takes, or it cannot cut.
+            // The datagrams exceed the interface's MTU, or it lacks GSO.
             let mut datagrams = bytes.chunks(datagram_bytes);
             return datagrams.try_for_each(|one| self.send(to, ecn, one, datagram_bytes));
         }
@@ -126,8 +127,8 @@ impl Port {
         Err(error)
     }
 
-    /// The share of its room that datagrams of this protocol take which have not left yet. Those for a neighbour that
-    /// does not exist stay for seconds, and at 1 nothing is sent to anybody.
+    /// Returns the fraction of the send buffer that is in use, on the socket for the IP version of `to`. Datagrams for
+    /// a neighbour that does not exist stay there for seconds, and at 1 nothing can be sent to anybody.
     pub fn send_buffer_usage(&self, to: SocketAddr) -> f64 {
         let mut bytes: c_int = 0;
         if let Some(socket) = self.sender(to) {
@@ -145,10 +146,10 @@ impl Port {
     }
 }
 
-/// Sockets of one address, one for each thread. None: this host does not speak that protocol.
+/// Binds one socket for each thread. The result is empty if the host lacks that IP version.
 fn open_all(address: SocketAddr, threads: usize) -> Result<Vec<Socket>, UdpError> {
     let opened = || {
-        // Sockets that share a port do not notice others that do; a plain one does.
+        // Sockets with `SO_REUSEPORT` do not conflict with another program's, so the first binds without it.
         let first = open(address, false)?;
         let mut all = vec![first];
         if threads > 1 {
@@ -182,7 +183,7 @@ fn open(address: SocketAddr, is_shared: bool) -> io::Result<Socket> {
     for (option, value) in options {
         set(&socket, level, option, value)?;
     }
-    // A kernel that cannot merge gives them one by one.
+    // A kernel without GRO delivers datagrams one by one.
     let _ = set(&socket, libc::SOL_UDP, UDP_GRO, 1);
     set_buffer(&socket, libc::SO_RCVBUFFORCE, libc::SO_RCVBUF)?;
     set_buffer(&socket, libc::SO_SNDBUFFORCE, libc::SO_SNDBUF)?;

@@ -1,4 +1,4 @@
-//! This process and the ones it starts: a passphrase taken out of the process list, sessions.
+//! Process control: hides secrets, starts and detaches daemons, redirects output, and receives signals.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -34,21 +34,20 @@ pub fn scrub_argument(secret: &str) -> io::Result<bool> {
     Ok(found)
 }
 
-/// Keeps the memory of this process out of core dumps, and from everybody but root. Programs it starts leave no
-/// core dumps either.
+/// Disables core dumps, and lets only root read this process's memory. Child processes leave no core dumps either.
 pub fn disable_core_dumps() -> io::Result<()> {
     let nothing = Rlimit {
         current: Some(0),
         maximum: Some(0),
     };
     setrlimit(Resource::Core, nothing)?;
-    // The limit says nothing to a program that the kernel pipes core dumps to.
+    // The limit does not apply if the kernel pipes core dumps to a program.
     set_dumpable_behavior(DumpableBehavior::NotDumpable)?;
     Ok(())
 }
 
-/// Has names looked up in `/etc/hosts` and by DNS alone, which are part of the C library. One that is linked statically would
-/// load the modules that `nsswitch.conf` names, and those are made for another. To be called before there are threads.
+/// Restricts host lookups to `/etc/hosts` and DNS, which are built into glibc. A static glibc would otherwise load the
+/// modules in `nsswitch.conf`, which were built for another version. Call this before starting threads.
 #[cfg(target_env = "gnu")]
 pub fn disable_nss_modules() {
     // SAFETY: it is declared as in nss.h.
@@ -87,8 +86,8 @@ pub fn detach_from_terminal() -> io::Result<()> {
     Ok(())
 }
 
-/// Lets go of what this process was given to write to, so that who waits for its end waits no more. Each write to standard
-/// error becomes a line in the log of the system, if there is one and it keeps up.
+/// Releases the inherited standard output and error, so that a parent that reads them sees their end. Each write to
+/// standard error then becomes a syslog message, if syslog runs and keeps up.
 pub fn redirect_output_to_syslog() -> io::Result<()> {
     let null = OpenOptions::new().write(true).open("/dev/null")?;
     let log = UnixDatagram::unbound()?;
@@ -99,7 +98,7 @@ pub fn redirect_output_to_syslog() -> io::Result<()> {
     set_output(&null, &errors)
 }
 
-/// Has standard output and standard error go to these from now on.
+/// Redirects standard output and standard error to these descriptors.
 pub fn set_output(output: &dyn AsRawFd, errors: &dyn AsRawFd) -> io::Result<()> {
     for (target, output) in [(output, libc::STDOUT_FILENO), (errors, libc::STDERR_FILENO)] {
         // SAFETY: both descriptors are open for the length of the call and nothing is borrowed.
@@ -110,8 +109,7 @@ pub fn set_output(output: &dyn AsRawFd, errors: &dyn AsRawFd) -> io::Result<()> 
     Ok(())
 }
 
-/// From now on SIGINT and SIGTERM make a descriptor readable instead of ending the process. To be called before other
-/// threads are started.
+/// Blocks SIGINT and SIGTERM, and returns a signalfd that they make readable. Call this before starting other threads.
 pub fn termination_signalfd() -> io::Result<OwnedFd> {
     // SAFETY: an all-zero set is valid memory for the calls that fill it; each takes it for its length only. The
     // descriptor is new and nobody else's.

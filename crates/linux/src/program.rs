@@ -1,4 +1,4 @@
-//! Runs the firewall programs and `systemctl`: with a clean environment, and never for long.
+//! Runs the firewall programs and `systemctl`, with a clean environment and a timeout.
 
 use std::io::{self, Write as _};
 use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
@@ -14,9 +14,9 @@ const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
 /// After this time a program is ended. It waits up to 5 s for the lock of `iptables`.
 const LIMIT: Duration = Duration::from_secs(10);
 
-/// Runs a program to its end, with `input` on its standard input, and returns what it said.
+/// Runs a program with `input` on its standard input, and returns its output.
 ///
-/// It sees nothing of our environment but the path: what we were started with may hold a passphrase.
+/// It inherits only `PATH`, because our environment may hold a passphrase.
 pub(crate) fn output(name: &str, arguments: &[&str], input: &str) -> io::Result<Output> {
     let mut command = Command::new(name);
     command.args(arguments);
@@ -50,7 +50,7 @@ fn path() -> String {
 }
 
 fn run(mut command: Command, input: &str, limit: Duration) -> io::Result<Output> {
-    // What it starts in its turn ends with it: that may hold our end of a pipe open.
+    // Its own process group lets the timeout also kill its children, which could keep the pipes open.
     let mut child = command.stdin(Stdio::piped()).process_group(0).spawn()?;
     let group = Pid::from_child(&child);
     let process = pidfd_open(group, PidfdFlags::empty())?;

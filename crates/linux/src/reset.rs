@@ -1,6 +1,6 @@
-//! Removing everything: what Weft made, and what the original left.
+//! Removes all kernel state that Weft created or Weave Net left.
 //!
-//! `docs/protocol/cli-api.md` sections 9 and 10. Runs to the end whatever fails, and again as often as wanted.
+//! `docs/protocol/cli-api.md` sections 9 and 10. It continues after errors, and is idempotent.
 
 use crate::attachments::find_attachments;
 use crate::firewall::{self, FirewallError};
@@ -19,16 +19,16 @@ pub enum ResetError {
     /// A link, or the list of links.
     #[error(transparent)]
     Link(#[from] LinkError),
-    /// A link that may be the original's.
+    /// A link that may be Weave Net's.
     #[error(transparent)]
     Weave(#[from] WeaveError),
     /// Our own firewall table.
     #[error(transparent)]
     Nft(#[from] NftError),
-    /// Associations, policies or their guard.
+    /// IPsec associations, policies or their firewall table.
     #[error(transparent)]
     Ipsec(#[from] IpsecError),
-    /// The kernel's WireGuard, or what guards it.
+    /// The kernel's WireGuard interface, or its routes or firewall table.
     #[error(transparent)]
     Wireguard(#[from] WireguardError),
     /// Weft's rules in other programs' tables.
@@ -56,7 +56,7 @@ pub fn reset(bridge: &str, own_links: &[&str]) -> Vec<ResetError> {
         }
     }
     match remove_links(bridge, own_links) {
-        // As long as something may forward, it is sealed.
+        // Encryption stays as long as any link may still forward.
         Ok(failed) if failed.is_empty() => {
             ipsec::remove_all().unwrap_or_else(|error| note(error.into()));
             wireguard::remove_all().unwrap_or_else(|error| note(error.into()));
@@ -69,7 +69,7 @@ pub fn reset(bridge: &str, own_links: &[&str]) -> Vec<ResetError> {
     }
     match nft::remove() {
         Ok(()) => {}
-        // Where the program never was, no table of ours can be.
+        // Without `nft`, Weft cannot have loaded a table.
         Err(NftError::Missing) => {}
         Err(error) => note(error.into()),
     }
@@ -92,7 +92,8 @@ fn remove_links(bridge: &str, own_links: &[&str]) -> Result<Vec<WeaveError>, Lin
     Ok(failed)
 }
 
-/// Names only Weft and the original give (`docs/protocol/cli-api.md` section 10); veth pairs of both included.
+/// Returns whether only Weft and Weave Net give links this name (`docs/protocol/cli-api.md` section 10), including the
+/// veth pairs of both.
 fn is_weave_link_name(name: &str) -> bool {
     const EXACT: [&str; 2] = ["datapath", "vxlan-6784"];
     const PREFIXES: [&str; 3] = ["vethwe", "vethwl", "vethwg"];

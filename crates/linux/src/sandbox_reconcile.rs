@@ -453,7 +453,7 @@ pub enum RepairError {
     Nft(#[from] NftError),
 }
 
-/// Opens the namespace. If the process or name that led to it is gone, finds another and updates `way`.
+/// Opens the namespace. If the process or name that led to it is gone, finds another and updates the locator.
 fn follow(locator: &mut NetnsLocator) -> Option<Netns> {
     let is_meant = |netns: &Netns| netns.identity() == locator.identity();
     let found = locator.reopen().or_else(|| {
@@ -510,7 +510,7 @@ fn observe_inside(desired: &mut DesiredSandbox, port: &Link) -> Option<(Inside, 
     Some(seen)
 }
 
-/// Restricts the interface to multicast from its own subnets: first those of `given`, then those of `present`. Without
+/// Restricts the interface to multicast from its own subnets: first the desired ones, then those of `present`. Without
 /// these rules subnets receive each other's multicast, which is no reason to reject a container.
 pub(crate) fn guard_multicast(link: &Link, desired: &[Cidr], present: &[Cidr]) {
     warn_unless(load_guard(link, desired, present), &link.name);

@@ -1,7 +1,7 @@
-//! Whose socket is at the other end of a TCP connection within this machine.
+//! Finds the user who owns the other end of a local TCP connection.
 //!
-//! The kernel is asked by `sock_diag(7)`, and where that is missing by `/proc/net/tcp`. Only an open socket has an owner:
-//! one that is closed and still sends what it was given shows user 0.
+//! It uses `sock_diag(7)`, or `/proc/net/tcp` where that is missing. Only an open socket has an owner: a closed one
+//! that is still sending its data shows user 0.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -34,11 +34,11 @@ pub struct Connection {
 }
 
 impl Connection {
-    /// The one of a socket.
+    /// Identifies the connection of a socket.
     ///
     /// # Errors
     ///
-    /// It is over.
+    /// The connection has ended.
     pub fn of(socket: impl AsFd) -> io::Result<Self> {
         Ok(Self {
             ours: getsockname(&socket)?.try_into()?,
@@ -55,7 +55,7 @@ impl Connection {
 ///
 /// # Errors
 ///
-/// The kernel does not say.
+/// The kernel's socket tables could not be read.
 pub fn owner_of(connection: &Connection) -> io::Result<Option<u32>> {
     owner(connection, ask)
 }
@@ -65,7 +65,7 @@ fn owner(
     ask: impl Fn(SocketAddr, SocketAddr) -> io::Result<Option<End>> + Copy,
 ) -> io::Result<Option<u32>> {
     match other_end(connection, ask) {
-        // A kernel without it says the same as of a connection that is over.
+        // A kernel without `sock_diag` gives the same reply as for a connection that has ended.
         Err(_) | Ok(None) if !matches!(ask(connection.ours, connection.theirs), Ok(Some(_))) => {
             let table = read_table()?;
             other_end(connection, |near, far| Ok(find(&table, near, far)))

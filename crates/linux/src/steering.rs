@@ -1,9 +1,8 @@
-//! In which queue of a TUN or TAP a packet waits. The kernel by itself moves a flow to the queue its answers were written
-//! to, and packets that wait in the old one are overtaken. A small program for it (eBPF) always says the same queue for a
-//! flow.
+//! Flow steering for a multi-queue TUN or TAP: a small eBPF program that always picks the same queue for a flow. By
+//! default the kernel moves a flow to the queue that its replies were written to, which reorders packets.
 //!
-//! A flow is what goes between two addresses, of TCP between two ports. Datagrams of UDP may come whole or in fragments, of
-//! which only the first says a port; segments of TCP hardly ever do. What is not IP waits in the first queue.
+//! The hash covers both addresses, and for TCP both ports. UDP ports are left out, because only the first fragment of a
+//! datagram has them; TCP is hardly ever fragmented. Frames other than IP use the first queue.
 
 use std::io;
 use std::mem::size_of_val;
@@ -134,7 +133,7 @@ fn program(frame_at: Option<u8>) -> Vec<Instruction> {
     whole
 }
 
-/// Gives the kernel the program for interfaces whose packets have an Ethernet header at this byte, or have none.
+/// Loads the steering program. `frame_at` is the offset of the Ethernet header, or `None` if packets have none.
 pub(crate) fn load(frame_at: Option<u8>) -> io::Result<OwnedFd> {
     /// The beginning of `union bpf_attr` for this call; the kernel takes the rest for zero.
     #[repr(C)]

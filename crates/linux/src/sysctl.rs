@@ -1,7 +1,7 @@
 //! The few sysctls Weft sets, in the network namespace of the calling thread.
 //!
-//! A sysctl that does not exist (IPv6 switched off, an old kernel) is not an error. One that cannot
-//! be written is: but where `/proc/sys` is read-only the interface works without, so it is a warning.
+//! A sysctl that does not exist (IPv6 is off, or the kernel is old) is ignored. A failed write is only a warning,
+//! because the interface still works where `/proc/sys` is read-only.
 
 use std::path::PathBuf;
 use std::{fs, io};

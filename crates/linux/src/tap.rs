@@ -1,8 +1,7 @@
-//! A network interface whose other end is a file descriptor: a TAP, which is a port of the bridge and passes frames, or a
-//! TUN, which passes packets. Either comes in pieces of up to 64 KiB with virtio headers that say how to cut them and
-//! which checksum is partial.
+//! TAP and TUN devices. A TAP is a bridge port and passes Ethernet frames; a TUN passes IP packets. Both pass GSO
+//! packets of up to 64 KiB, each with a virtio header that describes its segmentation and partial checksum.
 //!
-//! An interface may have several queues, so that several threads can serve it; a flow stays in one (`steering`).
+//! A device may have several queues, so that several threads can serve it. A flow stays in one queue (`steering`).
 
 use std::fs::File;
 use std::io::{self, IoSlice, Read, Write};
@@ -32,7 +31,7 @@ const TCP_OFFLOADS: c_uint = TUN_F_CSUM | TUN_F_TSO4 | TUN_F_TSO6 | TUN_F_TSO_EC
 const UDP_OFFLOADS: c_uint = TUN_F_USO4 | TUN_F_USO6;
 /// Length of the virtio header without the field for merged receive buffers.
 const VNET_HEADER_BYTES: c_int = 10;
-/// Only if there is none of that name: others would get a queue of one that is in use.
+/// Fails if the name exists. Otherwise the call would attach another queue to a device that is in use.
 const IFF_TUN_EXCL: c_int = 0x8000;
 /// `_IOR('T', 224, int)`.
 const TUNSETSTEERINGEBPF: libc::Ioctl = 0x8004_54e0_u32 as _;
@@ -41,7 +40,7 @@ const TUNGETDEVNETNS: libc::Ioctl = 0x54e3;
 /// linux/sockios.h: opens that of a socket.
 const SIOCGSKNS: libc::Ioctl = 0x894c;
 
-/// Most queues unless somebody says otherwise.
+/// The default limit for the number of queues.
 const QUEUES_MAX: usize = 4;
 
 /// Name and flags, as `TUNSETIFF` takes them (`struct ifreq`).
@@ -69,7 +68,7 @@ impl Layer {
     }
 }
 
-/// Why there is no TAP.
+/// Why a TAP or TUN could not be created.
 #[derive(Debug, thiserror::Error)]
 pub enum TapError {
     /// The name cannot be that of a link.
@@ -98,8 +97,8 @@ fn advice(error: &io::Error) -> &'static str {
     }
 }
 
-/// How many queues an interface gets whose every queue has two threads, one for each way: one for each core this process
-/// may use, up to [`QUEUES_MAX`], unless somebody knows better. One core has one thread, and that serves one queue.
+/// Returns the number of queues for a device, each of which gets two threads: `told` if given, or else one for each
+/// usable core, up to [`QUEUES_MAX`]. On a single core it is always one queue, with one thread.
 pub fn queue_count(told: Option<usize>) -> usize {
     match std::thread::available_parallelism().map_or(1, usize::from) {
         1 => 1,
@@ -107,14 +106,14 @@ pub fn queue_count(told: Option<usize>) -> usize {
     }
 }
 
-/// What an interface passes.
+/// Whether a device passes frames or packets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Layer {
-    /// Frames of Ethernet: a TAP.
+    /// Ethernet frames: a TAP.
     Frames,
-    /// The same with so many bytes in front of each that is read.
+    /// A TAP on which each frame that is read follows a prefix of this many bytes.
     PrefixedFrames(u8),
-    /// Packets of IP: a TUN.
+    /// IP packets: a TUN.
     Packets,
 }
 
@@ -132,7 +131,7 @@ impl Tap {
         Self::open(name, layer, 0)
     }
 
-    /// Creates it with so many queues, or with one where the kernel cannot keep flows in theirs.
+    /// Creates the device with `count` queues, or with one if the kernel lacks eBPF steering.
     pub fn create_queues(name: &str, layer: Layer, count: usize) -> Result<Vec<Self>, TapError> {
         let frame_at = match layer {
             Layer::Frames => Some(0),
@@ -148,7 +147,7 @@ impl Tap {
             return Ok(vec![Self::create(name, layer)?]);
         };
         let first = match Self::open(name, layer, libc::IFF_MULTI_QUEUE | IFF_TUN_EXCL) {
-            // It is there: in use, which is an error, or made for us with one queue.
+            // The device exists: it is in use, which is an error, or was created for us with one queue.
             Err(TapError::Create { source, .. })
                 if source.kind() == io::ErrorKind::ResourceBusy =>
             {
@@ -211,13 +210,13 @@ impl Tap {
         Ok(Self { file, takes_udp })
     }
 
-    /// Puts it into a parcel. The link lasts as long as either process has it.
+    /// Adds the queue to a handover message. The link lasts as long as either process has it open.
     pub fn hand_over<'d>(&'d self, message: &mut FdMessage<'d>) {
         message.record.put(&self.takes_udp);
         message.push_fd(&self.file);
     }
 
-    /// Takes it out.
+    /// Takes a queue from a handover message.
     pub fn resume(reader: &mut FdMessageReader<'_>) -> Option<Self> {
         Some(Self {
             takes_udp: reader.record.take()?,
@@ -225,12 +224,12 @@ impl Tap {
         })
     }
 
-    /// Whether UDP super-frames can be written (and will be read).
+    /// Returns whether the device supports UDP segmentation offload, for both writing and reading.
     pub const fn takes_udp_super_frames(&self) -> bool {
         self.takes_udp
     }
 
-    /// What it is called now; names change. `None`: it was removed.
+    /// Returns the interface's current name, or `None` if it was removed.
     pub fn name(&self) -> Option<String> {
         let mut request = InterfaceRequest {
             name: [0; libc::IFNAMSIZ],
@@ -244,14 +243,14 @@ impl Tap {
         String::from_utf8(name.to_vec()).ok()
     }
 
-    /// Largest packet it passes, bytes. `None`: it was removed, or moved to a namespace that we may not enter.
+    /// Returns the MTU in bytes, or `None` if the interface was removed or is in a namespace that we may not enter.
     pub fn mtu_bytes(&self) -> Option<usize> {
         let ask = || self.ask(libc::SIOCGIFMTU as _);
         let mtu_bytes = ask().or_else(|| run_in(&namespace(self, TUNGETDEVNETNS)?, ask).ok()?)?;
         usize::try_from(mtu_bytes).ok()
     }
 
-    /// Whether it is up. `None`: it is not in the namespace of the calling thread.
+    /// Returns whether the interface is up, or `None` if it is not in the namespace of the calling thread.
     pub fn is_up(&self) -> Option<bool> {
         let flags = self.ask(libc::SIOCGIFFLAGS as _)?;
         // The flags are a short, of which some machines keep the first byte first and some the last.
@@ -259,11 +258,11 @@ impl Tap {
         Some(c_int::from(c_short::from_ne_bytes([a, b])) & libc::IFF_UP != 0)
     }
 
-    /// A number the kernel tells of an interface by its name.
+    /// Reads an integer property of the interface with an `ioctl` that takes its name.
     fn ask(&self, what: libc::Ioctl) -> Option<c_int> {
         let name = self.name()?;
         let socket = Socket::new(Domain::IPV4, Type::DGRAM, None).ok()?;
-        // Elsewhere the name may be another's.
+        // If the interface is in another namespace, the name may be another link's here.
         if namespace(self, TUNGETDEVNETNS)?.identity() != namespace(&socket, SIOCGSKNS)?.identity()
         {
             return None;

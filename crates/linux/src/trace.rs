@@ -180,11 +180,11 @@ fn filter(ends: [Ipv4Addr; 2], token: u16, offset: u32) -> Vec<SockFilter> {
 /// The replies that have reached the sockets of a [`Prober`].
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Replies {
-    /// To any echo.
+    /// Whether any echo was answered.
     pub echo: bool,
-    /// To a large echo.
+    /// Whether the large echo was answered.
     pub large: bool,
-    /// To the port: whether it is open.
+    /// Whether the probed port is open; `None` if nothing came back.
     pub port: Option<bool>,
 }
 

@@ -12,7 +12,7 @@ use crate::tap::{Layer, Tap};
 /// A feature that does not work.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MissingFeature {
-    /// What it is.
+    /// The name of the feature.
     pub feature: &'static str,
     /// Whether Weft cannot run without it.
     pub is_needed: bool,

@@ -1,12 +1,13 @@
-//! UDP sockets of the data plane: batches out by segmentation offload (GSO), batches in by receive
-//! offload (GRO), and senders on one port that differ in "don't fragment": one always sets it and
-//! heeds the path MTU the kernel knows, one always sets it and heeds the interface's MTU alone, one
-//! never sets it. One more is for paths that drop long packets: nobody merges what it sends.
+//! The UDP sockets of the data plane, which send in batches with GSO and receive in batches with GRO.
 //!
-//! All sockets of a [`UdpSocketGroup`] are bound to the same address. A small socket filter hands everything
-//! received to the first, so the others only send; where several threads receive there is one first for
-//! each, and all of one sender goes to the same. Receive offload comes before the filter: the kernel
-//! merges if a socket it picks by the hash of both addresses wants it, so every one of them asks.
+//! One port has a sender for each kind of [`Fragmentation`]. One sets "don't fragment" and obeys the kernel's path MTU,
+//! one sets it and obeys only the interface's MTU, and one never sets it. A fourth sends datagrams that GRO does not
+//! coalesce, for paths that drop long packets.
+//!
+//! All sockets of a [`UdpSocketGroup`] are bound to the same address with `SO_REUSEPORT`. A classic BPF program steers
+//! everything received to the first sockets, one for each receiving thread, and always the same for one sender. GRO
+//! runs before that program, and follows the setting of a socket that the kernel picks by a hash of both addresses, so
+//! every socket enables it.
 
 mod handover;
 
@@ -32,27 +33,27 @@ pub(crate) const SEND_TIMEOUT: Duration = Duration::from_millis(200);
 
 pub(crate) const UDP_GRO: c_int = 104;
 const IPV6_DONTFRAG: c_int = 62;
-/// No IPv6 router fragments, so what may be fragmented leaves in pieces any path carries, bytes.
+/// The fragment size for IPv6, in bytes. IPv6 routers do not fragment, so it is the MTU that every path has.
 const IPV6_PIECE_BYTES: c_int = 1280;
-/// Hop limits of IPv6 datagrams that are not to be merged: kernels merge what is alike, out of at most 64 packets.
+/// The hop limits that are cycled through to defeat GRO on IPv6. GRO coalesces up to 64 packets with equal headers.
 const HOP_LIMITS: std::ops::Range<u8> = 64..128;
 
 /// Room for one control message with an int or shorter, aligned as the kernel wants it.
 #[repr(C, align(8))]
 struct ControlBuffer([u8; 32]);
 
-/// What one receive call gave.
+/// The datagrams that one receive call returned (a GRO batch).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Received {
     /// Bytes in the buffer.
     pub bytes: usize,
     /// Length of each datagram in it but the last, which may be shorter.
     pub datagram_bytes: usize,
-    /// Who sent them all.
+    /// The sender of all the datagrams.
     pub from: SocketAddr,
 }
 
-/// Why a socket pair could not be made.
+/// Why a UDP socket could not be bound.
 #[derive(Debug, thiserror::Error)]
 #[error("UDP {address}: {source}")]
 pub struct UdpError {
@@ -62,15 +63,15 @@ pub struct UdpError {
     pub source: io::Error,
 }
 
-/// How a datagram may be sent with regard to its size.
+/// Whether a datagram may be fragmented, and which MTU limits it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fragmentation {
     /// It may be fragmented on the way.
     Allowed,
     /// "Don't fragment"; refused beyond the path MTU the kernel knows.
     Refused,
-    /// The same, and no kernel on the way merges it with others: on IPv4 at the cost of its checksum, on IPv6, where that
-    /// may not be left out, because it may go further than those around it.
+    /// Like `Refused`, and no kernel on the path coalesces it with others. On IPv4 it has no UDP checksum for that; on
+    /// IPv6, which requires one, its hop limit differs from that of its neighbours.
     RefusedUnmerged,
     /// "Don't fragment"; refused beyond the interface's MTU only, whatever routers once said.
     RefusedByInterface,
@@ -87,7 +88,7 @@ impl Fragmentation {
     }
 }
 
-/// Sockets on one address; see the module.
+/// The sockets that share one UDP address: a receiver for each thread, and a sender for each kind of [`Fragmentation`].
 #[derive(Debug)]
 pub struct UdpSocketGroup {
     /// One for each thread that receives.
@@ -105,13 +106,13 @@ pub struct UdpSocketGroup {
 }
 
 impl UdpSocketGroup {
-    /// Binds all in the namespace of the calling thread, for so many threads that receive.
+    /// Binds the sockets in the namespace of the calling thread, with `threads` receivers.
     pub fn bind(address: SocketAddr, threads: usize) -> Result<Self, UdpError> {
         Self::try_bind(address, threads).map_err(|source| UdpError { address, source })
     }
 
     fn try_bind(address: SocketAddr, threads: usize) -> io::Result<Self> {
-        // Sockets that share a port do not notice others of the same user that do; a plain one does.
+        // Sockets with `SO_REUSEPORT` do not conflict with those of another process of the same user; a plain one does.
         drop(bound(address, false)?);
         let first = bound(address, true)?;
         attach_distributor(&first, address.is_ipv4(), threads)?;
@@ -160,7 +161,7 @@ impl UdpSocketGroup {
         })
     }
 
-    /// From now on nothing of theirs leaves by another interface than this one, whatever the routes say.
+    /// Binds all sockets to an interface, so that nothing leaves by another one, whatever the routes say.
     pub(crate) fn confine_to(&mut self, index: u32) -> io::Result<()> {
         self.unwatched = None;
         let mut all = self
@@ -182,7 +183,7 @@ impl UdpSocketGroup {
         self.local
     }
 
-    /// The socket that receives for this thread, the first being 0.
+    /// Returns the receiving socket of the thread with this index.
     pub fn receiver(&self, thread: usize) -> Option<BorrowedFd<'_>> {
         self.df.get(thread).map(AsFd::as_fd)
     }
@@ -198,7 +199,7 @@ impl UdpSocketGroup {
     ) -> io::Result<()> {
         let sent = self.send_from(peer.local, fragmentation, peer, bytes, datagram_bytes);
         match sent {
-            // We may have that address no more, or no way from there.
+            // The host may have lost that source address, or have no route from it.
             Err(error) if peer.local.is_some() && is_unroutable(&error) => {
                 self.send_from(None, fragmentation, peer, bytes, datagram_bytes)
             }
@@ -262,7 +263,7 @@ impl UdpSocketGroup {
         }
     }
 
-    /// What the kernel holds to be the path MTU towards an address, IP header included, bytes.
+    /// Returns the kernel's path MTU towards a peer, in bytes including the IP header.
     pub fn path_mtu(&self, peer: UdpPeer) -> io::Result<usize> {
         let to = peer.address;
         let socket = Socket::new(Domain::for_address(to), Type::DGRAM, None)?;
@@ -351,17 +352,17 @@ pub fn is_batching_unavailable(error: &io::Error) -> bool {
     matches!(error.raw_os_error(), Some(libc::EIO | libc::EOPNOTSUPP))
 }
 
-/// One more socket that sends as the `first` does, and that nobody waits for. Of each packet that it has sent, the kernel tells all who
-/// wait for a socket, even if only to read: a thirtieth of a core's time where batches are cut in software.
+/// Opens one more socket that sends like `first`, but that no thread polls. For each sent packet the kernel wakes all
+/// who poll the socket, even only for reading, which costs a thirtieth of a core where GSO is done in software.
 ///
-/// `None`, and the first sends: that is confined to an interface, or we have the address no more.
+/// Returns `None` if `first` is bound to an interface, or the host has lost the address. `first` then sends.
 fn unwatched(first: &Socket, local: SocketAddr) -> Option<Socket> {
     if first.device().ok()?.is_some() {
         return None;
     }
     let socket = bound(local, true).ok()?;
     prepare_sender(&socket, local.is_ipv4(), Fragmentation::Refused).ok()?;
-    // A kernel that cannot has been complained about.
+    // A lack of GRO has already been logged.
     let _ = set(&socket, libc::SOL_UDP, UDP_GRO, 1);
     Some(socket)
 }
@@ -407,7 +408,7 @@ pub(crate) fn bound(address: SocketAddr, is_shared: bool) -> io::Result<Socket> 
     Ok(socket)
 }
 
-/// Makes the first sockets of a port-sharing group receive everything, each all of some senders.
+/// Attaches the program that steers each sender's datagrams to one of the first `threads` sockets of the group.
 fn attach_distributor(socket: &Socket, is_ipv4: bool, threads: usize) -> io::Result<()> {
     let mut code = distributor(is_ipv4, threads);
     let program = libc::sock_fprog {
@@ -422,8 +423,8 @@ fn attach_distributor(socket: &Socket, is_ipv4: bool, threads: usize) -> io::Res
     )
 }
 
-/// The program that says the place of a socket by address and port of the sender (without IPv4 options, which would only
-/// move the port).
+/// Returns the classic BPF program that picks a socket by the sender's address and port. It ignores IPv4 options, which
+/// would only move the port.
 fn distributor(is_ipv4: bool, threads: usize) -> Vec<libc::sock_filter> {
     let act = |code: u32, value: u32| libc::sock_filter {
         code: code as u16,
@@ -486,7 +487,7 @@ fn set_raw<T>(socket: &Socket, level: c_int, option: c_int, value: &T) -> io::Re
     }
 }
 
-/// A message of one part, without name and control.
+/// Returns a `msghdr` with one buffer, and no address or control messages.
 pub(crate) fn message(part: &mut libc::iovec) -> msghdr {
     // SAFETY: all-zero is a valid `msghdr`: null pointers and zero lengths.
     let mut message: msghdr = unsafe { std::mem::zeroed() };
@@ -516,7 +517,7 @@ unsafe fn gro_segment(message: &msghdr) -> Option<usize> {
     None
 }
 
-/// An address as the kernel wrote it; `None` for other families.
+/// Converts a socket address from the kernel. Returns `None` unless it is IPv4 or IPv6.
 pub(crate) fn to_socket_addr(storage: &sockaddr_storage) -> Option<SocketAddr> {
     match c_int::from(storage.ss_family) {
         libc::AF_INET => {

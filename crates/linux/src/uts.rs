@@ -1,4 +1,4 @@
-//! What processes are told when they ask for the name of their host: containers have one of their own.
+//! Reads the host name of a process from its UTS namespace. Each container has its own.
 
 use std::fs::File;
 use std::io;
@@ -14,7 +14,7 @@ const NO_DOMAIN: &str = "(none)";
 /// The host name as a process sees it, with the domain if there is one.
 pub fn name_of(pid: u32) -> io::Result<String> {
     let namespace = File::open(format!("/proc/{pid}/ns/uts"))?;
-    // A thread that entered a namespace is of no other use, so it is made for it.
+    // Use a temporary thread, because it stays in the namespace that it enters.
     let thread = thread::Builder::new().name("host name".to_owned());
     let thread = thread.spawn(move || {
         let kind = LinkNameSpaceType::HostNameAndNISDomainName;

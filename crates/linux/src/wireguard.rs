@@ -1,9 +1,10 @@
-//! The kernel's WireGuard as the way of VXLAN between tunnel addresses (docs/internals/datapath.md), in the network namespace of
-//! the calling thread.
+//! The kernel WireGuard interface that carries VXLAN between tunnel addresses (docs/internals/datapath.md), in the
+//! network namespace of the calling thread.
 //!
-//! Two things keep what is for a tunnel address off every other interface: routes, by which the range is unreachable when the
-//! interface is gone, and a firewall table. The table also keeps out VXLAN that only claims to come from such an address, and lets
-//! peers reach nothing else of this host. All of it outlives a killed daemon, as its programs do, and the next one goes on with it.
+//! Two mechanisms keep packets for tunnel addresses off every other interface: an unreachable route, which applies when
+//! the interface is gone, and an nftables table. The table also drops VXLAN with a spoofed tunnel address, and lets
+//! peers reach nothing else on this host. All of this outlives a killed daemon, as its eBPF programs do, and the next
+//! daemon adopts it.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -19,7 +20,7 @@ use crate::udp::UdpSocketGroup;
 
 /// Name of the interface, one per network namespace.
 pub const NAME: &str = "weft-wg";
-/// Its MTU, bytes: all that a datagram holds. What each path carries is found for each.
+/// The interface's MTU in bytes, which is all that a datagram can hold. Each path's own MTU is discovered separately.
 pub const MTU_BYTES: usize = 65_440;
 
 pub(crate) const GUARD: &str = "inet weft_wireguard_guard";
@@ -27,45 +28,45 @@ const CHAINS: [&str; 3] = ["input", "forward", "output"];
 /// A route to all of this says only that such addresses are on some link (RFC 3927).
 const LINK_LOCAL: (Ipv4Addr, u8) = (Ipv4Addr::new(169, 254, 0, 0), 16);
 
-/// Why the kernel's WireGuard cannot be had.
+/// Why the kernel's WireGuard cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum WireguardError {
-    /// It refuses a setting, or a socket.
+    /// The kernel rejected a WireGuard setting or a socket.
     #[error("{NAME}: {0}")]
     Kernel(#[from] io::Error),
-    /// It refuses the interface, its address or a route.
+    /// The kernel rejected the interface, its address or a route.
     #[error(transparent)]
     Link(#[from] LinkError),
     /// The firewall table was not loaded.
     #[error(transparent)]
     Nft(#[from] NftError),
-    /// The host has another use for the range.
+    /// The tunnel range overlaps one of the host's routes.
     #[error(
         "the tunnel range {range} overlaps the route to {route}: set a different --tunnel-range on all hosts"
     )]
     Overlap {
-        /// Ours.
+        /// The tunnel range.
         range: Cidr,
-        /// The host's.
+        /// The destination of the route.
         route: Cidr,
     },
-    /// It looks into another table of routes first.
+    /// A policy routing rule sends the tunnel range to another interface.
     #[error("a policy routing rule diverts the tunnel range {0} away from {NAME}: see 'ip rule'")]
     Diverted(Cidr),
 }
 
-/// Where an interface is.
+/// The ports and address range of the WireGuard interface.
 #[derive(Debug, Clone, Copy)]
 pub struct Setup {
-    /// Its UDP port.
+    /// WireGuard's UDP port.
     pub port: u16,
-    /// All tunnel addresses.
+    /// The range of all peers' tunnel addresses.
     pub range: Cidr,
-    /// Where VXLAN arrives.
+    /// The UDP port of the VXLAN packets inside the tunnel.
     pub vxlan_port: u16,
 }
 
-/// The interface. Nothing must be forwarded to it any more when it is [removed](remove_all).
+/// The kernel WireGuard interface. Forwarding to it must stop before it is [removed](remove_all).
 pub struct Interface {
     setup: Setup,
     private_key: PrivateKey,
@@ -77,18 +78,19 @@ pub struct Interface {
     routes: Watch,
 }
 
-/// Whether the kernel has it.
+/// Returns whether the kernel supports WireGuard.
 pub fn is_supported() -> bool {
     Family::find().is_ok()
 }
 
 impl Interface {
-    /// Makes it, without peers; also sockets that send into it and nowhere else. After an error nothing of it is left.
+    /// Creates the interface without peers, and UDP sockets that can send only through it. On error it leaves nothing
+    /// behind.
     pub fn create(setup: Setup, key: PrivateKey) -> Result<(Self, UdpSocketGroup), WireguardError> {
         remove_all()?;
         let create = || {
             let (mut netlink, family) = (Netlink::open()?, Family::find()?);
-            // Before the guard shuts anybody out.
+            // Check this before the firewall table could block the range's other users.
             check_overlap(&mut netlink, setup.range, None)?;
             netlink.create_wireguard(NAME)?;
             Self::complete(setup, key, family, netlink.require_link(NAME)?)
@@ -100,7 +102,8 @@ impl Interface {
         })
     }
 
-    /// The one that a killed daemon had in the same place, with its key, peers and sessions.
+    /// Takes over the interface that a killed daemon left with the same port and range, with its key, peers and
+    /// sessions.
     pub fn adopt(setup: Setup) -> Result<Option<(Self, UdpSocketGroup)>, WireguardError> {
         let mut netlink = Netlink::open()?;
         let Some(link) = ours(&mut netlink)? else {
@@ -135,7 +138,7 @@ impl Interface {
             setup.range,
             Some(interface.link.index),
         )?;
-        // The one of another version may say something else.
+        // Reload the table: another Weft version may have written other rules.
         nft::load(&guard(&setup))?;
         interface.reconcile()?;
         let any = SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), 0);
@@ -144,17 +147,18 @@ impl Interface {
         Ok((interface, sockets))
     }
 
-    /// Its static key.
+    /// Returns the interface's private key.
     pub const fn private_key(&self) -> &PrivateKey {
         &self.private_key
     }
 
-    /// Its number.
+    /// Returns the interface's index.
     pub const fn index(&self) -> u32 {
         self.link.index
     }
 
-    /// Puts right all but its peers, the protections first. `false`: it is gone, and only a new start helps.
+    /// Restores the firewall table and unreachable route, and then all other settings except the peers. Returns `false`
+    /// if the interface is gone and must be created again.
     pub fn reconcile(&self) -> Result<bool, WireguardError> {
         let (mut netlink, setup) = (Netlink::open()?, &self.setup);
         if !CHAINS.into_iter().all(has_rules) {
@@ -191,7 +195,7 @@ impl Interface {
         Ok(true)
     }
 
-    /// Gives it our tunnel address.
+    /// Sets this host's tunnel address on the interface.
     pub fn set_address(&self, address: Option<Ipv4Addr>) -> Result<(), WireguardError> {
         let mut known = self.address.lock().unwrap_or_else(PoisonError::into_inner);
         if std::mem::replace(&mut *known, address) != address {
@@ -200,7 +204,7 @@ impl Interface {
         Ok(())
     }
 
-    /// And the route, which goes with the last address.
+    /// Writes the address, and then the route, which the kernel removes with the last address.
     fn write_address(&self, netlink: &mut Netlink, ip: Option<Ipv4Addr>) -> Result<(), LinkError> {
         if let Some(wanted) = ip.and_then(|ip| Cidr::new(ip.into(), 32)) {
             netlink.add_address(&self.link, wanted)?;
@@ -215,19 +219,19 @@ impl Interface {
             .map(drop)
     }
 
-    /// Changes its peers, in order.
+    /// Applies changes to the interface's peers, in order.
     pub fn change(&self, changes: &[PeerUpdate<'_>]) -> Result<(), WireguardError> {
         Ok(self.family.change(self.link.index, changes)?)
     }
 
-    /// Its peers.
+    /// Lists the interface's peers.
     pub fn peers(&self) -> Result<Vec<PeerStatus>, WireguardError> {
         Ok(self.family.peers(self.link.index)?)
     }
 }
 
 impl WireguardError {
-    /// Whether frames may go astray or be forged while it lasts.
+    /// Returns whether frames may be misrouted or forged while this error lasts.
     pub const fn is_unsafe(&self) -> bool {
         matches!(
             self,
@@ -236,7 +240,7 @@ impl WireguardError {
     }
 }
 
-/// Among the routes that do not leave by this interface.
+/// Fails if the range overlaps a route that does not use the interface `ours`.
 fn check_overlap(
     netlink: &mut Netlink,
     range: Cidr,
@@ -254,7 +258,7 @@ fn check_overlap(
 /// Whether a route of the host leads to hosts that the range would hide.
 fn is_in_the_way(route: Cidr, range: Cidr) -> bool {
     let is_link_local = Cidr::new(LINK_LOCAL.0.into(), LINK_LOCAL.1) == Some(route);
-    // Halves of everything are how VPNs take the place of the default route.
+    // VPNs override the default route with two /1 routes.
     route.prefix_len() > 1 && !is_link_local && route.overlaps(&range)
 }
 
@@ -275,12 +279,12 @@ fn guard(setup: &Setup) -> String {
     format!("{}{}}}\n", nft::replacing(GUARD), String::from_iter(chains))
 }
 
-/// A kernel that cannot be asked has no tables.
+/// Returns whether a chain of the firewall table has rules. A failed query counts as none.
 fn has_rules(chain: &str) -> bool {
     rules_in(GUARD, chain).is_ok_and(|rules| rules > 0)
 }
 
-/// Whether a daemon of ours has the interface here, or had when it was killed.
+/// Returns whether a Weft daemon, running or killed, has the interface in this namespace.
 pub fn exists() -> bool {
     Netlink::open().is_ok_and(|mut netlink| matches!(ours(&mut netlink), Ok(Some(_))))
 }
@@ -291,7 +295,8 @@ fn ours(netlink: &mut Netlink) -> Result<Option<Link>, LinkError> {
         .filter(|link| link.kind == LinkKind::Wireguard))
 }
 
-/// Removes all that any daemon of ours has made here, the protections last. Nothing must be forwarded any more.
+/// Removes the interface of any Weft daemon, and then its routes and firewall table. Forwarding must already have
+/// stopped.
 pub fn remove_all() -> Result<(), WireguardError> {
     let mut netlink = Netlink::open()?;
     if let Some(link) = ours(&mut netlink)? {

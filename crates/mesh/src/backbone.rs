@@ -1,19 +1,21 @@
-//! The backbone of a large network: which peers a member wants links to, and which other links it must keep.
+//! Chooses the backbone of a large network: the peers that a member wants links to, and the other links that it must
+//! keep.
 //!
-//! A hash of its name gives each member a position on each of four circles. It wants its predecessor and its successor on
-//! each. All members have the same table, so both ends of a link reach the same result without negotiating.
+//! As in consistent hashing, a hash of its name gives each member a position on each of four hash rings. It wants its
+//! predecessor and its successor on each. All members have the same peer table, so both ends of a link reach the same
+//! result without negotiating.
 
 use std::collections::BTreeSet;
 
 use wire::PeerName;
 use wire::digest::mix;
 
-/// Up to so many members keep a full mesh.
+/// The largest number of members that keep a full mesh.
 pub(crate) const FULL_MESH_MAX: usize = 64;
 const RING_COUNT: usize = 4;
-/// How many later peers on a circle are tried in place of a successor that cannot be reached.
+/// How many later peers on a hash ring are tried in place of an unreachable successor.
 const SUBSTITUTES_MAX: usize = 4;
-/// A member whose circles give it fewer links than this turns to the peers nearby, and tries so many of them.
+/// A member that gets fewer links than this from its hash rings tries up to `NEARBY_MAX` nearby peers.
 const LINKS_MIN: usize = 4;
 const NEARBY_MAX: usize = 16;
 
@@ -21,7 +23,7 @@ fn position(ring: usize, name: PeerName) -> u64 {
     mix(name.to_u64() | (ring as u64 + 1) << 48)
 }
 
-/// Returns how far apart two peers are on the circle where they are closest.
+/// Returns the distance of two peers on the hash ring where they are closest.
 fn distance(one: PeerName, other: PeerName) -> u64 {
     let on = |ring| {
         position(ring, one)
@@ -34,15 +36,15 @@ fn distance(one: PeerName, other: PeerName) -> u64 {
 
 /// What one member knows about the others.
 pub(crate) trait MemberView {
-    /// Whether it has wanted a link to this peer for a while, in vain.
+    /// Returns whether a link to this peer has been wanted for a while without success.
     fn has_failed(&self, peer: PeerName) -> bool;
-    /// Whether somebody has dialled this peer, which is therefore probably not behind NAT.
+    /// Returns whether some host has dialled this peer, which is therefore probably not behind NAT.
     fn is_dialled(&self, peer: PeerName) -> bool;
-    /// The members to which this peer lists a working link.
+    /// Returns the members to which this peer lists a working link.
     fn neighbours(&self, peer: PeerName) -> Vec<PeerName>;
 }
 
-/// The members in their order on each circle.
+/// The members of the backbone, sorted by their position on each hash ring.
 pub(crate) struct HashRings([Vec<(u64, PeerName)>; RING_COUNT]);
 
 impl HashRings {
@@ -110,10 +112,10 @@ fn nearby(us: PeerName, view: &impl MemberView) -> Vec<PeerName> {
     all
 }
 
-/// The minimum spanning forest of the working links, weighted by [`distance`].
+/// The minimum spanning forest of the working links, weighted by [`distance`] (Kruskal's algorithm).
 ///
-/// Its links are kept even if neither end wants them, so any number of members can give up other links at the same time without
-/// splitting the network. Where a circle is complete, it consists of wanted links only.
+/// Its links are kept even if neither end wants them, so any number of members can give up other links at the same time
+/// without splitting the network. Where a hash ring is complete, it consists of wanted links only.
 pub(crate) struct SpanningForest {
     /// A union-find structure.
     parents: Vec<usize>,
@@ -121,7 +123,7 @@ pub(crate) struct SpanningForest {
 }
 
 impl SpanningForest {
-    /// `links` are pairs of indexes into `names`, which ascend. Each has the lower index first.
+    /// Builds the forest. `links` are pairs of indexes into the sorted `names`, each with the lower index first.
     pub(crate) fn new(names: &[PeerName], links: impl Iterator<Item = (usize, usize)>) -> Self {
         let mut links = Vec::from_iter(
             links.map(|(one, other)| (distance(names[one], names[other]), one, other)),

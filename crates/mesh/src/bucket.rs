@@ -1,5 +1,5 @@
-//! A token bucket: how fast the shell accepts TCP connections (docs/protocol/mesh.md 11), and how fast addresses from
-//! introductions are dialled.
+//! A token bucket. It rate-limits accepted TCP connections (docs/protocol/mesh.md 11), and dials to addresses from
+//! introductions.
 
 use std::time::{Duration, Instant};
 
@@ -14,17 +14,17 @@ pub struct TokenBucket {
     capacity: u32,
     refill: Duration,
     tokens: u32,
-    /// When the count above was right.
+    /// When `tokens` was last updated.
     counted_at: Instant,
 }
 
 impl TokenBucket {
-    /// A full bucket for the accept loop: 20 tokens, and one more every 50 ms.
+    /// Creates a full bucket for the accept loop: 20 tokens, and one more every 50 ms.
     pub fn new(now: Instant) -> Self {
         Self::with_rate(CAPACITY, REFILL, now)
     }
 
-    /// A full bucket that gains one token in each `refill`.
+    /// Creates a full bucket that gains one token in each `refill`.
     pub fn with_rate(capacity: u32, refill: Duration, now: Instant) -> Self {
         Self {
             capacity,
@@ -34,11 +34,11 @@ impl TokenBucket {
         }
     }
 
-    /// Takes a token, or says when to ask again.
+    /// Takes a token.
     ///
     /// # Errors
     ///
-    /// The instant at which the next token is there.
+    /// If the bucket is empty, returns when the next token is available.
     pub fn take(&mut self, now: Instant) -> Result<(), Instant> {
         self.refill(now);
         if self.tokens == 0 {

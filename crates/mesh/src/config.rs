@@ -13,49 +13,54 @@ use crate::dial_scheduler::ATTEMPTS_MAX;
 
 /// Settings of a mesh.
 pub struct MeshConfig {
-    /// Our name; not the unknown one.
+    /// Our peer name. It must not be the reserved all-zero name.
     pub name: PeerName,
     /// Our nickname, the host name by default.
     pub nickname: String,
-    /// Passphrase; `None` means links in clear.
+    /// The primary passphrase. With `None`, links are not encrypted.
     pub password: Option<Credentials>,
-    /// The other passphrase during a change. Only dials use it, after the primary has failed.
+    /// The other passphrase during a passphrase rotation. Only dials use it, after the primary has failed.
     pub secondary: Option<SecondaryPassphrase>,
-    /// The [`Password::id`] of the links in a handover from a release that does not record it for each.
+    /// The [`Password::id`] of the previous process. It is assumed for links handed over by a release that does not
+    /// record the passphrase of each link.
     pub former_passphrase: Option<String>,
-    /// Our TCP port; completes peers given without a port.
+    /// Our TCP port. It is also the default port of peers that are given without one.
     pub port: u16,
     /// Lowest protocol version we accept: 1, 2, or with a password 3.
     pub min_protocol_version: u8,
-    /// Highest protocol version we speak: 3, or less in tests of old ones. Only Wefts with a password offer 3.
+    /// The highest protocol version that we offer: 3, or less in tests of old versions. Only Weft peers with a password
+    /// offer 3.
     pub max_protocol_version: u8,
-    /// Subnets whose peers need no encryption of the data plane; those of IPv4 written as such.
+    /// Subnets whose peers need no data-plane encryption. IPv4 subnets must not be in IPv4-mapped form.
     pub trusted_subnets: Vec<Cidr>,
-    /// Most connections we keep; 0 means no limit.
+    /// The connection limit; 0 means no limit.
     pub conn_limit: usize,
     /// Whether to dial peers learned from the topology.
     pub discovery: bool,
     /// Whether to dial every peer even in a large network.
     pub full_mesh: bool,
-    /// Most connections that are being made at once, 512 at most. Each takes a descriptor.
+    /// The limit on concurrent connection attempts, at most 512. Each takes a file descriptor.
     pub attempts_max: usize,
-    /// Our overlays in order of preference; empty means compatibility mode.
+    /// The names of our overlays in order of preference. Empty selects compatibility mode, which negotiates no overlay
+    /// and uses sleeve.
     pub overlays: Vec<String>,
-    /// Capability words we announce as a Weft.
+    /// The capabilities that we announce in the handshake's `Weft` feature.
     pub weft_capabilities: Vec<String>,
-    /// Whether to announce ourselves as a Weft at all. Tests play originals without; those seal first.
+    /// Whether to announce the `Weft` feature. Tests turn it off to imitate Weave Net, which sends encrypted data
+    /// without waiting for the other end to authenticate.
     pub announce_weft: bool,
-    /// The short id we had, if packets may still bear it. It is claimed at once.
+    /// Our previous short id, if packets may still carry it. It is claimed at once.
     pub short_id: Option<u16>,
     /// The short id of the previous run. It is claimed unless another peer has taken it meanwhile.
     pub stored_short_id: Option<u16>,
-    /// Where neighbours of the process before us listen at our port. With discovery each is dialled once.
+    /// The addresses of the previous process's neighbours that listen on our port. With discovery, each is dialled
+    /// once.
     pub former_neighbours: Vec<IpAddr>,
 }
 
 impl MeshConfig {
-    /// The defaults of the original: port 6783, 200 connections, discovery on,
-    /// sleeve only, no password; but version 1 is not spoken.
+    /// Returns Weave Net's defaults: port 6783, 200 connections, discovery on, sleeve only, no password. Unlike in
+    /// Weave Net, protocol version 1 is off.
     pub fn new(name: PeerName, nickname: impl Into<String>) -> Self {
         Self {
             name,
@@ -80,12 +85,12 @@ impl MeshConfig {
         }
     }
 
-    /// Whether this peer takes part in the backbone of a large network.
+    /// Returns whether this peer takes part in the backbone of a large network.
     pub(crate) const fn may_be_sparse(&self) -> bool {
         self.announce_weft && self.discovery && !self.full_mesh
     }
 
-    /// The protocol versions that we offer.
+    /// Returns the protocol versions that we offer.
     pub(crate) fn versions(&self) -> VersionRange {
         let has_3 = self.password.is_some() && self.announce_weft;
         VersionRange {
@@ -94,7 +99,7 @@ impl MeshConfig {
         }
     }
 
-    /// Returns the secondary passphrase or the primary.
+    /// Returns the secondary passphrase if `is_secondary` is set and there is one, and otherwise the primary.
     pub(crate) fn credentials(&self, is_secondary: bool) -> Option<&Credentials> {
         let secondary = self.secondary.as_ref().filter(|_| is_secondary);
         secondary
@@ -111,7 +116,7 @@ impl MeshConfig {
         [false, true].into_iter().find(is_meant)
     }
 
-    /// Whether an address is inside one of our trusted subnets (docs/protocol/mesh.md 5). An IPv4-mapped one
+    /// Returns whether an address is inside one of our trusted subnets (docs/protocol/mesh.md 5). An IPv4-mapped one
     /// counts as IPv4.
     pub(crate) fn trusts(&self, address: IpAddr) -> bool {
         let address = address.to_canonical();
@@ -121,32 +126,33 @@ impl MeshConfig {
     }
 }
 
-/// A gossip channel that Wefts speak differently among themselves.
+/// A gossip channel with two forms: Weave Net's, and an extended one that Weft peers use among themselves.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ExtendedChannel {
-    /// The channel as originals know it.
+    /// The name of the channel that Weave Net uses.
     pub weave_name: &'static str,
-    /// The one in its place; begins with `weft-`.
+    /// The name of the channel that replaces it between Weft peers. It begins with `weft-`.
     pub weft_name: &'static str,
-    /// The capability word of those who understand it; we announce it too
+    /// The capability that a peer announces if it supports the Weft form. We must announce it too
     /// ([`MeshConfig::weft_capabilities`]).
     pub capability: &'static str,
 }
 
-/// The secondary passphrase.
+/// The second passphrase that a host has during a passphrase rotation.
 #[derive(Clone, Debug)]
 pub struct SecondaryPassphrase {
     /// The passphrase.
     pub credentials: Credentials,
-    /// Whether it was this host's primary before, and so is the old one.
+    /// Whether this was the host's primary passphrase before, and so is the old one.
     pub is_swapped: bool,
 }
 
-/// The passphrase in the forms that links need. Never printed.
+/// A passphrase with its stretched key and its id, as links need them. Never printed.
 #[derive(Clone)]
 pub struct Credentials {
     password: Password,
     stretched: Arc<Stretched>,
+    /// The [`Password::id`] of the passphrase.
     pub(crate) id: Arc<str>,
 }
 
@@ -157,7 +163,7 @@ impl std::fmt::Debug for Credentials {
 }
 
 impl Credentials {
-    /// Takes 32 MiB for about a tenth of a second: for the shell, once.
+    /// Derives the credentials by key stretching. That takes 32 MiB and about 0.1 s, so the shell does it once.
     pub fn stretch(password: Password) -> Self {
         let stretched = Arc::new(Stretched::new(password.expose().as_bytes()));
         Self {
@@ -167,7 +173,8 @@ impl Credentials {
         }
     }
 
-    /// In no time, for simulations: in version 3 they fit no real peer's. An empty passphrase is none.
+    /// Returns credentials without key stretching, for simulations. In protocol version 3 they match no real peer's.
+    /// Returns `None` for an empty passphrase.
     pub fn simulated(text: &str) -> Option<Self> {
         let password = Password::new(text)?;
         Some(Self {
@@ -181,6 +188,7 @@ impl Credentials {
         &self.password
     }
 
+    /// Returns the stretched key that protocol version 3 uses.
     pub(crate) fn stretched(&self) -> &Stretched {
         &self.stretched
     }
@@ -191,24 +199,25 @@ impl Credentials {
 pub struct Password(Arc<Zeroizing<String>>);
 
 impl Password {
-    /// What the user typed; an empty passphrase is none at all (docs/protocol/mesh.md 4.2).
+    /// Wraps a passphrase. Returns `None` for an empty one, which means no encryption (docs/protocol/mesh.md 4.2).
     pub fn new(text: impl Into<String>) -> Option<Self> {
         let text = Zeroizing::new(text.into());
         (!text.is_empty()).then(|| Self(Arc::new(text)))
     }
 
-    /// The text itself. Do not print, store or copy.
+    /// Returns the secret text. Do not print, store or copy it.
     pub fn expose(&self) -> &str {
         &self.0
     }
 
-    /// Returns what tells it from other passphrases, within this host. It is a [`proof`](Self::proof), and as secret.
+    /// Returns an identifier of the passphrase for use within this host. It is a [`proof`](Self::proof), and equally
+    /// secret.
     pub fn id(&self) -> String {
         self.proof("handover")
     }
 
-    /// Shows to another process of this host that we know it, without saying it: SHA-256 of both, in hexadecimal digits.
-    /// Whoever sees it can guess at leisure, so it is for nobody else.
+    /// Returns the SHA-256 of the salt and the passphrase in hexadecimal, to show another process on this host that we
+    /// know the passphrase. It allows offline guessing, so it must go to nobody else.
     pub fn proof(&self, salt: &str) -> String {
         let digest = Sha256::new().chain_update(salt).chain_update(&*self.0);
         let digits = digest.finalize();

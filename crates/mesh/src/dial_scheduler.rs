@@ -1,7 +1,8 @@
-//! The connection maker: whom to dial, and when again (docs/protocol/mesh.md 10).
+//! Decides which addresses to dial and when to retry them, with exponential backoff and jitter. This is Weave Net's
+//! "connection maker" (docs/protocol/mesh.md 10).
 //!
 //! ```text
-//!              due                    introduced
+//!              due                    admitted
 //!   waiting ─────────► attempting ─────────────────► connected
 //!    ▲  ▲  └──────┐        │ failed                      │ ended
 //!    │  │ invalid ▼        │                             │
@@ -26,26 +27,24 @@ const INTERVAL_MIN: Duration = Duration::from_secs(2);
 const INTERVAL_MAX: Duration = Duration::from_secs(360);
 /// A connection that ended later than this after its attempt was due counts as good.
 const GOOD_AFTER: Duration = Duration::from_secs(60);
-/// A connection that ended later than this was worth having: its peer probably died and is being
-/// started again.
+/// A connection that lasted longer than this gets fast retries: its peer probably died and is restarting.
 const WORTH_AFTER: Duration = Duration::from_secs(1);
-/// For how long after its end a peer that was worth having is dialled every `FAST_RETRY_INTERVAL` or so.
-/// The original waits longer after every failure, also when its peer is back in a second.
+/// How long such a peer is redialled about every `FAST_RETRY_INTERVAL`. Weave Net backs off after every failure, even
+/// if its peer is back in a second.
 const FAST_RETRY_FOR: Duration = Duration::from_secs(30);
-/// Middle wait between attempts during that time.
+/// The mean interval between fast retries.
 const FAST_RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// How often a namesake of ours is dialled: that it is still there must not be forgotten, nor that
-/// it is gone be missed. The original never dials it again.
+/// How often a host with our peer name is redialled, to learn whether it is still there. Weave Net never redials it.
 const COLLISION_INTERVAL: Duration = Duration::from_secs(60);
-/// Most targets learned from gossip; those the user gave are always kept.
+/// The limit on targets learned from gossip. Those that the user gave are always kept.
 pub(crate) const DISCOVERED_MAX: usize = 2048;
-/// Most attempts under way at once, so that gossip cannot make us open thousands of sockets.
+/// The limit on concurrent attempts, so that gossip cannot make us open thousands of sockets.
 pub(crate) const ATTEMPTS_MAX: usize = 512;
-/// How many more there may be to peers the operator just named, one by one.
+/// How many attempts beyond that limit are allowed for a few peers that the operator has just named.
 pub(crate) const URGENT_MAX: usize = 32;
 
-/// Least time between two looks at all targets for the sake of those that are due. Thousands of
-/// addresses from gossip that refuse at once would keep us busy with nothing else.
+/// The shortest interval between timer-driven scans of all targets. Otherwise thousands of gossiped addresses that
+/// refuse at once would keep the daemon busy.
 const SCAN_INTERVAL: Duration = Duration::from_millis(20);
 
 /// How long an attempt at one address of a peer has to be answered, and then to become a connection, before another
@@ -55,14 +54,15 @@ const NEXT_ADDRESS_AFTER: Duration = Duration::from_millis(500);
 /// A peer the user asked for, resolved by the shell as far as it can be.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DirectPeer {
-    /// Exactly what the user typed; `forget` matches it.
+    /// The peer exactly as the user typed it. `forget` matches this text.
     pub text: String,
-    /// Its addresses, tried in turn; none while its name does not resolve. Port 0: the user gave none.
+    /// The peer's addresses, tried in turn. Empty while its name does not resolve. Port 0 means that the user gave
+    /// none.
     pub addresses: Vec<SocketAddr>,
 }
 
 impl DirectPeer {
-    /// One with a single address.
+    /// Creates a direct peer with a single address.
     pub fn new(text: impl Into<String>, ip: IpAddr, port: Option<u16>) -> Self {
         Self {
             text: text.into(),
@@ -71,56 +71,59 @@ impl DirectPeer {
     }
 }
 
-/// Why a connection ended, as far as retrying cares.
+/// Why a link closed, as far as that affects redialling.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum CloseReason {
-    /// Worth another try.
+    /// Any failure without a special rule. The address is retried with backoff.
     Ordinary,
-    /// It had been over for a while, so this peer at its other end may have tired of dialling.
+    /// The link to this peer had been dead for a while, so the peer may have backed off from dialling us.
     Stale(PeerName),
     /// One end has removed the passphrase of the connection to this peer. The end that dialled it does so again at once.
     PassphraseRemoved(PeerName),
-    /// One end has reached its connection limit, so the link is not worth dialling again soon.
+    /// One end has reached its connection limit, so the address gets no fast retries.
     ConnLimit,
-    /// Neither end needs it, which is no failure.
+    /// Neither end needs the link. This is not a failure.
     Unused,
-    /// The other end is ourselves.
+    /// The link leads to this daemon itself.
     SelfConnection,
-    /// The other end has our name and is not us.
+    /// The other end is another daemon with our peer name.
     NameCollision,
 }
 
-/// An address to dial.
+/// A connection attempt: the address to dial, and which peer is acceptable there.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Attempt {
     pub(crate) address: SocketAddr,
     pub(crate) expected: ExpectedPeer,
 }
 
-/// Who may be at the other end of a link without our having heard of it.
+/// Which peers are acceptable at the other end of a new link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ExpectedPeer {
-    /// The address is from gossip.
+    /// Only peers that are in the topology. The address is from gossip.
     Known,
-    /// This peer was there until its link went stale; by now another network may have the address.
+    /// Peers in the topology, or this one, which was there until its link went stale. Another network may have the
+    /// address by now.
     KnownOr(PeerName),
-    /// It dialled, the user asked for the address, or that was a neighbour's before we started.
+    /// Any peer: the link is inbound, the user gave the address, or it was a neighbour's before we started.
     Any,
-    /// The address is from an introduction, and is no target. No other peer is accepted there, known or not.
+    /// Only this peer, and no other even if it is known. The address is from an introduction, and is not a target.
     Exactly(PeerName),
 }
 
 impl ExpectedPeer {
+    /// Returns whether the address came from an introduction (the NAT rendezvous).
     pub(crate) const fn is_from_introduction(self) -> bool {
         matches!(self, Self::Exactly(_))
     }
 
+    /// Returns whether this peer is acceptable even if it is not in the topology.
     pub(crate) fn admits_unknown(self, name: PeerName) -> bool {
         self == Self::Any || self == Self::KnownOr(name)
     }
 }
 
-/// What is known of an address that may be dialled.
+/// The dial state and backoff of one address.
 #[derive(Debug, Clone)]
 pub(crate) struct Target {
     state: State,
@@ -128,13 +131,13 @@ pub(crate) struct Target {
     /// When the current or next attempt is due; `None` means never.
     due: Option<Instant>,
     interval: Duration,
-    /// Until then attempts are made soon after one another.
+    /// Until when retries are fast.
     fast_retry_until: Option<Instant>,
     /// When it was tried last.
     tried_at: Option<Instant>,
-    /// The operator just named it, and waits.
+    /// Whether the operator has just named it, and is waiting.
     is_urgent: bool,
-    /// The operator gave it.
+    /// Whether the operator gave it.
     is_direct: bool,
 }
 
@@ -160,7 +163,7 @@ impl Target {
         }
     }
 
-    /// What status shows of it, unless it is not to be dialled.
+    /// Returns the state that the status shows, or `None` if the target is connected or suspended.
     pub(crate) fn status(&self, now: Instant) -> Option<TargetState> {
         let remaining = self.due.map(|due| due.saturating_duration_since(now));
         let error = self.error.as_deref().map(str::to_owned);
@@ -178,7 +181,7 @@ impl Target {
         }
     }
 
-    /// When it wants to be tried.
+    /// Returns when it wants to be tried.
     fn wanted_at(&self) -> Option<Instant> {
         self.due.filter(|_| self.state == State::Waiting)
     }
@@ -204,37 +207,37 @@ impl Target {
     }
 }
 
-/// What a large network leaves of the addresses to dial.
+/// Restricts which addresses are dialled in a large network.
 #[derive(Debug, Default)]
 pub(crate) struct DialRestriction {
-    /// The addresses that take the place of all those in the topology.
+    /// If set, discovery dials only these addresses instead of all those in the topology.
     pub(crate) discovered: Option<Vec<SocketAddr>>,
-    /// Named addresses that are dialled only right after the operator has named them.
+    /// Addresses of direct peers that are dialled only right after the operator has named them.
     pub(crate) skipped: BTreeSet<SocketAddr>,
 }
 
-/// Direct peers, targets and current connections.
+/// Schedules connection attempts, from the direct peers, the topology and the current connections.
 #[derive(Debug)]
 pub(crate) struct DialScheduler {
     port: u16,
     discovery: bool,
     /// Most attempts under way at once.
     attempts_max: usize,
-    /// By what was typed.
+    /// The addresses of each direct peer, by the text that the user typed.
     direct: BTreeMap<String, Vec<SocketAddr>>,
-    /// Neighbours of the process before us, or of links that were stale, that have not been dialled and have not come.
+    /// Addresses to dial once: neighbours of the previous process or of stale links, until they are dialled or connect.
     former: BTreeMap<SocketAddr, ExpectedPeer>,
     targets: BTreeMap<SocketAddr, Target>,
-    /// With whom, and since when.
+    /// The remote address and start time of each connection.
     connections: BTreeMap<LinkId, (SocketAddr, Instant)>,
     terminations: u64,
     pub(crate) restriction: DialRestriction,
-    /// When we looked at all targets last.
+    /// When all targets were last scanned.
     scanned_at: Option<Instant>,
 }
 
 impl DialScheduler {
-    /// A maker without targets. `port` is ours.
+    /// Creates a scheduler without targets. `port` is our own.
     pub(crate) fn new(port: u16, discovery: bool, attempts_max: usize) -> Self {
         Self {
             port,
@@ -250,14 +253,14 @@ impl DialScheduler {
         }
     }
 
-    /// Has each of these dialled once, if we may dial whom the user did not name.
+    /// Schedules one dial to each former neighbour, if discovery is on.
     pub(crate) fn dial_once(&mut self, former: &[IpAddr], now: Instant) {
         for ip in former {
             self.dial_once_at(SocketAddr::new(*ip, self.port), ExpectedPeer::Any, now);
         }
     }
 
-    /// Has one address dialled once, likewise.
+    /// Schedules one dial to an address, if discovery is on.
     pub(crate) fn dial_once_at(
         &mut self,
         address: SocketAddr,
@@ -278,7 +281,7 @@ impl DialScheduler {
         }
     }
 
-    /// The user wants these peers. Whether the direct peers changed.
+    /// Adds direct peers, or replaces them all, and makes them due now. Returns whether the direct peers changed.
     pub(crate) fn connect(&mut self, peers: Vec<DirectPeer>, replace: bool, now: Instant) -> bool {
         let before = self.direct.clone();
         if replace {
@@ -303,7 +306,7 @@ impl DialScheduler {
         self.direct != before
     }
 
-    /// Direct peers have these addresses now. Those nobody wants any more are left out.
+    /// Updates the resolved addresses of direct peers. Ignores peers that have been forgotten.
     pub(crate) fn update_addresses(&mut self, peers: Vec<DirectPeer>) {
         for peer in peers.into_iter().filter(|peer| !peer.addresses.is_empty()) {
             if let Some(addresses) = self.direct.get_mut(&peer.text) {
@@ -312,7 +315,7 @@ impl DialScheduler {
         }
     }
 
-    /// The user no longer wants these. Returns those that were not wanted before either.
+    /// Removes direct peers. Returns the texts that matched none.
     pub(crate) fn forget(&mut self, texts: &[String]) -> Vec<String> {
         let is_unknown = |text: &&String| !self.direct.contains_key(*text);
         let unknown = texts.iter().filter(is_unknown).cloned().collect();
@@ -320,12 +323,12 @@ impl DialScheduler {
         unknown
     }
 
-    /// What the user asked for, as typed.
+    /// Returns the direct peers as the user typed them.
     pub(crate) fn direct_peers(&self) -> Vec<String> {
         self.direct.keys().cloned().collect()
     }
 
-    /// The addresses at which each of them is dialled.
+    /// Returns the addresses at which each direct peer is dialled.
     pub(crate) fn resolved(&self) -> BTreeMap<String, Vec<SocketAddr>> {
         let complete = |all: &[SocketAddr]| all.iter().map(|one| self.complete(*one)).collect();
         self.direct
@@ -334,18 +337,18 @@ impl DialScheduler {
             .collect()
     }
 
-    /// Those of them that are names without an address.
+    /// Returns the direct peers whose names have not resolved.
     pub(crate) fn unresolved(&self) -> Vec<String> {
         let without = self.direct.iter().filter(|(_, found)| found.is_empty());
         without.map(|(text, _)| text.clone()).collect()
     }
 
-    /// Ended connections, self connections excepted.
+    /// Returns how many links have ended, not counting unused links and those to ourselves.
     pub(crate) fn termination_count(&self) -> u64 {
         self.terminations
     }
 
-    /// A connection was added to our peer entry.
+    /// Records that a link has become a connection.
     pub(crate) fn connection_created(&mut self, link: LinkId, remote: SocketAddr, now: Instant) {
         self.connections.insert(link, (remote, now));
         self.former.retain(|former, _| former.ip() != remote.ip());
@@ -363,7 +366,7 @@ impl DialScheduler {
             .is_some_and(|(_, since)| now > *since + WORTH_AFTER)
     }
 
-    /// A link ended after its TCP connection stood, introduced or not.
+    /// Records that a link has closed, during or after its handshake, and schedules the retry.
     pub(crate) fn connection_ended(
         &mut self,
         link: LinkId,
@@ -376,7 +379,7 @@ impl DialScheduler {
         let since = self.connections.remove(&link).map(|(_, since)| since);
         let is_young = since.is_none_or(|since| now <= since + WORTH_AFTER);
         let reason = if is_young && matches!(reason, CloseReason::Stale(_)) {
-            // Its other end has turned us away, just when we wrote.
+            // The other end rejected us just as we wrote.
             CloseReason::Ordinary
         } else {
             reason
@@ -424,14 +427,14 @@ impl DialScheduler {
         }
     }
 
-    /// Somebody answers there: the turn of the next address of that peer is put off.
+    /// Records that an address accepted the TCP connection, which postpones dialling the peer's next address.
     pub(crate) fn attempt_answered(&mut self, address: SocketAddr, now: Instant) {
         if let Some(target) = self.targets.get_mut(&address) {
             target.tried_at = Some(now);
         }
     }
 
-    /// An attempt came to nothing.
+    /// Records a failed attempt, and schedules the retry with backoff.
     pub(crate) fn attempt_failed(
         &mut self,
         address: SocketAddr,
@@ -447,13 +450,13 @@ impl DialScheduler {
         target.retry_later(now, rng);
     }
 
-    /// How long it is until an address is due, if it ever is.
+    /// Returns the time until an address is next dialled, or `None` if it never is.
     pub(crate) fn time_until_due(&self, address: SocketAddr, now: Instant) -> Option<Duration> {
         let due = self.targets.get(&address)?.due?;
         Some(due.saturating_duration_since(now))
     }
 
-    /// Looks at everything again and says whom to dial now. The caller reports each attempt's end.
+    /// Rescans all targets, and returns the attempts to start now. The caller must report how each one ends.
     pub(crate) fn take_due_attempts(&mut self, peers: &PeerTable, now: Instant) -> Vec<Attempt> {
         self.scanned_at = Some(now);
         let direct = self.direct_addresses();
@@ -470,7 +473,8 @@ impl DialScheduler {
         let due = self.targets.iter_mut();
         let due = due.filter(|(_, target)| target.wanted_at().is_some_and(|at| at <= now));
         let mut due: Vec<(&SocketAddr, &mut Target)> = due.collect();
-        // Those never tried first, then whoever waited longest: one that lives is found among any number of dead.
+        // Untried targets go first, then the least recently tried, so that a live one is found among any number of dead
+        // ones.
         due.sort_by_key(|(_, target)| (!target.is_urgent, target.tried_at));
         let mut attempts = Vec::new();
         for (address, target) in due {
@@ -494,7 +498,7 @@ impl DialScheduler {
         attempts
     }
 
-    /// When `choose` has something to do without any other input.
+    /// Returns when [`Self::take_due_attempts`] next has work, if nothing else changes.
     pub(crate) fn next_due(&self) -> Option<Instant> {
         let (under_way, turns) = (self.attempts(), self.turns());
         let all = self.targets.iter();
@@ -512,7 +516,7 @@ impl DialScheduler {
         Some(due.max(soonest))
     }
 
-    /// When each target is due that has to wait until an attempt ends.
+    /// Returns the due time of each target that the limit on concurrent attempts blocks.
     pub(crate) fn blocked_due_times(&self) -> impl Iterator<Item = Instant> {
         let under_way = self.attempts();
         let is_full = under_way >= room_of_discovered(self.attempts_max);
@@ -521,14 +525,14 @@ impl DialScheduler {
         crowd.filter_map(Target::wanted_at)
     }
 
-    /// Targets in all states, those the user gave not counted.
+    /// Returns the number of targets, in any state, that the user did not give.
     pub(crate) fn discovered_count(&self) -> usize {
         let direct = self.direct_addresses();
         let targets = self.targets.keys();
         targets.filter(|address| !direct.contains(address)).count()
     }
 
-    /// Peers the user gave, those left out that are never dialled again.
+    /// Returns the number of distinct direct peers, except those that turned out to be this host.
     pub(crate) fn active_direct_count(&self) -> usize {
         let (unresolved, resolved): (Vec<_>, Vec<_>) =
             self.direct.values().partition(|all| all.is_empty());
@@ -537,7 +541,7 @@ impl DialScheduler {
         unresolved.len() + others.collect::<BTreeSet<_>>().len()
     }
 
-    /// All targets as they are, ascending by address.
+    /// Returns a copy of all targets, sorted by address.
     pub(crate) fn snapshot(&self) -> Vec<(SocketAddr, Target)> {
         let targets = self.targets.iter();
         targets
@@ -545,12 +549,12 @@ impl DialScheduler {
             .collect()
     }
 
-    /// The addresses of all targets.
+    /// Returns the addresses of all targets.
     pub(crate) fn addresses(&self) -> impl Iterator<Item = SocketAddr> {
         self.targets.keys().copied()
     }
 
-    /// How many targets status shows in each state.
+    /// Returns the number of targets in each state that the status shows.
     pub(crate) fn counts(&self) -> TargetCounts {
         let mut counts = TargetCounts::default();
         for target in self.targets.values() {
@@ -573,19 +577,19 @@ impl DialScheduler {
             .count()
     }
 
-    /// Those the operator gave.
+    /// Returns the addresses of all direct peers.
     pub(crate) fn direct_addresses(&self) -> BTreeSet<SocketAddr> {
         let direct = self.direct.values().flatten();
         direct.map(|address| self.complete(*address)).collect()
     }
 
-    /// Whether this address turned out to be our own: it is never dialled again.
+    /// Returns whether this address turned out to be our own: it is never dialled again.
     fn is_ourselves(&self, address: SocketAddr) -> bool {
         let target = self.targets.get(&self.complete(address));
         target.is_some_and(|target| target.due.is_none())
     }
 
-    /// Where these peers are dialled; one whose name does not resolve now, where it was.
+    /// Returns the addresses of these peers. For a name that does not resolve now, returns its previous addresses.
     pub(crate) fn addresses_of(&self, peers: &[DirectPeer]) -> BTreeSet<SocketAddr> {
         let addresses = peers
             .iter()
@@ -597,7 +601,7 @@ impl DialScheduler {
         addresses.collect()
     }
 
-    /// Where else the peers are dialled that have this address.
+    /// Returns the other addresses of the direct peers that have this address.
     pub(crate) fn other_addresses(&self, of: SocketAddr) -> BTreeSet<SocketAddr> {
         let peers = self.direct.values().filter(|all| all.len() > 1);
         let peers = peers.map(|all| all.iter().map(|one| self.complete(*one)));
@@ -605,7 +609,7 @@ impl DialScheduler {
         its.flatten().filter(|one| *one != of).collect()
     }
 
-    /// The address with our port where the user gave none.
+    /// Returns the address with our port where the user gave none.
     fn complete(&self, mut address: SocketAddr) -> SocketAddr {
         if address.port() == 0 {
             address.set_port(self.port);
@@ -627,7 +631,7 @@ impl DialScheduler {
         turns
     }
 
-    /// Every address worth a connection that is not connected.
+    /// Returns every address worth a connection that is not connected.
     fn valid_targets(
         &self,
         direct: &BTreeSet<SocketAddr>,
@@ -729,8 +733,8 @@ impl DialScheduler {
     }
 }
 
-/// Whose turn it is among the addresses of each peer that has several: two that are answered at once would be two
-/// connections to one peer, of which one has to end.
+/// Staggers the attempts to the addresses of one peer, as Happy Eyeballs does. If two succeeded at once, one of the two
+/// connections would have to be closed.
 #[derive(Default)]
 struct AddressStagger {
     /// Each address with the place of its peer in `since`.
@@ -739,7 +743,7 @@ struct AddressStagger {
 }
 
 impl AddressStagger {
-    /// When an address may be tried for the sake of the others.
+    /// Returns when an address may be tried for the sake of the others.
     fn next_at(&self, address: SocketAddr) -> Option<Instant> {
         let since = self.since[*self.peers.get(&address)?];
         since.map(|since| since + NEXT_ADDRESS_AFTER)
@@ -755,13 +759,13 @@ impl AddressStagger {
     }
 }
 
-/// How many attempts there may be for addresses of which only gossip tells.
+/// Returns the limit on concurrent attempts for addresses learned from gossip.
 const fn room_of_discovered(attempts_max: usize) -> usize {
     attempts_max - attempts_max / 8
 }
 
-/// How many attempts there may be for this target to be tried beside them. Some room is left to those the operator gave:
-/// gossip can tell of new addresses for ever.
+/// Returns the limit on concurrent attempts that applies to a target. Some are reserved for direct peers, because
+/// gossip can supply new addresses without end.
 const fn room(attempts_max: usize, target: &Target) -> usize {
     let attempts_max = if target.is_direct {
         attempts_max

@@ -13,16 +13,16 @@ const REJECTED_MAX: usize = 16;
 const MEMORY: Duration = Duration::from_secs(600);
 /// How long a host has to come back with its secondary passphrase before its rejection counts.
 const GRACE: Duration = Duration::from_secs(2);
-/// How the errors for different passphrases end, on the side that notices and on the other.
+/// The suffixes of the errors for a passphrase mismatch: on the side that detects it, and on the other side.
 pub(crate) const WRONG_PASSPHRASE: &str = "wrong passphrase; both peers need the same one";
 pub(crate) const PROBABLY_WRONG_PASSPHRASE: &str =
     "the two hosts probably have different passphrases";
 
-/// How the errors for a connection limit begin: this host's, and the other's.
+/// The prefixes of the errors for a reached connection limit: this host's, and the remote host's.
 pub(crate) const FULL_HERE: &str = "Connection limit reached";
 pub(crate) const FULL_THERE: &str = "the peer has reached its connection limit";
 
-/// How the error ends for a link whose packets would be carried by Weft itself.
+/// The suffix of the error for a link whose packets would be routed through Weft's own overlay.
 pub const INSIDE_OVERLAY: &str = "the path to this address leads through Weft's own network";
 
 /// Why a connection failed.
@@ -32,11 +32,11 @@ pub enum Cause {
     WrongPassphrase,
     /// Only this host has a passphrase.
     NoPassphraseThere,
-    /// Only the other host has one.
+    /// Only the remote host has a passphrase.
     NoPassphraseHere,
     /// This host has reached its connection limit.
     LocalConnLimit,
-    /// The other host has.
+    /// The remote host has reached its connection limit.
     RemoteConnLimit,
     /// The path to the address leads through Weft's own network.
     InsideOverlay,
@@ -83,6 +83,7 @@ impl Rejections {
         }
     }
 
+    /// Records that a host was rejected, and evicts the oldest record if there are too many.
     pub(crate) fn insert(&mut self, remote: SocketAddr, cause: Cause, now: Instant) {
         let known = self
             .0
@@ -107,6 +108,7 @@ impl Rejections {
         self.0.remove(&remote.ip());
     }
 
+    /// Returns the hosts whose rejection is currently reported, each with its cause.
     pub(crate) fn recent(&self, now: Instant) -> Vec<(IpAddr, Cause)> {
         let recent = self
             .0

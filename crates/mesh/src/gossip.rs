@@ -1,5 +1,5 @@
-//! Channels: the ones somebody here owns, and stand-ins for those we only pass on
-//! (docs/protocol/mesh.md 7).
+//! Keeps the gossip channels: those that a local component owns, and surrogates for those that this peer only relays
+//! (docs/protocol/mesh.md 7). Also chooses the random neighbours for epidemic gossip.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -10,29 +10,29 @@ use wire::{LinkId, PeerName};
 
 use crate::link::outbox::Topic;
 
-/// The channel the mesh itself owns.
+/// The name of the topology channel, which the mesh itself owns.
 pub(crate) const TOPOLOGY: &str = "topology";
-/// How often every channel's complete state goes to some neighbours.
+/// The anti-entropy interval, at which every channel's complete state goes to some neighbours.
 pub(crate) const GOSSIP_INTERVAL: Duration = Duration::from_secs(30);
-/// Most channels passed on for others; the one idle longest makes room.
+/// The limit on surrogate channels. The least recently used one is evicted.
 pub(crate) const SURROGATES_MAX: usize = 64;
-/// Longest name of a channel passed on for others, bytes.
+/// The longest name of a surrogate channel, in bytes.
 const CHANNEL_BYTES_MAX: usize = 255;
-/// Most payloads one stand-in remembers.
+/// The most payloads that one surrogate remembers for duplicate suppression.
 pub(crate) const REMEMBERED_MAX: usize = 1024;
-/// Most bytes of payloads one stand-in remembers; the largest payload fits.
+/// The most payload bytes that one surrogate remembers. The largest payload fits.
 pub(crate) const REMEMBERED_BYTES_MAX: usize = 10 << 20;
-/// Most bytes of payloads all stand-ins remember together, before the next one is added.
+/// The most payload bytes that all surrogates together remember before another payload is added.
 pub(crate) const ALL_REMEMBERED_BYTES_MAX: usize = 32 << 20;
 
-/// All channels but `topology`.
+/// All gossip channels except `topology`.
 #[derive(Debug, Default)]
 pub(crate) struct Channels {
     owned: BTreeMap<Arc<str>, Owned>,
     surrogates: BTreeMap<Arc<str>, Surrogate>,
 }
 
-/// A channel somebody here owns.
+/// A channel that a local component owns.
 #[derive(Debug, Default)]
 struct Owned {
     /// Who gets the state once its owner has provided it. Not empty while the owner is being asked.
@@ -40,7 +40,7 @@ struct Owned {
 }
 
 impl Channels {
-    /// Declares a channel ours.
+    /// Registers a channel as locally owned. Panics if it already is, or if it is `topology`.
     pub(crate) fn register(&mut self, channel: &str) {
         assert_ne!(channel, TOPOLOGY, "[gossip] duplicate channel topology");
         let channel: Arc<str> = channel.into();
@@ -49,17 +49,17 @@ impl Channels {
         assert!(earlier.is_none(), "[gossip] duplicate channel {channel}");
     }
 
-    /// The names of the channels somebody here owns.
+    /// Returns the names of the locally owned channels.
     pub(crate) fn owned(&self) -> Vec<Arc<str>> {
         self.owned.keys().cloned().collect()
     }
 
-    /// Whether somebody here owns it.
+    /// Returns whether a channel is locally owned.
     pub(crate) fn is_owned(&self, channel: &str) -> bool {
         self.owned.contains_key(channel)
     }
 
-    /// Notes that a link is to get the state. Whether its owner must be asked now.
+    /// Records that a link needs the channel's complete state. Returns whether the owner must be asked for it now.
     pub(crate) fn request_state(&mut self, link: LinkId, topic: Topic) -> bool {
         let Some(owned) = self.owned.get_mut(topic.channel()) else {
             return false;
@@ -69,7 +69,7 @@ impl Channels {
         must_ask
     }
 
-    /// Everybody who is to get the state that was provided.
+    /// Removes and returns the links that wait for the channel's complete state.
     pub(crate) fn take_state_requests(&mut self, channel: &str) -> BTreeSet<(LinkId, Topic)> {
         self.owned
             .get_mut(channel)
@@ -85,7 +85,7 @@ impl Channels {
         }
     }
 
-    /// Stand-ins, payloads they remember, and the bytes of those.
+    /// Returns the number of surrogates, of the payloads that they remember, and of the bytes in those.
     pub(crate) fn footprint(&self) -> (usize, usize, usize) {
         let surrogates = self.surrogates.values();
         let payloads = surrogates.clone().map(|s| s.remembered.len()).sum();
@@ -93,8 +93,8 @@ impl Channels {
         (self.surrogates.len(), payloads, bytes)
     }
 
-    /// The stand-in for a channel nobody here owns, created if need be. `None`: the name is too
-    /// long to keep. The flag says that it is new.
+    /// Returns the surrogate for a channel without a local owner, and whether it was just created. Returns `None` if
+    /// the name is too long.
     pub(crate) fn surrogate(
         &mut self,
         channel: &str,
@@ -121,7 +121,7 @@ impl Channels {
     }
 }
 
-/// Stand-in for a channel we do not know: passes on, and remembers what it passed on.
+/// Relays a channel that has no local owner, and remembers recent payloads to suppress duplicates.
 #[derive(Debug)]
 pub(crate) struct Surrogate {
     remembered: VecDeque<Remembered>,
@@ -145,7 +145,7 @@ impl Surrogate {
         }
     }
 
-    /// Whether an identical payload is remembered; if not, it is from now on.
+    /// Returns whether an identical payload was seen recently. If not, remembers this one.
     pub(crate) fn has_seen(&mut self, payload: &Arc<[u8]>, now: Instant) -> bool {
         let hash = fnv1a64(payload);
         if self
@@ -175,7 +175,7 @@ impl Surrogate {
     }
 }
 
-/// The 64-bit FNV-1a hash.
+/// Returns the 64-bit FNV-1a hash.
 fn fnv1a64(bytes: &[u8]) -> u64 {
     const OFFSET_BASIS: u64 = 0xcbf2_9ce4_8422_2325;
     const PRIME: u64 = 0x0100_0000_01b3;
@@ -184,8 +184,8 @@ fn fnv1a64(bytes: &[u8]) -> u64 {
     })
 }
 
-/// A random choice of neighbours, each weighted by how many peers are reached through it
-/// (docs/protocol/mesh.md 7.5). `unicast` is the table over all connections.
+/// Chooses random neighbours, each weighted by how many peers are reached through it (docs/protocol/mesh.md 7.5).
+/// `unicast` is the next-hop table over all connections.
 pub(crate) fn choose_neighbours(
     unicast: &BTreeMap<PeerName, PeerName>,
     except: Option<PeerName>,

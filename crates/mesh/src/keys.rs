@@ -1,12 +1,12 @@
-//! Where the private keys and connection ids of links come from: a generator that cannot be run
-//! backwards, and that needs fresh bytes for every step forwards.
+//! Generates the private keys and connection ids of links, with a fast-key-erasure random generator that is reseeded
+//! for every link.
 //!
-//! Who reads a daemon's memory finds its present state, and must not learn from it the keys of links
-//! that ended (docs/security.md, forward secrecy). So the state of this generator is replaced with
-//! every key, and the general one of the mesh cannot lead to it.
+//! An attacker who reads a daemon's memory finds the present state, and must not learn from it the keys of links that
+//! have ended (docs/security.md, forward secrecy). So the state is replaced with every key, and cannot be derived from
+//! the mesh's general generator.
 //!
-//! A machine restored from a snapshot has a state again that was used before. What it draws is new all
-//! the same, as bytes from outside are mixed into the state first.
+//! A machine restored from a snapshot has a state that was used before. Its keys are still new, because fresh bytes are
+//! mixed into the state first.
 
 use rand::rngs::StdRng;
 use rand::{Rng, RngExt, SeedableRng};
@@ -14,25 +14,25 @@ use zeroize::Zeroizing;
 
 const SEED_BYTES: usize = 32;
 
-/// Random bytes that the shell asks the system for when a link begins, and uses for nothing else. Never
+/// Random bytes that the shell gets from the operating system for one new link, and uses for nothing else. Never
 /// printed; wiped when dropped.
 pub struct LinkSeed(pub Zeroizing<[u8; SEED_BYTES]>);
 
-/// Makes private keys. Never printed; wiped when dropped.
+/// Generates the ephemeral private keys of links. Never printed; wiped when dropped.
 pub(crate) struct KeySource {
     state: Zeroizing<[u8; SEED_BYTES]>,
 }
 
 impl KeySource {
-    /// Takes its state from another generator, which must then be replaced or thrown away.
+    /// Seeds a key source from another generator, which must then be replaced or discarded.
     pub(crate) fn seeded_by(other: &mut StdRng) -> Self {
         let mut state = Zeroizing::new([0; SEED_BYTES]);
         other.fill_bytes(state.as_mut());
         Self { state }
     }
 
-    /// Private key and connection id of the next link; the state they came from is gone afterwards.
-    /// Who knows only that state or only the seed knows neither.
+    /// Returns the private key and connection id of the next link, and erases the state that they came from. Predicting
+    /// them takes both that state and the seed.
     pub(crate) fn draw(&mut self, seed: LinkSeed) -> (Zeroizing<[u8; SEED_BYTES]>, u64) {
         for (own, fresh) in self.state.iter_mut().zip(seed.0.iter()) {
             *own ^= fresh;

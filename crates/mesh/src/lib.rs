@@ -1,7 +1,10 @@
-//! Peers and the links between them: handshake and sessions, topology, gossip, routes, short ids
-//! and whom to dial. A pure state machine; see `Mesh`. The wire contract is docs/protocol/mesh.md.
+//! The mesh of peers: TCP links with their handshake and encryption, the link-state topology, gossip, routes, short
+//! ids, and the choice of whom to dial. [`Mesh`] is a state machine without I/O; the code that drives it is the
+//! *shell*. The wire format is in docs/protocol/mesh.md.
 //!
-//! This file only shows what others may use; every name of it is declared in the room it belongs to.
+//! A *link* is a TCP connection. After its *handshake* it is *ready*, and once admitted it is our *connection* to that
+//! peer. An *introduction* is the NAT rendezvous through a common neighbour. An *incarnation* (UID) is one run of a
+//! peer's daemon.
 
 #![forbid(unsafe_code)]
 

@@ -1,4 +1,4 @@
-//! One TCP connection to another peer, from its first byte to its end.
+//! The state of one TCP connection to another peer, from the handshake until it closes.
 
 pub(crate) mod differences;
 pub(crate) mod handshake;
@@ -25,114 +25,123 @@ use listing::Listing;
 use outbox::Outbox;
 use session::{Session, SessionError};
 
-/// Within this the other end's header must be here.
+/// The timeout for the other end's protocol header.
 pub(crate) const HEADER_DEADLINE: Duration = Duration::from_secs(10);
-/// Within this of the keys, an original must have proved the password.
+/// How long after the key exchange a Weave Net peer has to prove that it knows the password.
 pub(crate) const PROOF_DEADLINE: Duration = Duration::from_secs(5);
-/// Within this of the one before the next message must be here.
+/// The read timeout: the longest wait for the next message.
 pub(crate) const READ_DEADLINE: Duration = Duration::from_secs(60);
-/// Within this of the death of a peer that had no time to say so, all who are in reach of each other
-/// know: its links have ended by then, and the news of that had time to travel.
+/// The longest time until all connected peers know that a peer has died without closing its links: the read timeout,
+/// plus time for gossip to spread.
 pub const FAILURE_DETECTION_MAX: Duration = READ_DEADLINE.saturating_add(Duration::from_secs(5));
-/// How often we send a heartbeat, whatever else we send.
+/// The interval between TCP heartbeats, which are sent regardless of other traffic.
 pub(crate) const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(30);
-/// A live link is never silent for longer: everybody sends a heartbeat whatever else is sent.
+/// The longest silence on a live link, given that every peer sends heartbeats regardless of other traffic.
 const SILENCE_MAX: Duration = HEARTBEAT_INTERVAL.saturating_add(Duration::from_secs(5));
-/// Bytes that may wait in the shell before we drop what we relay for others.
+/// A link with more unwritten bytes than this in the shell is congested, and relayed messages for it are dropped.
 pub(crate) const CONGESTED_BYTES: usize = 4 << 20;
 
-/// How the names of channels begin that only those hear who announced themselves as Wefts.
+/// The name prefix of the channels that only Weft peers receive.
 const WEFT_CHANNELS: &str = "weft-";
-/// The capability word of those who understand topology news as differences.
+/// The capability of peers that understand topology deltas.
 pub(crate) const DELTA: &str = "delta";
 
-/// Whether a channel is one that originals never see.
+/// Returns whether a channel is only for Weft peers, and never sent to Weave Net.
 pub(crate) fn is_weft_channel(channel: &str) -> bool {
     channel.starts_with(WEFT_CHANNELS)
 }
 
-/// A link whose TCP connection stands.
+/// An open TCP connection to a peer, during or after its handshake.
 pub(crate) struct Link {
     pub(crate) local: SocketAddr,
     pub(crate) remote: SocketAddr,
+    /// Which peers are acceptable at the other end.
     pub(crate) expected: ExpectedPeer,
-    /// The id of the passphrase that authenticates it.
+    /// The id of the passphrase that authenticates the link.
     pub(crate) passphrase: Option<Arc<str>>,
     pub(crate) phase: Phase,
-    /// When we give up reading.
+    /// When the link times out unless more arrives.
     pub(crate) deadline: Instant,
     pub(crate) outbox: Outbox,
-    /// Bytes given to the shell since it last said all was written.
+    /// The bytes given to the shell since it last reported that all were written.
     pub(crate) unflushed_bytes: usize,
-    /// Why it ends at its deadline whatever comes; only what it is told is waited for.
+    /// Set if the link was rejected. It then closes at its deadline whatever arrives, and stays only so that the other
+    /// end can read why.
     pub(crate) rejection: Option<PendingRejection>,
 }
 
-/// How a link that was refused will end.
+/// The error and reason with which a rejected link will close after a short delay.
 pub(crate) struct PendingRejection {
     pub(crate) error: String,
     pub(crate) reason: CloseReason,
 }
 
-/// How far a link has come.
+/// Whether a link's handshake is complete.
 pub(crate) enum Phase {
-    /// The introduction is under way.
+    /// The handshake is in progress.
     Handshake(Box<Handshake>),
-    /// The remote is known.
+    /// The handshake is complete, so the remote peer is known.
     ReadyLink(Box<ReadyLink>),
 }
 
 /// What the check of a link's peer name means for its messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Admission {
-    /// They are read.
+    /// Messages are processed.
     Open,
-    /// They stay unread until the check is over.
+    /// Messages stay unread until the check is over.
     Held,
-    /// They are discarded, because another daemon has the name of one end.
+    /// Messages are discarded, because another daemon has the name of one end.
     Denied,
 }
 
-/// A link after its introduction.
+/// The state of a link whose handshake is complete.
 pub(crate) struct ReadyLink {
     pub(crate) session: Session,
+    /// The negotiated protocol version.
     pub(crate) version: u8,
+    /// The features that the remote peer announced.
     pub(crate) features: Arc<Features>,
+    /// Whether the link's messages are encrypted.
     pub(crate) is_encrypted: bool,
-    /// Of tunnels, until they are given it: what they renew must not stay here.
+    /// The key for the tunnels, until the overlay takes it. It must not stay here, because the tunnels renew it.
     pub(crate) key: Option<Arc<SessionKey>>,
-    /// XOR of both connection ids.
+    /// The connection UID: the XOR of both ends' random connection ids.
     pub(crate) uid: u64,
     /// Whether both ends trust the network between them.
     pub(crate) mutually_trusted: bool,
-    /// Whether both ends announced themselves as Wefts.
+    /// Whether both ends announced themselves as Weft peers.
     pub(crate) between_wefts: bool,
-    /// Whether overlay control has an index (tag 7), or is of compatibility mode (tags 1 to 3).
+    /// Whether overlay control messages carry an overlay index (tag 7), unlike those of compatibility mode (tags 1 to
+    /// 3).
     pub(crate) uses_control_index: bool,
-    /// Whether it is one of the connections that we keep.
+    /// Whether the link was admitted as our connection to its peer.
     pub(crate) is_connection: bool,
+    /// Whether the check of the peer name lets its messages through.
     pub(crate) admission: Admission,
-    /// The age that we announced.
+    /// The age of our claim to our peer name, as announced in the handshake.
     pub(crate) our_age: Option<Age>,
     /// How many messages have arrived.
     pub(crate) received: u64,
+    /// What each end needs the link for, and whether the topology lists it.
     pub(crate) listing: Listing,
-    /// Whether the overlay says that its path works.
+    /// Whether the overlay reports a working tunnel.
     pub(crate) is_established: bool,
     pub(crate) heartbeat_at: Instant,
-    /// When the overlay said that its path, which had worked, carries nothing any more.
+    /// When the overlay reported that the tunnel, which had worked, stopped working.
     pub(crate) blocked_at: Option<Instant>,
     /// Where the peer's sleeve datagrams come from.
     pub(crate) udp_address: Option<SocketAddr>,
-    /// The peer's UDP port, if the link is a simultaneous open.
+    /// The peer's UDP port, if the link was made by NAT hole punching (a TCP simultaneous open).
     pub(crate) punched_port: Option<u16>,
-    /// The peer's connection limit, if it has said that it closes the link for it.
+    /// The peer's connection limit, if it has said that it closes the link because of that limit.
     pub(crate) reached_limit: Option<u32>,
+    /// The state for sending the IPAM ring as diffs.
     pub(crate) differences: RingDiffState,
 }
 
 impl ReadyLink {
-    /// A link whose introduction is over.
+    /// Creates the state of a link from its completed handshake.
     pub(crate) fn new(outcome: HandshakeOutcome, now: Instant) -> Self {
         let HandshakeOutcome {
             version,
@@ -147,7 +156,7 @@ impl ReadyLink {
             is_encrypted: key.is_some(),
             key,
             uid: our_features.conn_id ^ features.conn_id,
-            // Version 1 cannot say so, whatever we think of them.
+            // Version 1 cannot announce trust, whatever our own setting is.
             mutually_trusted: our_features.trusted && features.trusted,
             between_wefts: our_features.weft.is_some() && features.weft.is_some(),
             uses_control_index: our_features.overlays.is_some() && features.overlays.is_some(),
@@ -167,35 +176,35 @@ impl ReadyLink {
         }
     }
 
-    /// The other end.
+    /// Returns the name of the remote peer.
     pub(crate) fn remote(&self) -> PeerName {
         self.features.name
     }
 
-    /// Whether the other end's name came as the password's holder said it, where there is a password: in version 1
-    /// it does not, and whoever is on the way can change it.
+    /// Returns whether the handshake protected the remote peer's name, given a password. Version 1 does not, so an
+    /// on-path attacker can change the name.
     pub(crate) const fn is_name_authentic(&self) -> bool {
         self.version > 1
     }
 
-    /// Whether both ends are Wefts and the other one announced a capability word.
+    /// Returns whether both ends are Weft peers and the remote one announced this capability.
     pub(crate) fn understands(&self, word: &str) -> bool {
         let weft = self.features.weft.as_ref().filter(|_| self.between_wefts);
         weft.is_some_and(|weft| weft.has(word))
     }
 
-    /// Whether the data plane of this connection is encrypted.
+    /// Returns whether the data plane of this connection is encrypted.
     pub(crate) fn encrypts_data(&self) -> bool {
         self.is_encrypted && !self.mutually_trusted
     }
 }
 
-/// A message taken from a link.
+/// A message received on a link.
 pub(crate) struct Received {
     pub(crate) message: Result<Message, MessageError>,
-    /// Of a unicast, the bytes as they came: it is relayed unchanged.
+    /// The encoded bytes of a unicast, which is relayed unchanged.
     pub(crate) raw: Option<Vec<u8>>,
-    /// Whether it is of the kind that travels as a difference.
+    /// Whether it is an IPAM ring message large enough to be sent as a diff.
     pub(crate) is_large_ring: bool,
 }
 
@@ -220,7 +229,7 @@ impl Received {
 }
 
 impl Link {
-    /// A link at the start of its introduction.
+    /// Creates a link at the start of its handshake.
     pub(crate) fn new(
         addresses: (SocketAddr, SocketAddr),
         expected: ExpectedPeer,
@@ -240,7 +249,7 @@ impl Link {
         }
     }
 
-    /// What is known once the introduction is over.
+    /// Returns the state after the handshake, or `None` during the handshake.
     pub(crate) fn ready(&self) -> Option<&ReadyLink> {
         match &self.phase {
             Phase::ReadyLink(ready) => Some(ready),
@@ -248,7 +257,7 @@ impl Link {
         }
     }
 
-    /// The same, to be changed.
+    /// Like [`Self::ready`], but mutable.
     pub(crate) fn ready_mut(&mut self) -> Option<&mut ReadyLink> {
         match &mut self.phase {
             Phase::ReadyLink(ready) => Some(ready),
@@ -256,7 +265,7 @@ impl Link {
         }
     }
 
-    /// The next message; `None` until more bytes come. Each one moves the deadline.
+    /// Returns the next message, or `None` until more bytes arrive. Each message restarts the read timeout.
     pub(crate) fn next_message(&mut self, now: Instant) -> Result<Option<Received>, SessionError> {
         let Phase::ReadyLink(ready) = &mut self.phase else {
             return Ok(None);
@@ -274,29 +283,30 @@ impl Link {
         Ok(Some(Received::decode(bytes)))
     }
 
-    /// When it has missed its deadline or needs a heartbeat, whichever comes first.
+    /// Returns when the link times out or needs a heartbeat, whichever is first.
     pub(crate) fn due(&self) -> Instant {
         let heartbeat = self.ready().map(|ready| ready.heartbeat_at);
         heartbeat.map_or(self.deadline, |at| at.min(self.deadline))
     }
 
-    /// How long ago the last message came, or the introduction was over.
+    /// Returns the time since the last message, or since the end of the handshake.
     pub(crate) fn silence(&self, now: Instant) -> Duration {
         (now + READ_DEADLINE).saturating_duration_since(self.deadline)
     }
 
-    /// Whether the last message came before the overlay's path ceased to work: both ways to the other end are silent.
+    /// Returns whether the tunnel has stopped working and no message has arrived since, so that both TCP and UDP are
+    /// silent.
     pub(crate) fn is_silent_since_blocked(&self, now: Instant) -> bool {
         let blocked_at = self.ready().and_then(|link| link.blocked_at);
         blocked_at.is_some_and(|at| self.silence(now) > now.saturating_duration_since(at))
     }
 
-    /// Whether the other end is probably gone, although the link has not reached its deadline.
+    /// Returns whether the other end is probably gone, although the link has not reached its deadline.
     pub(crate) fn seems_dead(&self, now: Instant) -> bool {
         self.silence(now) > SILENCE_MAX || self.is_silent_since_blocked(now)
     }
 
-    /// How log lines name it.
+    /// Returns the link's label for log lines.
     pub(crate) fn label(&self) -> String {
         match self.ready() {
             None => format!("->[{}]", self.remote),
@@ -307,7 +317,7 @@ impl Link {
         }
     }
 
-    /// Why it ended, given what the reader said: during the header the text tells how much came.
+    /// Returns the text to report for a read error. During the handshake it adds how far that had got.
     pub(crate) fn close_error_text(&self, error: &str) -> String {
         match &self.phase {
             Phase::Handshake(handshake) => handshake.close_error_text(error),
@@ -315,7 +325,7 @@ impl Link {
         }
     }
 
-    /// The error of a missed deadline, as the original's run time words it.
+    /// Returns the error text for a read timeout, in Weave Net's words.
     pub(crate) fn timeout_text(&self) -> String {
         format!("read tcp {}->{}: i/o timeout", self.local, self.remote)
     }

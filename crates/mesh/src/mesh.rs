@@ -1,16 +1,16 @@
-//! The state machine: inputs and time go in, outputs come out.
+//! The mesh's state machine: it takes inputs and the time, and produces outputs.
 //!
-//! `Mesh` owns the parts and sequences them; it has no rules of its own. Each part at work is a view
-//! that borrows what it may see:
+//! `Mesh` owns the parts and sequences them; it has no rules of its own. Each part is a short-lived view
+//! that borrows only the state that it needs:
 //!
 //! ```text
-//!   Links   makes and ends links      all but gossip's state
-//!   Gossip  hears and spreads         topology; links only to send on them
-//!   Change  compares passphrases      topology, to be read; links only to send on them
-//!   Timers  says what is due          deadlines, to be read
+//!   Links    makes and ends links      all but gossip's state
+//!   Gossip   receives and sends        topology; links only to send on them
+//!   Rotation compares passphrases      topology, to be read; links only to send on them
+//!   Timers   says what is due          deadlines, to be read
 //! ```
 //!
-//! What one of them has to tell another comes back as a value, and `Mesh` passes it on.
+//! The parts do not call each other. They return values, which `Mesh` passes on.
 
 mod admission;
 mod delta_gossip;
@@ -78,7 +78,7 @@ pub struct Mesh {
     stale_probe: StaleLinkProbe,
     dials: Dials,
     superseded: Superseded,
-    /// Others with our name.
+    /// Detects other hosts with our peer name.
     duplicates: DuplicateDetector,
     claim: NameClaim,
     gossip: GossipState,
@@ -87,8 +87,8 @@ pub struct Mesh {
 }
 
 impl Mesh {
-    /// A mesh without connections. The seed feeds every random choice and, with the seed of each link,
-    /// every ephemeral key, so it must be secret and used once.
+    /// Creates a mesh without connections. The seed feeds every random choice and, with the seed of each link, every
+    /// ephemeral key, so it must be secret and used once.
     pub fn new(config: MeshConfig, seed: [u8; 32], now: Instant) -> Self {
         let versions = config.versions();
         assert!(
@@ -127,17 +127,17 @@ impl Mesh {
         }
     }
 
-    /// The next thing to do.
+    /// Returns the next output for the shell to carry out.
     pub fn poll_output(&mut self) -> Option<MeshOutput> {
         self.outputs.pop()
     }
 
-    /// When `handle_timeout` wants to be called next, and what for.
+    /// Returns when to call `handle_timeout` next, and the timer's name for logs.
     pub fn poll_timeout(&self) -> Option<(Instant, &'static str)> {
         self.timers().next()
     }
 
-    /// Time passed.
+    /// Runs the timers that are due.
     pub fn handle_timeout(&mut self, now: Instant) {
         for timer in TimerKind::ALL {
             if self.timers().is_due(timer, now) {
@@ -147,7 +147,7 @@ impl Mesh {
         self.settle(now);
     }
 
-    /// The shell accepted a TCP connection and numbered it.
+    /// Starts the handshake on a TCP connection that the shell has accepted and given an id.
     pub fn handle_link_accepted(
         &mut self,
         link: LinkId,
@@ -160,7 +160,7 @@ impl Mesh {
         self.settle(now);
     }
 
-    /// A dial succeeded.
+    /// Starts the handshake on a link whose dial has succeeded.
     pub fn handle_link_connected(
         &mut self,
         link: LinkId,
@@ -173,13 +173,13 @@ impl Mesh {
         self.settle(now);
     }
 
-    /// A dial failed; `error` is what the operator should read.
+    /// Records that a dial has failed. `error` is shown to the operator.
     pub fn handle_dial_failed(&mut self, link: LinkId, error: &str, now: Instant) {
         self.dials.fail(link, error, now, &mut self.rng);
         self.settle(now);
     }
 
-    /// Bytes arrived on a link, cut anywhere.
+    /// Processes bytes from a link. They need not end at a message boundary.
     pub fn handle_link_bytes(&mut self, link: LinkId, bytes: &[u8], now: Instant) {
         let progress = self.links().push(link, bytes, now);
         self.follow_progress(link, progress, now);
@@ -207,21 +207,22 @@ impl Mesh {
         }
     }
 
-    /// Everything queued on a link has been written.
+    /// Records that the shell has written all bytes of a link, and sends the gossip that waited for that.
     pub fn handle_link_flushed(&mut self, link: LinkId, now: Instant) {
         if self.table.flushed(link) {
             self.settle(now);
         }
     }
 
-    /// A link ended: end of file (`EOF`) or an error.
+    /// Removes a link that ended with end of file (`EOF`) or an error.
     pub fn handle_link_closed(&mut self, link: LinkId, error: &str, now: Instant) {
         self.links().closed(link, error, CloseReason::Ordinary, now);
         self.settle(now);
     }
 
-    /// A link ended as the answer to a write: its other end had given it up, or is out of step with ours. We may have been
-    /// away, so its peer is dialled at once, whoever had dialled, and all other links are written to.
+    /// Removes a link that failed in response to a write, because its other end had dropped it or is out of step. This
+    /// host may have been suspended, so it redials the peer at once, whichever end had dialled, and probes all other
+    /// links.
     pub fn handle_link_stale(&mut self, link: LinkId, error: &str, now: Instant) {
         let Some(connection) = self.table.find_ready(link).filter(|it| it.is_connection) else {
             return self.handle_link_closed(link, error, now);
@@ -233,17 +234,18 @@ impl Mesh {
         self.settle(now);
     }
 
-    /// The overlay says the path of a connection works.
+    /// Marks a connection as established, because the overlay reports a working tunnel.
     pub fn connection_established(&mut self, link: LinkId, now: Instant) {
         self.set_established(link, true, now);
     }
 
-    /// The overlay says that it does not any more: others find a way around it, and the link stays.
+    /// Marks a connection as not established, because its tunnel has stopped working. Routes avoid it, but the link
+    /// stays open.
     pub fn connection_blocked(&mut self, link: LinkId, now: Instant) {
         self.set_established(link, false, now);
     }
 
-    /// The overlay, or the owner of a gossip channel, gives a connection up: its link is closed.
+    /// Closes a connection that the overlay, or the owner of a gossip channel, has given up.
     pub fn connection_failed(&mut self, link: LinkId, error: &str, now: Instant) {
         self.links().end(link, error, CloseReason::Ordinary, now);
         self.settle(now);
@@ -268,7 +270,8 @@ impl Mesh {
         outdated.into_iter().map(|(_, peer)| peer).collect()
     }
 
-    /// Containers of this host have sent unicast IP frames to a peer. In a sparse mesh that makes and keeps a link to it.
+    /// Records that local containers have sent unicast IP frames to a peer. A sparse mesh then makes and keeps a link
+    /// to it.
     pub fn note_traffic(&mut self, peer: PeerName, now: Instant) {
         if peer != self.config.name && self.topology.peers.get(peer).is_some() {
             self.dials.sparse.note_traffic(peer, now);
@@ -293,8 +296,8 @@ impl Mesh {
         ready.is_some_and(|it| it.is_established)
     }
 
-    /// How log lines name a link: `->[10.0.0.1:6783|02:00:00:00:0a:01(alpha)]`. Empty for a link
-    /// that ended.
+    /// Returns a link's label for log lines: `->[10.0.0.1:6783|02:00:00:00:0a:01(alpha)]`. It is empty for a closed
+    /// link.
     pub fn log_label(&self, link: LinkId) -> String {
         self.table.label(link)
     }
@@ -313,28 +316,28 @@ impl Mesh {
         self.table.send_message(link, &message, &mut self.outputs);
     }
 
-    /// Declares that we own a gossip channel: its messages come out as `Gossip`, its state is asked
-    /// for by `ChannelStateWanted`. Panics if it is taken, as `topology` is.
+    /// Registers the caller as the owner of a gossip channel. Its messages are output as `Gossip`, and
+    /// `ChannelStateWanted` asks for its state. Panics if the channel has an owner, as `topology` does.
     pub fn register_channel(&mut self, channel: &str) {
         self.gossip.channels.register(channel);
     }
 
-    /// Declares that we own a channel in two forms, as [`Self::register_channel`] does of each. What is
-    /// gossiped on either reaches only the neighbours it is for.
+    /// Registers both forms of a channel, as [`Self::register_channel`] does. Each neighbour gets only the form that it
+    /// supports best.
     pub fn register_extended_channel(&mut self, extended: ExtendedChannel) {
         self.register_channel(extended.weave_name);
         self.register_channel(extended.weft_name);
         self.table.add_extended_channel(extended);
     }
 
-    /// How many neighbours may get gossip of a channel.
+    /// Returns how many neighbours may receive a channel's gossip.
     pub fn recipient_count(&self, channel: &str) -> usize {
         let connections = self.table.listed();
         let hear = connections.filter(|(_, id)| self.table.may_receive(*id, channel));
         hear.count()
     }
 
-    /// Answers `ChannelStateWanted`; `None` if there is nothing to say yet.
+    /// Supplies a channel's state in response to `ChannelStateWanted`. With `None`, nothing is sent.
     pub fn provide_channel_state(&mut self, channel: &str, state: Option<Vec<u8>>, now: Instant) {
         self.gossip().provide_state(channel, state.as_deref());
         self.settle(now);
@@ -344,7 +347,7 @@ impl Mesh {
     ///
     /// # Errors
     ///
-    /// When the mesh has no way to it (docs/protocol/mesh.md 7.3).
+    /// If there is no route to the peer, or the next hop is congested (docs/protocol/mesh.md 7.3).
     pub fn gossip_unicast(
         &mut self,
         channel: &str,
@@ -357,8 +360,8 @@ impl Mesh {
         sent
     }
 
-    /// Sends to everybody along the broadcast tree of `origin`: ourselves to originate, the origin
-    /// received to pass on.
+    /// Broadcasts along the tree of `origin`. Pass our own name to start a broadcast, or the received origin to relay
+    /// one.
     pub fn gossip_broadcast(
         &mut self,
         channel: &str,
@@ -372,8 +375,8 @@ impl Mesh {
         self.settle(now);
     }
 
-    /// Sends to a random choice of neighbours (docs/protocol/mesh.md 7.5), in our own name. `except` is the
-    /// neighbour the news came from.
+    /// Gossips to a random subset of neighbours (docs/protocol/mesh.md 7.5), with this peer as the sender. `except` is
+    /// the neighbour that the update came from.
     pub fn gossip_neighbour_subset(
         &mut self,
         channel: &str,
@@ -562,7 +565,7 @@ impl Mesh {
         Ok(())
     }
 
-    /// What follows every input: dial, tell about short ids, send what waits.
+    /// Runs after every input: starts dials, reports changed short ids, and sends queued gossip.
     fn settle(&mut self, now: Instant) {
         while let Some((link, progress)) = self.links().conclude_check(now) {
             self.follow_progress(link, progress, now);

@@ -1,4 +1,4 @@
-//! What a mesh wants done or known, in the order it comes out.
+//! The outputs of the mesh: actions and notifications for the shell.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -10,44 +10,46 @@ use wire::{LinkId, PeerName};
 /// What the overlay needs to know about a connection (docs/protocol/mesh.md 3.5 step 6).
 #[derive(Clone)]
 pub struct Connection {
-    /// The link that controls it.
+    /// The TCP link of the connection.
     pub link: LinkId,
-    /// The other end.
+    /// The name of the remote peer.
     pub remote: PeerName,
     /// For log lines: the other end's nickname.
     pub remote_nickname: String,
-    /// TCP addresses.
+    /// The local TCP address.
     pub local_address: SocketAddr,
-    /// TCP addresses.
+    /// The remote TCP address.
     pub remote_address: SocketAddr,
-    /// XOR of both connection ids.
+    /// The connection UID: the XOR of both ends' random connection ids.
     pub uid: u64,
     /// Key for the data plane; `None` without a password or when mutually trusted.
     pub data_key: Option<Arc<nacl::SessionKey>>,
     /// Whether the TCP link itself is encrypted.
     pub link_encrypted: bool,
-    /// What the other end announced.
+    /// The features that the remote peer announced in the handshake.
     pub features: Features,
-    /// The UDP port of the other end, if the link is a simultaneous open through NAT. Both ends must then send first.
+    /// The peer's UDP port, if the link was made by NAT hole punching (a TCP simultaneous open). Both ends must then
+    /// send first.
     pub punched_port: Option<u16>,
 }
 
-/// What the shell (through `Node`) must do or know, in this order.
+/// An action or notification for the shell (through `Node`). Outputs must be handled in order.
 pub enum MeshOutput {
     /// Open a TCP connection; answer with `handle_link_connected` or `handle_dial_failed`.
     Dial {
-        /// Number of the new link.
+        /// The id of the new link.
         link: LinkId,
-        /// Where to.
+        /// The address to dial.
         remote: SocketAddr,
     },
-    /// Open a TCP connection to an address from an introduction, with a short timeout.
+    /// Open a TCP connection to an address from an introduction (the NAT rendezvous), with a short timeout.
     DialDirect {
-        /// Answer as for `Dial`. Without a number, treat a connection as accepted, and do not report a failure.
+        /// The id of the new link; answer as for `Dial`. With `None`, report a connection as accepted, and do not
+        /// report a failure.
         link: Option<LinkId>,
         /// The source port; 0 for any.
         port: u16,
-        /// Where to.
+        /// The address to dial.
         remote: SocketAddr,
     },
     /// Write bytes to a link; answer with `handle_link_flushed` once all queued bytes are written.
@@ -66,12 +68,12 @@ pub enum MeshOutput {
     ConnectionAdded(Box<Connection>),
     /// A connection was removed; drop its overlay.
     ConnectionRemoved {
-        /// Its link.
+        /// The link of the connection.
         link: LinkId,
     },
     /// A control message for the overlay of a connection.
     OverlayControl {
-        /// Its link.
+        /// The link of the connection.
         link: LinkId,
         /// The message.
         control: OverlayControl,
@@ -82,7 +84,7 @@ pub enum MeshOutput {
         link: LinkId,
         /// Channel name.
         channel: String,
-        /// How it came.
+        /// Whether it came as neighbour gossip, a unicast or a broadcast, and from whom.
         delivery: Delivery,
         /// Payload.
         payload: Vec<u8>,
@@ -96,7 +98,7 @@ pub enum MeshOutput {
     /// Routes were recalculated; read `unicast_established` and
     /// `broadcast_established`.
     RoutesChanged,
-    /// A short id got another owner, its first or none; read `short_ids`.
+    /// A short id has gained, changed or lost its owner; read `short_ids`.
     ShortIdsChanged,
     /// Peers were garbage collected.
     PeersRemoved(Vec<PeerName>),

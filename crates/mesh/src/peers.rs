@@ -1,14 +1,13 @@
-//! The topology as we know it: the table of peers, what others say about it, and what we tell them.
+//! The link-state database: one versioned entry for each peer, which lists its connections.
 //!
 //! ```text
-//!   table ── entries ── history of each ── short ids ── doubts
+//!   table ── entries ── history of each ── short ids ── conflicts
 //!     ▲ merge      whole entries, as everybody gossips them (docs/protocol/mesh.md 8.3)
-//!     ▲ exchange   differences, among those that understand them
-//!     ▼ payloads   what goes out, and what came in before
+//!     ▲ exchange   deltas, among the peers that understand them
+//!     ▼ payloads   caches of encoded and of merged payloads
 //! ```
 //!
-//! Everything here is about what is known. Who is told, when, and over which link is decided in
-//! `mesh`.
+//! This module only stores, merges and encodes entries. `mesh` decides what is sent, when, and on which link.
 
 mod address;
 mod conflicts;

@@ -1,4 +1,4 @@
-//! How far a change of the passphrase has got, judged from the peers' reports.
+//! Derives the progress of a passphrase rotation from the peers' reports.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -10,42 +10,43 @@ use wire::passphrase::Report;
 /// How long no report must have changed before they count. A comparison can wait a second for its rate limit.
 const SETTLING: Duration = Duration::from_secs(2);
 
-/// The reports that a peer has.
+/// The passphrase reports that this peer has collected.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Reports {
-    /// By name and incarnation, each with the time of its arrival.
+    /// Each report and its time of arrival, by peer name and incarnation.
     pub(crate) by_peer: BTreeMap<(PeerName, u64), (Report, Instant)>,
     pub(crate) changed_at: Option<Instant>,
 }
 
-/// Which passphrases a peer has. The first four are in the order of the rounds.
+/// Which passphrases a peer has during a rotation. The first four variants are in the order of its steps.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum RotationStage {
-    /// Only the old one.
+    /// Only the old passphrase.
     Old,
-    /// The old one as primary, and the new one as secondary.
+    /// The old passphrase as primary, and the new one as secondary.
     Added,
-    /// The new one as primary, and the old one as secondary.
+    /// The new passphrase as primary, and the old one as secondary.
     Swapped,
-    /// Only the new one.
+    /// Only the new passphrase.
     New,
-    /// One that the others do not have.
+    /// A passphrase that the other peers do not have.
     Different,
-    /// It sends no report, because it runs Weave Net or Weft 0.1.0.
+    /// The peer sends no report, because it runs Weave Net or Weft 0.1.0.
     Unreported,
 }
 
-/// The state of a change.
+/// The progress of a passphrase rotation across the network.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RotationProgress {
-    /// Whether the comparisons are over. Until then the stages may be wrong.
+    /// Whether neighbours have finished comparing their passphrases. Until then the stages may be wrong.
     pub is_settled: bool,
     /// Every reachable peer with its nickname and stage.
     pub peers: Vec<(PeerName, String, RotationStage)>,
 }
 
 impl Reports {
-    /// Judges these peers, given by name, incarnation and nickname. Returns `None` if none has a secondary passphrase.
+    /// Returns the stage of each of these peers, given by name, incarnation and nickname. Returns `None` if none has a
+    /// secondary passphrase.
     pub(crate) fn progress<'a>(
         &self,
         peers: impl Iterator<Item = (PeerName, u64, &'a str)>,

@@ -1,4 +1,5 @@
-//! Next hops and broadcast trees (docs/protocol/mesh.md 12).
+//! Computes next hops and broadcast trees from the topology, as shortest paths by breadth-first search
+//! (docs/protocol/mesh.md 12).
 //!
 //! Gossip uses every connection that a peer lists. Frames use those that both ends list as established.
 
@@ -35,25 +36,25 @@ impl Routes {
         }
     }
 
-    /// Sends frames for a known peer straight to it. A link that is only ever the last hop cannot form a loop.
+    /// Routes frames for a known peer directly to it. A link that is only ever the last hop cannot form a loop.
     pub(crate) fn add_direct(&mut self, peer: PeerName) {
         if self.graph.index(peer).is_some() {
             self.unicast.insert(peer, peer);
         }
     }
 
-    /// Destination to next hop; ourselves map to the unknown name.
+    /// Returns the next hop to each destination. Our own name maps to the unknown name.
     pub(crate) fn unicast(&self) -> &BTreeMap<PeerName, PeerName> {
         &self.unicast
     }
 
-    /// Our parent in the broadcast tree of `origin`. Its unicast frames follow the same tree.
+    /// Returns our parent in the broadcast tree of `origin`. Its unicast frames follow the same tree.
     pub(crate) fn parent(&self, origin: PeerName) -> Option<PeerName> {
         let parent = self.parents[self.graph.index(origin)?]?;
         Some(self.graph.names[parent])
     }
 
-    /// The neighbours that get a copy of what `origin` broadcasts.
+    /// Returns the neighbours that get a copy of what `origin` broadcasts.
     pub(crate) fn broadcast(&self, origin: PeerName) -> Vec<PeerName> {
         let Some(origin) = self.graph.index(origin) else {
             return Vec::new();

@@ -1,5 +1,5 @@
-//! The search for a direct path to each peer that is reached only through others: when it is next tried, and how it went.
-//! `mesh::introductions` sends and receives the messages.
+//! Schedules the NAT traversal attempts for each peer that is reached only through relays, with exponential backoff,
+//! and records their results. `mesh::introductions` sends and receives the messages.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -19,32 +19,32 @@ const INTERVAL_MIN: Duration = Duration::from_secs(5);
 const INTERVAL_MAX: Duration = Duration::from_mins(6);
 /// The shortest interval at which one peer's offers are followed.
 const OFFER_INTERVAL_MIN: Duration = Duration::from_secs(2);
-/// How many addresses from introductions are dialled at once, and the time in which one more is allowed.
+/// The burst and the refill interval of the rate limit on dials to addresses from introductions.
 pub(crate) const DIALS_BURST: u32 = 64;
 const DIAL_INTERVAL: Duration = Duration::from_secs(1);
 /// The most addresses that are dialled for one peer, until they are forgotten after this time.
 const TRIED_MAX: usize = 32;
 const TRIED_MEMORY: Duration = Duration::from_hours(24);
 
-/// All searches.
+/// The searches for a direct path, one for each wanted peer without an established connection.
 #[derive(Debug)]
 pub(crate) struct PathSearches {
-    /// This host's addresses. Without any, nothing is searched.
+    /// This host's addresses. Without any, no search runs.
     pub(crate) addresses: Vec<IpAddr>,
     by_peer: BTreeMap<PeerName, PathSearch>,
-    /// No search is due before this.
+    /// A lower bound of the time at which the next search is due.
     due: Option<Instant>,
     budget: TokenBucket,
 }
 
-/// The search for one peer.
+/// The state of the search for a direct path to one peer.
 #[derive(Debug, Clone)]
 pub(crate) struct PathSearch {
     due: Instant,
     /// The attempts so far, whichever peer began them.
     pub(crate) attempts: u32,
     followed_at: Option<Instant>,
-    /// The punch port of our offer that awaits its reply.
+    /// The source port for hole punching in our offer that awaits its reply.
     pub(crate) offered: Option<u16>,
     /// The remote addresses of the last two simultaneous opens, each with the peer's UDP port behind it. There are two at
     /// once if the peers' offers cross.
@@ -52,6 +52,7 @@ pub(crate) struct PathSearch {
     /// The addresses that were dialled, and whether somebody else answered there.
     tried: BTreeMap<IpAddr, bool>,
     forget_at: Instant,
+    /// Why the peer's frames are still relayed, for the status.
     pub(crate) reason: RelayReason,
 }
 
@@ -96,7 +97,8 @@ impl PathSearches {
         self.due.filter(|_| !self.addresses.is_empty())
     }
 
-    /// Returns the peers whose attempt is due, and schedules their next one. For those that `must_wait`, only time passes.
+    /// Returns the peers whose attempt is due, and schedules their next one. Those that `must_wait` are postponed
+    /// without counting an attempt.
     pub(crate) fn take_due(
         &mut self,
         us: PeerName,
@@ -116,7 +118,7 @@ impl PathSearches {
         due
     }
 
-    /// A peer has begun an attempt. Returns whether to take part; that counts as an attempt of ours.
+    /// Returns whether to take part in an attempt that a peer has begun. If so, it counts as an attempt of ours.
     pub(crate) fn admit_offer(&mut self, us: PeerName, peer: PeerName, now: Instant) -> bool {
         let search = self.by_peer.get_mut(&peer);
         let is_rested = |search: &&mut PathSearch| {
@@ -150,7 +152,7 @@ impl PathSearches {
         is_allowed
     }
 
-    /// Somebody other than `peer` has answered at this address.
+    /// Records that a host other than `peer` answered at this address, so that it is not redialled.
     pub(crate) fn note_wrong_peer(&mut self, peer: PeerName, ip: IpAddr) {
         if let Some(is_wrong) = self.get_mut(peer).and_then(|it| it.tried.get_mut(&ip)) {
             *is_wrong = true;
@@ -163,6 +165,7 @@ impl PathSearches {
         punched.find_map(|(address, udp_port)| (address == remote).then_some(udp_port))
     }
 
+    /// Returns why the frames of each of these peers are still relayed.
     pub(crate) fn reasons(&self) -> impl Iterator<Item = (PeerName, RelayReason)> {
         self.by_peer.iter().map(|(peer, it)| (*peer, it.reason))
     }
@@ -207,7 +210,8 @@ fn stagger(us: PeerName, peer: PeerName) -> Duration {
     if us < peer { Duration::ZERO } else { STAGGER }
 }
 
-/// Returns whether an address can be that of another host. Link-local ones include the metadata services of clouds.
+/// Returns whether an address can be that of another host. Link-local addresses are excluded, and with them the
+/// metadata services of clouds.
 pub fn is_routable(ip: IpAddr) -> bool {
     let is_special = match ip {
         IpAddr::V4(ip) => ip.is_link_local() || ip.is_broadcast() || ip.octets()[0] == 0,

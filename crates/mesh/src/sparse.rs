@@ -1,5 +1,6 @@
-//! Whether the mesh is sparse, and to whom this peer then wants links: its neighbours in the [backbone](crate::backbone), and
-//! the peers that its containers send to. `mesh::listing` acts on it.
+//! Decides whether the mesh is full or sparse (a partial mesh). In a sparse mesh it chooses the peers to link to: this
+//! peer's neighbours in the [backbone](crate::backbone), and those that its containers send to. `mesh::listing` acts on
+//! the choice.
 
 mod growth;
 mod healing;
@@ -49,7 +50,7 @@ enum Mode {
     Sparse(Option<Instant>),
 }
 
-/// The wishes of this peer.
+/// Whether the mesh is sparse, and the peers that this peer then wants links to.
 #[derive(Debug)]
 pub(crate) struct SparseState {
     mode: Mode,
@@ -62,7 +63,7 @@ pub(crate) struct SparseState {
     invitations: BTreeMap<PeerName, Instant>,
     /// The wanted peers without an established link, and since when.
     pub(crate) sought: BTreeMap<PeerName, Instant>,
-    /// Those whose turn to be dialled has come.
+    /// The wanted peers that are due to be dialled.
     pub(crate) dialled: Vec<PeerName>,
     pub(crate) healing: PartitionRepair,
     own_budget: TokenBucket,
@@ -71,7 +72,7 @@ pub(crate) struct SparseState {
     due: Option<Instant>,
 }
 
-/// Our connections, each with whether it is established.
+/// The peers that we have a connection to, each with whether it is established.
 pub(crate) type Connected = BTreeMap<PeerName, bool>;
 
 impl SparseState {
@@ -107,18 +108,18 @@ impl SparseState {
         self.mode = Mode::Sparse(None);
     }
 
-    /// When the next review is due.
+    /// Returns when the links are next to be reviewed.
     pub(crate) fn due(&self) -> Option<Instant> {
         let due = self.due.into_iter().chain(self.healing.due()).min()?;
         Some(due.max(self.reviewed_at + REVIEW_INTERVAL))
     }
 
-    /// Asks for a review at this time at the latest.
+    /// Schedules a review of the links no later than `at`.
     pub(crate) fn review_by(&mut self, at: Instant) {
         self.due = self.due.into_iter().chain([at]).min();
     }
 
-    /// Returns whether a time has come, and asks for a review at that time if not.
+    /// Returns whether the time `at` has come. If not, schedules a review for then.
     pub(crate) fn check_deadline(&mut self, at: Instant, now: Instant) -> bool {
         if at > now {
             self.review_by(at);
@@ -126,19 +127,20 @@ impl SparseState {
         at <= now
     }
 
-    /// Our containers have sent to a peer.
+    /// Records that local containers have sent to a peer.
     pub(crate) fn note_traffic(&mut self, peer: PeerName, now: Instant) {
         if self.traffic.insert(peer, now).is_none() && self.is_sparse() {
             self.review_by(now);
         }
     }
 
-    /// Returns whether they have done so lately.
+    /// Returns whether local containers have recently sent to a peer.
     pub(crate) fn has_traffic(&self, peer: PeerName) -> bool {
         self.traffic.contains_key(&peer)
     }
 
-    /// A peer that cannot dial us asks for a link. Returns whether that makes it wanted.
+    /// Records a request for a link from a peer that cannot dial us. Returns whether the peer is now wanted because of
+    /// it.
     pub(crate) fn invite(&mut self, peer: PeerName, now: Instant) -> bool {
         let is_admitted = self.is_sparse()
             && !self.sought.contains_key(&peer)
@@ -184,7 +186,7 @@ impl SparseState {
         }
     }
 
-    /// Chooses the peers to link to in a sparse mesh. There is `room` for so many more unlisted links.
+    /// Chooses the peers to link to in a sparse mesh. `room` is the number of further unlisted links that are allowed.
     pub(crate) fn choose(
         &mut self,
         peers: &PeerTable,

@@ -16,11 +16,11 @@ pub struct MeshStatus {
     pub name: PeerName,
     /// Our nickname.
     pub nickname: String,
-    /// Our process incarnation.
+    /// Our UID, the random number that identifies this run of the daemon.
     pub uid: u64,
     /// Lowest and highest protocol version we accept.
     pub protocol_versions: (u8, u8),
-    /// Whether there are other peers, and we are linked to each by version 3.
+    /// Whether there are other peers, and we have a connection with protocol version 3 to each.
     pub all_use_version_3: bool,
     /// Whether a password is set.
     pub encryption: bool,
@@ -28,7 +28,7 @@ pub struct MeshStatus {
     pub is_primary_replaced: bool,
     /// If this peer has a secondary passphrase, whether that was its primary before.
     pub is_swapped: Option<bool>,
-    /// How far a change of the passphrase has got, while any peer has a secondary one.
+    /// The progress of a passphrase rotation, while any peer has a secondary passphrase.
     pub passphrase_change: Option<crate::rotation_progress::RotationProgress>,
     /// Whether discovery is on.
     pub discovery: bool,
@@ -36,23 +36,24 @@ pub struct MeshStatus {
     pub is_sparse: bool,
     /// All peers known, ourselves included, ascending by name.
     pub peers: Vec<PeerSummary>,
-    /// Destination and next hop (own: next hop unknown), over established symmetric connections.
+    /// Each destination with its next hop, over established symmetric connections. Our own next hop is the unknown
+    /// name.
     pub unicast_routes: Vec<(PeerName, PeerName)>,
-    /// Origin and the neighbours that get a copy.
+    /// Each origin with the neighbours to which we forward its broadcasts.
     pub broadcast_routes: Vec<(PeerName, Vec<PeerName>)>,
     /// Our live connections.
     pub connections: Vec<ConnectionStatus>,
     /// Targets that are not connected, in the states the status shows.
     pub targets: Vec<TargetStatus>,
-    /// What the user asked for, as typed.
+    /// The peers that the user asked for, as typed.
     pub direct_peers: Vec<String>,
-    /// Those of them that are names without an address.
+    /// The direct peers whose names have not resolved.
     pub unresolved: Vec<String>,
     /// The addresses of each direct peer.
     pub resolved: BTreeMap<String, Vec<SocketAddr>>,
     /// The hosts that recently tried to connect and were rejected.
     pub rejected: Vec<(IpAddr, Cause)>,
-    /// Ended connections, self connections excepted.
+    /// The number of links that have ended, not counting unused links and those to ourselves.
     pub termination_count: u64,
     /// Trusted subnets, as text.
     pub trusted_subnets: Vec<String>,
@@ -60,16 +61,16 @@ pub struct MeshStatus {
     pub relay_reasons: BTreeMap<PeerName, RelayReason>,
 }
 
-/// Why frames for a peer go through another.
+/// Why frames for a peer are relayed through another peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RelayReason {
     /// The first attempt at a direct path is not over.
     Searching,
-    /// Attempts have failed.
+    /// The attempts at a direct path have failed.
     NoDirectPath,
-    /// No neighbour that can introduce peers is connected to it.
+    /// The peer shares no neighbour with us that can introduce the two for NAT traversal.
     NoIntroducer,
-    /// It or the introducer does not take part.
+    /// The peer or the introducer declines NAT traversal.
     PeerDeclines,
     /// This host has discovery off.
     NoDiscovery,
@@ -103,9 +104,9 @@ impl RelayReason {
 /// One live connection.
 #[derive(Debug, Clone)]
 pub struct ConnectionStatus {
-    /// Its link.
+    /// The id of the connection's link.
     pub link: LinkId,
-    /// The other end.
+    /// The name of the remote peer.
     pub remote: PeerName,
     /// The other end's nickname.
     pub remote_nickname: String,
@@ -113,7 +114,7 @@ pub struct ConnectionStatus {
     pub remote_address: SocketAddr,
     /// Whether we dialled.
     pub outbound: bool,
-    /// Whether the overlay was confirmed.
+    /// Whether the connection has a working tunnel.
     pub established: bool,
     /// Whether it is in the topology. Other connections carry only frames for their two ends.
     pub is_listed: bool,
@@ -121,7 +122,7 @@ pub struct ConnectionStatus {
     pub data_encrypted: bool,
     /// Protocol version in use.
     pub protocol_version: u8,
-    /// Capability words if the other end is a Weft.
+    /// The capabilities of the remote peer, or `None` if it is not a Weft peer.
     pub weft: Option<Vec<String>>,
 }
 
@@ -130,7 +131,7 @@ pub struct ConnectionStatus {
 pub struct TargetStatus {
     /// The address.
     pub address: SocketAddr,
-    /// What is happening.
+    /// The state of the attempts to connect.
     pub state: TargetState,
 }
 
@@ -141,7 +142,7 @@ pub enum TargetState {
     Connecting,
     /// A later attempt under way; the last error.
     Retrying(String),
-    /// Waiting after an error; `None` means never again.
+    /// The last attempt failed, and the target waits for the next.
     Failed {
         /// Last error.
         error: String,
@@ -155,12 +156,13 @@ pub enum TargetState {
     },
 }
 
-/// The error of a dial that was given up because nothing at all came back.
+/// Returns the error of a dial that was given up because nothing at all came back.
 pub fn no_answer(address: SocketAddr) -> String {
     format!("no answer from {address}")
 }
 
-/// The error of a dial; after [`no_answer`], which has kept somebody waiting, with the time to the next one.
+/// Returns the error text of a dial. A [`no_answer`] error, which took a timeout to arise, gets the time until the next
+/// attempt appended.
 pub fn with_next_try(address: SocketAddr, error: &str, wait: Option<Duration>) -> String {
     match wait.filter(|_| error == no_answer(address)) {
         Some(wait) => format!("{error}, next try in {} s", wait.as_millis().div_ceil(1000)),
@@ -181,7 +183,7 @@ pub struct TargetCounts {
     pub waiting: u64,
 }
 
-/// Counts for metrics. Taking them looks at our own connections and targets, not at the peers.
+/// Counts for metrics, and peer addresses for the firewall. Only a sparse mesh reads the peer table for them.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct MeshCounts {
     /// Peers known, ourselves included.
@@ -190,29 +192,29 @@ pub struct MeshCounts {
     pub connections: Vec<(LinkId, bool)>,
     /// Targets that are not connected.
     pub targets: TargetCounts,
-    /// Ended connections, self connections excepted.
+    /// The number of links that have ended, not counting unused links and those to ourselves.
     pub termination_count: u64,
     /// Handshakes that ended because the other end has another passphrase.
     pub wrong_passphrases: u64,
-    /// Where peers listen, for the firewall. Of those that dialled us it is not known, and our own port is assumed. Of
-    /// those that only others tell of, none with another port is here: who lies would choose what containers lose.
+    /// The addresses at which peers listen, for the firewall. Our own port is assumed for peers that dialled us.
+    /// Gossiped addresses with another port are omitted, or a lying peer could choose what containers cannot reach.
     pub addresses: BTreeSet<SocketAddr>,
-    /// Where peers are for sure, or the operator says so.
+    /// The IP addresses of connected peers, and those that the operator gave.
     pub confirmed_ips: BTreeSet<IpAddr>,
-    /// Where we dial peers, be it only because others tell of them.
+    /// The IP addresses at which peers may be dialled, including those known only from gossip.
     pub target_ips: BTreeSet<IpAddr>,
 }
 
-/// What a mesh keeps, counted. `_max` counts are those of the link with the most.
+/// The sizes of the mesh's bounded collections. A `_max` field is the maximum over all links.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Footprint {
-    /// TCP connections that stand.
+    /// Open TCP connections.
     pub links: usize,
-    /// Accepted ones whose introduction is under way.
+    /// Inbound links whose handshake is in progress.
     pub inbound_handshakes: usize,
-    /// Dialled ones whose introduction is under way.
+    /// Outbound links whose handshake is in progress.
     pub outbound_handshakes: usize,
-    /// Connections of our peer entry.
+    /// Links that were admitted as connections.
     pub connections: usize,
     /// Dials the shell has not answered.
     pub dials: usize,
@@ -220,25 +222,25 @@ pub struct Footprint {
     pub discovered_targets: usize,
     /// Entries of the peer table.
     pub peers: usize,
-    /// Connections listed in them.
+    /// Connections listed in all entries of the peer table.
     pub adjacencies: usize,
-    /// Entries that are contradicted or refused.
+    /// Topology entries that are contradicted or refused.
     pub doubts: usize,
-    /// Earlier incarnations of peers.
+    /// Remembered earlier incarnations of peers.
     pub superseded: usize,
-    /// Channels passed on for others.
+    /// Gossip channels that are only relayed.
     pub surrogates: usize,
-    /// Payloads remembered for them.
+    /// Payloads that those channels remember for duplicate suppression.
     pub remembered_payloads: usize,
-    /// Bytes of those.
+    /// Bytes of the remembered payloads.
     pub remembered_bytes: usize,
-    /// Bytes a stranger made us keep.
+    /// Bytes buffered during a handshake.
     pub handshake_bytes_max: usize,
     /// Bytes of an unfinished message.
     pub receive_bytes_max: usize,
     /// Gossip items that wait for a link.
     pub outbox_items_max: usize,
-    /// Bytes of those.
+    /// Bytes of the gossip that waits for a link.
     pub outbox_bytes_max: usize,
     /// Bytes given to the shell and not written yet.
     pub unflushed_bytes_max: usize,
@@ -247,7 +249,7 @@ pub struct Footprint {
 }
 
 impl Footprint {
-    /// The counts by name, in a fixed order.
+    /// Returns the counts by name, in a fixed order.
     pub fn counts(&self) -> [(&'static str, usize); 19] {
         [
             ("links", self.links),
@@ -272,7 +274,7 @@ impl Footprint {
         ]
     }
 
-    /// The first count beyond its limit: name, count and limit.
+    /// Returns the name, count and limit of the first count that exceeds its limit.
     pub fn first_limit_exceeded(&self, limits: &Self) -> Option<(&'static str, usize, usize)> {
         let counts = self.counts().into_iter().zip(limits.counts());
         let mut pairs = counts.map(|((what, count), (_, limit))| (what, count, limit));

@@ -1,4 +1,4 @@
-//! Keys of IPsec, by which the kernel seals the fast datapath towards originals (docs/protocol/fastdp.md 4.1).
+//! Keys of IPsec, by which the kernel seals the fast datapath towards Weave Net peers (docs/protocol/fastdp.md 4.1).
 
 use ring::hkdf::{HKDF_SHA256, Salt};
 use zeroize::{Zeroize, ZeroizeOnDrop};

@@ -1,7 +1,7 @@
-//! Answers to questions, out of a zone (docs/protocol/dns.md 5).
+//! The authoritative DNS responder for the local zone (docs/protocol/dns.md 5).
 //!
-//! The answer to a question depends on the zone, the question, the way it came and random bits, and on
-//! nothing else. What is not about the zone is forwarded, which is the business of [`upstream`](crate::upstream).
+//! A response depends only on the zone, the query, its transport and random bits. Queries outside the zone are
+//! forwarded by [`upstream`](crate::upstream).
 
 use std::net::Ipv4Addr;
 
@@ -17,10 +17,10 @@ use crate::message::{
 };
 use crate::zone::{Found, Zone, is_octet, reverse_address};
 
-/// What an address takes in an answer at least, bytes: a pointer to the name, type, class, TTL, length, address.
+/// The smallest size of an A record in bytes: a compressed name, type, class, TTL, length and address.
 const ADDRESS_BYTES: usize = 16;
 
-/// Answers questions. It keeps what it writes in, so that an answer costs no allocation.
+/// Answers DNS queries from a [`Zone`]. It reuses its buffers, so a response costs no allocation.
 #[derive(Debug)]
 pub struct Responder {
     ttl_secs: u32,
@@ -32,39 +32,39 @@ pub struct Responder {
     root: ZoneName,
 }
 
-/// What becomes of a question.
+/// What to do with a DNS query.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Action<'a> {
-    /// This is the reply.
+    /// Send this response.
     Reply(&'a [u8]),
-    /// Others have to know. The asker is to get a reply of so many bytes at most.
+    /// Forward the query to an upstream resolver.
     Forward {
-        /// Bytes.
+        /// The largest response that the client may be sent, in bytes.
         limit: usize,
     },
-    /// It must not be answered, or two who answer each other would never end.
+    /// Send nothing. The message is not a query, and answering it could start an endless loop between two servers.
     Ignore,
 }
 
-/// What a question is about.
+/// What a query's name refers to.
 enum Subject<'a> {
-    /// A name of the domain.
+    /// A name in our domain.
     Name {
-        /// What it is below the domain.
+        /// The part of the name below the domain.
         below: &'a [u8],
-        /// Whether the domain was named.
+        /// Whether the query included the domain.
         is_whole: bool,
     },
-    /// The name of an address of the network.
+    /// The reverse name of an IPv4 address.
     Address(Ipv4Addr),
-    /// A reverse name that is none.
+    /// A name under `in-addr.arpa.` that is not an address.
     NoAddress,
-    /// Something else.
+    /// Any other name.
     Elsewhere,
 }
 
 impl Responder {
-    /// Answers may be remembered for so long; the seed decides their order.
+    /// Creates a responder whose records have this TTL. The seed drives the shuffling of addresses.
     pub fn new(ttl_secs: u32, seed: [u8; 32]) -> Self {
         let reverse = "in-addr.arpa.";
         let reverse_zone = Hostname::parse(reverse).expect("it is one");
@@ -79,7 +79,7 @@ impl Responder {
         }
     }
 
-    /// Answers a message that came in this way.
+    /// Answers a DNS message from the zone, or says to forward or ignore it.
     pub fn answer(&mut self, zone: &Zone, message: &[u8], transport: Transport) -> Action<'_> {
         let query = match Query::read(message) {
             Ok(query) => query,
@@ -97,7 +97,7 @@ impl Responder {
         let key = query.key();
         let subject = self.subject(zone, key.as_bytes());
         let is_ours = match subject {
-            // `com` is a domain to whoever asks for this.
+            // In a delegation query, a single label such as `com` means a top-level domain.
             Subject::Name { below, is_whole } => {
                 let is_known = || !matches!(zone.find(below), Found::Nothing);
                 is_whole || kind != QueryType::Delegation || is_known()
@@ -155,12 +155,12 @@ impl Responder {
         if let Some(below) = key.strip_prefix(self.reverse.as_bytes()) {
             return match reverse_address(below) {
                 Some(address) => Subject::Address(address),
-                // That there were no `10.in-addr.arpa` would mean that there is nothing below it (RFC 8020).
+                // NXDOMAIN for `10.in-addr.arpa` would mean that nothing exists below it (RFC 8020).
                 None if Labels(below).all(is_octet) => Subject::Elsewhere,
                 None => Subject::NoAddress,
             };
         }
-        // Resolvers that do not add the domain themselves mean ours.
+        // A single label is looked up in our domain, for resolvers that append no search domain.
         if Labels(key).count() == 1 {
             let is_whole = false;
             return Subject::Name {
@@ -172,7 +172,7 @@ impl Responder {
     }
 }
 
-/// The first so many of the addresses in random order; every order is as likely.
+/// Returns up to `most` of the addresses in uniformly random order.
 fn shuffle<'a>(
     addresses: &'a [Ipv4Addr],
     most: usize,

@@ -1,11 +1,10 @@
-//! What those who answer questions hear from the registry.
+//! The updates that the registry sends to the DNS server's zone.
 
 use std::net::Ipv4Addr;
 
 use crate::Hostname;
 
-/// A name that lives, with one address of it. Several containers may have the same one: then it is told
-/// once for each.
+/// A live name with one of its addresses. If several containers have the same pair, it is reported once for each.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct AddressRecord {
     /// The name.
@@ -14,11 +13,11 @@ pub struct AddressRecord {
     pub address: Ipv4Addr,
 }
 
-/// A change of what lives.
+/// An update of the live address records.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ZoneChange {
-    /// It came.
+    /// The record was added.
     Added(AddressRecord),
-    /// One that had come went.
+    /// A record that had been added was removed.
     Removed(AddressRecord),
 }

@@ -1,8 +1,8 @@
-//! The time of day: ours, and how far from it the clocks of others are.
+//! Tracks the wall clock, and the offsets of the neighbours' clocks.
 //!
-//! Nothing of ours depends on it. But originals end a link when a message is dated more than 900 s
-//! from their own time, and forget deletions by their date. So when none of those next to us agrees with
-//! our clock, we tell them their time.
+//! Weft does not depend on the time of day. But Weave Net closes a link if a message's timestamp is more than 900 s
+//! from its own time, and expires tombstones by their date. So if no Weave Net neighbour agrees with our clock, we
+//! stamp our messages with their time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -10,25 +10,26 @@ use std::time::{Duration, Instant};
 use tracing::{info, warn};
 use wire::PeerName;
 
-/// How far an original lets a clock be off, seconds.
+/// The clock skew that Weave Net tolerates, in seconds.
 pub(crate) const WINDOW_SECS: u64 = 900;
 
-/// The clock of another peer is far from ours.
+/// A peer whose clock is far from ours.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ClockSkew {
-    /// Which.
+    /// The peer's name.
     pub peer: PeerName,
-    /// Unix seconds there.
+    /// The peer's time, in Unix seconds.
     pub theirs: i64,
-    /// Unix seconds here at the same time.
+    /// Our time at the same moment, in Unix seconds.
     pub ours: i64,
 }
 
+/// Our wall clock, and what is known of the neighbours' clocks.
 #[derive(Debug)]
 pub(crate) struct Clock {
-    /// What the time of day was at some instant.
+    /// An instant, and the Unix time at that instant.
     known: (Instant, i64),
-    /// How far the clocks of originals next to us are ahead of ours, seconds.
+    /// How far each Weave Net neighbour's clock is ahead of ours, in seconds.
     weave_offsets: BTreeMap<PeerName, i64>,
     /// Neighbours whose clocks agree with ours.
     agreeing: BTreeSet<PeerName>,
@@ -45,7 +46,7 @@ impl Clock {
         }
     }
 
-    /// The time of day is another one.
+    /// Sets the wall clock, and adjusts the stored offsets.
     pub(crate) fn set(&mut self, unix_time: Duration, now: Instant) {
         let step = whole_secs(unix_time).saturating_sub(self.unix(now));
         self.known = (now, whole_secs(unix_time));
@@ -54,13 +55,14 @@ impl Clock {
         }
     }
 
-    /// Unix seconds here.
+    /// Returns our time in Unix seconds.
     pub(crate) fn unix(&self, now: Instant) -> i64 {
         let (then, unix) = self.known;
         unix.saturating_add(whole_secs(now.saturating_duration_since(then)))
     }
 
-    /// Unix seconds as originals next to us have them; ours if any of them agrees, or there is none.
+    /// Returns the Unix time to send to Weave Net neighbours: the median of their clocks, or ours if one of them agrees
+    /// with it or there is none.
     pub(crate) fn weave_time(&self, now: Instant) -> i64 {
         let mut ahead: Vec<i64> = self.weave_offsets.values().copied().collect();
         ahead.sort_unstable();
@@ -72,24 +74,24 @@ impl Clock {
         self.unix(now).saturating_add(correction).max(1)
     }
 
-    /// Whether we know the time of any original next to us.
+    /// Returns whether we know the time of any Weave Net neighbour.
     pub(crate) fn knows_weave_time(&self) -> bool {
         !self.weave_offsets.is_empty()
     }
 
-    /// Whether everybody who told us the time has another one.
+    /// Returns whether at least one neighbour has sent its time, and all such clocks are far from ours.
     pub(crate) fn disagrees_with_all(&self) -> bool {
         self.agreeing.is_empty() && !self.skewed.is_empty()
     }
 
-    /// An original next to us tells its time.
+    /// Records the time of a Weave Net neighbour.
     pub(crate) fn observe_weave_clock(&mut self, peer: PeerName, theirs: i64, now: Instant) {
         let ahead = theirs.saturating_sub(self.unix(now));
         self.weave_offsets.insert(peer, ahead);
         self.observe_clock(peer, theirs, now);
     }
 
-    /// Any neighbour tells its time. Says so once if it is far from ours.
+    /// Records the time of any neighbour, and logs a warning once if it is far from ours.
     pub(crate) fn observe_clock(&mut self, peer: PeerName, theirs: i64, now: Instant) {
         let ours = self.unix(now);
         let ahead = theirs.saturating_sub(ours);
@@ -113,14 +115,14 @@ impl Clock {
         }
     }
 
-    /// Forgets the clocks of peers that are gone.
+    /// Forgets the clocks of the peers for which `is_here` is false.
     pub(crate) fn retain(&mut self, is_here: impl Fn(PeerName) -> bool) {
         self.weave_offsets.retain(|peer, _| is_here(*peer));
         self.agreeing.retain(|peer| is_here(*peer));
         self.skewed.retain(|peer, _| is_here(*peer));
     }
 
-    /// Clocks that are far from ours.
+    /// Returns the peers whose clocks are far from ours.
     pub(crate) fn skews(&self) -> Vec<ClockSkew> {
         self.skewed.values().copied().collect()
     }

@@ -1,4 +1,4 @@
-//! Names as users write them and as they are compared.
+//! Validated domain names, which keep their spelling but compare case-insensitively.
 
 use std::fmt;
 use std::sync::Arc;
@@ -8,21 +8,21 @@ const CHARS_MAX: usize = 254;
 /// Longest label in bytes (RFC 1035, 2.3.4).
 const LABEL_BYTES_MAX: usize = 63;
 
-/// A complete domain name with its dot at the end, as it was spelled first. Two that differ by the case of
-/// ASCII letters only are equal (RFC 4343).
+/// A fully qualified domain name with its trailing dot, in the spelling that it was given in. Names that differ only in
+/// the case of ASCII letters are equal (RFC 4343).
 #[derive(Clone)]
 pub struct Hostname {
     spelling: Arc<str>,
     folded: Arc<str>,
 }
 
-/// A text is no domain name.
+/// The error for a text that is not a valid domain name.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0:?} is not a valid domain name")]
 pub struct BadHostname(pub String);
 
 impl Hostname {
-    /// Reads a complete name; the dot at its end may be missing.
+    /// Parses a fully qualified name. The trailing dot is optional.
     pub fn parse(text: &str) -> Result<Self, BadHostname> {
         let bare = text.strip_suffix('.').unwrap_or(text);
         let is_label = |label: &str| {
@@ -41,18 +41,18 @@ impl Hostname {
         Ok(Self { spelling, folded })
     }
 
-    /// As it was spelled, with the dot at its end.
+    /// Returns the name as it was spelled, with its trailing dot.
     pub fn as_str(&self) -> &str {
         &self.spelling
     }
 
-    /// Whether it is a domain or something below it.
+    /// Returns whether the name equals `domain` or is below it.
     pub fn is_within(&self, domain: &Self) -> bool {
         let above = self.folded.strip_suffix(domain.folded());
         above.is_some_and(|above| above.is_empty() || above.ends_with('.'))
     }
 
-    /// In lower case, as names are compared.
+    /// Returns the name in lower case, the form in which names are compared.
     pub fn folded(&self) -> &str {
         &self.folded
     }

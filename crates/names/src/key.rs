@@ -1,10 +1,10 @@
-//! Names as the zone keeps and compares them.
+//! The lookup keys of domain names in the zone.
 
 /// Longest name on the wire without its last byte, the empty label of the root (RFC 1035, 2.3.4).
 const BYTES_MAX: usize = 254;
 
-/// A name as its labels from the root down, in lower case, each behind its length. So what is below a name
-/// begins with that name, and stands right behind it in order.
+/// A domain name as length-prefixed, lower-case labels from the root down. The keys of a name's subdomains begin with
+/// its key, and so sort directly after it.
 #[derive(Clone, Debug)]
 pub(crate) struct NameKey {
     bytes: [u8; BYTES_MAX],
@@ -13,7 +13,7 @@ pub(crate) struct NameKey {
 }
 
 impl NameKey {
-    /// Of the labels in their usual order. What is longer than a name can be is cut.
+    /// Builds a key from labels in their usual order. A name that exceeds the maximum length is truncated.
     pub(crate) fn from_labels<'a>(labels: impl Iterator<Item = &'a [u8]>) -> Self {
         let mut bytes = [0; BYTES_MAX];
         let mut start = BYTES_MAX;
@@ -30,19 +30,19 @@ impl NameKey {
         Self { bytes, start }
     }
 
-    /// Of a name as text.
+    /// Builds a key from a dotted name.
     pub(crate) fn from_text(name: &str) -> Self {
         let labels = name.split('.').filter(|label| !label.is_empty());
         Self::from_labels(labels.map(str::as_bytes))
     }
 
-    /// The name.
+    /// Returns the bytes of the key.
     pub(crate) fn as_bytes(&self) -> &[u8] {
         &self.bytes[self.start..]
     }
 }
 
-/// The labels of a key, from the root down.
+/// An iterator over the labels of a key, from the root down.
 pub(crate) struct Labels<'a>(pub(crate) &'a [u8]);
 
 impl<'a> Iterator for Labels<'a> {

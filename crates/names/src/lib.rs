@@ -1,8 +1,8 @@
-//! Names of containers: the table all peers share, and DNS answers out of it (docs/protocol/dns.md). Performs no
-//! I/O.
+//! DNS for containers: the name table that all peers replicate by gossip, the responder that answers from it, and the
+//! forwarder for other names (docs/protocol/dns.md). Performs no I/O.
 //!
-//! The [`Registry`] decides which names live and tells it as [`ZoneChange`]s; whoever answers questions keeps
-//! its own view of them and never asks the registry.
+//! The [`Registry`] decides which names are live, and reports that as [`ZoneChange`]s. The DNS server keeps its own
+//! copy of the names, and never calls the registry.
 
 #![forbid(unsafe_code)]
 

@@ -1,5 +1,5 @@
-//! DNS messages (RFC 1035, 6891): what a question asks for, and the replies we write ourselves. The one
-//! module, with its parts, that knows the `domain` crate.
+//! Parses DNS queries and writes our own responses (RFC 1035, and EDNS of RFC 6891). Only this module and its
+//! submodules use the `domain` crate.
 
 mod lookup;
 mod relay;
@@ -21,33 +21,33 @@ pub(crate) use relay::{ResponseKind, classify, is_response_to, relay};
 
 /// Header of a message, bytes.
 pub(crate) const HEADER_BYTES: usize = 12;
-/// What every asker can take in a datagram, bytes (RFC 1035, 4.2.1).
+/// The largest UDP response to a client without EDNS, in bytes (RFC 1035, 4.2.1).
 pub(crate) const NO_EDNS_BYTES_MAX: usize = 512;
-/// Largest datagram we answer with, and say that we take, bytes: larger ones are cut to pieces on the way, and a
-/// lost piece costs the whole answer.
+/// The largest UDP response that we send, or accept for our own queries, in bytes. Larger ones are fragmented, and one
+/// lost fragment loses the whole response.
 pub(crate) const DATAGRAM_BYTES_MAX: usize = 4096;
-/// Largest question we say that we take in a datagram, bytes: room for the longest name many times over, and never
-/// in pieces.
+/// The UDP payload size that our responses advertise, in bytes. It holds the longest name many times, and is never
+/// fragmented.
 pub(crate) const QUERY_BYTES_MAX: u16 = 1232;
-/// Largest message there is, bytes: on a stream its length stands in front in two bytes.
+/// The largest DNS message in bytes, given the two-byte length prefix on TCP.
 pub(crate) const MESSAGE_BYTES_MAX: usize = 65_535;
 /// An OPT record without options, bytes.
 const OPT_BYTES: usize = 11;
-/// Longest explanation of a failure that is added, bytes.
+/// The longest text of an Extended DNS Error (RFC 8914) that we send, in bytes.
 const REASON_BYTES_MAX: usize = 160;
 
 type Target<'a> = StaticCompressor<&'a mut Vec<u8>>;
 
-/// How a message came and its answer goes.
+/// The transport of a query and its response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Transport {
-    /// In a datagram, which has a limited size.
+    /// UDP, which limits the size of the response.
     Datagram,
-    /// On a stream.
+    /// TCP.
     Stream,
 }
 
-/// What an extension record of a question says (RFC 6891).
+/// The fields of a query's OPT record (RFC 6891).
 #[derive(Clone, Copy, Debug)]
 struct Edns {
     datagram_bytes: usize,
@@ -55,57 +55,57 @@ struct Edns {
     dnssec_ok: bool,
 }
 
-/// The type that is asked for, as far as it makes a difference.
+/// The query type (QTYPE), grouped as far as the responder distinguishes types.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum QueryType {
-    /// An address.
+    /// A: the IPv4 addresses of a name.
     A,
-    /// The name of an address.
+    /// PTR: the name of an address.
     Ptr,
-    /// What a zone says about itself.
+    /// SOA: the start of authority of a zone.
     Soa,
-    /// Who answers for a zone, and how it is signed: what resolvers ask, not programs.
+    /// NS, DS or DNSKEY, which resolvers ask for but applications do not.
     Delegation,
-    /// A whole zone.
+    /// AXFR or IXFR: a zone transfer.
     Transfer,
-    /// Anything else.
+    /// Any other type.
     Other,
 }
 
-/// A question that is understood.
+/// A parsed and valid DNS query.
 pub(crate) struct Query<'a> {
     message: &'a Message<[u8]>,
     question: Question<ParsedName<&'a [u8]>>,
     edns: Option<Edns>,
 }
 
-/// Why a message is no question we answer; most get a reply that says so.
+/// Why a message is not a query that we answer. Most of these get an error response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum QueryError {
-    /// It is a reply, or too short for anything. A reply to it could go round for ever.
+    /// The message is a response, or shorter than a header. Replying could start an endless loop.
     NotAQuery,
-    /// It cannot be read.
+    /// The message does not have exactly one readable question (FORMERR).
     Malformed,
-    /// It asks for something else than an answer.
+    /// The opcode is not QUERY (NOTIMP).
     Unsupported,
-    /// It speaks a later version of the extensions.
+    /// The EDNS version is above 0 (BADVERS).
     BadEdnsVersion,
 }
 
-/// What is said to a question, beside addresses and names.
+/// The response code (RCODE) of a response that we write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ResponseCode {
-    /// It is answered, perhaps by nothing.
+    /// NOERROR: success, possibly without records.
     NoError,
-    /// There is no such name.
+    /// NXDOMAIN: the name does not exist.
     NxDomain,
-    /// The message was not understood.
+    /// FORMERR: the query is malformed.
     Malformed,
-    /// We failed.
+    /// SERVFAIL: the query could not be resolved.
     ServFail,
-    /// We do not do that.
+    /// NOTIMP: the operation is not implemented.
     Unsupported,
-    /// We do not do that for anybody.
+    /// REFUSED: the operation is not allowed for any client.
     Refused,
 }
 
@@ -123,7 +123,7 @@ impl ResponseCode {
 }
 
 impl<'a> Query<'a> {
-    /// Reads a message of whoever may send us one.
+    /// Parses an untrusted message as a query.
     pub(crate) fn read(bytes: &'a [u8]) -> Result<Self, QueryError> {
         let message = Message::from_slice(bytes).map_err(|_| QueryError::NotAQuery)?;
         if message.header().qr() {
@@ -153,12 +153,12 @@ impl<'a> Query<'a> {
         }
     }
 
-    /// The name that is asked about.
+    /// Returns the key of the queried name (QNAME).
     pub(crate) fn key(&self) -> NameKey {
         NameKey::from_labels(labels(self.question.qname()))
     }
 
-    /// What is asked for.
+    /// Returns the query type (QTYPE).
     pub(crate) fn query_type(&self) -> QueryType {
         match self.question.qtype() {
             Rtype::A => QueryType::A,
@@ -170,34 +170,34 @@ impl<'a> Query<'a> {
         }
     }
 
-    /// The most the asker can take, bytes.
+    /// Returns the largest response that the client accepts, in bytes.
     pub(crate) fn limit(&self, transport: Transport) -> usize {
         match (transport, self.edns) {
             (Transport::Stream, _) => MESSAGE_BYTES_MAX,
             (Transport::Datagram, None) => NO_EDNS_BYTES_MAX,
-            // Less than everybody can take is not meant (RFC 6891, 6.2.3).
+            // A size below 512 counts as 512 (RFC 6891, 6.2.3).
             (Transport::Datagram, Some(edns)) => edns.datagram_bytes.max(NO_EDNS_BYTES_MAX),
         }
     }
 }
 
-/// The labels of a name, the empty one of the root left out.
+/// Returns the labels of a name, the empty one of the root left out.
 fn labels(name: &impl ToLabelIter) -> impl Iterator<Item = &[u8]> {
     let labels = name.iter_labels().map(|label| label.as_slice());
     labels.filter(|label| !label.is_empty())
 }
 
-/// A reply that is being written; nothing it holds is larger than the asker can take.
+/// A response under construction. It never exceeds the size that the client accepts.
 pub(crate) struct Reply<'q, 't> {
     query: &'q Query<'q>,
     answers: AnswerBuilder<Target<'t>>,
     ttl: Ttl,
-    /// Room that is kept for the extension record.
+    /// The size limit, including the room reserved for the OPT record.
     limit: usize,
 }
 
 impl<'q, 't> Reply<'q, 't> {
-    /// Begins one that succeeds with what is pushed, in `bytes`, which are overwritten.
+    /// Starts an authoritative NOERROR response in `bytes`, which are overwritten.
     pub(crate) fn begin(
         query: &'q Query<'q>,
         ttl_secs: u32,
@@ -220,7 +220,7 @@ impl<'q, 't> Reply<'q, 't> {
         }
     }
 
-    /// Ends one with as many of these addresses as fit; if some do not, it says so.
+    /// Completes the response with as many A records as fit, and sets the TC bit if some do not.
     pub(crate) fn finish_with_addresses(mut self, addresses: &[Ipv4Addr]) {
         let (owner, ttl) = (self.query.question.qname(), self.ttl);
         let mut records = addresses
@@ -230,7 +230,7 @@ impl<'q, 't> Reply<'q, 't> {
         self.finish(is_whole);
     }
 
-    /// Ends one with the name of the address.
+    /// Completes the response with a PTR record.
     pub(crate) fn finish_with_ptr(mut self, name: &Hostname) {
         let owner = self.query.question.qname();
         let name = Ptr::new(wire_name(name));
@@ -238,7 +238,7 @@ impl<'q, 't> Reply<'q, 't> {
         self.finish(is_whole);
     }
 
-    /// Ends one with the record that tells of a zone.
+    /// Completes the response with the zone's SOA record.
     pub(crate) fn finish_with_soa(mut self, zone: &ZoneName) {
         let is_whole = self.answers.push(zone.record(self.ttl)).is_ok();
         self.finish(is_whole);
@@ -250,7 +250,7 @@ impl<'q, 't> Reply<'q, 't> {
         end(self.query.edns, additional, self.limit, "");
     }
 
-    /// Ends one without an answer: how long that may be remembered is told by the zone (RFC 2308).
+    /// Completes a negative response. The zone's SOA record tells how long it may be cached (RFC 2308).
     pub(crate) fn finish_empty(self, outcome: ResponseCode, zone: &ZoneName) {
         let Self {
             query,
@@ -262,29 +262,28 @@ impl<'q, 't> Reply<'q, 't> {
         let header = authority.header_mut();
         header.set_rcode(outcome.code());
         header.set_aa(outcome == ResponseCode::NoError);
-        // Without room for it the answer is as true.
+        // The response is valid without the SOA record if that does not fit.
         let _ = authority.push(zone.record(ttl));
         end(query.edns, authority.additional(), limit, "");
     }
 }
 
-/// A zone as its own record names it.
+/// The name of a zone in wire form, for its SOA record.
 #[derive(Clone, Debug)]
 pub(crate) struct ZoneName(Name<Vec<u8>>);
 
 impl ZoneName {
-    /// Of the root.
+    /// Returns the name of the root zone.
     pub(crate) fn root() -> Self {
         Self(Name::root_vec())
     }
 
-    /// Of the zone at this name.
+    /// Returns the name of the zone whose apex is `name`.
     pub(crate) fn at(name: &Hostname) -> Self {
         Self(wire_name(name))
     }
 
-    /// Nobody transfers or refreshes it, so all but its last number, how long an absence may be
-    /// remembered, are the usual ones.
+    /// Returns the SOA record. The zone is never transferred, so all timers but the negative TTL are customary values.
     fn record(&self, ttl: Ttl) -> impl ComposeRecord + '_ {
         let [refresh, retry, expire] = [3600, 600, 86_400].map(Ttl::from_secs);
         let soa = Soa::new(&self.0, &self.0, 1.into(), refresh, retry, expire, ttl);
@@ -292,7 +291,7 @@ impl ZoneName {
     }
 }
 
-/// A name as messages carry it.
+/// Returns a name in wire form.
 fn wire_name(name: &Hostname) -> Name<Vec<u8>> {
     let mut bytes = Vec::with_capacity(name.as_str().len() + 1);
     for label in name.as_str().split_terminator('.') {
@@ -303,7 +302,7 @@ fn wire_name(name: &Hostname) -> Name<Vec<u8>> {
     Name::from_octets(bytes).expect("a hostname has labels and a length as names have")
 }
 
-/// Writes a reply without an answer, and with a reason if the asker understands one.
+/// Writes an error response. If the client uses EDNS, `reason` is added as an Extended DNS Error.
 pub(crate) fn write_failure(
     message: &[u8],
     outcome: ResponseCode,
@@ -324,7 +323,7 @@ pub(crate) fn write_failure(
     end(edns, additional, NO_EDNS_BYTES_MAX, reason);
 }
 
-/// Writes the reply to a message that is no question we answer; `false` if it must not have one.
+/// Writes the error response to an invalid query. Returns `false` if the message must get no response.
 pub(crate) fn write_query_error(message: &[u8], error: QueryError, bytes: &mut Vec<u8>) -> bool {
     bytes.clear();
     let outcome = match error {
@@ -346,7 +345,7 @@ pub(crate) fn write_query_error(message: &[u8], error: QueryError, bytes: &mut V
     header.set_ra(true);
     header.set_rcode(outcome.code());
     if error == QueryError::BadEdnsVersion {
-        // Room for it there is: the message has nothing else.
+        // The OPT record fits, because the message has nothing else.
         let _ = reply.additional().opt(|opt| {
             opt.set_udp_payload_size(QUERY_BYTES_MAX);
             opt.set_rcode(OptRcode::BADVERS);
@@ -360,12 +359,12 @@ fn begin(bytes: &mut Vec<u8>) -> MessageBuilder<Target<'_>> {
     MessageBuilder::from_target(StaticCompressor::new(bytes)).expect("a vector grows")
 }
 
-/// The library refuses what reaches its limit.
+/// Converts a size limit for the `domain` crate, whose limits are exclusive.
 const fn exclusive(limit: usize) -> usize {
     limit + 1
 }
 
-/// Adds our extension record if the question had one, and the reason of a failure if that fits.
+/// Adds our OPT record if the query had one, with the reason for a failure if that fits.
 fn end(
     edns: Option<Edns>,
     mut additional: AdditionalBuilder<Target<'_>>,

@@ -1,12 +1,11 @@
-//! All that one peer registered, with what it deleted of it lately.
+//! The name entries of one origin peer, with tombstones for its recent deletions.
 //!
-//! Two entries are the same if name, container and address are, the name as it was spelled: so do
-//! originals tell them apart, and each spelling has its own history. A name lives while any spelling of it
-//! does.
+//! An entry is identified by its name as spelled, its container and its address. Weave Net does the same, so each
+//! spelling has its own history. A name is live while any spelling of it is.
 //!
-//! Of two states of an entry the greater version wins, of two deletions with one version the later, and
-//! a deletion over the life of the same version. That is a total order, so peers end with the same
-//! whatever they hear first, twice or late.
+//! Each entry is a last-writer-wins register. The greater version wins. At equal versions a tombstone beats a live
+//! entry, and the later of two tombstones wins. This is a total order, so peers converge even if updates are reordered
+//! or duplicated.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -21,16 +20,16 @@ use crate::{AddressRecord, Hostname, ZoneChange};
 /// Seconds since the registry began.
 pub(crate) type Secs = u32;
 
-/// How long a deletion is told to others, from when it was first heard of: as the original.
+/// How long a tombstone is gossiped after it first arrived, as in Weave Net.
 pub(crate) const TOMBSTONE_LIFE: Duration = Duration::from_secs(30 * 60);
-/// How long after nobody told it any more a deletion is forgotten. Until then it is not taken for news;
-/// an original that still has it tells it to each neighbour within some rounds of 30 s.
+/// How long an expired tombstone is kept after any peer last sent it, so that it does not count as new. A Weave Net
+/// peer that still has it sends it to each neighbour within a few rounds of 30 s.
 pub(crate) const EXPIRED_RETENTION: Duration = Duration::from_secs(60 * 60);
 
-/// Bits of a mark: as many as it has on the wire.
+/// An entry digest has 48 bits, as on the wire.
 const DIGEST_MASK: u64 = (1 << 48) - 1;
 
-/// Which entry of a peer.
+/// Identifies an entry within its origin's table. The name's case matters.
 #[derive(Clone, Debug)]
 pub(crate) struct EntryKey {
     pub(crate) hostname: Hostname,
@@ -47,7 +46,7 @@ impl EntryKey {
         hostname.then_with(container).then_with(address)
     }
 
-    /// Whether both are one name, container and address, however it is spelled.
+    /// Returns whether two keys are equal apart from the case of the name.
     pub(crate) fn eq_ignore_case(&self, other: &Self) -> bool {
         self.cmp_folded(other).is_eq()
     }
@@ -81,12 +80,12 @@ impl PartialEq for EntryKey {
 
 impl Eq for EntryKey {}
 
-/// What peers tell of an entry, in the order in which it wins.
+/// The replicated state of an entry: its version and tombstone. The greater value wins a merge.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Revision {
-    /// Grows with each change.
+    /// The version, which grows with each change.
     pub(crate) version: u64,
-    /// Unix seconds of its deletion, by the clock of its peer; 0 if it lives.
+    /// The time of deletion in Unix seconds by the origin's clock, or 0 if the entry is live.
     pub(crate) tombstone: i64,
 }
 
@@ -96,58 +95,58 @@ impl Revision {
     }
 }
 
-/// An entry as we have it.
+/// An entry's replicated state, with our local bookkeeping.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct EntryState {
     pub(crate) revision: Revision,
-    /// A hash of entry and version.
+    /// A hash of the key and the version, by which neighbours compare entries.
     pub(crate) digest: u64,
-    /// When this was first heard; of a deletion nobody is told any more, when it was last.
+    /// When this revision first arrived. For an expired tombstone, when it expired or last arrived.
     pub(crate) since: Secs,
-    /// Whether a deletion had its time: it only keeps older news out.
+    /// Whether this is an expired tombstone, which is not gossiped and only keeps older versions out.
     pub(crate) is_expired: bool,
 }
 
 /// Entries by identity.
 pub(crate) type Entries = BTreeMap<EntryKey, EntryState>;
 
-/// All entries of one peer.
+/// All name entries that one peer has registered, including tombstones.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct OriginTable {
     entries: Arc<Entries>,
     live: usize,
-    /// Sum of the marks of what lives.
+    /// The wrapping sum of the live entries' digests.
     hash: u64,
 }
 
-/// What became of something heard.
+/// The result of merging one received entry.
 #[derive(Debug)]
 pub(crate) enum MergeOutcome {
-    /// It was new, and may have changed whether a name lives.
+    /// The received entry was newer and is stored. It may have added or removed a record.
     Newer(Option<ZoneChange>),
-    /// We know as much.
+    /// We already had this version.
     Same,
-    /// We know better.
+    /// The received entry is older than this one of ours.
     Older(EntryState),
 }
 
 impl OriginTable {
-    /// Entries, dead ones included.
+    /// Returns the number of entries, including tombstones.
     pub(crate) fn len(&self) -> usize {
         self.entries.len()
     }
 
-    /// Entries that live.
+    /// Returns the number of live entries.
     pub(crate) fn live_count(&self) -> usize {
         self.live
     }
 
-    /// A hash over what lives; 0 if nothing does.
+    /// Returns a hash over the live entries, or 0 if there are none.
     pub(crate) fn hash(&self) -> u64 {
         self.hash
     }
 
-    /// The entries, to be kept by others.
+    /// Returns a shared, copy-on-write reference to the entries.
     pub(crate) fn share(&self) -> Arc<Entries> {
         Arc::clone(&self.entries)
     }
@@ -156,17 +155,17 @@ impl OriginTable {
         self.entries.get(key)
     }
 
-    /// All entries.
+    /// Returns all entries, including tombstones.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&EntryKey, &EntryState)> {
         self.entries.iter()
     }
 
-    /// Entries that live.
+    /// Returns the live entries.
     pub(crate) fn live(&self) -> impl Iterator<Item = (&EntryKey, &EntryState)> {
         self.iter().filter(|(_, state)| state.revision.is_live())
     }
 
-    /// Every spelling of a name that the container has or had for the address.
+    /// Returns the entries, live or deleted, that equal `key` apart from the case of the name.
     pub(crate) fn spellings<'a>(
         &'a self,
         key: &'a EntryKey,
@@ -177,20 +176,20 @@ impl OriginTable {
         below.take_while(means).chain(above.take_while(means))
     }
 
-    /// Whether any spelling lives.
+    /// Returns whether any spelling of the entry is live.
     pub(crate) fn has(&self, key: &EntryKey) -> bool {
         self.spellings(key)
             .any(|(_, state)| state.revision.is_live())
     }
 
-    /// Takes over what is told, if that wins.
+    /// Stores a received revision if it wins against ours.
     pub(crate) fn merge(&mut self, key: EntryKey, revision: Revision, now: Secs) -> MergeOutcome {
         let Some(known) = self.entries.get(&key) else {
             return MergeOutcome::Newer(self.put(key, revision, now));
         };
         let both_dead = !revision.is_live() && !known.revision.is_live();
         if both_dead && revision.version == known.revision.version {
-            // Peers may date it differently. It ages from when it was first heard of all the same.
+            // Peers may date a tombstone differently. It still ages from when it first arrived.
             if revision > known.revision || known.is_expired {
                 let known = Arc::make_mut(&mut self.entries).get_mut(&key);
                 let known = known.expect("looked at just now");
@@ -206,7 +205,7 @@ impl OriginTable {
         }
     }
 
-    /// Sets an entry; whether its name came or went by that.
+    /// Sets an entry unconditionally. Returns the zone change, if its name became live or stopped being so.
     pub(crate) fn put(
         &mut self,
         key: EntryKey,
@@ -236,7 +235,7 @@ impl OriginTable {
         }
     }
 
-    /// Every name that lives, once for each container that has it.
+    /// Returns every live record, once for each container that has it.
     pub(crate) fn names(&self) -> impl Iterator<Item = AddressRecord> {
         let mut last: Option<&EntryKey> = None;
         let live = self.live().map(|(key, _)| key);
@@ -248,7 +247,7 @@ impl OriginTable {
         distinct.map(EntryKey::live)
     }
 
-    /// Forgets what was heard until a time.
+    /// Removes the entries that arrived at or before `until`.
     pub(crate) fn forget_until(&mut self, until: Secs) {
         let entries = self.entries.iter();
         let kept = entries.filter(|(_, state)| state.since > until);
@@ -259,14 +258,14 @@ impl OriginTable {
         self.entries = Arc::new(kept);
     }
 
-    /// Forgets deletions nobody is told of any more.
+    /// Removes the expired tombstones.
     pub(crate) fn forget_expired(&mut self) {
         if self.live < self.entries.len() {
             Arc::make_mut(&mut self.entries).retain(|_, state| !state.is_expired);
         }
     }
 
-    /// Panics if the sums are not those of the entries.
+    /// Panics if the cached count and hash disagree with the entries.
     pub(crate) fn assert_sums(&self) {
         let live = self.live();
         let sums = live.fold((0, 0_u64), |(count, hash), (key, state)| {
@@ -280,7 +279,8 @@ impl OriginTable {
         );
     }
 
-    /// Lets deletions age; the greatest version of those forgotten now, if any.
+    /// Marks old tombstones as expired, and removes those that expired long ago. Returns the greatest version among the
+    /// removed ones.
     pub(crate) fn expire_tombstones(&mut self, now: Secs) -> Option<u64> {
         if self.live == self.entries.len() {
             return None;
@@ -305,7 +305,7 @@ impl OriginTable {
     }
 }
 
-/// A hash over an entry and its version, the same in every process.
+/// Returns a hash over an entry and its version, the same in every process.
 fn digest(key: &EntryKey, version: u64) -> u64 {
     // FNV-1a, then the finaliser of splitmix64.
     let texts = [

@@ -1,52 +1,52 @@
-//! What a registry asks of whoever runs it.
+//! The outputs of the registry, and the names of its gossip channels.
 
 use wire::PeerName;
 use wire::nameserver::Entry;
 
 use crate::{Add, ZoneChange};
 
-/// The gossip channel of names (docs/protocol/dns.md 3).
+/// Weave Net's gossip channel for names (docs/protocol/dns.md 3).
 pub const CHANNEL: &str = "nameserver";
-/// The gossip channel in its place between peers that both announce [`CAPABILITY`].
+/// The gossip channel that replaces [`CHANNEL`] between peers that both announce [`CAPABILITY`].
 pub const WEFT_CHANNEL: &str = "weft-names";
-/// The capability word of those who understand [`WEFT_CHANNEL`].
+/// The capability of peers that understand [`WEFT_CHANNEL`].
 pub const CAPABILITY: &str = "names";
 
-/// What must be done, in this order.
+/// An action for the registry's caller. Outputs must be handled in order.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum NamesOutput {
-    /// Names came or went: whoever answers questions wants to know.
+    /// Apply these updates to the DNS server's zone.
     Changed(Vec<ZoneChange>),
-    /// Remember a name that somebody gave, or forget it.
+    /// Store a manually added name on disk, or delete it there.
     Persist {
         /// The name.
         name: Add,
-        /// Whether it lives.
+        /// Whether to store the name rather than delete it.
         is_live: bool,
     },
-    /// Send along the broadcast tree of a peer, which is us if we originate it: on [`CHANNEL`] as
-    /// [`Registry::for_originals`](crate::Registry::for_originals) has it, if it does, on [`WEFT_CHANNEL`] as
-    /// [`for_wefts`](crate::for_wefts).
+    /// Send along a peer's broadcast tree: on [`CHANNEL`] as
+    /// [`Registry::encode_for_weave`](crate::Registry::encode_for_weave) encodes it, unless that returns `None`, and on
+    /// [`WEFT_CHANNEL`] as [`encode_for_weft`](crate::encode_for_weft) does.
     Broadcast {
-        /// Whose tree.
+        /// The root of the tree. It is this peer if the broadcast starts here.
         origin: PeerName,
-        /// What is told.
+        /// The entries to send.
         entries: Vec<Entry>,
     },
-    /// Send to some neighbours, but not the one it came from, on [`CHANNEL`] alone.
+    /// Send to a random subset of neighbours, only on [`CHANNEL`].
     GossipToWeave {
-        /// Who told us.
+        /// The neighbour that sent the entries, which is skipped.
         except: Option<PeerName>,
-        /// What is told.
+        /// The entries to send.
         entries: Vec<Entry>,
     },
-    /// Have some neighbours get the state of [`WEFT_CHANNEL`], a digest.
+    /// Send the state of [`WEFT_CHANNEL`], which is a digest, to some neighbours.
     GossipDigest,
     /// Send to one neighbour on [`WEFT_CHANNEL`]; a failure need not be reported.
     Unicast {
-        /// Whom.
+        /// The neighbour.
         to: PeerName,
-        /// As [`Registry::handle_weft`](crate::Registry::handle_weft) takes it.
+        /// The payload for the neighbour's [`Registry::handle_weft_gossip`](crate::Registry::handle_weft_gossip).
         payload: Vec<u8>,
     },
     /// The state of [`CHANNEL`] that was asked for by

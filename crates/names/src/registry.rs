@@ -1,11 +1,10 @@
-//! The registry itself: what we registered, and what others did.
+//! The replicated name table: the names that this peer has registered, and those of all other peers.
 //!
-//! Each peer's entries lie on a shelf of their own ([`OriginTable`]). Only their peer changes them; whoever
-//! hears of them merges. Shelves of peers that cannot be reached are hidden: their names do not live and
-//! nobody is told of them, but for a while they are kept, so that a peer that was only cut off has its
-//! names back with the link, and they cost nothing.
+//! Each origin peer has its own [`OriginTable`]. Only the origin changes it, and all others merge what they receive.
+//! The tables of unreachable peers are *hidden*: their names do not resolve and are not gossiped. They are kept for a
+//! while, so that a peer that was only cut off gets its names back with the link, without a transfer.
 //!
-//! Every call from outside ends in [`Registry::finish`], which has what we changed of our own told.
+//! Every public call that changes entries ends in [`Registry::finish`], which broadcasts our own changes.
 
 mod compare;
 mod gossip;
@@ -31,73 +30,72 @@ use compare::AntiEntropy;
 
 pub use compare::encode_for_weft;
 
-/// Most names of one peer.
+/// The limit on live names of one peer.
 pub const PEER_ENTRIES_MAX: usize = 1 << 17;
-/// Most entries heard of others, deleted ones included. Our own always have room.
+/// The limit on entries from other peers, including tombstones. Our own entries do not count.
 pub const ENTRIES_MAX: usize = 1 << 18;
-/// Most entries heard of peers nobody has seen yet.
+/// The limit on entries received for peers that are not reachable, and so may not exist.
 pub const UNSEEN_MAX: usize = 1 << 15;
-/// Most shelves.
+/// The limit on origin tables.
 const TABLES_MAX: usize = 4096;
 /// Longest id of a container, bytes; those of Docker have 64.
 const CONTAINER_BYTES_MAX: usize = 255;
 /// How long the names of a peer that cannot be reached are kept for its return.
 const KEPT_FOR: Duration = Duration::from_secs(10 * 60);
-/// How often what had its time is looked for.
+/// The interval at which tombstones and hidden tables are expired.
 const SWEEP_EVERY: Duration = Duration::from_secs(60);
-/// How long after a peer came or came back others are reminded of its names: as long as all may take to hear
-/// that it is there. Originals forget what they are told of others.
+/// How long after a peer appears or returns its names are gossiped again: the time that all peers may need to learn of
+/// it. Weave Net drops the names of peers that it does not know.
 const REMIND_AFTER: Duration = Duration::from_millis(1500);
 
-/// How long the first original next to us may take to tell us its time before we tell it ours.
+/// How long we wait for the first Weave Net neighbour's time before we send ours.
 const CLOCK_WAIT: Duration = Duration::from_secs(1);
-/// How long all of them may be silent before we tell them ours though every other neighbour contradicts it:
-/// they gossip every 30 s, so these have nothing to do with names, and nor has anybody behind them.
+/// How long we wait for it if all other neighbours disagree with our clock. Weave Net gossips every 30 s, so neighbours
+/// that are silent this long run no DNS, and nor does any peer behind them.
 const LONG_CLOCK_WAIT: Duration = Duration::from_secs(75);
 
-/// What a registry is told at start.
+/// The settings of a registry.
 #[derive(Debug, Clone)]
 pub struct NamesConfig {
-    /// The domain names are registered in.
+    /// The domain in which names are registered.
     pub domain: Hostname,
-    /// The time of day, since 1970.
+    /// The wall-clock time at start, since the Unix epoch.
     pub unix_time: Duration,
 }
 
-/// What the mesh knows.
+/// The facts about the mesh that the registry needs.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct MeshView {
-    /// Everybody it reaches, with the number of its incarnation; 0 if only the name is known.
+    /// Every reachable peer with its incarnation (UID), which is 0 if only the name is known.
     pub peers: BTreeMap<PeerName, u64>,
-    /// Neighbours that understand [`WEFT_CHANNEL`](crate::WEFT_CHANNEL).
+    /// The number of neighbours that understand [`WEFT_CHANNEL`](crate::WEFT_CHANNEL).
     pub weft_neighbours: usize,
-    /// Neighbours that do not.
+    /// The number of neighbours that use only Weave Net's channel.
     pub weave_neighbours: usize,
     /// Whether each peer has only a few neighbours in a large network.
     pub is_sparse: bool,
-    /// Neighbours with which a comparison is narrowed down by buckets first.
+    /// The neighbours that support bucketed digests, which narrow down where two tables differ.
     pub bucket_neighbours: BTreeSet<PeerName>,
-    /// Neighbours that are told from which incarnation of its origin each entry is.
+    /// The neighbours that understand markers for the incarnation of each entry's origin.
     pub incarnation_neighbours: BTreeSet<PeerName>,
-    /// Whether another machine has our name: then we contradict nobody.
+    /// Whether another machine has our peer name. If so, we do not correct entries under that name.
     pub has_duplicate_peer: bool,
 }
 
 /// What is pending because of restarts.
 #[derive(Debug, Default)]
 struct Restarts {
-    /// For each restarted peer, until when its old names are served, and those that have not been heard of again. They
-    /// are on no shelf, so no other peer is told of them.
+    /// For each restarted peer, until when its old names are served, and those that it has not registered again. They
+    /// are in no table, so they are not gossiped.
     lingering: BTreeMap<PeerName, (Instant, BTreeSet<Registration>)>,
     /// The origins of entries that were ignored. Tables are compared again when the mesh has news of one.
     ignored: BTreeSet<PeerName>,
 }
 
-/// One peer's part of the table of names that all peers share (docs/protocol/dns.md 2 and 3).
+/// One peer's replica of the name table that all peers share (docs/protocol/dns.md 2 and 3).
 ///
-/// Neither advances time nor touches the network on its own. Call any method, then take everything
-/// from `poll_output` and carry it out in order, then wait until `poll_timeout` at most and call
-/// `handle_timeout`.
+/// It reads no clock and does no I/O. After any method, drain `poll_output` and carry out the outputs in order. Then
+/// call `handle_timeout` no later than `poll_timeout` says.
 #[derive(Debug)]
 pub struct Registry {
     us: PeerName,
@@ -105,36 +103,36 @@ pub struct Registry {
     start: Instant,
     clock: Clock,
     mesh: MeshView,
-    /// Invariant: ours is among them and not hidden.
+    /// The table of each origin. Invariant: ours is present and not hidden.
     tables: BTreeMap<PeerName, OriginState>,
-    /// Entries on all shelves.
+    /// The number of entries in all tables.
     entries: usize,
-    /// Entries heard of peers while they could not be reached, which perhaps do not exist.
+    /// The number of entries received for peers while they were unreachable, and so may not exist.
     unseen: usize,
-    /// Version of what we register anew: above all we forgot.
+    /// The version of a new entry of ours. It is above those of all tombstones that we have forgotten.
     version_floor: u64,
-    /// Where the table ended that originals were told last, if it was not all.
+    /// Where the next state for Weave Net starts, if the last one could not hold the whole table.
     state_offset: usize,
     comparing: AntiEntropy,
     restarts: Restarts,
     due: Due,
     deferred: Deferred,
-    /// Our own entries that changed since others were told.
+    /// Our own changed entries that have not been broadcast yet.
     unsent: Vec<nameserver::Entry>,
     changes: Vec<ZoneChange>,
-    /// Our own that somebody gave.
+    /// Our own names that were added manually.
     manual: BTreeSet<Registration>,
-    /// The names of each suspended container. They are not live on our shelf, so peers do not know them.
+    /// The names of each suspended container. They are not live in our table, so peers do not know them.
     suspended: BTreeMap<Arc<str>, BTreeSet<Registration>>,
     outputs: VecDeque<NamesOutput>,
     /// Whether it was logged lately that there is no more room.
     logged_full: bool,
 }
 
-/// A name that somebody gave to an address of a container.
+/// A name, with the container and address that it is registered for.
 type Registration = (Hostname, Arc<str>, Ipv4Addr);
 
-/// What we hold of a peer.
+/// One origin's table, and whether that peer is reachable.
 #[derive(Debug, Default)]
 struct OriginState {
     table: OriginTable,
@@ -142,7 +140,7 @@ struct OriginState {
     incarnation: u64,
     /// Since when it cannot be reached.
     hidden_since: Option<Secs>,
-    /// What was heard of it since then: it is back before we know, and may have been started anew.
+    /// Entries received while it is hidden. It may be back, perhaps restarted, before the topology shows that.
     early: BTreeMap<EntryKey, Revision>,
     /// Entries heard of since then, those of `early` included.
     unseen: usize,
@@ -152,15 +150,15 @@ struct OriginState {
 #[derive(Debug, Default)]
 struct Due {
     sweep: Option<Instant>,
-    /// Others are reminded of the names of these.
+    /// When to gossip the names of these peers again.
     reminders: BTreeMap<Instant, BTreeSet<PeerName>>,
-    /// Originals are told our time without our knowing theirs, unless all others contradict it.
+    /// When we stop waiting for Weave Net's time and send ours, unless all other neighbours disagree with it.
     clock_wait: Option<Instant>,
-    /// Even then.
+    /// When we send our time even if they all disagree.
     long_clock_wait: Option<Instant>,
 }
 
-/// What originals are to be told as soon as we know how to date it.
+/// What is to be sent to Weave Net as soon as we know which timestamp it accepts.
 #[derive(Debug, Default)]
 struct Deferred {
     /// The state of the channel was asked for.
@@ -170,7 +168,7 @@ struct Deferred {
 }
 
 impl Registry {
-    /// A registry that knows no name.
+    /// Creates an empty registry.
     pub fn new(us: PeerName, config: NamesConfig, now: Instant) -> Self {
         let NamesConfig { domain, unix_time } = config;
         Self {
@@ -197,11 +195,11 @@ impl Registry {
         }
     }
 
-    /// Registers a name. Once more is no mistake.
+    /// Registers a name. Repeating a registration is not an error.
     ///
     /// # Errors
     ///
-    /// When it is not registered.
+    /// If the name is outside our domain, the container id is too long, or this peer has too many names.
     pub fn add(&mut self, add: Add, now: Instant) -> Result<(), AddError> {
         let Add {
             hostname,
@@ -230,7 +228,7 @@ impl Registry {
             return Ok(());
         }
         let own = &self.tables[&self.us].table;
-        // Whoever spelled it first did so for ever: originals take two spellings ill.
+        // The first spelling is kept, because Weave Net mishandles two spellings of one entry.
         let revived = own.get(&key).map(|state| (key.clone(), state));
         let revived = revived.or_else(|| own.spellings(&key).next().map(|(k, s)| (k.clone(), s)));
         let (key, version) = match revived {
@@ -252,7 +250,7 @@ impl Registry {
         Ok(())
     }
 
-    /// Deletes some of our own names; how many there were.
+    /// Deletes our own names that match, and returns how many there were.
     pub fn remove(&mut self, which: &Remove, now: Instant) -> usize {
         let Remove {
             hostname,
@@ -303,7 +301,7 @@ impl Registry {
         }
     }
 
-    /// A container stopped or is gone: its names go.
+    /// Deletes the names of a container that has stopped or was removed.
     pub fn handle_container_gone(&mut self, container: &str, now: Instant) {
         self.delete_suspended(|key| *key.container == *container);
         self.suspended.remove(container);
@@ -318,12 +316,12 @@ impl Registry {
         self.finish(now);
     }
 
-    /// The time of day is another one than that of the start, continued.
+    /// Sets the wall clock after it has jumped.
     pub fn handle_clock(&mut self, unix_time: Duration, now: Instant) {
         self.clock.set(unix_time, now);
     }
 
-    /// The mesh knows others than before.
+    /// Updates the view of the mesh, and shows or hides the names of peers that have come or gone.
     pub fn handle_mesh(&mut self, mesh: MeshView, now: Instant) {
         let has_new_weave_peer = mesh.weave_neighbours > self.mesh.weave_neighbours;
         if has_new_weave_peer && !self.clock.knows_weave_time() {
@@ -361,7 +359,7 @@ impl Registry {
                 }
                 Some(since) if incarnation != 0 => {
                     held.hidden_since = None;
-                    // Whoever was started anew tells anew what is alive.
+                    // A restarted peer announces its live names again.
                     if held.incarnation != 0 && held.incarnation != incarnation {
                         self.entries -= held.table.len();
                         held.table.forget_until(since);
@@ -384,7 +382,7 @@ impl Registry {
         }
     }
 
-    /// Does what is due.
+    /// Runs the timers that are due.
     pub fn handle_timeout(&mut self, now: Instant) {
         let is_due = |at: Option<Instant>| at.is_some_and(|at| at <= now);
         if is_due(self.due.sweep) {
@@ -404,7 +402,7 @@ impl Registry {
         self.finish(now);
     }
 
-    /// When [`Self::handle_timeout`] wants to be called.
+    /// Returns when to call [`Self::handle_timeout`] next.
     pub fn poll_timeout(&self) -> Option<Instant> {
         let reminder = self.due.reminders.keys().next().copied();
         let all = [
@@ -422,7 +420,7 @@ impl Registry {
         all.into_iter().flatten().min()
     }
 
-    /// The next thing to do.
+    /// Returns the next output for the caller to carry out.
     pub fn poll_output(&mut self) -> Option<NamesOutput> {
         if self.changes.is_empty() {
             return self.outputs.pop_front();
@@ -430,7 +428,7 @@ impl Registry {
         Some(NamesOutput::Changed(std::mem::take(&mut self.changes)))
     }
 
-    /// What there is to see.
+    /// Returns a snapshot of the names of all reachable peers, for the status.
     pub fn snapshot(&self) -> NamesSnapshot {
         let tables = self.seen().map(|(name, table)| (name, table.share()));
         NamesSnapshot {
@@ -440,7 +438,7 @@ impl Registry {
         }
     }
 
-    /// Counts for metrics.
+    /// Returns counts for metrics.
     pub fn counts(&self) -> NamesCounts {
         NamesCounts {
             own: self.tables[&self.us].table.live_count(),
@@ -448,12 +446,12 @@ impl Registry {
         }
     }
 
-    /// All entries kept, those of hidden peers and deleted ones included.
+    /// Returns the number of stored entries, including tombstones and those of hidden peers.
     pub fn footprint(&self) -> usize {
         self.entries
     }
 
-    /// Panics if the books do not say the same as the entries.
+    /// Panics if the cached counts and hashes disagree with the entries, or a change is unsent.
     pub fn assert_invariants(&self) {
         let own = &self.tables[&self.us];
         assert!(own.hidden_since.is_none(), "our own names are never hidden");
@@ -467,7 +465,7 @@ impl Registry {
         assert!(self.unsent.is_empty(), "all we changed is on its way");
     }
 
-    /// The shelves of everybody who can be reached.
+    /// Returns the tables of all reachable peers.
     fn seen(&self) -> impl Iterator<Item = (PeerName, &OriginTable)> {
         let seen = self.tables.iter();
         let seen = seen.filter(|(_, held)| held.hidden_since.is_none());
@@ -479,7 +477,7 @@ impl Registry {
         Secs::try_from(secs).unwrap_or(Secs::MAX)
     }
 
-    /// Deletes those of our own that live and are meant.
+    /// Deletes our own live entries that match.
     fn delete_own(&mut self, is_meant: impl Fn(&EntryKey) -> bool, now: Instant) -> Vec<EntryKey> {
         let own = self.tables[&self.us].table.live();
         let meant = own.filter(|(key, _)| is_meant(key));
@@ -500,7 +498,7 @@ impl Registry {
         meant.into_iter().map(|(key, _)| key).collect()
     }
 
-    /// Changes an entry of ours and has others told.
+    /// Changes an entry of ours, and queues it for broadcast.
     fn change_own(&mut self, key: EntryKey, revision: Revision, now: Instant) {
         self.unsent.push(to_wire(self.us, &key, revision));
         self.put(self.us, key.clone(), revision, now);
@@ -512,7 +510,7 @@ impl Registry {
         }
     }
 
-    /// Has a name remembered that somebody gave. It stays given when it is registered by itself as well.
+    /// Persists a manually added name. It stays manual if it is also registered automatically.
     fn remember(&mut self, key: &EntryKey, is_manual: bool) {
         if is_manual && self.manual.insert(registration(key)) {
             self.persist(key.clone(), true);
@@ -530,7 +528,7 @@ impl Registry {
             .push_back(NamesOutput::Persist { name, is_live });
     }
 
-    /// Sets an entry of a shelf that is not hidden.
+    /// Sets an entry in a table that is not hidden.
     fn put(&mut self, origin: PeerName, key: EntryKey, revision: Revision, now: Instant) {
         let secs = self.secs(now);
         let held = self.tables.entry(origin).or_default();
@@ -539,7 +537,7 @@ impl Registry {
         self.entries += held.table.len() - before;
     }
 
-    /// What follows every call from outside.
+    /// Ends a call: sends deferred gossip, broadcasts our own changes, and schedules the sweep.
     fn finish(&mut self, now: Instant) {
         self.send_deferred(now);
         let mut untold = std::mem::take(&mut self.unsent).into_iter();
@@ -561,7 +559,7 @@ impl Registry {
         }
     }
 
-    /// Forgets what had its time.
+    /// Expires tombstones and hidden tables.
     fn sweep(&mut self, now: Instant) {
         self.due.sweep = None;
         let (secs, us) = (self.secs(now), self.us);
@@ -581,7 +579,7 @@ impl Registry {
         self.logged_full = false;
     }
 
-    /// Forgets deletions nobody is told of any more, as names that live need the room.
+    /// Drops expired tombstones to make room for live names.
     fn make_room(&mut self) {
         let us = self.us;
         for (_, held) in self.tables.iter_mut().filter(|(name, _)| **name != us) {
@@ -599,13 +597,13 @@ impl Registry {
         self.unseen = self.tables.values().map(|held| held.unseen).sum();
     }
 
-    /// Logs in the words of the original.
+    /// Logs a line in Weave Net's format.
     fn log(&self, text: impl std::fmt::Display) {
         info!("[nameserver {}] {text}", self.us);
     }
 
-    /// Whether there is room for an entry of another peer. Where there is none, some is made once a while,
-    /// and it is logged if that does not help.
+    /// Returns whether there is room for an entry of another peer. Where there is none, some is made once a while, and
+    /// it is logged if that does not help.
     fn has_room(&mut self, origin: PeerName) -> bool {
         let is_free = |registry: &Self| {
             let held = registry.tables.get(&origin);
@@ -614,7 +612,7 @@ impl Registry {
                 None => registry.mesh.peers.get(&origin).is_none_or(|of| *of == 0),
             };
             let has_place = match held {
-                // What others say was ours is dead at once.
+                // An unknown entry that others attribute to us becomes a tombstone at once.
                 Some(held) if origin == registry.us => held.table.len() < PEER_ENTRIES_MAX,
                 Some(held) => held.table.live_count() < PEER_ENTRIES_MAX,
                 None => registry.tables.len() < TABLES_MAX,
@@ -639,7 +637,7 @@ impl Registry {
     }
 }
 
-/// What an entry is known by, whatever the spelling.
+/// Returns the case-insensitive identity of an entry.
 fn registration(key: &EntryKey) -> Registration {
     (
         key.hostname.clone(),
@@ -648,7 +646,7 @@ fn registration(key: &EntryKey) -> Registration {
     )
 }
 
-/// An entry as others are told.
+/// Converts an entry to its wire form.
 fn to_wire(origin: PeerName, key: &EntryKey, revision: Revision) -> nameserver::Entry {
     nameserver::Entry {
         container: key.container.to_string(),
@@ -660,7 +658,7 @@ fn to_wire(origin: PeerName, key: &EntryKey, revision: Revision) -> nameserver::
     }
 }
 
-/// An entry as others tell it; `None` if it makes no sense.
+/// Converts an entry from its wire form, or returns `None` if it is invalid.
 fn from_wire(entry: &nameserver::Entry) -> Option<(EntryKey, Revision)> {
     let version = u64::try_from(entry.version).ok();
     let makes_sense = entry.tombstone >= 0
@@ -670,7 +668,7 @@ fn from_wire(entry: &nameserver::Entry) -> Option<(EntryKey, Revision)> {
         version: version.filter(|version| makes_sense && *version <= gossip::VERSION_MAX)?,
         tombstone: entry.tombstone,
     };
-    // Put right, it would be another entry to whoever told it.
+    // A normalised name would be a different entry to its sender.
     let hostname = Hostname::parse(&entry.hostname).ok();
     let key = EntryKey {
         hostname: hostname.filter(|name| name.as_str() == entry.hostname)?,

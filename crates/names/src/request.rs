@@ -1,4 +1,4 @@
-//! What can be asked of a registry.
+//! The requests that a registry accepts, and the errors of a registration.
 
 use std::net::Ipv4Addr;
 
@@ -13,12 +13,12 @@ pub struct Add {
     pub container: String,
     /// The address.
     pub address: Ipv4Addr,
-    /// Whether somebody gave it this name: nobody else knows of it, so it is to be remembered. A container's own
-    /// is found again.
+    /// Whether a user added the name manually, so that it must be stored on disk. A container's own names are
+    /// rediscovered instead.
     pub is_manual: bool,
 }
 
-/// Deletes those of our own entries that have all of this; without any, all of them.
+/// Deletes our own entries that match all given fields. With no field given, it deletes all of them.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Remove {
     /// The name, in whatever case.
@@ -29,7 +29,7 @@ pub struct Remove {
     pub address: Option<Ipv4Addr>,
 }
 
-/// Deletes the names of a container's address, except these and those that somebody gave.
+/// Deletes the names of a container's address, except the listed ones and those that were added manually.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Retain {
     /// The container's id.
@@ -52,13 +52,13 @@ pub struct Suspend {
 /// Why a name was not registered.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum AddError {
-    /// There is no registry.
+    /// DNS is turned off.
     #[error("DNS is disabled (--no-dns)")]
     Disabled,
     /// The name must be stored, and the state cannot be written for this reason.
     #[error("{0}")]
     NotSaved(String),
-    /// It is in no domain of ours. Users are not troubled with that.
+    /// The name is outside our domain. This is not reported to users as a failure.
     #[error("{hostname} is not in the domain {domain}")]
     OutsideDomain {
         /// The name.
@@ -66,13 +66,13 @@ pub enum AddError {
         /// Our domain.
         domain: Hostname,
     },
-    /// The id of its container is longer than any.
+    /// The container id is too long.
     #[error("the container's id has more than {limit} bytes")]
     LongContainer {
-        /// Most bytes it may have.
+        /// The limit in bytes.
         limit: usize,
     },
-    /// There are too many.
+    /// This peer has reached its limit of names.
     #[error("this peer has reached the limit of {limit} names")]
     Full {
         /// Most names a peer may have.

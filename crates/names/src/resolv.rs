@@ -1,24 +1,24 @@
-//! The list of other resolvers that a host keeps (resolv.conf(5)).
+//! Parses the host's resolvers and search domains from resolv.conf(5).
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV6};
 
-/// Port of resolvers; the file has no word for another.
+/// The DNS port. The file cannot specify another.
 const PORT: u16 = 53;
 
 /// glibc ignores further resolvers (`MAXNS`).
 const NAMESERVERS_MAX: usize = 3;
 
-/// A resolver as the file names it.
+/// A `nameserver` line of resolv.conf.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Nameserver {
-    /// Its address.
+    /// The resolver's address.
     pub address: IpAddr,
-    /// The name or index of its interface, for addresses that mean something on one link only.
+    /// The interface name or index (the zone) of a link-local IPv6 address.
     pub interface: Option<String>,
 }
 
 impl Nameserver {
-    /// Where it is asked. `index` is that of its interface, if it names one.
+    /// Returns the resolver's socket address. `index` is that of its interface, if it names one.
     pub fn socket_address(&self, index: u32) -> SocketAddr {
         match self.address {
             IpAddr::V4(address) => (address, PORT).into(),

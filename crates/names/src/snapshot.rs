@@ -1,4 +1,4 @@
-//! What there is to see of a registry.
+//! Snapshots and counts of the registry, for the status and metrics.
 
 use std::net::Ipv4Addr;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ pub struct Entry {
     pub container: Arc<str>,
     /// Its address.
     pub address: Ipv4Addr,
-    /// How often it changed.
+    /// The version, which grows with each change.
     pub version: u64,
     /// When it was deleted, Unix seconds by the clock of its origin; 0 if it lives.
     pub tombstone: i64,
@@ -44,7 +44,7 @@ pub struct NamesCounts {
 }
 
 impl NamesSnapshot {
-    /// Our domain.
+    /// Returns our domain.
     pub fn domain(&self) -> &Hostname {
         &self.domain
     }
@@ -54,8 +54,8 @@ impl NamesSnapshot {
         &self.skews
     }
 
-    /// All entries of peers that can be reached, deleted ones included, in the order of the table: by
-    /// name in lower case, origin, container and address.
+    /// Returns all entries of reachable peers, including unexpired tombstones, sorted by lower-case name, origin,
+    /// container and address.
     pub fn entries(&self) -> Vec<Entry> {
         let tables = self.tables.iter();
         let all = tables.flat_map(|(origin, entries)| {
@@ -70,7 +70,7 @@ impl NamesSnapshot {
             })
         });
         let mut all: Vec<Entry> = all.collect();
-        // Stable: what differs in nothing else stays in the order of its shelf.
+        // The sort is stable, so entries with the same name and origin keep their table's order.
         all.sort_by(|one, two| (&one.hostname, one.origin).cmp(&(&two.hostname, two.origin)));
         all
     }

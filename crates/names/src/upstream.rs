@@ -1,20 +1,20 @@
-//! Questions that others have to answer, as a state machine: who is asked, when another is, which answer
-//! counts, and who gets it. Performs no I/O.
+//! The DNS forwarder: a state machine that sends queries to upstream resolvers, with failover, hedged requests and
+//! loop detection. Performs no I/O.
 //!
 //! Call a `handle_*` method or [`set_servers`](Upstream::set_servers), then drain
 //! [`poll_output`](Upstream::poll_output) and do each output in order, then wait until
 //! [`poll_timeout`](Upstream::poll_timeout) or the next input. Time must not go backwards.
 //!
 //! ```text
-//!   question ─► first server that answers ── answer ────────────────► all who asked
-//!                 │ silent for a while       cut off ─► by stream ──►
-//!                 ▼                          refused ─► next server
-//!               next server too ─ … ─ nobody in time ─► "failed", with the reason
+//!   query ─► first responsive server ── response ────────────────► all waiting clients
+//!              │ no response yet        truncated ─► over TCP ───►
+//!              ▼                        refused ─► next server
+//!            next server too ─ … ─ timeout ─► SERVFAIL, with the reason
 //! ```
 //!
-//! What an asker sends is passed on byte for byte but for its number. Who asks what somebody else has asked in
-//! the same bytes waits for the same answer: so a question that comes back to us through another resolver
-//! goes round once, not for ever, and nobody can make us ask the same again and again to guess an answer.
+//! A query is forwarded byte for byte, except for its message ID. Identical UDP queries are coalesced and share one
+//! response. So a query that another resolver sends back to us loops only once, and an attacker cannot make us repeat
+//! a query in order to guess its ID (a birthday attack).
 
 mod ports;
 mod servers;
@@ -35,100 +35,102 @@ use ports::{Ports, Purpose};
 use servers::Servers;
 pub use servers::{Condition, SERVERS_MAX};
 
-/// Most who wait for answers at once. One asker can have half of them: that is 10,000 and some.
+/// The limit on client queries that wait for a response. One client address can have half of them, a little over
+/// 10,000.
 pub const WAITING_MAX: usize = 20_480;
-/// Most exchanges on streams at once.
+/// The limit on concurrent TCP exchanges.
 const EXCHANGES_MAX: usize = 256;
-/// How long a server may take before the next is asked too. Answers from afar take a third of it.
+/// How long a server may take before the next one is queried too. Distant servers respond in a third of this time.
 const HEDGE_AFTER: Duration = Duration::from_secs(1);
-/// Most that careful servers send in a datagram, bytes: to who takes no more, the whole answer is of no use.
+/// The largest UDP response that careful servers send, in bytes. A client that accepts no more gains nothing from a
+/// retry over TCP.
 const USUAL_BYTES_MAX: usize = 1232;
-/// How exact times are: all that wait are looked at so often.
+/// The timer resolution: pending queries are checked at this interval.
 const SWEEP_EVERY: Duration = Duration::from_millis(50);
 
-/// Who waits for an answer.
+/// A DNS client that waits for the response to a forwarded query.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DnsClient<R> {
-    /// Where the question came from; nobody gets all places from one address.
+    /// The client's address. No single address may take all waiting slots.
     pub address: IpAddr,
-    /// How it came.
+    /// The transport on which the query arrived.
     pub transport: Transport,
-    /// The most it can take, bytes.
+    /// The largest response that the client accepts, in bytes.
     pub limit: usize,
-    /// Where the answer goes: the caller's business.
+    /// The caller's handle for sending the response.
     pub reply_to: R,
 }
 
-/// An exchange on a stream of its own; never used again.
+/// Identifies one query over its own TCP connection. Ids are never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ExchangeId(u64);
 
-/// What the caller has to do.
+/// An action for the forwarder's caller.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Output<R> {
-    /// Open a socket on a random port of its own, connected to this server.
+    /// Open a UDP socket on a random port, connected to this server.
     Open {
-        /// What it is called from now on.
+        /// The id of the new socket.
         port: PortId,
         /// The server.
         server: SocketAddr,
     },
-    /// Send a datagram there.
+    /// Send a datagram on a socket.
     Send {
         /// The socket.
         port: PortId,
-        /// What.
+        /// The DNS query.
         message: Vec<u8>,
     },
     /// Close the socket.
     Close {
-        /// Which.
+        /// The socket.
         port: PortId,
     },
-    /// Ask on a stream, which ends with the answer.
+    /// Send a query over a new TCP connection, and close that after the response.
     TcpExchange {
-        /// What it is called.
+        /// The id to pass to `handle_exchange`.
         exchange: ExchangeId,
         /// The server.
         server: SocketAddr,
-        /// What.
+        /// The DNS query.
         message: Vec<u8>,
     },
-    /// This is the answer.
+    /// Send a response to a client.
     Reply {
-        /// To whom.
+        /// The client's `reply_to`.
         to: R,
-        /// Not larger than it can take.
+        /// The response, within the client's size limit.
         message: Vec<u8>,
     },
-    /// An operator would want to know.
+    /// A server's condition has changed, which the operator should be told.
     ConditionChanged {
         /// The server.
         server: SocketAddr,
-        /// How it is from now on.
+        /// The new condition.
         condition: Condition,
     },
 }
 
-/// One asker and the number it gave its question.
+/// A waiting client and the message ID of its query.
 #[derive(Debug)]
 struct Waiting<R> {
     client: DnsClient<R>,
     id: [u8; 2],
 }
 
-/// A question under way.
+/// A forwarded query that has no response yet.
 #[derive(Debug)]
 struct PendingQuery<R> {
-    /// As it was asked, with zero for its number.
+    /// The query as received, with message ID 0.
     message: Arc<[u8]>,
     transport: Transport,
     waiting: Vec<Waiting<R>>,
-    /// Who was asked, in order; one that was silent may be there twice.
+    /// The servers that were queried, in order. One that did not respond may appear twice.
     asked: Vec<SocketAddr>,
     /// How many of those may still answer.
     open: usize,
-    /// An answer that was cut off, while the whole is asked for.
+    /// A truncated response, kept while the query is repeated over TCP.
     part: Option<Vec<u8>>,
     /// The first refusal.
     refusal: Option<Vec<u8>>,
@@ -136,14 +138,14 @@ struct PendingQuery<R> {
     hedge_at: Instant,
 }
 
-/// A place among the questions, and which of those that had it one after the other.
+/// A generational index into the pending queries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct QuerySlot {
     index: usize,
     generation: u64,
 }
 
-/// Asks other resolvers.
+/// Forwards DNS queries to upstream resolvers. `R` is the caller's handle for replying to a client.
 #[derive(Debug)]
 pub struct Upstream<R> {
     timeout: Duration,
@@ -154,7 +156,7 @@ pub struct Upstream<R> {
     next_exchange: u64,
     questions: Vec<(u64, Option<PendingQuery<R>>)>,
     free: Vec<usize>,
-    /// Questions that came in datagrams.
+    /// The pending UDP queries by their bytes, for coalescing.
     same: HashMap<Arc<[u8]>, QuerySlot>,
     /// How many wait at each address, and in all.
     held: BTreeMap<IpAddr, usize>,
@@ -164,8 +166,8 @@ pub struct Upstream<R> {
 }
 
 impl<R: Clone + PartialEq> Upstream<R> {
-    /// Without servers. `patience`: after which time an asker is told that nobody answered; its resolver
-    /// usually waits as long, so it hears a little earlier.
+    /// Creates a forwarder without servers. `timeout` is how long clients usually wait. They get SERVFAIL after 90% of
+    /// it, so that it arrives in time.
     pub fn new(timeout: Duration, seed: [u8; 32]) -> Self {
         Self {
             timeout: timeout * 9 / 10,
@@ -184,24 +186,23 @@ impl<R: Clone + PartialEq> Upstream<R> {
         }
     }
 
-    /// From now on these are asked, the first as long as it answers. What is under way goes on.
+    /// Replaces the upstream servers. The first is preferred while it responds. Pending queries continue.
     pub fn set_servers(&mut self, addresses: &[SocketAddr], now: Instant) {
         self.servers.replace(addresses);
         self.look_for_loops(now);
     }
 
-    /// The servers and how each is.
+    /// Returns each server with its condition.
     pub fn servers(&self) -> impl Iterator<Item = (SocketAddr, Condition)> + '_ {
         self.servers.conditions()
     }
 
-    /// How many wait for an answer.
+    /// Returns the number of client queries that wait for a response.
     pub const fn waiting(&self) -> usize {
         self.held_count
     }
 
-    /// Somebody wants to know what is not in the zone. The message is one that the zone's answerer
-    /// forwards.
+    /// Forwards a client's query, for which the responder returned `Forward`.
     pub fn handle_query(&mut self, client: DnsClient<R>, message: &[u8], now: Instant) {
         let Some((id, _)) = message.split_first_chunk::<2>() else {
             return;
@@ -222,7 +223,7 @@ impl<R: Clone + PartialEq> Upstream<R> {
         let is_shared = waiting.client.transport == Transport::Datagram;
         let same = self.same.get(&message).filter(|_| is_shared).copied();
         if let Some(question) = same.and_then(|slot| self.question(slot)) {
-            // An asker who lost patience gets one answer.
+            // A client that retransmits gets only one response.
             let is_again = |known: &Waiting<R>| {
                 known.id == waiting.id && known.client.reply_to == waiting.client.reply_to
             };
@@ -261,7 +262,7 @@ impl<R: Clone + PartialEq> Upstream<R> {
         }
     }
 
-    /// A datagram came from the server of this port.
+    /// Handles a datagram that arrived on an upstream socket.
     pub fn handle_response(&mut self, port: PortId, message: &[u8], now: Instant) {
         let Some(id) = message.first_chunk().copied().map(u16::from_be_bytes) else {
             return;
@@ -291,7 +292,7 @@ impl<R: Clone + PartialEq> Upstream<R> {
         }
     }
 
-    /// The socket of this port could not be opened, or the server's host says that nobody is there.
+    /// Handles a socket that could not be opened, or that got an ICMP error.
     pub fn handle_port_failure(&mut self, port: PortId, now: Instant) {
         let Some((server, purposes)) = self.ports.remove(port) else {
             return;
@@ -306,7 +307,7 @@ impl<R: Clone + PartialEq> Upstream<R> {
         }
     }
 
-    /// An exchange ended, with an answer or without.
+    /// Handles the end of a TCP exchange. `answer` is `None` if it failed.
     pub fn handle_exchange(&mut self, exchange: ExchangeId, answer: Option<&[u8]>, now: Instant) {
         let Some((slot, server)) = self.exchanges.remove(&exchange) else {
             return;
@@ -327,7 +328,7 @@ impl<R: Clone + PartialEq> Upstream<R> {
         }
     }
 
-    /// It is time to look at what waits.
+    /// Times out pending queries, and sends slow ones to the next server too.
     pub fn handle_timeout(&mut self, now: Instant) {
         if self.sweep_at.is_none_or(|at| at > now) {
             return;
@@ -344,7 +345,7 @@ impl<R: Clone + PartialEq> Upstream<R> {
             } else if now >= question.hedge_at
                 && let Some(part) = question.part.take()
             {
-                // Streams to that server may be blocked. Who wants the rest can ask on one.
+                // TCP to that server may be blocked. A client that wants the rest can retry over TCP.
                 self.reply(slot, &part);
             } else if now >= question.hedge_at {
                 // Three times as long as before: 1 s, 3 s.
@@ -366,12 +367,12 @@ impl<R: Clone + PartialEq> Upstream<R> {
         self.sweep_at = (!is_idle).then_some(now + SWEEP_EVERY);
     }
 
-    /// When to call [`handle_timeout`](Self::handle_timeout).
+    /// Returns when to call [`handle_timeout`](Self::handle_timeout).
     pub const fn poll_timeout(&self) -> Option<Instant> {
         self.sweep_at
     }
 
-    /// What is to be done next.
+    /// Returns the next output for the caller to carry out.
     pub fn poll_output(&mut self) -> Option<Output<R>> {
         self.outputs.pop_front()
     }
@@ -410,8 +411,7 @@ impl<R: Clone + PartialEq> Upstream<R> {
         Some(question)
     }
 
-    /// Gives an asker a place if it has fewer than are free: so however many one asks for, there are some for
-    /// others.
+    /// Gives a client a waiting slot if it holds fewer than are free, so that some always remain for other clients.
     fn hold(&mut self, address: IpAddr) -> bool {
         let free = WAITING_MAX - self.held_count;
         let held = self.held.get(&address).copied().unwrap_or(0);
@@ -464,7 +464,7 @@ impl<R: Clone + PartialEq> Upstream<R> {
         self.sweep_at.get_or_insert(now + SWEEP_EVERY);
     }
 
-    /// A stream is nobody else's, so its number has nothing to hide.
+    /// Starts a TCP exchange. The connection is not shared, so the message ID need not be random.
     fn exchange(&mut self, slot: QuerySlot, server: SocketAddr, message: Vec<u8>) {
         let exchange = ExchangeId(self.next_exchange);
         self.next_exchange += 1;
@@ -508,8 +508,7 @@ impl<R: Clone + PartialEq> Upstream<R> {
         }
     }
 
-    /// After a server said no: the next one, if others were not asked yet, else the end if nobody can
-    /// answer any more.
+    /// After a failure, tries a server that was not queried yet, or gives up if no response can still arrive.
     fn go_on(&mut self, slot: QuerySlot, now: Instant) {
         let Some(question) = self.question(slot) else {
             return;
@@ -564,8 +563,8 @@ impl<R: Clone + PartialEq> Upstream<R> {
         }
     }
 
-    /// A server owes an answer. It may be that another one keeps it waiting, so it is asked for something
-    /// easy: only who does not answer that either is silent.
+    /// Probes a server whose response is overdue. It may itself be waiting for another server, so it counts as
+    /// unresponsive only if it misses the easy probe too.
     fn doubt(&mut self, server: SocketAddr, now: Instant) {
         if self.servers.note_miss(server) {
             return self.miss(server, now);
@@ -586,8 +585,8 @@ impl<R: Clone + PartialEq> Upstream<R> {
         self.outputs.push_back(notice);
     }
 
-    /// Asks servers for names nobody else knows, where that is due: one that comes back to us was passed on by a
-    /// server that asks us.
+    /// Sends the loop probes that are due: queries for random names. If one comes back to us, its server forwards to
+    /// us.
     fn look_for_loops(&mut self, now: Instant) {
         while let Some((server, message, is_well)) = self.servers.take_due_probe(now, &mut self.rng)
         {

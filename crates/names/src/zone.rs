@@ -1,9 +1,8 @@
-//! What lives under which name, as whoever answers questions sees it.
+//! The DNS server's copy of the live names, indexed for forward and reverse lookups.
 //!
-//! A zone has one owner, who applies changes between two questions: so reading needs no lock and no
-//! copy, and the registry is never asked. A name that is asked for is found by its hash; only where there is
-//! none an ordered set tells whether anything is below it, for then it exists, without addresses
-//! (RFC 8020).
+//! A zone has one owner, which applies changes between queries. Reading therefore needs no lock or copy, and never
+//! calls the registry. A name is found by its hash. Only on a miss does an ordered set tell whether any name is below
+//! it, in which case it exists without addresses (an empty non-terminal, RFC 8020).
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::Ipv4Addr;
@@ -14,7 +13,7 @@ use crate::key::{Labels, NameKey};
 use crate::message::ZoneName;
 use crate::{AddressRecord, Hostname, ZoneChange};
 
-/// The names of one domain, and the names of addresses.
+/// The address records of one domain, and the reverse mapping from addresses to names.
 #[derive(Debug)]
 pub struct Zone {
     domain: Hostname,
@@ -29,19 +28,19 @@ pub struct Zone {
     record_count: usize,
 }
 
-/// What there is at a name of the domain.
+/// The result of looking a name up in the zone.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Found<'a> {
-    /// These addresses, at least one.
+    /// The name has these addresses, at least one.
     Addresses(&'a [Ipv4Addr]),
-    /// No addresses, but the name exists: there are others below it.
+    /// The name exists without addresses: it is the apex, or has names below it.
     Empty,
-    /// Nothing.
+    /// The name does not exist.
     Nothing,
 }
 
 impl Zone {
-    /// An empty one.
+    /// Creates an empty zone.
     pub fn new(domain: Hostname) -> Self {
         let domain_key = NameKey::from_text(domain.folded()).as_bytes().into();
         Self {
@@ -55,17 +54,17 @@ impl Zone {
         }
     }
 
-    /// Its domain.
+    /// Returns the zone's domain.
     pub const fn domain(&self) -> &Hostname {
         &self.domain
     }
 
-    /// Addresses of names that live, each as often as somebody has it.
+    /// Returns the number of address records, counting each container's separately.
     pub const fn record_count(&self) -> usize {
         self.record_count
     }
 
-    /// Follows a change of what lives. What vanishes without having appeared changes nothing.
+    /// Applies an update from the registry. Removing a record that was never added changes nothing.
     pub fn apply(&mut self, change: ZoneChange) {
         match change {
             ZoneChange::Added(live) => self.add(live),
@@ -117,12 +116,12 @@ impl Zone {
         }
     }
 
-    /// The part of a name that is below the domain; empty for the domain itself.
+    /// Returns the part of a name that is below the domain; empty for the domain itself.
     pub(crate) fn below_domain<'a>(&self, key: &'a [u8]) -> Option<&'a [u8]> {
         key.strip_prefix(&*self.domain_key)
     }
 
-    /// What there is at this name below the domain.
+    /// Looks up a name, given as the part of its key below the domain.
     pub(crate) fn find(&self, below: &[u8]) -> Found<'_> {
         if let Some(addresses) = self.addresses.get(below) {
             return Found::Addresses(addresses);
@@ -136,20 +135,20 @@ impl Zone {
         }
     }
 
-    /// The first name that an address has.
+    /// Returns the alphabetically first name of an address.
     pub(crate) fn name_of(&self, address: Ipv4Addr) -> Option<&Hostname> {
         let names = self.names.range((address, None)..);
         let ((found, name), _) = names.take(1).next()?;
         name.as_ref().filter(|_| *found == address)
     }
 
-    /// How the domain is named in its own record.
+    /// Returns the zone's name for its SOA record.
     pub(crate) const fn soa_name(&self) -> &ZoneName {
         &self.soa_name
     }
 }
 
-/// The address that a reverse name is about: what stands below `in-addr.arpa.`, read backwards.
+/// Returns the address of a reverse name, given as the part of its key below `in-addr.arpa.`.
 pub(crate) fn reverse_address(below: &[u8]) -> Option<Ipv4Addr> {
     let mut labels = Labels(below);
     let mut octets = [0; 4];
@@ -160,7 +159,7 @@ pub(crate) fn reverse_address(below: &[u8]) -> Option<Ipv4Addr> {
     labels.next().is_none().then_some(octets.into())
 }
 
-/// Whether a label is a part of an address.
+/// Returns whether a label is a decimal octet of an IPv4 address.
 pub(crate) fn is_octet(label: &[u8]) -> bool {
     read_octet(label).is_some()
 }

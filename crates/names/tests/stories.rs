@@ -22,7 +22,7 @@ const fn peer(n: u64) -> PeerName {
     PeerName::from_u64(0x0200_0000_0000 + n)
 }
 
-/// A registry of peer 1 next to originals, with all it said.
+/// A registry of peer 1 with Weave Net neighbours, and all its outputs.
 struct Story {
     registry: Registry,
     now: Instant,
@@ -35,7 +35,7 @@ struct Story {
     broadcast: Vec<Entry>,
     /// What some neighbours were told.
     spread: Vec<Entry>,
-    /// How often originals were given the state.
+    /// How often Weave Net peers were given the state.
     states: usize,
 }
 
@@ -136,7 +136,7 @@ impl Story {
         count
     }
 
-    /// An original next to us tells something.
+    /// Delivers gossip from a Weave Net neighbour.
     fn hear(&mut self, entries: Vec<Entry>) {
         let payload = nameserver::encode(NOON, entries);
         let delivery = Delivery::Neighbour(peer(2));
@@ -371,7 +371,7 @@ fn who_missed_a_deletion_for_long_is_told_of_it() {
     story.hear(vec![entry(3, "web.weave.local.", 1, NOON)]);
     story.add("ours.weave.local", "c1", 1).unwrap();
     story.remove(&Remove::default());
-    // An original goes on telling it, so that it is not forgotten.
+    // A Weave Net peer goes on telling it, so that it is not forgotten.
     for _ in 0..4 {
         story.pass(HOUR / 2);
         story.hear(vec![

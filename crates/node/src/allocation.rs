@@ -84,7 +84,7 @@ impl Allocation {
             .map(|at| (at, "address allocation"))
     }
 
-    /// Requests beyond their limit.
+    /// Returns the name, count and limit of the waiting requests if they exceed their limit.
     pub(crate) fn first_limit_exceeded(&self) -> Option<(&'static str, usize, usize)> {
         let count = self.waiting.len();
         (count > WAITING_MAX).then_some(("waiting requests", count, WAITING_MAX))

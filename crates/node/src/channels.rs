@@ -19,7 +19,7 @@ pub(crate) const QUERY_BYTES_MAX: usize = 256 << 10;
 /// A channel of names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum NamesChannel {
-    /// As originals speak.
+    /// The channel as Weave Net uses it.
     Common,
     /// As Wefts do among themselves.
     Weft,
@@ -41,7 +41,7 @@ impl NamesChannel {
 /// A channel of address allocation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum AllocationChannel {
-    /// The ring, as originals speak of it.
+    /// The ring, in Weave Net's format.
     Ring,
     /// What only Wefts say to each other.
     Weft,

@@ -140,8 +140,8 @@ impl Names {
         }
     }
 
-    /// Some neighbours are to get the state of one of our channels. That for originals comes as an
-    /// output, perhaps a moment later.
+    /// Some neighbours are to get the state of one of our channels. That for Weave Net peers comes as an output,
+    /// perhaps a moment later.
     pub(crate) fn provide_state(&mut self, mesh: &mut Mesh, channel: NamesChannel, now: Instant) {
         match channel {
             NamesChannel::Common => self.registry.handle_state_wanted(now),

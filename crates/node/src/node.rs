@@ -37,7 +37,7 @@ pub use handover::Resumed;
 /// Most entries of names: those of others and our own.
 const NAMES_MAX: usize = ENTRIES_MAX + PEER_ENTRIES_MAX;
 
-/// The original's MTU of bridge and containers, bytes.
+/// Weave Net's MTU of bridge and containers, bytes.
 pub const MTU_BYTES: usize = 1376;
 
 /// What a node is told at start. Only the passphrases can change. Holds the passphrase, hence no `Debug`.
@@ -228,8 +228,8 @@ impl Node {
         self.settle();
     }
 
-    /// Fresh bytes of the system, now and then: with them, who has read our memory cannot tell the keys of later renewals.
-    /// Nothing comes of it.
+    /// Mixes fresh random bytes from the system into the tunnels' key generator, so that an attacker who has read our
+    /// memory cannot predict the keys of later renewals. Call it periodically. It produces no output.
     pub fn reseed(&mut self, fresh: &LinkSeed) {
         self.tunnels.overlay().reseed(&fresh.0);
     }
@@ -348,7 +348,7 @@ impl Node {
         self.names.as_ref().map(Names::registry)
     }
 
-    /// The first count of what is kept that is beyond its limit: name, count and limit. Never any.
+    /// Returns the name, size and limit of the first bounded collection that exceeds its limit. `Some` is a bug.
     pub fn first_limit_exceeded(&self) -> Option<(&'static str, usize, usize)> {
         let excess = self
             .mesh

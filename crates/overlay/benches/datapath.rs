@@ -1,7 +1,7 @@
-//! The data plane without its system calls: what one TCP super-frame of 44 segments costs where it
-//! is captured, relayed and received, in clear and encrypted, and by another framing; and what a small
-//! frame costs of which none goes where the last one went, among ten peers and among a thousand. Each
-//! step's time includes a copy of its output, which stands for the kernel's.
+//! The data plane without its system calls: what one TCP GSO frame of 44 segments costs where it is captured, relayed
+//! and received, in clear and encrypted, and by another framing; and what a small frame costs of which none goes where
+//! the last one went, among ten peers and among a thousand. Each step's time includes a copy of its output, which
+//! stands for the kernel's.
 
 #[path = "../tests/it/support/mod.rs"]
 mod support;

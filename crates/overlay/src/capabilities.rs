@@ -1,17 +1,16 @@
-//! What two Wefts may agree upon beyond what every peer does: the words of the `Weft` feature, and
-//! how the data plane of a connection is protected because of them. Words that are not ours (the
-//! mesh has some, later Wefts will) mean nothing here.
+//! Optional protocol extensions between Weft peers. Each is announced as one word of the `Weft` handshake feature, and
+//! is used only if both ends announce it. Unknown words are ignored: they belong to the mesh or to later versions.
 
 use std::collections::BTreeSet;
 
 use crate::protection::Cipher;
 
-/// Something that both ends must announce before either does it.
+/// A protocol extension that is used only if both ends announce it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Capability {
-    /// Keys are renewed, and datagrams name theirs (docs/protocol/extensions.md).
+    /// Keys are renewed periodically, and each datagram carries the id of its key (docs/protocol/extensions.md).
     Renewal,
-    /// Datagrams whose keys are renewed may be sealed by AES-256-GCM (docs/protocol/extensions.md).
+    /// Datagrams whose keys are renewed may be encrypted by AES-256-GCM (docs/protocol/extensions.md).
     AesGcm,
     /// The fast datapath also goes over IPv6, and its packets have UDP checksums (docs/internals/datapath.md).
     Fastdp,
@@ -22,7 +21,7 @@ pub enum Capability {
 }
 
 impl Capability {
-    /// All of them.
+    /// Every capability that this version knows.
     pub const ALL: [Self; 5] = [
         Self::Renewal,
         Self::AesGcm,
@@ -31,7 +30,7 @@ impl Capability {
         Self::TcpTunnel,
     ];
 
-    /// The word announced for it.
+    /// Returns the word that announces the capability in the handshake.
     pub const fn word(self) -> &'static str {
         match self {
             Self::Renewal => "renewal",
@@ -43,39 +42,39 @@ impl Capability {
     }
 }
 
-/// What one end announces, or both have in common.
+/// A set of capabilities: those that one end announces, or those that both have in common.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Capabilities(BTreeSet<Capability>);
 
 impl Capabilities {
-    /// Those among the words of a `Weft` feature.
+    /// Parses the words of a `Weft` feature, ignoring unknown ones.
     pub fn from_words(words: &[String]) -> Self {
         let is_announced = |of: &Capability| words.iter().any(|word| word == of.word());
         Capability::ALL.into_iter().filter(is_announced).collect()
     }
 
-    /// The words that announce them.
+    /// Returns the words that announce these capabilities.
     pub fn words(&self) -> Vec<String> {
         self.0.iter().map(|of| of.word().to_owned()).collect()
     }
 
-    /// What both have.
+    /// Returns the intersection of the two sets.
     pub fn common(&self, theirs: &Self) -> Self {
         self.0.intersection(&theirs.0).copied().collect()
     }
 
-    /// These and those.
+    /// Returns the union of the two sets.
     #[must_use]
     pub fn with(&self, others: &Self) -> Self {
         self.0.union(&others.0).copied().collect()
     }
 
-    /// Whether this is among them.
+    /// Returns whether the set contains the capability.
     pub fn contains(&self, capability: Capability) -> bool {
         self.0.contains(&capability)
     }
 
-    /// What seals datagrams under renewed keys where these are in common.
+    /// Returns the cipher for datagrams under renewed keys, if both ends have these capabilities.
     pub fn cipher(&self) -> Cipher {
         if self.contains(Capability::AesGcm) {
             Cipher::AesGcm

@@ -1,5 +1,6 @@
-//! What each encrypted path has a host do for one full packet: write the heads, seal, open, find the frame. Whoever has a
-//! clock times it (`offer::Costs`). Nothing of it leaves the process, so its keys are no secret.
+//! Micro-benchmarks of the encrypted paths. Each workload processes one full-size packet: it writes the headers,
+//! encrypts, decrypts and parses the frame. The caller has the clock and times it (`offer::Costs`). Nothing leaves the
+//! process, so the keys need not be secret.
 
 use std::collections::BTreeMap;
 use std::hint::black_box;
@@ -25,7 +26,7 @@ use crate::wireguard::framing::{Encryptor, WireguardFraming, WireguardTunnel};
 
 /// A frame at the usual MTU.
 const FRAME_BYTES: usize = 1390;
-/// More than that and all around it.
+/// Room for that frame with all headers and trailers.
 const DATAGRAM_BYTES: usize = 1500;
 const ENVELOPE: Envelope = Envelope {
     origin: PeerName::from_u64(1),
@@ -41,7 +42,7 @@ const NOW: Now = Now {
     unix: Duration::ZERO,
 };
 
-/// Sends one packet by sleeve with this cipher each time it is called.
+/// Returns a closure that encrypts and decrypts one sleeve packet with this cipher on each call.
 pub fn sleeve_workload(cipher: Cipher) -> impl FnMut() {
     let protection = Protection::Sealed(Arc::new(SessionKey::from_bytes([1; 32])), cipher);
     let [near, far] = [true, false].map(|outbound| SleeveTunnel::keyed(&protection, outbound));
@@ -56,7 +57,7 @@ pub fn sleeve_workload(cipher: Cipher) -> impl FnMut() {
     }
 }
 
-/// The same by our WireGuard engine.
+/// Returns a closure that encrypts and decrypts one packet with userspace WireGuard on each call.
 pub fn wireguard_workload() -> impl FnMut() {
     let keys = [1, 2].map(|byte| PrivateKey::from_bytes(&[byte; 32]).public());
     let mut devices = [1, 2].map(|byte| {
@@ -98,7 +99,7 @@ pub fn wireguard_workload() -> impl FnMut() {
     }
 }
 
-/// A datagram around whatever the buffer has in the place of the frame.
+/// Builds and encrypts a datagram, using the buffer's current contents as the frame.
 fn seal<'b, F: Framing>(framing: &F, tunnel: &F::Tunnel, buffer: &'b mut [u8]) -> &'b mut [u8] {
     let layout = F::layout(tunnel);
     let body_bytes = layout.frame_head_bytes + FRAME_BYTES;

@@ -1,21 +1,21 @@
-//! The control machine of one connection's tunnel by the kernel: frames in VXLAN, which programs in the
-//! kernel forward (docs/internals/datapath.md). It finds out whether frames of full size get through.
+//! The state machine of one connection's fast datapath tunnel, in which eBPF programs forward frames in VXLAN
+//! (docs/internals/datapath.md). It sends heartbeats to find out whether full-size frames get through.
 //!
-//! Format and timers: docs/protocol/fastdp.md 2. An encrypted connection has one only with IPsec (4): each end announces how it
-//! wants to be reached, and heartbeats wait for that.
+//! Format and timers: docs/protocol/fastdp.md 2. An encrypted connection has this tunnel only with IPsec (4): each end
+//! announces its SPI and nonce, and heartbeats start after that.
 //!
 //! ```text
-//!               they say that they hear us, and we hear them
+//!               heartbeats arrive in both directions
 //!  new ── confirm ──► blocked ───────────────────────────────► established
 //!                        ▲                                          │
-//!                        └── a Weft leaves three heartbeats unanswered
+//!                        └── a Weft peer leaves three heartbeats unanswered
 //!      60 s without a heartbeat, in either: on hold; a heartbeat releases it
 //! ```
 //!
 //! Between Weft peers, an idle tunnel's heartbeats are small, apart from one every five minutes.
 //!
-//! A Weft answers every heartbeat, an original the first. Whether the path to an original still works the
-//! switch sees by its other tunnels ([`Fastdp::lacks_acks`]).
+//! A Weft peer acknowledges every heartbeat, a Weave Net peer only the first. For a Weave Net peer, the path selector
+//! therefore detects a lost path through the connection's other tunnels ([`Fastdp::lacks_acks`]).
 
 use std::collections::VecDeque;
 use std::net::{IpAddr, SocketAddr};
@@ -37,64 +37,67 @@ use crate::starvation::{LATE, RECOVERY};
 use crate::ticks::FULL_PROBE_INTERVAL;
 use crate::tunnel::{Direction, Signal, TunnelConfig, TunnelOutput, Unusable};
 
-/// Wait after the first heartbeat, which may be there before the far end knows of the connection.
+/// The delay after the first heartbeat, which may arrive before the peer has registered the connection.
 pub const FIRST_HEARTBEAT: Duration = Duration::from_millis(10);
-/// The wait doubles up to this, until the far end has acknowledged a heartbeat.
+/// The limit of the heartbeat interval, which doubles until the peer acknowledges a heartbeat.
 pub const FAST_HEARTBEAT: Duration = Duration::from_millis(500);
-/// Heartbeat interval while the tunnel does not work: it is taken up again that soon.
+/// The heartbeat interval while the tunnel is down, which bounds the time to notice its recovery.
 const RETRY_HEARTBEAT: Duration = Duration::from_secs(5);
-/// Heartbeat interval while it does.
+/// The heartbeat interval while the tunnel works.
 pub const SLOW_HEARTBEAT: Duration = Duration::from_secs(10);
-/// Wait after a heartbeat that was answered, while frames are sent.
+/// The delay after an acknowledged heartbeat while the tunnel carries traffic.
 pub const BUSY_HEARTBEAT: Duration = Duration::from_millis(500);
-/// How long a Weft's answer may take before it is asked again.
+/// How long to wait for a Weft peer's acknowledgement before sending another heartbeat.
 const ANSWER_WAIT: Duration = Duration::from_millis(800);
-/// Heartbeats without an answer after which nothing gets through.
+/// The number of unacknowledged heartbeats after which the tunnel is blocked.
 const UNANSWERED_MAX: u32 = 3;
 /// Without a heartbeat for this long the tunnel is on hold.
 pub const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The overlay IP packet that a small heartbeat is as long as, bytes. It has room for the wrapper, and is no farewell.
+/// The size of a small heartbeat as an overlay IP packet, in bytes. It fits the wrapper and is not mistaken for a
+/// farewell.
 const SMALL_HEARTBEAT_BYTES: usize = 64;
 
 /// Control tag: a heartbeat was heard.
 const TAG_HEARD: u8 = 0;
-/// Control tag: how the other end wants to be reached by IPsec.
+/// Control tag: the sender's IPsec SPI and nonce.
 const TAG_SECURITY_ASSOCIATION: u8 = 1;
 
-/// UDP port of all its packets, by that of the router.
+/// Returns the UDP port of the fast datapath for this router port.
 pub const fn port(router_port: u16) -> u16 {
     router_port.wrapping_add(1)
 }
 
-/// What the two security associations of a lane are made of, besides the session key and the names.
+/// The SPIs and nonces of a tunnel's two IPsec security associations. Their keys also derive from the session key and
+/// the peer names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct EspParams {
-    /// Of packets to us.
+    /// The parameters of the inbound association.
     pub ours: Announcement,
-    /// Of packets to the neighbour.
+    /// The parameters of the outbound association.
     pub theirs: Announcement,
 }
 
-/// How to reach one neighbour.
+/// The parameters that the data plane needs to reach one neighbour over the fast datapath.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FastdpParams {
-    /// In clear, or sealed by IPsec.
+    /// Whether the tunnel is unencrypted or uses IPsec.
     pub protection: Protection,
-    /// What it is sealed by, once both ends have said. Invariant: a sealed lane carries nothing before, and this never changes.
+    /// The IPsec parameters, once both ends have announced them. Invariant: an encrypted tunnel carries nothing until
+    /// this is set, and it never changes afterwards.
     pub esp: Option<EspParams>,
-    /// Where packets go; the port is that of all.
+    /// The destination of VXLAN packets. All peers use the same port.
     pub remote_address: SocketAddr,
-    /// The address of ours it knows us by, of the same family.
+    /// The local address that the neighbour knows us by, of the same address family.
     pub local_ip: Option<IpAddr>,
-    /// Largest overlay IP packet, bytes: that of the bridge.
+    /// The largest overlay IP packet in bytes, which is the bridge's MTU.
     pub mtu_bytes: usize,
-    /// Whether the far end is a Weft, whose kernel merges segments only if packets have UDP checksums.
+    /// Whether packets have UDP checksums. True for a Weft peer, whose kernel needs them for GRO.
     pub has_checksums: bool,
 }
 
 impl FastdpParams {
-    /// Bytes from an overlay IP packet to the underlay one.
+    /// Returns the encapsulation overhead: the size of the underlay IP packet minus that of the overlay one.
     pub const fn overhead_bytes(&self) -> usize {
         let sealing = match self.protection {
             Protection::Clear => 0,
@@ -107,39 +110,39 @@ impl FastdpParams {
 /// A heartbeat to send.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FastdpProbe {
-    /// Connection UID.
+    /// The connection UID, which both ends agreed in the handshake.
     pub connection_uid: u64,
-    /// The overlay IP packet that the heartbeat is as long as, bytes: the largest, or less on an idle tunnel.
+    /// The heartbeat's size as an overlay IP packet, in bytes: the MTU, or less on an idle tunnel.
     pub mtu_bytes: usize,
 }
 
 impl FastdpProbe {
-    /// Whole frame length.
+    /// Returns the length of the heartbeat's Ethernet frame in bytes.
     pub const fn frame_bytes(self) -> usize {
         self.mtu_bytes + ETHERNET_BYTES
     }
 }
 
-/// What the data plane reports.
+/// An event that the data plane reports about a fast datapath tunnel.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FastdpEvent {
     /// A heartbeat arrived.
     Heard {
-        /// Source address.
+        /// The heartbeat's source address.
         from: SocketAddr,
-        /// Connection UID it carried.
+        /// The connection UID in the heartbeat.
         connection_uid: u64,
     },
-    /// Frames are sent.
+    /// The tunnel is carrying traffic.
     Busy,
-    /// The kernel's tables are incomplete. No heartbeat goes or comes until they are whole.
+    /// The BPF maps are incomplete. No heartbeat is sent or received until they are complete.
     Suspended,
-    /// The kernel does not take the lane.
+    /// The kernel rejected the tunnel's configuration.
     Broken,
 }
 
 impl FastdpEvent {
-    /// What it has a word for.
+    /// Converts a signal to an event, or returns `None` if it does not apply to the fast datapath.
     pub const fn from_signal(signal: Signal, from: SocketAddr) -> Option<Self> {
         match signal {
             Signal::Heartbeat { connection_uid } => Some(Self::Heard {
@@ -156,20 +159,20 @@ impl FastdpEvent {
     }
 }
 
-/// The control machine of one tunnel.
+/// The state machine of one tunnel.
 #[derive(Debug)]
 pub struct Fastdp {
     config: TunnelConfig,
     remote: IpAddr,
-    /// Of IPsec: what we announce, on an encrypted connection, and what the far end did.
+    /// The IPsec announcements of this end (on an encrypted connection) and of the peer.
     ours: Option<Announcement>,
     theirs: Option<Announcement>,
     /// When the next heartbeat is due; `None` before the first and after the end.
     heartbeat_at: Option<Instant>,
-    /// Until the next heartbeat, while they are fast.
+    /// The current heartbeat interval while it is still doubling.
     heartbeat_wait: Duration,
     hold_at: Option<Instant>,
-    /// Whether the far end was ever heard, and ever said that it hears us.
+    /// Whether a heartbeat ever arrived, and whether the peer ever acknowledged one of ours.
     heard: bool,
     was_acknowledged: bool,
     established: bool,
@@ -187,7 +190,7 @@ impl Fastdp {
     /// Prepares a tunnel; nothing is sent before [`Self::confirm`].
     pub fn new(mut config: TunnelConfig) -> Result<Self, Unusable> {
         if let Protection::Renewed(ring, _) = &config.protection {
-            // It is kept as long as the link, so it must not lead to what sleeve sealed.
+            // The IPsec key lives as long as the link, so it must not reveal the keys of sleeve's traffic.
             let key = PairSecret::first(&ring.sealing.key).key("esp");
             config.protection = Protection::Sealed(Arc::new(key), Cipher::AesGcm);
         }
@@ -228,7 +231,7 @@ impl Fastdp {
         })
     }
 
-    /// The connection is registered: starts heartbeats, or IPsec.
+    /// Starts heartbeats, or the IPsec exchange. Called once the connection is registered.
     pub fn confirm(&mut self, now: Instant) {
         self.hold_at = Some(now + HEARTBEAT_TIMEOUT);
         match self.ours {
@@ -240,7 +243,7 @@ impl Fastdp {
         }
     }
 
-    /// What it has found out and agreed on, for the process that goes on with it.
+    /// Serialises the tunnel's state and IPsec parameters for the next process in a handover.
     pub(crate) fn hand_over(&self, out: &mut Writer) {
         let key = self.config.protection.key();
         let encoded =
@@ -254,9 +257,9 @@ impl Fastdp {
             .put(&(self.heartbeat_at.is_some(), self.hold_at.is_some()));
     }
 
-    /// In place of [`Self::confirm`].
+    /// Restores the state from a handover. Called instead of [`Self::confirm`].
     pub(crate) fn resume(&mut self, from: &mut Reader<'_>, now: Instant) -> Option<()> {
-        // That of IPsec came of the link's first.
+        // The IPsec key derives from the link's first key.
         if let Protection::Sealed(key, _) = &mut self.config.protection {
             *key = Arc::new(SessionKey::from_bytes(*from.key()?));
         } else {
@@ -273,7 +276,7 @@ impl Fastdp {
         Some(())
     }
 
-    /// A control message of the other end's machine.
+    /// Handles a control message from the peer's state machine.
     pub fn handle_control(&mut self, tag: u8, body: &[u8], now: Instant) {
         let peer = &self.config.remote_label;
         match tag {
@@ -284,7 +287,7 @@ impl Fastdp {
         }
     }
 
-    /// News from the data plane.
+    /// Handles an event from the data plane.
     pub fn handle_event(&mut self, event: FastdpEvent, now: Instant) {
         if self.heartbeat_at.is_none() {
             return;
@@ -310,7 +313,7 @@ impl Fastdp {
         }
     }
 
-    /// Frames are sent to the peer: whether they get through is asked more often.
+    /// Records that frames are being sent to the peer, which shortens the heartbeat interval.
     pub fn handle_busy(&mut self, now: Instant) {
         self.is_busy = !self.lacks_acks();
         self.small_until = None;
@@ -329,7 +332,7 @@ impl Fastdp {
         is_wanted
     }
 
-    /// The path may be lost: sends a full-size heartbeat, unless one is under way.
+    /// Sends a full-size heartbeat because the path may be lost, unless one is already in flight.
     pub fn suspect(&mut self, now: Instant) {
         self.small_until = None;
         if self.awaits_nothing() {
@@ -337,7 +340,7 @@ impl Fastdp {
         }
     }
 
-    /// The daemon was starved of CPU time: the next [`Self::handle_timeout`] sends a heartbeat where it would give up.
+    /// Makes the next [`Self::handle_timeout`] send a heartbeat instead of giving up. Called after CPU starvation.
     pub fn postpone_verdicts(&mut self, now: Instant) {
         if self.hold_at.is_some_and(|at| now > at + LATE) {
             self.hold_at = Some(now + RECOVERY);
@@ -347,30 +350,30 @@ impl Fastdp {
         }
     }
 
-    /// Somebody wants to know whether it works now: a heartbeat leaves out of turn.
+    /// Sends an extra heartbeat now, to check on demand whether the tunnel works.
     pub fn probe_now(&mut self, now: Instant) {
         if self.heartbeat_at.is_some() {
             self.probe(now);
         }
     }
 
-    /// What is known of the far end's life.
+    /// Returns when the peer was last heard, and the round-trip time.
     pub fn liveness(&self) -> TunnelLiveness {
         self.stopwatch.liveness
     }
 
-    /// Length of an IP packet with a frame of full size, bytes.
+    /// Returns the size in bytes of the underlay IP packet that carries a full-size frame.
     pub fn packet_bytes(&self) -> usize {
         let params = self.params();
         params.mtu_bytes + params.overhead_bytes()
     }
 
-    /// Whether the far end does not say, after the first time, that it hears us.
+    /// Returns whether the peer acknowledges only the first heartbeat, as Weave Net does, so that losses go unnoticed.
     pub fn lacks_acks(&self) -> bool {
         !self.config.capabilities.contains(Capability::Fastdp)
     }
 
-    /// Does what is due.
+    /// Runs the timers that have expired.
     pub fn handle_timeout(&mut self, now: Instant) {
         if self.hold_at.is_some_and(|at| at <= now) {
             self.hold_at = None;
@@ -384,19 +387,19 @@ impl Fastdp {
         }
     }
 
-    /// When [`Self::handle_timeout`] wants to be called, and what for.
+    /// Returns when to call [`Self::handle_timeout`], and the name of that timer.
     pub fn poll_timeout(&self) -> Option<(Instant, &'static str)> {
         let heartbeat = self.heartbeat_at.map(|at| (at, "fastdp heartbeat"));
         let hold = self.hold_at.map(|at| (at, "fastdp heartbeat timeout"));
         heartbeat.into_iter().chain(hold).min()
     }
 
-    /// The next thing to do.
+    /// Returns the next pending output.
     pub fn poll_output(&mut self) -> Option<TunnelOutput<FastdpProbe>> {
         self.outputs.pop_front()
     }
 
-    /// What the data plane needs to know.
+    /// Returns the parameters that the data plane needs for this tunnel.
     pub fn params(&self) -> FastdpParams {
         let local_ip = self.config.local_ip.map(|ip| ip.to_canonical());
         let key = self.config.protection.key().cloned();
@@ -436,7 +439,8 @@ impl Fastdp {
         self.say_established();
     }
 
-    /// The first counts: by another the kernel would number packets anew, perhaps under the same key.
+    /// Accepts only the first announcement: another would restart the kernel's sequence numbers, perhaps with the same
+    /// key.
     fn handle_announcement(&mut self, body: &[u8], now: Instant) {
         let is_awaited = self.ours.is_some() && self.theirs.is_none();
         let Some(theirs) = Announcement::parse(body).filter(|_| is_awaited) else {
@@ -478,7 +482,7 @@ impl Fastdp {
         }
     }
 
-    /// Says that it works, if that is news: frames have to get through both ways.
+    /// Reports the tunnel as established once frames get through in both directions.
     fn say_established(&mut self) {
         let is_answered = self.lacks_acks() || self.unanswered < UNANSWERED_MAX;
         let works = self.heard && self.was_acknowledged && is_answered;
@@ -488,7 +492,7 @@ impl Fastdp {
         }
     }
 
-    /// Says that it does not, if that is news.
+    /// Reports the tunnel as blocked if it was established.
     fn say_lost(&mut self) {
         if std::mem::take(&mut self.established) {
             let lost = TunnelOutput::Blocked(Direction::Outward);

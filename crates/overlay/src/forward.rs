@@ -1,4 +1,4 @@
-//! From what the control plane publishes to what the threads forward by.
+//! Compiles the [`ForwardingTable`] that the control plane publishes into the form that data-plane threads use.
 
 mod decoders;
 mod framings;
@@ -31,18 +31,18 @@ pub use crate::frame::fib::{
 };
 pub use wire::ethernet::ETHERNET_HEADER_BYTES as ETHERNET_BYTES;
 
-/// A next hop and the lane that carries a frame there now.
+/// A next hop with the tunnel that currently carries its traffic.
 #[derive(Debug, Clone, Copy)]
 pub struct ActiveTunnel<'t> {
     /// The next hop.
     pub neighbour: &'t Arc<Neighbour>,
-    /// The chosen lane.
+    /// The parameters of the selected tunnel.
     pub params: &'t TunnelParams,
-    /// Where its datagrams go.
+    /// The destination address of the tunnel's datagrams.
     pub to: SocketAddr,
 }
 
-/// The way to a next hop, if it may carry a frame now.
+/// Returns the tunnel that currently carries traffic to a next hop, or the reason to drop the frame.
 pub fn active_tunnel_to(
     table: &ForwardingTable,
     next_hop: PeerName,
@@ -58,28 +58,28 @@ pub fn active_tunnel_to(
     })
 }
 
-/// The ways of a table.
+/// Builds the forwarding information base (FIB) of a table.
 pub fn build_fib(table: &ForwardingTable) -> Fib {
     let neighbours = table.neighbours.keys().copied();
     Fib::new(table.us, &table.routes, neighbours)
 }
 
-/// What the threads forward by.
+/// The compiled forwarding table that the data-plane threads use, for all kinds of tunnel.
 pub type ThreadTable = CompiledTable<Framings>;
 
-/// Makes plans of tables, so that a tunnel keeps its numbers for life.
+/// Compiles forwarding tables for the threads, and keeps each tunnel's sequence numbers and counters across them.
 #[derive(Default)]
 pub struct TableCompiler {
     /// The neighbours of the newest table, each with its tunnel once it needs one.
     tunnels: HashMap<LinkId, Option<LinkState>>,
-    /// The highest serial number of a neighbour so far. One that is not above it and not live was
-    /// removed before: a tunnel made anew would repeat numbers under the same key.
+    /// The highest neighbour serial so far. A neighbour that is not above it and not live was removed earlier, and
+    /// recreating its tunnel would reuse nonces under the same key.
     newest: u64,
-    /// The ways of the newest table, kept while nobody comes or goes.
+    /// The FIB of the newest table, reused while the routes and the set of neighbours are unchanged.
     fib: Option<CachedFib>,
 }
 
-/// What a hop takes over from plan to plan.
+/// The state of a link that survives from one compiled table to the next.
 type LinkState = (Arc<SleeveTunnel>, Arc<LinkCounters>);
 
 struct CachedFib {
@@ -91,12 +91,12 @@ struct CachedFib {
 }
 
 impl TableCompiler {
-    /// A compiler that has seen no table.
+    /// Creates a compiler that has seen no table.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// How far each tunnel has come. Nothing may be sealed by any afterwards.
+    /// Returns each tunnel's sequence numbers for a handover. No tunnel may encrypt anything afterwards.
     pub fn sequence_states(&self) -> Vec<(LinkId, SequenceState)> {
         let tunnels = self.tunnels.iter();
         tunnels
@@ -104,8 +104,8 @@ impl TableCompiler {
             .collect()
     }
 
-    /// The compiler for the tunnels of another process, of which this is the table. `None` if it does not say how far one of
-    /// them has come: numbers would be used twice.
+    /// Creates a compiler that continues the tunnels of the previous process, given its table. Returns `None` if the
+    /// sequence numbers of a tunnel are missing, because nonces would be reused.
     pub fn resume(table: &ForwardingTable, counts: Vec<(LinkId, SequenceState)>) -> Option<Self> {
         let (counts, mut compiler) = (HashMap::<_, _>::from_iter(counts), Self::new());
         for neighbour in table.neighbours.values() {
@@ -118,13 +118,13 @@ impl TableCompiler {
         Some(compiler)
     }
 
-    /// The next plan of a host without WireGuard.
+    /// Compiles a table for a host without WireGuard.
     pub fn compile(&mut self, table: &ForwardingTable) -> ThreadTable {
         self.compile_with(table, &|_| None)
     }
 
-    /// The next plan, where `sealer` says what seals for each connection that is a peer of our WireGuard. Tunnels that are
-    /// gone end with the last thread to let go.
+    /// Compiles a table. `sealer` returns the encryptor of each connection that has a WireGuard peer. A removed tunnel
+    /// is freed when the last thread releases the old table.
     pub fn compile_with(
         &mut self,
         table: &ForwardingTable,
@@ -160,7 +160,7 @@ impl TableCompiler {
                     names.insert(params.pairing.key, neighbour.remote);
                     Some(wireguard_hop(neighbour, params, by_wireguard, &tunnel.1))
                 });
-                // It stands in until the control half has noticed.
+                // Sleeve stands in until the control plane notices that WireGuard is missing.
                 first.is_chosen |= second.is_none() && neighbour.chosen == Some(Kind::Wireguard);
                 let third = neighbour
                     .tunnels
@@ -235,7 +235,7 @@ fn hop(
     }
 }
 
-/// The tunnel to a neighbour by WireGuard, once the interface has that peer and both ends have a short id.
+/// Returns the WireGuard tunnel to a neighbour, once the interface has that peer and both ends have a short id.
 fn wireguard_tunnel(
     us: PeerName,
     neighbour: &Neighbour,
@@ -266,7 +266,7 @@ fn wireguard_hop(
 ) -> Hop<Framings> {
     let path = match tunnel.sealer {
         Encryptor::Engine(_) => params.path.clone(),
-        // What the threads send ends in the interface, which cuts batches itself.
+        // The threads send into the kernel's interface, which segments batches itself.
         Encryptor::Kernel => SleeveParams {
             remote_address: params.path.remote_address.map(|_| tunnel.remote.into()),
             local_ip: None,

@@ -1,14 +1,15 @@
-//! One batching path for all kinds of tunnel: frames of the bridge into datagrams and back.
+//! The packet path that all kinds of tunnel share: it turns frames from the bridge into datagrams and back, and batches
+//! them with generic segmentation and receive offload (GSO and GRO).
 //!
 //! ```text
-//!  capture   super-frame ─ segment ─┐                      ┌─► train ─► UDP (GSO)
-//!  receive   UDP (GRO) ─ open ──────┴─ ways ─► egress ─────┘
-//!                           └─ merge ─► bridge
+//!  capture   GSO frame ─ segment ───┐                      ┌─► gso ─► UDP (GSO)
+//!  receive   UDP (GRO) ─ decode ────┴─ fib ──► egress ─────┘
+//!                           └─ gro ─► bridge
 //! ```
 //!
-//! What differs between kinds is behind [`framing::Framing`] and [`decoder::Opening`]: heads and tails of datagrams, their
-//! numbers, their cipher. Pure code run by data-plane threads; nothing here allocates per frame, and
-//! nothing here knows how many peers there are.
+//! The traits [`framing::Framing`] and [`decoder::Decoder`] hide what differs between kinds: headers, trailers,
+//! sequence numbers and ciphers. The code is pure and runs on the data-plane threads. It does not allocate per frame,
+//! and its cost does not depend on the number of peers.
 
 pub mod capture;
 pub mod compiled;

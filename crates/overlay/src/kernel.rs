@@ -1,7 +1,7 @@
-//! What the kernel's programs forward by (docs/internals/datapath.md), made of a [`ForwardingTable`]: how each peer is
-//! reached, who gets copies, and what is left to the threads of sleeve.
+//! Derives the contents of the BPF maps from a [`ForwardingTable`] (docs/internals/datapath.md): the next hop of each
+//! peer, the flood lists, and what is left to the data-plane threads.
 //!
-//! The programs serve the neighbours that the fast datapath or the kernel's WireGuard carries, and hand over what is for others.
+//! The eBPF programs serve neighbours on the fast datapath or kernel WireGuard, and punt frames for all others.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -11,79 +11,79 @@ use wire::PeerName;
 use crate::kind::{Kind, TunnelParams};
 use crate::table::{ForwardingTable, Neighbour};
 
-/// Copies of one flood that the programs make; of larger ones the threads make all.
+/// The maximum number of copies that the eBPF programs make of one frame. For larger floods the threads make all.
 pub const COPIES_MAX: usize = 1024;
 
-/// A next hop that VXLAN reaches.
+/// The underlay addresses of a next hop that is reached by VXLAN.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct VxlanEndpoint {
-    /// Where packets go.
+    /// The destination address of the VXLAN packets.
     pub to: IpAddr,
-    /// The address of ours that they are expected from.
+    /// The source address that the neighbour expects.
     pub from: Option<IpAddr>,
-    /// Whether they have UDP checksums.
+    /// Whether the packets have UDP checksums.
     pub has_checksums: bool,
 }
 
-/// How frames for a peer leave.
+/// How the eBPF programs forward frames for a peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum KernelNextHop {
-    /// They do not: there is no route, or no tunnel that works.
+    /// Drop them: there is no route, or no working tunnel.
     Unreachable,
-    /// The threads send them.
+    /// Punt them to the data-plane threads.
     Userspace,
-    /// The kernel does.
+    /// Send them in VXLAN to this endpoint.
     Kernel(VxlanEndpoint),
 }
 
-/// A peer, as the programs know it.
+/// The entry of one peer in the BPF maps.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct KernelPeer {
-    /// By which it is named in packets (docs/protocol/mesh.md 9).
+    /// The 12-bit id that identifies the peer in VXLAN headers (docs/protocol/mesh.md 9).
     pub short_id: Option<u16>,
-    /// How it is reached.
+    /// How frames for the peer are forwarded.
     pub next_hop: KernelNextHop,
 }
 
-/// What the threads do about a flood after the kernel has done its part.
+/// The part of a flood that the eBPF programs leave to the data-plane threads.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FloodRemainder {
-    /// Nothing.
+    /// The threads send no copies.
     Nothing,
-    /// They send copies to the neighbours that they carry.
+    /// The threads send copies to the neighbours that they serve.
     Some,
-    /// They send all copies.
+    /// The threads send all copies.
     All,
 }
 
-/// Who gets copies of what a peer floods.
+/// The flood list for the frames of one origin.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Flood {
-    /// Those that the kernel makes: short id of the neighbour, and where to.
+    /// The copies that the eBPF programs send: each neighbour's short id and VXLAN endpoint.
     pub copies: Vec<(u16, VxlanEndpoint)>,
-    /// The others.
+    /// The copies that are left to the threads.
     pub remainder: FloodRemainder,
 }
 
-/// What the programs forward by.
+/// The forwarding state for the eBPF programs.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct KernelTable {
-    /// Our own name.
+    /// This host's peer name.
     pub us: PeerName,
     /// All peers, ourselves included.
     pub peers: BTreeMap<PeerName, KernelPeer>,
-    /// Who has each short id.
+    /// The owner of each short id.
     pub short_ids: BTreeMap<u16, PeerName>,
-    /// By origin, if anybody gets a copy.
+    /// The flood list of each origin that has one.
     pub floods: BTreeMap<PeerName, Flood>,
-    /// By origin, the neighbour whose frames are passed on.
+    /// For each origin, the neighbour whose frames pass the reverse-path check.
     pub parents: BTreeMap<PeerName, PeerName>,
-    /// From where packets are taken.
+    /// The source addresses from which VXLAN packets are accepted, each with its neighbour.
     pub neighbours: BTreeMap<IpAddr, PeerName>,
 }
 
 impl KernelTable {
-    /// The table that says what this one does.
+    /// Derives the kernel's table from a forwarding table.
     pub fn new(table: &ForwardingTable) -> Self {
         let routes = &table.routes;
         let short_ids = routes.short_ids_by_name();
@@ -145,7 +145,7 @@ impl KernelTable {
     }
 }
 
-/// How a neighbour itself is reached.
+/// Returns how a neighbour itself is reached.
 fn next_hop_to(neighbour: &Neighbour, inside: Option<VxlanEndpoint>) -> KernelNextHop {
     match neighbour.active_tunnel().map(|params| &**params) {
         None => KernelNextHop::Unreachable,
@@ -163,7 +163,7 @@ fn next_hop_to(neighbour: &Neighbour, inside: Option<VxlanEndpoint>) -> KernelNe
     }
 }
 
-/// The way to a neighbour inside the kernel's WireGuard, if there is one.
+/// Returns the way to a neighbour inside kernel WireGuard, if there is one.
 fn inside(
     short_ids: &BTreeMap<PeerName, u16>,
     us: PeerName,

@@ -1,6 +1,6 @@
-//! The closed list of tunnel kinds: what each is called, what its lane needs, what it is probed with
-//! and what it reports. A new kind is a module of its own, a variant of each enum here and of
-//! [`Machine`](crate::machine::Machine), and an arm in the data plane.
+//! The closed list of tunnel kinds, with the name, parameters, probes and events of each. A new kind needs its own
+//! module, a variant of each enum here and of [`TunnelStateMachine`](crate::machine::TunnelStateMachine), and a match
+//! arm in the data plane.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -24,19 +24,19 @@ pub enum Kind {
     Wireguard,
     /// VXLAN in the kernel.
     Fastdp,
-    /// Datagrams in user space.
+    /// Weave Net's UDP encapsulation, handled in userspace.
     Sleeve,
-    /// The same datagrams over TCP. It is negotiated by a capability, and follows the list of the handshake.
+    /// Sleeve's datagrams over TCP. It is negotiated by a capability, and ranks after the kinds in the handshake.
     Tcp,
 }
 
 impl Kind {
     /// All kinds that a handshake lists, in the order of their numbers.
     pub const ALL: &[Self] = &[Self::Wireguard, Self::Fastdp, Self::Sleeve];
-    /// What a peer has that announces no list.
+    /// The kind used with a peer that announces no list of kinds.
     pub const COMPATIBLE: Self = Self::Sleeve;
 
-    /// The name both ends know it by.
+    /// Returns the kind's name in the handshake.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Wireguard => "wireguard",
@@ -46,7 +46,7 @@ impl Kind {
         }
     }
 
-    /// The port that packets arrive at, where the router has this one.
+    /// Returns the port that this kind uses, given the router port.
     pub const fn port(self, router_port: u16) -> u16 {
         match self {
             Self::Sleeve | Self::Tcp => router_port,
@@ -55,8 +55,7 @@ impl Kind {
         }
     }
 
-    /// Whether its tunnels find the path's MTU by themselves. The others
-    /// take what they are given.
+    /// Returns whether this kind performs path MTU discovery. The others use a configured MTU.
     pub const fn discovers_mtu(self) -> bool {
         match self {
             Self::Fastdp | Self::Tcp => false,
@@ -65,21 +64,21 @@ impl Kind {
     }
 }
 
-/// What the data plane needs to know to reach a neighbour by one kind of tunnel.
+/// The parameters that the data plane needs to reach a neighbour through one tunnel.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum TunnelParams {
-    /// Of sleeve.
+    /// For a sleeve tunnel.
     Sleeve(SleeveParams),
-    /// Of the fast datapath.
+    /// For a fast datapath tunnel.
     Fastdp(FastdpParams),
-    /// Of WireGuard.
+    /// For a WireGuard tunnel.
     Wireguard(WireguardParams),
-    /// Of the TCP tunnel.
+    /// For the TCP tunnel.
     Tcp(SleeveParams),
 }
 
 impl TunnelParams {
-    /// Its kind.
+    /// Returns the kind of tunnel.
     pub const fn kind(&self) -> Kind {
         match self {
             Self::Sleeve(_) => Kind::Sleeve,
@@ -89,7 +88,7 @@ impl TunnelParams {
         }
     }
 
-    /// Where its datagrams go, once known.
+    /// Returns the peer's underlay address, once it is known.
     pub const fn remote_address(&self) -> Option<SocketAddr> {
         match self {
             Self::Sleeve(params)
@@ -99,7 +98,7 @@ impl TunnelParams {
         }
     }
 
-    /// Largest overlay IP packet, bytes (frame length minus 14).
+    /// Returns the largest overlay IP packet in bytes (frame length minus 14).
     pub const fn mtu_bytes(&self) -> usize {
         match self {
             Self::Sleeve(params)
@@ -109,7 +108,7 @@ impl TunnelParams {
         }
     }
 
-    /// Largest UDP payload of a datagram that must not be fragmented, bytes.
+    /// Returns the largest UDP payload in bytes of a datagram that must not be fragmented.
     pub const fn max_payload_bytes(&self) -> usize {
         match self {
             Self::Sleeve(params)
@@ -121,7 +120,7 @@ impl TunnelParams {
         }
     }
 
-    /// Bytes from an overlay IP packet to the underlay one that takes it to this address.
+    /// Returns the encapsulation overhead towards this address: underlay minus overlay IP packet size.
     pub fn overhead_bytes(&self, remote: IpAddr) -> usize {
         match self {
             Self::Sleeve(params) | Self::Tcp(params) => {
@@ -132,7 +131,7 @@ impl TunnelParams {
         }
     }
 
-    /// How its datagrams are sealed.
+    /// Returns the tunnel's keys and cipher.
     pub const fn protection(&self) -> &Protection {
         match self {
             Self::Sleeve(params)
@@ -142,7 +141,7 @@ impl TunnelParams {
         }
     }
 
-    /// What seals its datagrams, if anything does, by its name for `status`.
+    /// Returns the name of the tunnel's cipher for `status`, or `None` if it is unencrypted.
     pub fn cipher_name(&self) -> Option<&'static str> {
         match self {
             Self::Sleeve(_) | Self::Fastdp(_) | Self::Tcp(_) => {
@@ -152,12 +151,12 @@ impl TunnelParams {
         }
     }
 
-    /// Whether datagrams are sealed.
+    /// Returns whether datagrams are encrypted.
     pub const fn is_encrypted(&self) -> bool {
         self.protection().cipher().is_some()
     }
 
-    /// Whether datagrams that the network fragments were seen to arrive.
+    /// Returns whether datagrams that the network fragments were seen to arrive.
     pub const fn may_be_fragmented(&self) -> bool {
         match self {
             Self::Sleeve(params)
@@ -167,7 +166,7 @@ impl TunnelParams {
         }
     }
 
-    /// Whether datagrams may leave in batches.
+    /// Returns whether datagrams may be sent in GSO batches.
     pub const fn takes_batches(&self) -> bool {
         match self {
             Self::Sleeve(params)
@@ -177,7 +176,7 @@ impl TunnelParams {
         }
     }
 
-    /// The lane if it is that of the TCP tunnel.
+    /// Returns the parameters if this is the TCP tunnel.
     pub const fn tcp(&self) -> Option<&SleeveParams> {
         match self {
             Self::Tcp(params) => Some(params),
@@ -185,7 +184,7 @@ impl TunnelParams {
         }
     }
 
-    /// The lane if it is one of sleeve.
+    /// Returns the parameters if this is a sleeve tunnel.
     pub const fn sleeve(&self) -> Option<&SleeveParams> {
         match self {
             Self::Sleeve(params) => Some(params),
@@ -194,33 +193,33 @@ impl TunnelParams {
     }
 }
 
-/// The lanes to one neighbour, at most one per kind. Snapshots share what did not change.
+/// The tunnels to one neighbour, at most one of each kind. Snapshots share the entries that did not change.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct NeighbourTunnels([Option<Arc<TunnelParams>>; Kind::Tcp as usize + 1]);
 
 impl NeighbourTunnels {
-    /// The lane of a kind.
+    /// Returns the parameters of the tunnel of this kind.
     pub fn get(&self, kind: Kind) -> Option<&Arc<TunnelParams>> {
         self.0[kind as usize].as_ref()
     }
 
-    /// Sets the lane of its kind.
+    /// Adds a tunnel, replacing any of the same kind.
     pub fn insert(&mut self, params: TunnelParams) {
         let slot = &mut self.0[params.kind() as usize];
         *slot = Some(Arc::new(params));
     }
 
-    /// Takes the lane of a kind away.
+    /// Removes the tunnel of this kind.
     pub fn remove(&mut self, kind: Kind) {
         self.0[kind as usize] = None;
     }
 
-    /// All lanes there are, in the order of their kinds.
+    /// Iterates over the tunnels in the order of their kinds.
     pub fn iter(&self) -> impl Iterator<Item = &Arc<TunnelParams>> {
         self.0.iter().flatten()
     }
 
-    /// The lane of the fast datapath.
+    /// Returns the parameters of the fast datapath tunnel.
     pub fn fastdp(&self) -> Option<&FastdpParams> {
         match &**self.get(Kind::Fastdp)? {
             TunnelParams::Fastdp(params) => Some(params),
@@ -228,7 +227,7 @@ impl NeighbourTunnels {
         }
     }
 
-    /// The lane of WireGuard.
+    /// Returns the parameters of the WireGuard tunnel.
     pub fn wireguard(&self) -> Option<&WireguardParams> {
         match &**self.get(Kind::Wireguard)? {
             TunnelParams::Wireguard(params) => Some(params),
@@ -236,7 +235,7 @@ impl NeighbourTunnels {
         }
     }
 
-    /// The lane of sleeve.
+    /// Returns the parameters of the sleeve tunnel.
     pub fn sleeve(&self) -> Option<&SleeveParams> {
         self.get(Kind::Sleeve)?.sleeve()
     }
@@ -250,31 +249,31 @@ impl FromIterator<TunnelParams> for NeighbourTunnels {
     }
 }
 
-/// Something the control half wants sent over one lane, whether or not it carries traffic. The data
-/// plane knows the lane from a snapshot published before the probe.
+/// A request to send a heartbeat or probe through one tunnel, whether or not that carries traffic. The data plane knows
+/// the tunnel from a snapshot published earlier.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Probe {
-    /// Over whose lane.
+    /// The link whose tunnel is probed.
     pub link: LinkId,
-    /// What to send, and so over which lane.
+    /// The probe, whose variant selects the tunnel.
     pub probe: ProbeKind,
 }
 
-/// What is sent, by kind.
+/// A heartbeat or probe, tagged with the kind of tunnel that sends it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ProbeKind {
-    /// Of sleeve.
+    /// For a sleeve tunnel.
     Sleeve(SleeveProbe),
-    /// Of the fast datapath.
+    /// For a fast datapath tunnel.
     Fastdp(FastdpProbe),
-    /// Of WireGuard, whose path is tried as that of sleeve.
+    /// For a WireGuard tunnel, which uses sleeve's probes.
     Wireguard(SleeveProbe),
-    /// Of the TCP tunnel.
+    /// For the TCP tunnel.
     Tcp(SleeveProbe),
 }
 
 impl ProbeKind {
-    /// The kind of its lane.
+    /// Returns the kind of tunnel.
     pub const fn kind(self) -> Kind {
         match self {
             Self::Sleeve(_) => Kind::Sleeve,
@@ -284,12 +283,12 @@ impl ProbeKind {
         }
     }
 
-    /// The probe for the lane of this link.
+    /// Wraps the probe with the link to send it on.
     pub const fn on(self, link: LinkId) -> Probe {
         Probe { link, probe: self }
     }
 
-    /// What the far end's data plane reports when it arrives from this address.
+    /// Returns the event that the peer's data plane reports when the probe arrives from this address.
     pub const fn arrival_event(self, from: SocketAddr) -> TunnelEventKind {
         match self {
             Self::Sleeve(probe) => TunnelEventKind::Sleeve(SleeveEvent::Special {
@@ -310,7 +309,7 @@ impl ProbeKind {
         }
     }
 
-    /// The connection it names, if it is a heartbeat.
+    /// Returns the connection UID if the probe is a heartbeat.
     pub const fn connection_uid(self) -> Option<u64> {
         match self {
             Self::Sleeve(probe) | Self::Wireguard(probe) | Self::Tcp(probe) => {
@@ -320,7 +319,7 @@ impl ProbeKind {
         }
     }
 
-    /// Length of its frame.
+    /// Returns the length of the probe's frame in bytes.
     pub const fn frame_bytes(self) -> usize {
         match self {
             Self::Sleeve(probe) | Self::Wireguard(probe) | Self::Tcp(probe) => probe.frame_bytes(),
@@ -328,7 +327,7 @@ impl ProbeKind {
         }
     }
 
-    /// Whether the network may fragment it.
+    /// Returns whether the network may fragment the probe.
     pub const fn may_be_fragmented(self) -> bool {
         match self {
             Self::Sleeve(probe) | Self::Wireguard(probe) | Self::Tcp(probe) => {
@@ -338,7 +337,7 @@ impl ProbeKind {
         }
     }
 
-    /// How many datagrams it is.
+    /// Returns the number of datagrams in the probe.
     pub const fn datagrams(self) -> usize {
         match self {
             Self::Sleeve(probe) | Self::Wireguard(probe) | Self::Tcp(probe) => probe.datagrams(),
@@ -346,7 +345,7 @@ impl ProbeKind {
         }
     }
 
-    /// The probe if it is one of sleeve.
+    /// Returns the probe if it is for a sleeve tunnel.
     pub const fn sleeve(self) -> Option<SleeveProbe> {
         match self {
             Self::Sleeve(probe) => Some(probe),
@@ -355,31 +354,30 @@ impl ProbeKind {
     }
 }
 
-/// What the data plane tells the control half about one lane.
+/// An event that the data plane reports to the control plane about one tunnel.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TunnelEvent {
-    /// Whose lane.
+    /// The link that the tunnel belongs to.
     pub link: LinkId,
-    /// What happened, and so on which lane.
+    /// The event, whose variant identifies the tunnel.
     pub event: TunnelEventKind,
 }
 
-/// What happened, by kind.
+/// A data-plane event, tagged with the kind of tunnel that it happened on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TunnelEventKind {
-    /// Of sleeve.
+    /// For a sleeve tunnel.
     Sleeve(SleeveEvent),
-    /// Of the fast datapath.
+    /// For a fast datapath tunnel.
     Fastdp(FastdpEvent),
-    /// Of WireGuard.
+    /// For a WireGuard tunnel.
     Wireguard(SleeveEvent),
-    /// Of the TCP tunnel.
+    /// For the TCP tunnel.
     Tcp(TcpEvent),
 }
 
 impl TunnelEventKind {
-    /// What a lane of this kind reports of a signal; `None` if it has no word for it. What arrives
-    /// comes from this address.
+    /// Converts a signal to this kind's event, or returns `None` if it has none. `from` is the source of an arrival.
     pub const fn from_signal(kind: Kind, signal: Signal, from: SocketAddr) -> Option<Self> {
         match kind {
             Kind::Fastdp => match FastdpEvent::from_signal(signal, from) {
@@ -392,7 +390,7 @@ impl TunnelEventKind {
         }
     }
 
-    /// The kind of its lane.
+    /// Returns the kind of tunnel.
     pub const fn kind(self) -> Kind {
         match self {
             Self::Sleeve(_) => Kind::Sleeve,
@@ -402,7 +400,7 @@ impl TunnelEventKind {
         }
     }
 
-    /// Whether it says that frames take the lane.
+    /// Returns whether the event reports that the tunnel carries traffic.
     pub const fn is_busy(self) -> bool {
         matches!(
             self,
@@ -412,28 +410,28 @@ impl TunnelEventKind {
         )
     }
 
-    /// The event of the lane of this link.
+    /// Wraps the event with the link that it belongs to.
     pub const fn on(self, link: LinkId) -> TunnelEvent {
         TunnelEvent { link, event: self }
     }
 }
 
 impl SleeveProbe {
-    /// The probe for the lane of this link.
+    /// Wraps the probe with the link to send it on.
     pub const fn on(self, link: LinkId) -> Probe {
         ProbeKind::Sleeve(self).on(link)
     }
 }
 
 impl SleeveEvent {
-    /// The event of the lane of this link.
+    /// Wraps the event with the link that it belongs to.
     pub const fn on(self, link: LinkId) -> TunnelEvent {
         TunnelEventKind::Sleeve(self).on(link)
     }
 }
 
 impl FastdpEvent {
-    /// The event of the lane of this link.
+    /// Wraps the event with the link that it belongs to.
     pub const fn on(self, link: LinkId) -> TunnelEvent {
         TunnelEventKind::Fastdp(self).on(link)
     }

@@ -1,10 +1,10 @@
-//! Tunnels to other peers: which one carries traffic (the overlay switch), how each is probed and
-//! measured (sleeve), and how frames become datagrams and back.
+//! Tunnels to other peers: path selection, heartbeats, path MTU discovery, key renewal, and the encapsulation of
+//! frames.
 //!
-//! Two halves share this crate. The *control half* ([`Overlay`], [`selector`], [`machine`] and a module
-//! per kind, as [`sleeve`]) is a state machine inside `Node`. The *data half* ([`frame`], with
-//! the framings of [`sleeve`] and [`mod@wireguard`]) is pure code run by data-plane threads; it goes by a plan that
-//! [`forward`] makes of each [`table::ForwardingTable`], and never asks the control half anything.
+//! The crate has two parts. The *control plane* ([`Overlay`], [`selector`], [`machine`] and one module per kind of
+//! tunnel, such as [`sleeve`]) is a state machine inside `Node`. The *data plane* ([`frame`], with the framings of
+//! [`sleeve`] and [`mod@wireguard`]) is pure code that the data-plane threads run. It uses the table that [`forward`]
+//! compiles from each [`table::ForwardingTable`], and never calls the control plane.
 
 #![forbid(unsafe_code)]
 

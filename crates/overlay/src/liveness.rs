@@ -1,41 +1,41 @@
-//! Signs of life of a tunnel: when the far end was heard, and how long its answers take.
+//! The liveness of a tunnel: when the peer was last heard, and the round-trip time.
 //!
-//! Nothing is sent for this: the machines time the tests that they send anyway, which leave as
-//! datagrams and are answered over the link. Frames of containers are not looked at.
+//! No extra packets are sent. The state machines time the probes that they send anyway, which leave as datagrams and
+//! are acknowledged over the TCP link. Container traffic is not inspected.
 
 use std::time::{Duration, Instant};
 
-/// A test that was not answered for so long is taken to be lost: the next one is timed by itself.
+/// A probe that is unacknowledged for this long counts as lost, and the next one is timed separately.
 pub const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// One test of full size and its answer.
+/// The round trip of one full-size probe.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RoundTrip {
-    /// When it left.
+    /// When the probe was sent.
     pub sent_at: Instant,
-    /// How long the answer took.
+    /// The time until its acknowledgement arrived.
     pub took: Duration,
-    /// The IP packet that carried it, bytes.
+    /// The size in bytes of the underlay IP packet that carried the probe.
     pub packet_bytes: usize,
 }
 
-/// What is known of the far end's life.
+/// When a tunnel's peer was last heard, and the tunnel's round-trip time.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct TunnelLiveness {
-    /// When a heartbeat or a test of the far end arrived last.
+    /// When the peer's last heartbeat or probe arrived.
     pub heard_at: Option<Instant>,
-    /// When it said last that one of ours had, of whatever size.
+    /// When the peer last acknowledged one of our probes, of any size.
     pub answered_at: Option<Instant>,
-    /// The newest full-size test that was timed.
+    /// The newest full-size probe that was timed.
     pub round_trip: Option<RoundTrip>,
-    /// The newest round-trip time, of a test of any size.
+    /// The newest round-trip time, of a probe of any size.
     pub rtt: Option<Duration>,
 }
 
-/// Takes the pulse of one tunnel.
+/// Measures the round-trip time of one tunnel.
 ///
-/// Answers do not say which of several equal tests they are for. So the time from the first test to the first answer
-/// counts only once all were answered: had the first been lost, it would be too long.
+/// An acknowledgement does not say which of several equal probes it is for. The time from the first probe to the first
+/// acknowledgement therefore counts only once all are acknowledged: if the first probe was lost, it would be too long.
 #[derive(Debug, Default)]
 pub(crate) struct RttTimer {
     pub(crate) liveness: TunnelLiveness,
@@ -55,7 +55,7 @@ struct Series {
 }
 
 impl RttTimer {
-    /// A test leaves in an IP packet of this size.
+    /// Records that a probe was sent in an IP packet of this size.
     pub(crate) fn handle_test(&mut self, packet_bytes: usize, now: Instant) {
         let goes_on = |series: &&mut Series| {
             series.packet_bytes == packet_bytes
@@ -76,17 +76,17 @@ impl RttTimer {
         });
     }
 
-    /// A small probe leaves.
+    /// Records that a small probe was sent.
     pub(crate) const fn handle_small_probe(&mut self, now: Instant) {
         self.small_at = Some(now);
     }
 
-    /// The small probe is taken to be lost.
+    /// Treats the pending small probe as lost.
     pub(crate) const fn forget_small_probe(&mut self) {
         self.small_at = None;
     }
 
-    /// An answer arrived that may be the small probe's. Returns whether one was awaited.
+    /// Records an acknowledgement that may be the small probe's. Returns whether one was pending.
     pub(crate) fn handle_small_answer(&mut self, now: Instant) -> bool {
         let Some(sent_at) = self.small_at.take() else {
             return false;
@@ -96,7 +96,7 @@ impl RttTimer {
         true
     }
 
-    /// The far end says that one of this size arrived.
+    /// Records the acknowledgement of a probe of this size.
     pub(crate) fn handle_answer(&mut self, packet_bytes: usize, now: Instant) {
         self.liveness.answered_at = Some(now);
         let series = self.series.as_mut();

@@ -1,36 +1,35 @@
-//! Which peer each Ethernet address was last seen at (docs/protocol/sleeve.md 9).
+//! The MAC learning table: the peer at which each MAC address was last seen (docs/protocol/sleeve.md 9).
 //!
-//! The table belongs to the data plane: forwarders learn into it at once. The control plane hears of
-//! what was learned in batches ([`MacSighting`]) and says what is wrong ([`MacCorrection`]); it never
-//! hands over a table of its own.
+//! The data plane owns the table and learns into it directly. The control plane receives new entries in batches
+//! ([`MacSighting`]) and sends corrections ([`MacCorrection`]); it never replaces the table.
 //!
-//! Time is coarse monotonic milliseconds handed in by the caller. Bounded: when full, the entry that was
-//! refreshed longest ago makes room.
+//! Time is coarse monotonic milliseconds from the caller. When the table is full, the least recently refreshed entry is
+//! evicted.
 
 use std::collections::{BTreeSet, HashMap};
 
 use wire::PeerName;
 use wire::ethernet::MacAddr;
 
-/// Entries are forgotten after this long without being refreshed, milliseconds.
+/// Entries are forgotten after this long without being refreshed, in milliseconds.
 pub const EXPIRY_MILLIS: u64 = 600_000;
-/// A refresh is recorded at most once in this time, milliseconds, so that reading stays cheap.
+/// A refresh is recorded at most once in this time, in milliseconds, so that reading stays cheap.
 pub const REFRESH_MILLIS: u64 = 60_000;
-/// An address at another peer that is captured here is here after this long, milliseconds, unless that peer speaks for it:
-/// what comes back by a loop came from there just before.
+/// How long in milliseconds a remote address must be captured locally, with no frame from its peer, before it counts as
+/// moved here. A looped frame would have arrived from that peer just before.
 pub const CLAIM_MILLIS: u64 = 2000;
-/// Claims are at least this far apart, milliseconds, however fast a loop turns.
+/// Claims are at least this far apart, in milliseconds, however fast a loop turns.
 const CLAIM_PAUSE_MILLIS: u64 = 1000;
-/// An [announcement](is_announcement) moves an address at once, unless its peer told us of one so short ago, milliseconds:
-/// that is what may have come back by a loop.
+/// An [announcement](is_announcement) moves an address at once, unless its current peer announced it within this many
+/// milliseconds, in which case it may be a looped copy.
 pub const ANNOUNCEMENT_MILLIS: u64 = 500;
-/// The time of an announcement is recorded that exactly, milliseconds.
+/// The granularity in milliseconds with which announcements are timed.
 const FRESH_MILLIS: u64 = 50;
-/// Most addresses kept; a flood of invented addresses costs memory up to here.
+/// The maximum number of entries, which bounds the memory that a flood of forged addresses can use.
 pub const ENTRIES_MAX: usize = 65_536;
 
-/// Whether a machine says by this frame where it is, and perhaps no more: an ARP message about its own address, its
-/// counterpart of IPv6 (RFC 4861 7.2.6), or one of RARP, by which hypervisors speak for machines that they moved.
+/// Returns whether the frame announces its sender's location: a gratuitous ARP, an unsolicited neighbour advertisement
+/// (RFC 4861 7.2.6), or RARP, which hypervisors send for migrated machines.
 pub fn is_announcement(frame: &[u8]) -> bool {
     match frame.get(12..14) {
         Some([0x08, 0x06]) => frame.len() >= 42 && frame[28..32] == frame[38..42],
@@ -43,42 +42,42 @@ pub fn is_announcement(frame: &[u8]) -> bool {
     }
 }
 
-/// What seeing an address did to the table.
+/// The effect of learning a MAC address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Learned {
-    /// First sight.
+    /// The address was unknown.
     New,
-    /// Known at this peer already.
+    /// The address was already known at this peer.
     Known,
-    /// It was at another peer before.
+    /// The address was at another peer before.
     Moved {
-        /// Where it was.
+        /// The previous peer.
         from: PeerName,
     },
 }
 
-/// An address was seen at a peer for the first time, or after it was at another.
+/// A MAC address that was seen at a peer for the first time, or has moved there.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MacSighting {
-    /// The address.
+    /// The MAC address.
     pub mac: MacAddr,
-    /// Where it is.
+    /// The peer that has the address.
     pub peer: PeerName,
 }
 
-/// What the control plane knows better than the table: a difference, never the whole.
+/// An incremental correction of the MAC table from the control plane.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MacCorrection {
-    /// Peers that are gone; no address is there any more.
+    /// Peers that have left, whose addresses are to be removed.
     pub gone: BTreeSet<PeerName>,
 }
 
-/// One line of a report.
+/// One entry of the MAC table, for reports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MacEntry {
-    /// The address.
+    /// The MAC address.
     pub mac: MacAddr,
-    /// Where it was last seen.
+    /// The peer at which the address was last seen.
     pub peer: PeerName,
     /// When it was last refreshed, milliseconds of the caller's clock.
     pub seen_millis: u64,
@@ -88,31 +87,31 @@ pub struct MacEntry {
 struct MacRecord {
     peer: PeerName,
     seen_millis: u64,
-    /// When it came there from another peer.
+    /// When the address moved there from another peer.
     moved_millis: Option<u64>,
     /// When it was last announced there.
     announced_millis: Option<u64>,
-    /// Since when somebody else claims it and this peer is silent.
+    /// Since when the address has been seen elsewhere while this peer is silent.
     claimed_millis: Option<u64>,
 }
 
 impl MacRecord {
-    /// Whether an announcement elsewhere tells that it has moved, and is no echo. Who pretends to be it cannot have it
-    /// move to and fro with each frame.
+    /// Returns whether an announcement from elsewhere counts as a move and not as a looped copy. The hold time keeps a
+    /// spoofer from making the address flap with every frame.
     fn heeds_announcement(&self, now_millis: u64) -> bool {
         !is_within(ANNOUNCEMENT_MILLIS, self.announced_millis, now_millis)
             && !is_within(CLAIM_MILLIS, self.moved_millis, now_millis)
     }
 }
 
-/// Whether something happened less than so long ago.
+/// Returns whether something happened less than so long ago.
 fn is_within(millis: u64, at_millis: Option<u64>, now_millis: u64) -> bool {
     at_millis.is_some_and(|at| now_millis.saturating_sub(at) < millis)
 }
 
-/// Addresses and where they were seen.
+/// Maps MAC addresses to the peers at which they were last seen.
 ///
-/// Invariant: `by_age` holds exactly the (time, address) pairs of `places`.
+/// Invariant: `by_age` holds exactly the (time, address) pairs of `records`.
 #[derive(Default)]
 pub struct MacTable {
     records: HashMap<MacAddr, MacRecord>,
@@ -120,27 +119,27 @@ pub struct MacTable {
 }
 
 impl MacTable {
-    /// An empty table.
+    /// Creates an empty table.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Number of addresses known.
+    /// Returns the number of entries.
     pub fn len(&self) -> usize {
         self.records.len()
     }
 
-    /// Whether nothing is known.
+    /// Returns whether the table is empty.
     pub fn is_empty(&self) -> bool {
         self.records.is_empty()
     }
 
-    /// Where an address was last seen.
+    /// Returns the peer at which an address was last seen.
     pub fn lookup(&self, mac: MacAddr) -> Option<PeerName> {
         self.records.get(&mac).map(|record| record.peer)
     }
 
-    /// Whether `learn` with these arguments would change nothing; lets callers avoid write access.
+    /// Returns whether `learn` with these arguments would change nothing; lets callers avoid write access.
     pub fn is_current(&self, mac: MacAddr, peer: PeerName, now_millis: u64) -> bool {
         mac.is_group()
             || self.records.get(&mac).is_some_and(|record| {
@@ -150,7 +149,7 @@ impl MacTable {
             })
     }
 
-    /// Whether `claim` with these arguments would change anything.
+    /// Returns whether `claim` with these arguments would change anything.
     pub fn is_claim_due(&self, mac: MacAddr, is_announced: bool, now_millis: u64) -> bool {
         let record = self.records.get(&mac);
         record.is_some_and(|record| match record.claimed_millis {
@@ -160,8 +159,9 @@ impl MacTable {
         })
     }
 
-    /// Records that a frame from `mac`, known at another peer, was captured here. Returns where it was if it has moved. One
-    /// [announcement](is_announcement) is enough: its peer would have [renewed](Self::renew) it.
+    /// Records that a frame from `mac`, which is known at another peer, was captured locally. Returns the previous peer
+    /// if the address has now moved. One [announcement](is_announcement) is enough, because a looped one would have
+    /// [renewed](Self::renew) the entry first.
     pub fn claim(
         &mut self,
         mac: MacAddr,
@@ -194,13 +194,13 @@ impl MacTable {
         self.renew(mac, peer, false, now_millis)
     }
 
-    /// Whether an announcement of an address was recorded just now.
+    /// Returns whether an announcement of an address was recorded just now.
     pub fn is_fresh(&self, mac: MacAddr, now_millis: u64) -> bool {
         let record = self.records.get(&mac);
         record.is_some_and(|record| is_within(FRESH_MILLIS, record.announced_millis, now_millis))
     }
 
-    /// As [`Self::learn`], and records the time however short ago the last one is.
+    /// Like [`Self::learn`], but always updates the timestamp.
     pub fn renew(
         &mut self,
         mac: MacAddr,
@@ -248,7 +248,7 @@ impl MacTable {
         learned
     }
 
-    /// Forgets what was not refreshed for `EXPIRY_MILLIS`; returns how many went. Call once a minute.
+    /// Removes entries not refreshed for `EXPIRY_MILLIS`, and returns their number. Call once a minute.
     pub fn expire(&mut self, now_millis: u64) -> usize {
         let mut gone = 0;
         while let Some(&(seen_millis, mac)) = self.by_age.first() {
@@ -262,7 +262,7 @@ impl MacTable {
         gone
     }
 
-    /// Forgets what is wrong.
+    /// Removes the addresses of peers that have left.
     pub fn correct(&mut self, correction: &MacCorrection) {
         let gone = &correction.gone;
         self.records
@@ -271,7 +271,7 @@ impl MacTable {
         self.by_age.retain(|(_, mac)| records.contains_key(mac));
     }
 
-    /// A copy for reports, ascending by address.
+    /// Returns all entries, sorted by address.
     pub fn entries(&self) -> Vec<MacEntry> {
         let mut entries: Vec<MacEntry> = self
             .by_age

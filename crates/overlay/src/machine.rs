@@ -1,5 +1,4 @@
-//! The closed list of control machines: one per kind of tunnel. Everything here only leads on to the
-//! machine of the kind; the switch asks this and knows no kind.
+//! Dispatches to the state machine of each kind of tunnel, so that the path selector need not know the kinds.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -19,19 +18,19 @@ use crate::wireguard::Wireguard;
 /// For how long an encrypted path that was lost has to work before it carries again.
 const PROBATION: Duration = Duration::from_secs(10);
 
-/// How the switch of one connection ranks its tunnels.
+/// The order of preference among the tunnels of one connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Ranking {
-    /// The kinds that are of use to it, the first choice first.
+    /// The usable kinds, most preferred first.
     pub kinds: Vec<Kind>,
-    /// The one that is begun only when none before it gets through.
+    /// The kind that is started only when all more preferred ones are blocked.
     pub reserve: Option<Kind>,
-    /// For how long one that was lost has to work before it is preferred to another that does.
+    /// The hold-down time: how long a recovered tunnel must work before it is preferred to another working one.
     pub probation: Option<Duration>,
 }
 
 impl Ranking {
-    /// Of these kinds, which both ends have and announce in this order.
+    /// Ranks the kinds that both ends support, given in the announced order.
     pub fn new(common: &[Kind], config: &TunnelConfig) -> Self {
         let mut kinds = common.to_vec();
         let Some(paths) = config.paths else {
@@ -57,19 +56,19 @@ impl Ranking {
     }
 }
 
-/// What a machine wants done or known, whichever its kind.
+/// The output of a tunnel's state machine, of any kind.
 pub type MachineOutput = TunnelOutput<ProbeKind>;
 
-/// The control machine of one tunnel.
+/// The state machine of one tunnel, of any kind.
 #[derive(Debug)]
 pub enum TunnelStateMachine {
-    /// Of sleeve.
+    /// For a sleeve tunnel.
     Sleeve(Box<Sleeve>),
-    /// Of the fast datapath.
+    /// For a fast datapath tunnel.
     Fastdp(Box<Fastdp>),
-    /// Of WireGuard.
+    /// For a WireGuard tunnel.
     Wireguard(Box<Wireguard>),
-    /// Of the TCP tunnel.
+    /// For the TCP tunnel.
     Tcp(Box<Tcp>),
 }
 
@@ -87,7 +86,7 @@ impl TunnelStateMachine {
         }
     }
 
-    /// The connection is registered: it starts to work.
+    /// Starts the tunnel. Called once the connection is registered.
     pub fn confirm(&mut self, now: Instant) {
         match self {
             Self::Sleeve(sleeve) => sleeve.confirm(now),
@@ -97,7 +96,7 @@ impl TunnelStateMachine {
         }
     }
 
-    /// What it has found out, for the process that goes on with it.
+    /// Serialises the tunnel's state for the next process in a handover.
     pub(crate) fn hand_over(&self) -> Writer {
         let mut out = Writer::default();
         match self {
@@ -109,7 +108,7 @@ impl TunnelStateMachine {
         out
     }
 
-    /// In place of [`Self::confirm`]: it goes on from there.
+    /// Restores the state from a handover. Called instead of [`Self::confirm`].
     pub(crate) fn resume(&mut self, mut from: Reader<'_>, now: Instant) -> Option<()> {
         match self {
             Self::Sleeve(sleeve) => sleeve.resume(&mut from, now),
@@ -122,7 +121,7 @@ impl TunnelStateMachine {
         }
     }
 
-    /// A control message of the other end's machine.
+    /// Handles a control message from the peer's state machine.
     pub fn handle_control(&mut self, tag: u8, body: &[u8], now: Instant) {
         match self {
             Self::Sleeve(sleeve) => sleeve.handle_control(tag, body, now),
@@ -132,7 +131,7 @@ impl TunnelStateMachine {
         }
     }
 
-    /// News of its lane from the data plane; that of another kind's lane is none of its business.
+    /// Handles an event from the data plane. Events for other kinds of tunnel are ignored.
     pub fn handle_event(&mut self, event: TunnelEventKind, now: Instant) {
         match (self, event) {
             (Self::Sleeve(sleeve), TunnelEventKind::Sleeve(event)) => {
@@ -149,7 +148,7 @@ impl TunnelStateMachine {
         }
     }
 
-    /// Frames are sent to the peer, by whichever lane.
+    /// Records that frames are being sent to the peer, through any tunnel.
     pub fn handle_busy(&mut self, now: Instant) {
         match self {
             Self::Sleeve(sleeve) => sleeve.handle_busy(now),
@@ -169,7 +168,7 @@ impl TunnelStateMachine {
         }
     }
 
-    /// The path may be lost: tests it now, and reports if it is.
+    /// Probes the path now because it may be lost. The result is reported as an output.
     pub fn suspect(&mut self, now: Instant) {
         match self {
             Self::Sleeve(sleeve) => sleeve.suspect(now),
@@ -179,7 +178,7 @@ impl TunnelStateMachine {
         }
     }
 
-    /// The daemon was starved of CPU time: the next [`Self::handle_timeout`] probes again where it would give up.
+    /// Makes the next [`Self::handle_timeout`] probe again instead of giving up. Called after CPU starvation.
     pub fn postpone_verdicts(&mut self, now: Instant) {
         match self {
             Self::Sleeve(sleeve) => sleeve.postpone_verdicts(now),
@@ -189,7 +188,7 @@ impl TunnelStateMachine {
         }
     }
 
-    /// Somebody wants to know whether it works now.
+    /// Sends a probe now, to check on demand whether the tunnel works.
     pub fn probe_now(&mut self, now: Instant) {
         match self {
             Self::Sleeve(sleeve) => sleeve.probe_now(now),
@@ -199,7 +198,7 @@ impl TunnelStateMachine {
         }
     }
 
-    /// The connection has other keys.
+    /// Switches to the connection's new keys.
     pub fn rekey(&mut self, protection: &Protection) {
         match self {
             Self::Sleeve(sleeve) => sleeve.rekey(protection.clone()),
@@ -210,7 +209,7 @@ impl TunnelStateMachine {
         }
     }
 
-    /// What it knows of the far end's life.
+    /// Returns when the peer was last heard, and the round-trip time.
     pub fn liveness(&self) -> TunnelLiveness {
         match self {
             Self::Sleeve(sleeve) => sleeve.liveness(),
@@ -220,19 +219,19 @@ impl TunnelStateMachine {
         }
     }
 
-    /// Whether it is the last resort, which exists only while all others are blocked.
+    /// Returns whether this is the TCP tunnel, which is connected only while all others are blocked.
     pub const fn is_last_resort(&self) -> bool {
         matches!(self, Self::Tcp(_))
     }
 
-    /// Tells the last resort whether all others are blocked.
+    /// Tells the TCP tunnel whether all other tunnels are blocked. Other kinds ignore it.
     pub fn set_needed(&mut self, is_needed: bool, now: Instant) {
         if let Self::Tcp(tcp) = self {
             tcp.set_needed(is_needed, now);
         }
     }
 
-    /// Where the far end's sleeve datagrams come from, if it is sleeve and knows.
+    /// Returns the source address of the peer's datagrams, if this is a sleeve tunnel and the address is known.
     pub fn sleeve_address(&self) -> Option<SocketAddr> {
         match self {
             Self::Sleeve(sleeve) => sleeve.remote_address(),
@@ -240,7 +239,7 @@ impl TunnelStateMachine {
         }
     }
 
-    /// Whether it cannot tell that a path which worked is lost.
+    /// Returns whether the tunnel gets no acknowledgements once established, and so cannot detect a lost path.
     pub fn lacks_acks(&self) -> bool {
         match self {
             Self::Sleeve(_) | Self::Wireguard(_) | Self::Tcp(_) => false,
@@ -248,7 +247,7 @@ impl TunnelStateMachine {
         }
     }
 
-    /// The longest IP packet that it found the path to carry, bytes, if it looks for that.
+    /// Returns the discovered underlay path MTU in bytes, if this kind discovers it.
     pub fn path_mtu_bytes(&self) -> Option<usize> {
         match self {
             Self::Sleeve(sleeve) => sleeve.path_mtu_bytes(),
@@ -257,7 +256,7 @@ impl TunnelStateMachine {
         }
     }
 
-    /// The longest that it sends, bytes, if that is given.
+    /// Returns the size in bytes of the largest underlay IP packet, if this kind has a fixed one.
     pub fn packet_bytes(&self) -> Option<usize> {
         match self {
             Self::Sleeve(_) | Self::Wireguard(_) | Self::Tcp(_) => None,
@@ -265,7 +264,7 @@ impl TunnelStateMachine {
         }
     }
 
-    /// Does what is due.
+    /// Runs the timers that have expired.
     pub fn handle_timeout(&mut self, now: Instant) {
         match self {
             Self::Sleeve(sleeve) => sleeve.handle_timeout(now),
@@ -275,7 +274,7 @@ impl TunnelStateMachine {
         }
     }
 
-    /// When [`Self::handle_timeout`] wants to be called, and what for.
+    /// Returns when to call [`Self::handle_timeout`], and the name of that timer.
     pub fn poll_timeout(&self) -> Option<(Instant, &'static str)> {
         match self {
             Self::Sleeve(sleeve) => sleeve.poll_timeout(),
@@ -285,7 +284,7 @@ impl TunnelStateMachine {
         }
     }
 
-    /// The next thing to do.
+    /// Returns the next pending output.
     pub fn poll_output(&mut self) -> Option<MachineOutput> {
         match self {
             Self::Sleeve(sleeve) => {
@@ -304,7 +303,7 @@ impl TunnelStateMachine {
         }
     }
 
-    /// Whether datagrams get through one by one, but not in batches.
+    /// Returns whether the path delivers single datagrams but drops GSO batches.
     pub fn refuses_batches(&self) -> bool {
         match self {
             Self::Sleeve(sleeve) => sleeve.refuses_batches(),
@@ -313,7 +312,7 @@ impl TunnelStateMachine {
         }
     }
 
-    /// What the data plane needs to know.
+    /// Returns the parameters that the data plane needs for this tunnel.
     pub fn params(&self) -> TunnelParams {
         match self {
             Self::Sleeve(sleeve) => TunnelParams::Sleeve(sleeve.params()),

@@ -1,7 +1,7 @@
-//! What two Wefts tell each other about their encrypted paths, and what follows from it at both ends alike: which path
-//! carries, and how their WireGuards meet (docs/internals/datapath.md).
+//! Negotiates the encrypted path between two Weft peers. Each end sends an offer, and both compute the same result:
+//! which path carries traffic, and how their WireGuard interfaces are paired (docs/internals/datapath.md).
 //!
-//! An offer is one word of the `Weft` feature; fields behind the last are for later Wefts.
+//! An offer is one word of the `Weft` feature. Extra trailing fields are reserved for later versions.
 //!
 //! ```text
 //! paths:WISH:WIREGUARD_NS:AES_GCM_NS:SECRETBOX_NS:PORT:kernel|userspace:RANGE:PUBLIC_KEY
@@ -18,20 +18,20 @@ use wire::Cidr;
 use crate::protection::Cipher;
 
 const PREFIX: &str = "paths:";
-/// Stands for no wish.
+/// The value for no preference.
 const AUTO: &str = "auto";
 
-/// A path that encrypted frames may be asked to take.
+/// A kind of tunnel that an operator can request for encrypted traffic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum EncryptedPath {
     /// VXLAN in WireGuard.
     Wireguard,
-    /// Sleeve's datagrams.
+    /// Sleeve, Weave Net's UDP encapsulation.
     Sleeve,
 }
 
 impl EncryptedPath {
-    /// Its name on the command line, on the wire and in `status`.
+    /// Returns the path's name on the command line, on the wire and in `status`.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Wireguard => "wireguard",
@@ -39,7 +39,7 @@ impl EncryptedPath {
         }
     }
 
-    /// The one of this name.
+    /// Parses a path's name.
     pub fn from_name(name: &str) -> Option<Self> {
         [Self::Wireguard, Self::Sleeve]
             .into_iter()
@@ -47,11 +47,11 @@ impl EncryptedPath {
     }
 }
 
-/// The addresses between which VXLAN goes inside WireGuard: a /20, in which each peer has that of its short id.
+/// The IPv4 /20 of tunnel addresses for VXLAN inside WireGuard. A peer's host part is its short id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TunnelRange(Ipv4Addr);
 
-/// A text is no [`TunnelRange`].
+/// The error for a string that is not a valid [`TunnelRange`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
     "give an IPv4 network of 4096 unicast addresses, such as {}",
@@ -60,17 +60,17 @@ pub struct TunnelRange(Ipv4Addr);
 pub struct InvalidTunnelRange;
 
 impl TunnelRange {
-    /// Link-local, and clear of what clouds and cluster software keep there.
+    /// The default range. It is link-local, and avoids the addresses that clouds and cluster software use.
     pub const DEFAULT: Self = Self(Ipv4Addr::new(169, 254, 208, 0));
     /// What twelve bits of a short id leave.
     const PREFIX_BITS: u8 = 20;
 
-    /// That of the peer with this short id.
+    /// Returns the tunnel address of the peer with this short id.
     pub const fn address(self, short_id: u16) -> Ipv4Addr {
         Ipv4Addr::from_bits(self.0.to_bits() | (short_id & 0xfff) as u32)
     }
 
-    /// The reverse, if it is one of them.
+    /// Returns the short id for a tunnel address, or `None` if the address is outside the range.
     pub fn short_id(self, address: IpAddr) -> Option<u16> {
         let IpAddr::V4(address) = address else {
             return None;
@@ -79,7 +79,7 @@ impl TunnelRange {
         u16::try_from(place).ok().filter(|id| *id <= 0xfff)
     }
 
-    /// All of them.
+    /// Returns the range as a CIDR prefix.
     pub fn cidr(self) -> Cidr {
         Cidr::new(self.0.into(), Self::PREFIX_BITS).expect("a prefix of IPv4")
     }
@@ -107,14 +107,14 @@ impl fmt::Display for TunnelRange {
     }
 }
 
-/// What it takes a host to seal and to open one full packet, nanoseconds.
+/// The CPU time that a host needs to encrypt and decrypt one full-size packet, in nanoseconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Costs {
-    /// By our WireGuard engine.
+    /// The time with userspace WireGuard.
     pub wireguard_ns: u32,
-    /// By sleeve with AES-256-GCM.
+    /// The time with sleeve and AES-256-GCM.
     pub aes_gcm_ns: u32,
-    /// By sleeve with the original's cipher.
+    /// The time with sleeve and XSalsa20-Poly1305, Weave Net's cipher.
     pub secretbox_ns: u32,
 }
 
@@ -127,32 +127,32 @@ impl Costs {
     }
 }
 
-/// The WireGuard of a host.
+/// A host's WireGuard interface, as announced to its peers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Interface {
-    /// Its static key, which lives as long as the daemon.
+    /// The static public key, which lives as long as the daemon.
     pub key: PublicKey,
-    /// Whether it is the kernel's; else it is our engine.
+    /// Whether it is kernel WireGuard rather than userspace WireGuard.
     pub is_kernel: bool,
-    /// A kernel has routes to these addresses alone; our engine takes any.
+    /// The tunnel addresses. Kernel WireGuard has routes only to these; userspace WireGuard accepts any.
     pub range: TunnelRange,
 }
 
-/// What one end says.
+/// One end's announcement of its encrypted paths.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PathOffer {
-    /// The path its operator asks for.
+    /// The path that the operator requested, if any.
     pub preference: Option<EncryptedPath>,
-    /// What each costs it.
+    /// The measured CPU cost of each path on that host.
     pub costs: Costs,
-    /// Port of its router, from which the others follow.
+    /// The router port, from which the other ports are derived.
     pub port: u16,
-    /// Its WireGuard, if it has one.
+    /// The host's WireGuard interface, if it has one.
     pub interface: Option<Interface>,
 }
 
 impl PathOffer {
-    /// The first among the words of a `Weft` feature, if that can be read.
+    /// Parses the first offer among the words of a `Weft` feature. Returns `None` if it is missing or malformed.
     pub fn from_words(words: &[String]) -> Option<Self> {
         let word = words.iter().find_map(|word| word.strip_prefix(PREFIX))?;
         let mut fields = word.split(':');
@@ -180,7 +180,7 @@ impl PathOffer {
         })
     }
 
-    /// The word that announces it.
+    /// Encodes the offer as a word of the `Weft` feature.
     pub fn word(&self) -> String {
         let preference = self.preference.map_or(AUTO, EncryptedPath::name);
         let Costs {
@@ -205,7 +205,7 @@ impl PathOffer {
         )
     }
 
-    /// What holds for a connection whose sleeve has this cipher, and which we dialled or not.
+    /// Computes the result of both offers. `cipher` is sleeve's cipher, and `outbound` says whether this host dialled.
     pub fn negotiate(&self, theirs: &Self, cipher: Cipher, outbound: bool) -> NegotiatedPaths {
         let pairing = self.pairing(theirs, outbound);
         let wireguard_ns = self.costs.wireguard_ns.max(theirs.costs.wireguard_ns);
@@ -257,51 +257,51 @@ impl PathOffer {
     }
 }
 
-/// The word for a WireGuard that is the kernel's, or not.
+/// Returns `"kernel"` or `"userspace"`, the name of a WireGuard implementation.
 pub const fn implementation_name(is_kernel: bool) -> &'static str {
     if is_kernel { "kernel" } else { "userspace" }
 }
 
-/// What holds for a connection as long as it lives.
+/// The result of negotiating the encrypted paths. It is fixed for the life of the connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct NegotiatedPaths {
-    /// What carries both directions while it works.
+    /// The preferred path, which carries both directions while it works.
     pub path: EncryptedPath,
-    /// Why.
+    /// Why that path is preferred.
     pub reason: PathChoiceReason,
-    /// What a packet costs the slower end by WireGuard, nanoseconds.
+    /// The cost of a packet with WireGuard at the slower end, in nanoseconds.
     pub wireguard_ns: u32,
-    /// The same by sleeve.
+    /// The cost of a packet with sleeve at the slower end, in nanoseconds.
     pub sleeve_ns: u32,
-    /// How the two WireGuards meet, if they can.
+    /// The WireGuard parameters, if the two ends can use WireGuard with each other.
     pub pairing: Option<WireguardPairing>,
 }
 
-/// Why a path is the first choice.
+/// Why negotiation preferred an encrypted path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PathChoiceReason {
-    /// Our operator asks for it.
+    /// This host's operator requested it.
     AskedHere,
-    /// The peer's does.
+    /// The peer's operator requested it.
     AskedByPeer,
-    /// They ask for different ones.
+    /// The operators requested different paths, so sleeve is used.
     PreferencesDiffer {
-        /// Here.
+        /// The path requested on this host.
         ours: EncryptedPath,
-        /// There.
+        /// The path requested on the peer.
         theirs: EncryptedPath,
     },
-    /// Both kernels have it.
+    /// Both ends have kernel WireGuard.
     BothKernels,
-    /// Its slower end is faster than that of the other.
+    /// It needs less CPU time than the other path, comparing the slower end of each.
     Cheaper,
-    /// It costs less than a tenth more.
+    /// WireGuard is chosen because it costs less than 10% more than sleeve.
     AboutAsCheap,
     /// There is nothing to choose: an end has no WireGuard, or the kernels have different ranges.
     NoWireguard,
 }
 
-/// Path and ground as one stable word, for people and scripts.
+/// Formats the path and the reason as one stable word, for people and scripts.
 impl fmt::Display for NegotiatedPaths {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let path = self.path.name();
@@ -320,23 +320,24 @@ impl fmt::Display for NegotiatedPaths {
     }
 }
 
-/// How our WireGuard meets a neighbour's.
+/// The parameters for WireGuard between this host and one neighbour.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct WireguardPairing {
-    /// The neighbour's static key.
+    /// The neighbour's static public key.
     pub key: PublicKey,
-    /// Port of its router.
+    /// The neighbour's router port.
     pub port: u16,
-    /// Where both have their tunnel addresses.
+    /// The range that holds both ends' tunnel addresses.
     pub range: TunnelRange,
-    /// Whether ours is the kernel's.
+    /// Whether this host uses kernel WireGuard.
     pub is_kernel: bool,
-    /// Whether the neighbour's is.
+    /// Whether the neighbour uses kernel WireGuard.
     pub is_peer_kernel: bool,
 }
 
 impl WireguardPairing {
-    /// Whether neither end can be told to shake hands: a new key is then in use within two minutes, not at once.
+    /// Returns whether both ends use kernel WireGuard. Neither can then be told to start a handshake, so a new
+    /// pre-shared key takes effect within two minutes instead of at once.
     pub const fn is_between_kernels(self) -> bool {
         self.is_kernel && self.is_peer_kernel
     }

@@ -1,5 +1,5 @@
-//! All connections' tunnels: one switch each, registered by the remote's name, because datagrams
-//! name their sender and nothing else.
+//! The control plane for the tunnels of all connections. Each connection has a path selector, and is registered under
+//! the remote peer's name, because a sleeve datagram identifies only its sender.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::{IpAddr, SocketAddr};
@@ -28,35 +28,36 @@ use crate::tunnel::{LocalConfig, StreamRequest, TunnelConfig};
 /// What the overlay needs to know about a connection.
 #[derive(Clone)]
 pub struct ConnectionParams {
-    /// Its identity.
+    /// The link that identifies the connection.
     pub link: LinkId,
-    /// The other end.
+    /// The remote peer.
     pub remote: PeerName,
     /// For log lines and errors: `name(nick)` of the other end.
     pub remote_label: String,
-    /// TCP address of the other end.
+    /// The remote address of the link's TCP connection.
     pub remote_address: SocketAddr,
-    /// Our own address of that TCP connection.
+    /// The local address of the link's TCP connection.
     pub local_ip: Option<IpAddr>,
-    /// Whether we dialled.
+    /// Whether this host dialled the connection.
     pub outbound: bool,
-    /// Connection UID.
+    /// The connection UID, which both ends agreed in the handshake.
     pub uid: u64,
-    /// Key of the data plane; `None` leaves it in clear. The mesh decides whether (password, trust).
+    /// The key for the data plane, or `None` for no encryption. The mesh decides this from passphrase and trusted
+    /// subnets.
     pub key: Option<Arc<SessionKey>>,
-    /// Our name, if the kernel may seal for this connection by IPsec.
+    /// This host's peer name, from which IPsec keys derive; `None` if the connection may not use IPsec.
     pub ipsec_as: Option<PeerName>,
-    /// What the other end announced of what we know.
+    /// The capabilities that the peer announced and this version knows.
     pub capabilities: Capabilities,
-    /// What it said of its encrypted paths.
+    /// The peer's offer of encrypted paths.
     pub offer: Option<PathOffer>,
     /// Overlay names the other end announced; `None` for compatibility mode.
     pub overlays: Option<Vec<String>>,
-    /// Its sleeve port, if the link is a simultaneous open through NAT.
+    /// The peer's sleeve port, if the link was made by NAT hole punching (TCP simultaneous open).
     pub punched: Option<u16>,
 }
 
-/// How keys are renewed here.
+/// This host's settings and random source for key renewal.
 pub struct RenewalSettings {
     us: PeerName,
     interval: Duration,
@@ -64,7 +65,8 @@ pub struct RenewalSettings {
 }
 
 impl RenewalSettings {
-    /// For the peer of this name, at least so often, with private keys out of a secret seed.
+    /// Creates the settings for the peer `us`. Keys are renewed at least every `interval`, and private keys derive from
+    /// the secret `seed`.
     pub fn new(us: PeerName, interval: Duration, seed: &[u8; 32]) -> Self {
         let entropy = Entropy::new(seed);
         Self {
@@ -75,17 +77,17 @@ impl RenewalSettings {
     }
 }
 
-/// What the caller must do or know, in order.
+/// An action or notification for the caller of [`Overlay`], to be handled in order.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum OverlayOutput {
-    /// Send on the connection's link.
+    /// Send a control message on the connection's link.
     SendControl {
         /// The connection.
         link: LinkId,
         /// The message.
         control: OverlayControl,
     },
-    /// The same, but only after earlier changes were published.
+    /// Send a control message, but only after earlier changes have been published to the data plane.
     SendControlLater {
         /// The connection.
         link: LinkId,
@@ -97,7 +99,7 @@ pub enum OverlayOutput {
         /// The connection.
         link: LinkId,
     },
-    /// It does not work any more, for now.
+    /// The connection's data path has stopped working, and may recover.
     Blocked {
         /// The connection.
         link: LinkId,
@@ -106,16 +108,16 @@ pub enum OverlayOutput {
     Failed {
         /// The connection.
         link: LinkId,
-        /// Why.
+        /// The reason.
         error: SelectorError,
     },
-    /// Have a special frame sent, after publishing earlier changes.
+    /// Send a heartbeat or probe, after publishing earlier changes.
     Probe(Probe),
-    /// Have this done about the connection of a TCP tunnel.
+    /// Open or close the TCP connection of a TCP tunnel.
     Stream {
         /// The connection that the tunnel belongs to.
         link: LinkId,
-        /// What to do.
+        /// The operation on the TCP connection.
         request: StreamRequest,
     },
     /// [`Overlay::neighbours`] changed.
@@ -127,51 +129,51 @@ pub enum OverlayOutput {
 pub struct TunnelStatus {
     /// The connection.
     pub link: LinkId,
-    /// The other end.
+    /// The remote peer.
     pub remote: PeerName,
-    /// Name of the overlay in use, or `none`.
+    /// The name of the kind of tunnel in use, or `none`.
     pub name: &'static str,
-    /// Name of what seals the data plane; `None`: in clear.
+    /// The name of the data plane's cipher, or `None` if it is unencrypted.
     pub cipher: Option<&'static str>,
-    /// How its keys were renewed, if they are.
+    /// The state of key renewal, if the connection renews its keys.
     pub keys: Option<KeyStatus>,
-    /// Which encrypted path is the first choice, between Wefts.
+    /// The negotiated encrypted path, between Weft peers.
     pub paths: Option<NegotiatedPaths>,
-    /// Overlay MTU, bytes; 0 if there is no tunnel.
+    /// Overlay MTU, in bytes; 0 if there is no tunnel.
     pub mtu_bytes: usize,
-    /// Why this overlay; shown as a stable word.
+    /// Why this tunnel was selected.
     pub reason: Reason,
-    /// Whether datagrams get through one by one, but not in batches.
+    /// Whether the path delivers single datagrams but drops GSO batches.
     pub refuses_batches: bool,
-    /// When the other end was heard, and how long its answers take.
+    /// When the peer was last heard, and the round-trip time.
     pub liveness: TunnelLiveness,
-    /// Name of the overlay that those answers are for: the one in use, unless that gets none.
+    /// The name of the tunnel that the round-trip time is for: the one in use, unless that gets no acknowledgements.
     pub tested: &'static str,
 }
 
 struct Connection {
-    /// Its number among all that were ever registered.
+    /// The connection's registration number, which only increases.
     serial: u64,
     remote: PeerName,
     selector: PathSelector,
-    /// Between Wefts that encrypt.
+    /// Between Weft peers that encrypt.
     renewal: Option<Renewal>,
     /// The key, if there is one that is not renewed.
     key: Option<Arc<SessionKey>>,
     paths: Option<NegotiatedPaths>,
     /// What was published last.
     published: Option<Arc<Neighbour>>,
-    /// When it wants to be called, as noted in the overlay's timetable.
+    /// The connection's next timer, as entered in the overlay's timetable.
     due: Option<(Instant, &'static str)>,
 }
 
-/// Control half of all tunnels.
+/// The control plane for all tunnels.
 ///
 /// Call a `handle_*` method, then drain [`Self::poll_output`], then call [`Self::handle_timeout`] at
 /// [`Self::poll_timeout`]. Time must not go backwards.
 ///
-/// Invariant: at most one connection per remote is registered, the newest; only registered ones
-/// have a tunnel published and send special frames.
+/// Invariant: at most one connection per remote is registered, the newest. Only registered connections have their
+/// tunnels published and send heartbeats and probes.
 pub struct Overlay {
     kinds: Vec<Kind>,
     capabilities: Capabilities,
@@ -191,9 +193,9 @@ pub struct Overlay {
 }
 
 impl Overlay {
-    /// No connections yet. `kinds` is our list in order of preference; what it leaves out is never
-    /// used, except [`Kind::COMPATIBLE`]: towards peers that announce no list, and towards everybody
-    /// if ours is empty. `capabilities` is what we announced.
+    /// Creates an overlay without connections. `kinds` lists the local kinds of tunnel in order of preference. Others
+    /// are never used, except [`Kind::COMPATIBLE`], which is used with peers that announce no list, and with all peers
+    /// if `kinds` is empty. `capabilities` are those that this host announced.
     pub fn new(
         kinds: Vec<Kind>,
         capabilities: Capabilities,
@@ -216,13 +218,13 @@ impl Overlay {
         }
     }
 
-    /// The same, having said this of our encrypted paths.
+    /// Sets the offer of encrypted paths that this host announced.
     #[must_use]
     pub fn with_offer(self, offer: Option<PathOffer>) -> Self {
         Self { offer, ..self }
     }
 
-    /// Value of the `Overlays` handshake feature, in order.
+    /// Returns the value of the `Overlays` handshake feature for these kinds.
     pub fn announced(kinds: &[Kind]) -> Vec<String> {
         kinds.iter().map(|kind| kind.name().to_owned()).collect()
     }
@@ -242,7 +244,7 @@ impl Overlay {
         }
     }
 
-    /// Whether all connections could be handed over now: no keys are being renewed.
+    /// Returns whether all connections can be handed over now, which requires that no key renewal is in progress.
     pub fn can_hand_over(&self) -> bool {
         let mut renewals = self
             .connections
@@ -251,8 +253,8 @@ impl Overlay {
         renewals.all(Renewal::is_idle)
     }
 
-    /// A connection for the process that goes on with it, unless its keys are being renewed: first, as bytes, the key that
-    /// it is to be added with, if any.
+    /// Serialises a connection for the next process, or returns `None` during a key renewal. The record starts with the
+    /// connection's key, if any, which [`Self::read_handover_key`] reads.
     pub fn hand_over(&self, link: LinkId, now: Instant) -> Option<Writer> {
         let Connection {
             selector,
@@ -270,12 +272,12 @@ impl Overlay {
         Some(out)
     }
 
-    /// That key.
+    /// Reads the key at the start of a record that [`Self::hand_over`] wrote.
     pub fn read_handover_key(from: &mut Reader<'_>) -> Option<Arc<SessionKey>> {
         Some(Arc::new(SessionKey::from_bytes(*from.key()?)))
     }
 
-    /// Adds a connection as it was there, by what follows that key. `None`, and nothing has changed, if it cannot be.
+    /// Restores a connection from the rest of its handover record. On failure, returns `None` and changes nothing.
     pub fn resume(
         &mut self,
         params: ConnectionParams,
@@ -292,7 +294,7 @@ impl Overlay {
         Some(())
     }
 
-    /// The tunnels of a connection, which do nothing yet.
+    /// Creates the tunnels of a connection without starting them.
     fn prepare(
         &mut self,
         params: ConnectionParams,
@@ -351,8 +353,8 @@ impl Overlay {
         self.drain(link, now);
     }
 
-    /// Of a connection that has a key, if both ends renew it and have indices for their messages. Wefts that know of
-    /// renewal link by version 3 or not at all.
+    /// Creates the key renewal of an encrypted connection, if both ends support it and index their control messages.
+    /// Weft peers that support renewal link with protocol version 3 or not at all.
     fn renewal(&self, params: &ConnectionParams, now: Instant) -> Option<Renewal> {
         let common = self.capabilities.common(&params.capabilities);
         let has_indices = params.overlays.is_some() && !self.kinds.is_empty();
@@ -372,7 +374,7 @@ impl Overlay {
         Some(Renewal::new(config, key, now))
     }
 
-    /// Has the keys of all connections renewed that can be; their status will tell.
+    /// Requests a key renewal on every connection that supports it. The status shows the progress.
     pub fn rotate_keys(&mut self, now: Instant) {
         for link in Vec::from_iter(self.connections.keys().copied()) {
             let connection = self.connections.get_mut(&link).expect("collected just now");
@@ -383,12 +385,12 @@ impl Overlay {
         }
     }
 
-    /// Fresh bytes of the system: whoever has read our memory cannot tell the keys of later renewals.
+    /// Mixes fresh system entropy into the generator, so that a past memory disclosure does not reveal later keys.
     pub fn reseed(&mut self, fresh: &[u8; 32]) {
         self.keying.entropy.reseed(fresh);
     }
 
-    /// A connection was removed. Unknown ones are ignored (its overlay may have failed at once).
+    /// Removes a connection. An unknown one is ignored, because its tunnels may have failed at once.
     pub fn handle_connection_removed(&mut self, link: LinkId) {
         let Some(connection) = self.connections.remove(&link) else {
             return;
@@ -402,7 +404,7 @@ impl Overlay {
         }
     }
 
-    /// A control message arrived on a connection's link.
+    /// Handles a control message that arrived on a connection's link.
     pub fn handle_control(&mut self, link: LinkId, control: &OverlayControl, now: Instant) {
         if let Some(connection) = self.connections.get_mut(&link) {
             match &mut connection.renewal {
@@ -420,7 +422,7 @@ impl Overlay {
         }
     }
 
-    /// News from the data plane. Late news about tunnels that are gone is ignored.
+    /// Handles an event from the data plane. Late events for removed tunnels are ignored.
     pub fn handle_tunnel_event(&mut self, event: TunnelEvent, now: Instant) {
         let TunnelEvent { link, event } = event;
         if !self.is_registered(link) {
@@ -436,7 +438,7 @@ impl Overlay {
         self.drain(link, now);
     }
 
-    /// Somebody wants to know whether frames get through a connection now; its status will tell.
+    /// Probes a connection now, to check on demand whether frames get through. The status shows the result.
     pub fn probe_now(&mut self, link: LinkId, now: Instant) {
         if let Some(connection) = self.connections.get_mut(&link) {
             connection.selector.probe_now(now);
@@ -444,7 +446,7 @@ impl Overlay {
         }
     }
 
-    /// Does what is due.
+    /// Runs the timers that have expired.
     pub fn handle_timeout(&mut self, now: Instant) {
         self.check_punctuality(now);
         let due = self.timetable.iter().take_while(|(at, ..)| *at <= now);
@@ -462,18 +464,17 @@ impl Overlay {
         }
     }
 
-    /// When [`Self::handle_timeout`] wants to be called, and what for.
+    /// Returns when to call [`Self::handle_timeout`], and the name of that timer.
     pub fn poll_timeout(&self) -> Option<(Instant, &'static str)> {
         self.timetable.first().map(|(at, why, _)| (*at, *why))
     }
 
-    /// The next thing to do.
+    /// Returns the next pending output.
     pub fn poll_output(&mut self) -> Option<OverlayOutput> {
         self.outputs.pop_front()
     }
 
-    /// Each registered connection, to be published. What did not change since the last call is the
-    /// same as then.
+    /// Returns the registered connections for the next forwarding table. Unchanged entries keep their `Arc`.
     pub fn neighbours(&mut self) -> BTreeMap<PeerName, Arc<Neighbour>> {
         let connections = &mut self.connections;
         let neighbour = |(remote, link): (&PeerName, &LinkId)| {
@@ -484,28 +485,28 @@ impl Overlay {
         self.registered.iter().map(neighbour).collect()
     }
 
-    /// Whether [`Self::neighbours`] has this one.
+    /// Returns whether [`Self::neighbours`] includes this link.
     pub fn is_registered(&self, link: LinkId) -> bool {
         let connection = self.connections.get(&link);
         connection.is_some_and(|connection| self.registered.get(&connection.remote) == Some(&link))
     }
 
-    /// Where the sleeve datagrams of a connection come from.
+    /// Returns where the sleeve datagrams of a connection come from.
     pub fn sleeve_address(&self, link: LinkId) -> Option<SocketAddr> {
         self.connections.get(&link)?.selector.sleeve_address()
     }
 
-    /// Number of connections.
+    /// Returns the number of connections.
     pub fn len(&self) -> usize {
         self.connections.len()
     }
 
-    /// Whether there is no connection.
+    /// Returns whether there is no connection.
     pub fn is_empty(&self) -> bool {
         self.connections.is_empty()
     }
 
-    /// All connections, for status.
+    /// Returns the status of every connection.
     pub fn status(&self) -> Vec<TunnelStatus> {
         self.connections
             .iter()
@@ -518,7 +519,7 @@ impl Overlay {
         self.starvation.observe(due, now);
     }
 
-    /// Follows what a connection's switch says, and notes when it wants to be called next.
+    /// Converts the outputs of a connection's selector and key renewal, and schedules its next timer.
     fn drain(&mut self, link: LinkId, now: Instant) {
         self.check_punctuality(now);
         let registered = self.is_registered(link);

@@ -1,22 +1,22 @@
-//! How the data plane of a connection is protected.
+//! The keys and ciphers of a connection's data plane.
 
 use std::fmt;
 use std::sync::Arc;
 
 use nacl::SessionKey;
 
-/// What seals the datagrams of a connection. Links are always sealed as the original does.
+/// The cipher of a connection's datagrams. It does not affect the encryption of the TCP link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Cipher {
-    /// XSalsa20-Poly1305, the original's (docs/protocol/sleeve.md 3).
+    /// XSalsa20-Poly1305, Weave Net's (docs/protocol/sleeve.md 3).
     #[default]
     Secretbox,
-    /// AES-256-GCM, between two Wefts that both offer it (docs/protocol/extensions.md), and in IPsec.
+    /// AES-256-GCM, between two Weft peers that both offer it (docs/protocol/extensions.md), and in IPsec.
     AesGcm,
 }
 
 impl Cipher {
-    /// Name for `status`.
+    /// Returns the cipher's name for `status`.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Secretbox => "xsalsa20-poly1305",
@@ -25,47 +25,48 @@ impl Cipher {
     }
 }
 
-/// How a connection's data plane is protected. The mesh decides whether (password, trust).
+/// The encryption of a connection's data plane. The mesh decides from passphrase and trusted subnets whether there is
+/// any.
 #[derive(Clone)]
 pub enum Protection {
-    /// In clear: no password, or mutually trusted.
+    /// Unencrypted: there is no passphrase, or the peers trust each other's subnets.
     Clear,
-    /// Sealed under this key.
+    /// Encrypted with one fixed key.
     Sealed(Arc<SessionKey>, Cipher),
-    /// Sealed under keys that are renewed, of which each datagram names its own.
+    /// Encrypted with keys that are renewed. Each datagram carries the id of its key.
     Renewed(Arc<KeyRing>, Cipher),
 }
 
 /// The keys that a connection has at one moment.
 pub struct KeyRing {
-    /// Of what is sent.
+    /// The key that encrypts outgoing datagrams.
     pub sealing: KeyWithId,
-    /// Of what may arrive, the newest first.
+    /// The keys that may decrypt incoming datagrams, newest first.
     pub opening: Vec<KeyWithId>,
-    /// What WireGuard's handshakes have beside its own keys.
+    /// The pre-shared key for WireGuard's handshakes.
     pub preshared: Preshared,
 }
 
-/// WireGuard's pre-shared key, of the newest secret.
+/// WireGuard's pre-shared key, derived from the newest secret.
 #[derive(Clone)]
 pub struct Preshared {
-    /// The number of its renewal.
+    /// The number of the renewal that produced the key.
     pub number: u64,
     /// The key.
     pub key: Arc<SessionKey>,
 }
 
-/// One of them.
+/// A datagram key and its id.
 #[derive(Clone)]
 pub struct KeyWithId {
-    /// By which datagrams name it: the number of its renewal, modulo 256.
+    /// The id that datagrams carry: the number of the key's renewal, modulo 256.
     pub id: u8,
     /// The key.
     pub key: Arc<SessionKey>,
 }
 
 impl Protection {
-    /// What seals datagrams, if anything does.
+    /// Returns the cipher, or `None` if datagrams are unencrypted.
     pub const fn cipher(&self) -> Option<Cipher> {
         match self {
             Self::Clear => None,
@@ -73,7 +74,7 @@ impl Protection {
         }
     }
 
-    /// The key they are sealed under, if they are.
+    /// Returns the key that encrypts outgoing datagrams, if any.
     pub fn key(&self) -> Option<&Arc<SessionKey>> {
         match self {
             Self::Clear => None,
@@ -82,7 +83,8 @@ impl Protection {
         }
     }
 
-    /// Whether what the other end sent under a key, or in clear, is taken. For models: it compares at leisure.
+    /// Returns whether a datagram sent with this key (`None`: unencrypted) is accepted. It is meant for simulations,
+    /// and does not compare in constant time.
     pub fn opens(&self, theirs: Option<&Arc<SessionKey>>) -> bool {
         let theirs = theirs.map(|key| key.expose_bytes());
         match self {
@@ -95,7 +97,7 @@ impl Protection {
     }
 }
 
-/// Equal is what has the very same key: keys are compared by identity, never by content.
+/// Compares keys by identity, never by content.
 impl PartialEq for Protection {
     fn eq(&self, other: &Self) -> bool {
         match (self, other) {

@@ -1,15 +1,17 @@
-//! The keys of a connection between Wefts, renewed inside its link without losing a datagram (docs/protocol/extensions.md, "Renewal").
+//! Rekeys a connection between Weft peers over its TCP link, make-before-break, so that no datagram is lost
+//! (docs/protocol/extensions.md, "Renewal").
 //!
 //! ```text
 //! dialler                                               acceptor
 //!                      ◄── request, if it wants one ──
-//!                      ─── offer ────────────────────►  opens by the new key too
-//! opens and seals by   ◄── answer ────────────────────
-//! the new key          ─── switched ─────────────────►  seals by it; the old one opens for 10 s more
-//! the same             ◄── switched ──────────────────
+//!                      ─── offer ────────────────────►  also decrypts with the new key
+//! decrypts, encrypts   ◄── answer ────────────────────
+//! with the new key     ─── switched ─────────────────►  encrypts with it; accepts the old one for 10 s more
+//! old one: 10 s more   ◄── switched ──────────────────
 //! ```
 //!
-//! Nobody seals by a key before the other end has said that it opens by it, and nobody says so before its data plane does.
+//! Neither end encrypts with a key before the other has confirmed that it can decrypt with it, and neither confirms
+//! that before its data plane has the key.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -21,13 +23,13 @@ use wire::handover::{Reader, Writer};
 
 use crate::protection::{Cipher, KeyRing, KeyWithId, Preshared, Protection};
 
-/// How often keys are renewed unless the operator says otherwise.
+/// The default interval between key renewals.
 pub const INTERVAL: Duration = Duration::from_secs(600);
-/// The longest that he may say: half of a key's life.
+/// The longest interval that can be configured: half of a key's lifetime.
 pub const INTERVAL_MAX: Duration = Duration::from_secs(900);
-/// A connection ends whose keys were not renewed for so long.
+/// The lifetime of a key. A connection whose keys are not renewed within it is closed.
 pub const KEY_LIFE: Duration = Duration::from_secs(1800);
-/// For how long a key opens once the other end has stopped sealing by it.
+/// How long an old key is still accepted after the peer has stopped using it.
 pub const OVERLAP: Duration = Duration::from_secs(10);
 /// Least time from one renewal to the next offer, however often one is asked for.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -37,43 +39,43 @@ const TAG_OFFER: u8 = 1;
 const TAG_ANSWER: u8 = 2;
 const TAG_SWITCHED: u8 = 3;
 
-/// Why a connection has no keys any more.
+/// Why key renewal failed, which ends the connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum RenewalError {
-    /// The other end does not go along.
+    /// The peer did not complete a renewal within the key's lifetime.
     #[error("the keys were not rotated for 30 minutes")]
     Expired,
-    /// It says something that has no place now, or not that length.
+    /// The peer sent a message with this tag out of order, or with the wrong length.
     #[error("unexpected message {0} during key rotation")]
     Unexpected(u8),
-    /// It sends a key that is none.
+    /// The peer sent an invalid public key.
     #[error(transparent)]
     WeakKey(#[from] WeakKeyError),
 }
 
-/// What is to be done, in order.
+/// An action for the owner of a [`Renewal`], to be handled in order.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum RenewalOutput {
-    /// Tunnels have these keys from now on.
+    /// The tunnels must use these keys from now on.
     Keys(Protection),
-    /// Send to the other end's machine, after the data plane has the keys.
+    /// Send this message to the peer, after the data plane has the keys.
     Control { tag: u8, body: Vec<u8> },
-    /// Nothing follows.
+    /// Renewal has failed for good. No output follows.
     Failed(RenewalError),
 }
 
-/// What is known of a connection's keys, for status.
+/// The state of a connection's key renewal, for status.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct KeyStatus {
     /// Renewals that both ends have completed.
     pub renewals: u64,
-    /// That many there will be when those are complete that are under way or asked for.
+    /// The value that `renewals` will have once all running and requested renewals are complete.
     pub awaited: u64,
-    /// When the last was, or the link began.
+    /// When the last renewal completed, or else when the link was made.
     pub since: Instant,
 }
 
-/// What a renewal is told about its connection.
+/// The parameters of the connection whose keys are renewed.
 pub(crate) struct RenewalConfig {
     pub(crate) names: Names,
     pub(crate) outbound: bool,
@@ -83,16 +85,16 @@ pub(crate) struct RenewalConfig {
     pub(crate) uid: u64,
 }
 
-/// What is waited for.
+/// The message that the renewal is waiting for.
 enum Stage {
     Nothing,
     Answer(Box<Offer>),
-    /// With the key that the other end may still seal by.
+    /// With the key that the other end may still encrypt with.
     Switched(KeyWithId),
     Failed,
 }
 
-/// The keys of one connection.
+/// The state machine that renews the keys of one connection.
 pub(crate) struct Renewal {
     config: RenewalConfig,
     /// The newest, and the keys made of it.
@@ -100,7 +102,7 @@ pub(crate) struct Renewal {
     newest: KeyWithId,
     preshared: Preshared,
     stage: Stage,
-    /// Keys that open until then, the oldest first.
+    /// Old keys, oldest first, each with the time until which it is accepted.
     old: VecDeque<(Instant, KeyWithId)>,
     status: KeyStatus,
     /// When the next is offered or asked for; `None` while it is waited for.
@@ -109,7 +111,7 @@ pub(crate) struct Renewal {
 }
 
 impl Renewal {
-    /// With the secret that the link's handshake made for tunnels.
+    /// Creates the state machine from the tunnel secret that the link's handshake produced.
     pub(crate) fn new(config: RenewalConfig, of_link: &SessionKey, now: Instant) -> Self {
         let secret = PairSecret::first(of_link);
         Self {
@@ -129,17 +131,17 @@ impl Renewal {
         }
     }
 
-    /// Whether no renewal is under way.
+    /// Returns whether no renewal is under way.
     pub(crate) const fn is_idle(&self) -> bool {
         matches!(self.stage, Stage::Nothing)
     }
 
-    /// The newest secret. The process that goes on with it takes it for the link's.
+    /// Returns the newest secret. After a handover, the next process uses it in place of the link's.
     pub(crate) const fn secret(&self) -> &[u8; 32] {
         self.secret.expose_bytes()
     }
 
-    /// All else that it has at rest.
+    /// Serialises the state other than the secret. No renewal may be in progress.
     pub(crate) fn hand_over(&self, out: &mut Writer, now: Instant) {
         let KeyStatus {
             renewals,
@@ -156,7 +158,7 @@ impl Renewal {
         }
     }
 
-    /// Goes on from there.
+    /// Restores the state that [`Self::hand_over`] wrote.
     pub(crate) fn resume(&mut self, from: &mut Reader<'_>, now: Instant) -> Option<()> {
         let (renewals, awaited): (u64, u64) = from.take()?;
         let since = now.checked_sub(from.take::<Duration>()?.min(KEY_LIFE))?;
@@ -181,7 +183,7 @@ impl Renewal {
         Some(())
     }
 
-    /// The keys as they are now.
+    /// Returns the current keys.
     pub(crate) fn protection(&self) -> Protection {
         let last = match &self.stage {
             Stage::Switched(last) => Some(last),
@@ -208,7 +210,7 @@ impl Renewal {
         self.status
     }
 
-    /// Somebody wants keys of which our share is not drawn yet.
+    /// Requests a renewal with fresh randomness. One that is already in progress does not count.
     pub(crate) fn request(&mut self, now: Instant) {
         let is_under_way = !matches!(self.stage, Stage::Nothing);
         self.status.awaited = self.status.renewals + 1 + u64::from(is_under_way);
@@ -217,7 +219,7 @@ impl Renewal {
         }
     }
 
-    /// A message of the other end's machine.
+    /// Handles a renewal message from the peer.
     pub(crate) fn handle_control(
         &mut self,
         tag: u8,
@@ -241,7 +243,7 @@ impl Renewal {
     ) -> Result<(), RenewalError> {
         let unexpected = RenewalError::Unexpected(tag);
         let names = self.config.names;
-        // A dialler counts from later than we do. This bounds what it can make us compute and keep.
+        // A dialler starts its pause later than we do. This check bounds what it can make us compute and keep.
         let has_paused = self.status.renewals == 0 || self.status.since + PAUSE / 2 <= now;
         match (tag, &self.stage, self.config.outbound) {
             (TAG_REQUEST, _, true) => self.request(now),
@@ -269,7 +271,7 @@ impl Renewal {
         Ok(())
     }
 
-    /// Does what is due.
+    /// Runs the timers that have expired.
     pub(crate) fn handle_timeout(&mut self, entropy: &mut Entropy, now: Instant) {
         if matches!(self.stage, Stage::Failed) {
             return;
@@ -295,7 +297,7 @@ impl Renewal {
         }
     }
 
-    /// When [`Self::handle_timeout`] wants to be called, and what for.
+    /// Returns when to call [`Self::handle_timeout`], and the name of that timer.
     pub(crate) fn poll_timeout(&self) -> Option<(Instant, &'static str)> {
         let timers = [
             Some((self.status.since + KEY_LIFE, "end of keys")),
@@ -308,12 +310,12 @@ impl Renewal {
         next.filter(|_| !matches!(self.stage, Stage::Failed))
     }
 
-    /// The next thing to do.
+    /// Returns the next pending output.
     pub(crate) fn poll_output(&mut self) -> Option<RenewalOutput> {
         self.outputs.pop_front()
     }
 
-    /// There is a new secret; the last is gone.
+    /// Installs a new secret and discards the previous one.
     fn advance(&mut self, next: PairSecret) {
         let key = key_of(&next, self.newest.id.wrapping_add(1), self.config.cipher);
         self.preshared = preshared_of(&next, self.preshared.number + 1);
@@ -324,7 +326,7 @@ impl Renewal {
             .push_back(RenewalOutput::Keys(self.protection()));
     }
 
-    /// The other end seals by the newest key.
+    /// The other end encrypts with the newest key.
     fn complete(&mut self, last: KeyWithId, now: Instant) {
         self.stage = Stage::Nothing;
         self.old.push_back((now + OVERLAP, last));

@@ -1,8 +1,8 @@
-//! The overlay switch of one connection: which tunnel kinds both ends have, which of them carries
-//! traffic, and why.
+//! Path selection for one connection, which Weave Net calls the overlay switch: it negotiates the kinds of tunnel that
+//! both ends have, selects the one that carries traffic, and fails over between them.
 //!
-//! Rules and messages: docs/protocol/fastdp.md 1. Negotiation, choice and reasons are the same for all kinds;
-//! what a kind is and does is its [`TunnelStateMachine`]'s.
+//! Rules and messages: docs/protocol/fastdp.md 1. Negotiation and selection are the same for all kinds. Everything
+//! specific to a kind is in its [`TunnelStateMachine`].
 
 mod handover;
 mod idle;
@@ -23,44 +23,44 @@ use crate::renewal::RenewalError;
 use crate::tunnel::{Direction, StreamRequest, TunnelConfig};
 use idle::IdleWatch;
 
-/// The index of control messages that are about the keys of all tunnels.
+/// The index in control messages that marks them as key renewal, which concerns all tunnels.
 pub(crate) const KEYS_INDEX: u8 = 255;
 /// Entries of a common list that the other indices can name.
 const COMMON_LIST_MAX: usize = KEYS_INDEX as usize;
 
-/// Why a connection has no tunnel (any more).
+/// Why a connection has no usable tunnel.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SelectorError {
-    /// The lists of both ends are disjoint.
+    /// The two ends have no kind of tunnel in common.
     #[error("no overlays in common with peer")]
     NothingInCommon,
-    /// Every tunnel reported an error; the remote as `name(nick)`.
+    /// Every tunnel has failed. The string is the peer as `name(nick)`.
     #[error("no working forwarders to {0}")]
     NoWorkingForwarder(String),
     /// Compatibility mode: the error of the one tunnel itself.
     #[error("{0}")]
     OnlyTunnel(String),
-    /// There are no keys for any.
+    /// Key renewal failed, so no tunnel has keys.
     #[error(transparent)]
     Keys(#[from] RenewalError),
 }
 
-/// What one tunnel of a connection says about itself.
+/// The state that one tunnel of a connection has reported.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Health {
-    /// It has not reported an error.
+    /// The tunnel has not failed permanently.
     pub working: bool,
-    /// It reports itself unhealthy for now.
+    /// The tunnel cannot carry traffic for now.
     pub on_hold: bool,
-    /// It said last that it works in both directions.
+    /// The tunnel works in both directions.
     pub established: bool,
-    /// It said last that datagrams of this direction do not get through.
+    /// The direction in which datagrams do not get through, if any.
     pub blocked: Option<Direction>,
-    /// It was lost, and has not worked for long enough since.
+    /// The tunnel has recovered from a loss, but is still in its hold-down time.
     pub on_probation: bool,
 }
 
-/// Our list filtered by what the remote announced, in our order, or an error if nothing is left.
+/// Returns the kinds that both ends support, in our order, or an error if there is none.
 pub fn common_kinds(ours: &[Kind], theirs: &[String]) -> Result<Vec<Kind>, SelectorError> {
     let shared = |kind: &Kind| theirs.iter().any(|name| name == kind.name());
     let common: Vec<_> = ours
@@ -76,7 +76,8 @@ pub fn common_kinds(ours: &[Kind], theirs: &[String]) -> Result<Vec<Kind>, Selec
     }
 }
 
-/// The index that carries traffic: the first established one that works, those on probation last, else the first that works.
+/// Returns the index of the tunnel to use: the first established one, those on probation last, or else the first usable
+/// one.
 pub fn choose(health: &[Health]) -> Option<usize> {
     let usable = |h: &Health| h.working && !h.on_hold;
     let established = |h: &Health| usable(h) && h.established;
@@ -88,34 +89,34 @@ pub fn choose(health: &[Health]) -> Option<usize> {
         .or_else(|| health.iter().position(usable))
 }
 
-/// Why `choose` gave its answer. Shown as a stable word for people and scripts.
+/// Why a tunnel was selected. It is displayed as a stable word for people and scripts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Reason {
     /// No tunnel can carry traffic.
     NoWorkingTunnel,
-    /// No tunnel was heard to work; this one is tried.
+    /// No tunnel is established yet; the selected one is being tried.
     NotEstablished,
-    /// None works, and of one datagrams to the peer do not get through.
+    /// No UDP tunnel works, and datagrams to the peer are blocked.
     BlockedOut,
-    /// None works, and of one datagrams from the peer do not get through.
+    /// No UDP tunnel works, and datagrams from the peer are blocked.
     BlockedIn,
-    /// None works, and of one datagrams get through neither way any more.
+    /// No UDP tunnel works, and datagrams are now blocked in both directions.
     Blocked,
-    /// The remote announced no list.
+    /// The peer announced no list of tunnel kinds, so sleeve is used.
     Compatibility,
-    /// Both ends have this kind alone in common.
+    /// This is the only kind that both ends support.
     OnlyCommon,
-    /// It is the first of the list.
+    /// The selected tunnel is the preferred one.
     Preferred,
-    /// The first of the list reported an error.
+    /// The preferred kind has failed permanently.
     Unusable(Kind),
-    /// The first of the list cannot carry traffic for now.
+    /// The preferred kind cannot carry traffic for now.
     OnHold(Kind),
-    /// The first of the list was not heard to work yet.
+    /// The preferred kind is not established yet.
     Unestablished(Kind),
-    /// The first of the list worked, and does not any more.
+    /// The preferred kind worked, but is now blocked.
     Lost(Kind),
-    /// The first of the list works again, but not for long enough yet.
+    /// The preferred kind works again, but is still in its hold-down time.
     Recovering(Kind),
 }
 
@@ -139,7 +140,7 @@ impl fmt::Display for Reason {
     }
 }
 
-/// Why `choose` gave this answer.
+/// Returns the reason for the result of [`choose`].
 pub fn reason(kinds: &[Kind], health: &[Health], chosen: Option<usize>) -> Reason {
     let Some(chosen) = chosen else {
         return Reason::NoWorkingTunnel;
@@ -163,7 +164,7 @@ pub fn reason(kinds: &[Kind], health: &[Health], chosen: Option<usize>) -> Reaso
     }
 }
 
-/// Why the preferred kind does not carry traffic.
+/// Returns why the preferred kind does not carry traffic.
 const fn why_not(kind: Kind, health: Health) -> Reason {
     match (health.working, health.on_hold, health.blocked) {
         (false, ..) => Reason::Unusable(kind),
@@ -174,24 +175,24 @@ const fn why_not(kind: Kind, health: Health) -> Reason {
     }
 }
 
-/// What a switch wants done or known, in order.
+/// An action or notification from a [`PathSelector`], to be handled in order.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum SelectorOutput {
-    /// Send on the link.
+    /// Send this control message on the link.
     Control(OverlayControl),
-    /// The same, once earlier changes are published.
+    /// Send this control message once earlier changes have been published.
     ControlLater(OverlayControl),
-    /// Send this over the lane of its kind.
+    /// Send this probe through the tunnel of its kind.
     Probe(ProbeKind),
-    /// Have this done about the connection of the TCP tunnel.
+    /// Open or close the TCP connection of the TCP tunnel.
     Stream(StreamRequest),
     /// A tunnel works, and none did before.
     Established,
-    /// The last tunnel that worked does not get datagrams through for now.
+    /// The last working tunnel is now blocked.
     Blocked,
-    /// What is published about this connection changed.
+    /// The connection's entry in the forwarding table has changed.
     Changed,
-    /// No tunnel is left; nothing follows.
+    /// All tunnels have failed. No output follows.
     Failed(SelectorError),
 }
 
@@ -208,13 +209,13 @@ struct Entry {
     is_in_reserve: bool,
     /// Whether it was ever established.
     has_worked: bool,
-    /// Whether it heard the far end since another one said that something is lost.
+    /// Whether it heard the peer since another one said that something is lost.
     is_heard: bool,
     /// `None`: could not be prepared. It keeps its index, and its messages are dropped.
     machine: Option<TunnelStateMachine>,
 }
 
-/// All tunnels of one connection and the choice among them.
+/// Owns all tunnels of one connection, and selects the one that carries traffic.
 #[derive(Debug)]
 pub struct PathSelector {
     remote_label: String,
@@ -276,7 +277,7 @@ impl PathSelector {
         Ok(selector)
     }
 
-    /// The connection is registered: all usable tunnels start to work.
+    /// Starts all usable tunnels that are not in reserve. Called once the connection is registered.
     pub fn confirm(&mut self, now: Instant) {
         let begun = self.entries.iter_mut().filter(|entry| !entry.is_in_reserve);
         begun.for_each(|entry| entry.begin(now));
@@ -287,7 +288,7 @@ impl PathSelector {
         }
     }
 
-    /// A control message arrived on the link. Anything the peer should not have sent is ignored.
+    /// Handles a control message from the link. Anything that the peer should not have sent is ignored.
     pub fn handle_control(&mut self, control: &OverlayControl, now: Instant) {
         let peer = &self.remote_label;
         if self.compatibility != control.index.is_none() {
@@ -316,8 +317,8 @@ impl PathSelector {
         self.drain_machines(now);
     }
 
-    /// News from the data plane about the lane of its kind. While frames are sent all tunnels see to it that they work:
-    /// another may have to take over.
+    /// Passes a data-plane event to the tunnel of its kind. Traffic on one tunnel makes all of them probe more often,
+    /// because another may have to take over.
     pub fn handle_event(&mut self, event: TunnelEventKind, now: Instant) {
         if event.is_busy() {
             self.each_machine(now, |machine| machine.handle_busy(now));
@@ -326,7 +327,7 @@ impl PathSelector {
         }
     }
 
-    /// Somebody wants to know whether frames get through now; [`Self::liveness`] will tell.
+    /// Sends a probe now, to check on demand whether frames get through. [`Self::liveness`] shows the result.
     pub fn probe_now(&mut self, now: Instant) {
         let entry = self.probed_index().map(|index| &mut self.entries[index]);
         if let Some(machine) = entry.and_then(|entry| entry.machine.as_mut()) {
@@ -335,13 +336,13 @@ impl PathSelector {
         self.drain_machines(now);
     }
 
-    /// The connection has other keys.
+    /// Switches to the connection's new keys.
     pub fn rekey(&mut self, protection: &Protection, now: Instant) {
         self.each_machine(now, |machine| machine.rekey(protection));
     }
 
-    /// When the far end was heard by any tunnel, and how it answers by the one that carries traffic. Until that has timed
-    /// a round trip, another's stands in.
+    /// Returns when the peer was last heard on any tunnel, and the round-trip time of the active one. Until that has
+    /// been measured, another tunnel's is used.
     pub fn liveness(&self) -> TunnelLiveness {
         let pulses = || self.machines().map(TunnelStateMachine::liveness);
         let witness = self.probed_index().map(|index| &self.entries[index]);
@@ -358,18 +359,18 @@ impl PathSelector {
         }
     }
 
-    /// The kind whose answers [`Self::liveness`] tells of.
+    /// Returns the kind of tunnel whose round-trip time [`Self::liveness`] reports.
     pub fn tested(&self) -> Option<Kind> {
         self.probed_index().map(|index| self.entries[index].kind)
     }
 
-    /// The daemon was starved of CPU time: the next [`Self::handle_timeout`] probes again where it would give up.
+    /// Makes the next [`Self::handle_timeout`] probe again instead of giving up. Called after CPU starvation.
     pub fn postpone_verdicts(&mut self, now: Instant) {
         self.idle.iter_mut().for_each(IdleWatch::forget_probe);
         self.each_machine(now, |machine| machine.postpone_verdicts(now));
     }
 
-    /// Does what is due.
+    /// Runs the timers that have expired.
     pub fn handle_timeout(&mut self, now: Instant) {
         let chosen = self
             .best
@@ -391,7 +392,7 @@ impl PathSelector {
         }
     }
 
-    /// When [`Self::handle_timeout`] wants to be called, and what for.
+    /// Returns when to call [`Self::handle_timeout`], and the name of that timer.
     pub fn poll_timeout(&self) -> Option<(Instant, &'static str)> {
         if self.failed {
             return None;
@@ -404,38 +405,38 @@ impl PathSelector {
         machines.chain(probations).chain(idle).min()
     }
 
-    /// The next thing to do.
+    /// Returns the next pending output.
     pub fn poll_output(&mut self) -> Option<SelectorOutput> {
         self.outputs.pop_front()
     }
 
-    /// The lanes of all tunnels, whether or not they work.
+    /// Returns the parameters of all tunnels, whether or not they work.
     pub fn tunnels(&self) -> NeighbourTunnels {
         self.machines().map(TunnelStateMachine::params).collect()
     }
 
-    /// The lane that carries traffic, or would if routes led here.
+    /// Returns the parameters of the selected tunnel, which carries any traffic routed over this connection.
     pub fn active_tunnel(&self) -> Option<TunnelParams> {
         self.chosen().map(TunnelStateMachine::params)
     }
 
-    /// Whether its datagrams get through one by one, but not in batches.
+    /// Returns whether the selected tunnel delivers single datagrams but drops GSO batches.
     pub fn refuses_batches(&self) -> bool {
         self.chosen()
             .is_some_and(TunnelStateMachine::refuses_batches)
     }
 
-    /// Where the far end's sleeve datagrams come from.
+    /// Returns where the peer's sleeve datagrams come from.
     pub fn sleeve_address(&self) -> Option<SocketAddr> {
         self.machines().find_map(TunnelStateMachine::sleeve_address)
     }
 
-    /// The kind that carries traffic, or would if routes led here.
+    /// Returns the kind of the selected tunnel.
     pub fn best(&self) -> Option<Kind> {
         self.best.map(|best| self.entries[best].kind)
     }
 
-    /// Why that kind was chosen.
+    /// Returns why the selected tunnel was chosen.
     pub fn reason(&self) -> Reason {
         let reason = reason(&self.kinds(), &self.health(), self.best);
         if self.compatibility && reason == Reason::OnlyCommon {
@@ -445,7 +446,7 @@ impl PathSelector {
         }
     }
 
-    /// The tunnel that carries traffic or, if that gets no answers, the first that does.
+    /// Returns the tunnel that carries traffic or, if that gets no answers, the first that does.
     fn probed_index(&self) -> Option<usize> {
         let mut indices = self.best.into_iter().chain(0..self.entries.len());
         indices.find(|index| {
@@ -462,8 +463,8 @@ impl PathSelector {
         self.entries.iter().map(|entry| entry.kind).collect()
     }
 
-    /// What each tunnel says of itself. One that cannot tell that its path is lost, or does not carry its packets any more,
-    /// goes by those that can.
+    /// Returns the health of each tunnel. One without acknowledgements cannot detect a lost path or a lower MTU, so it
+    /// inherits those findings from the others.
     fn health(&self) -> Vec<Health> {
         let mut entries = self.entries.iter();
         let lost = entries.find(|entry| entry.has_worked && entry.health.blocked.is_some());
@@ -486,8 +487,8 @@ impl PathSelector {
             else {
                 return health;
             };
-            // Either end may have ended the other tunnel alone, which then takes nothing back. While that one lives
-            // and only our way is lost, hearing the far end says nothing.
+            // Either end may have ended the other tunnel alone, which then never reports recovery. While that tunnel
+            // lives and only our direction is lost, hearing the peer proves nothing.
             let stands = |lost: &Health| lost.working && lost.blocked == Some(Direction::Outward);
             let lost = lost.filter(|lost| stands(lost) || !entry.is_heard);
             let lost = lost.and_then(|lost| lost.blocked);
@@ -648,7 +649,8 @@ impl PathSelector {
     fn choose_again(&mut self) {
         let best = choose(&self.health());
         if let Some(best) = best {
-            // There is nothing better, and nobody is to take over from it only for having been back first.
+            // Nothing better is available, so end its probation: another tunnel must not take over merely because it
+            // recovered first.
             self.entries[best].trusted_at = None;
         }
         if best == self.best {

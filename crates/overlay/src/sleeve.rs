@@ -1,23 +1,22 @@
-//! The control machine of one sleeve connection: heartbeats, establishment, the remote's UDP
-//! address, the fragmentation test and the path MTU. It decides what special frames are sent; the
-//! data plane builds, seals and sends them.
+//! The state machine of one sleeve tunnel, Weave Net's UDP encapsulation. It handles heartbeats, establishment, the
+//! peer's UDP address, the fragmentation test and path MTU discovery. It decides which heartbeats and probes ("special
+//! frames") to send; the data plane builds, encrypts and sends them.
 //!
 //! Format and timers: docs/protocol/sleeve.md 5 to 7.
 //!
 //! ```text
-//!               they say that they hear us, and we hear them
+//!               heartbeats arrive in both directions
 //!  new ── confirm ──► blocked ───────────────────────────────────────────► established
 //!                        ▲        a whole round of tests without an answer,     │
 //!                        └─────── or nothing arrives though we asked for it ────┘
 //!      60 s without a valid heartbeat, or counters used up, in either: failed, for good
 //! ```
 //!
-//! Between Wefts that have another path it is on hold instead: the link may live on, and the path come back. Then it sends
-//! nothing but heartbeats, until one arrives.
+//! Between Weft peers that have another path, a heartbeat timeout puts the tunnel on hold instead, because the link may
+//! live on and the path may recover. The tunnel then sends only heartbeats, until one arrives.
 //!
-//! An original calls a tunnel established once it was told that it is heard, whatever it hears itself,
-//! and never takes that back. Routes need both ends to say so, hence one Weft is enough for others to
-//! find a way around a path that lost a direction.
+//! Weave Net considers a tunnel established once its own heartbeat is acknowledged, whatever it receives, and never
+//! revokes that. Routes need both ends to agree, so one Weft peer suffices to route around a one-way path.
 
 pub mod batches;
 pub mod framing;
@@ -43,27 +42,27 @@ use crate::starvation::{LATE, RECOVERY};
 use crate::ticks::TICK;
 use crate::tunnel::{Direction, TunnelConfig, TunnelOutput};
 
-/// Wait after the first heartbeat, which may be there before the far end knows of the connection.
+/// The delay after the first heartbeat, which may arrive before the peer has registered the connection.
 pub const FIRST_HEARTBEAT: Duration = Duration::from_millis(10);
-/// The wait doubles up to this, until the far end has acknowledged a heartbeat.
+/// The limit of the heartbeat interval, which doubles until the peer acknowledges a heartbeat.
 pub const FAST_HEARTBEAT: Duration = Duration::from_millis(500);
-/// Heartbeat interval afterwards.
+/// The heartbeat interval once the peer has acknowledged one.
 pub const SLOW_HEARTBEAT: Duration = Duration::from_secs(10);
 /// Without a valid heartbeat for this long the tunnel is dead: six slow ones.
 pub const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(60);
-/// Heartbeat interval of one that is on hold instead.
+/// The heartbeat interval of a tunnel on hold.
 const HELD_HEARTBEAT: Duration = Duration::from_secs(5);
-/// A tunnel that does not work so long after the start is said to be blocked.
+/// A tunnel that does not work this long after its start is reported as blocked.
 pub const BLOCKED_AFTER: Duration = Duration::from_secs(3);
-/// Nothing heard for so long: the far end is asked to say something.
+/// After this long without any datagram from the peer, it is asked over the link to send one.
 pub const SILENCE_TIMEOUT: Duration = Duration::from_millis(10_500);
-/// How often it is asked before the tunnel counts as blocked.
+/// The number of such requests before the tunnel counts as blocked.
 const ASK_ATTEMPTS: u32 = 3;
-/// How long it may take to answer.
+/// How long to wait after each request.
 const ASK_WAIT: Duration = Duration::from_millis(800);
-/// How long answers may be under way on any path of use.
+/// The longest time that an acknowledgement takes on any usable path.
 const ANSWER_TIME: Duration = Duration::from_millis(400);
-/// Interval of the fragmentation test.
+/// The interval between probes for whether IP fragments get through.
 pub const FRAGMENTATION_TEST_INTERVAL: Duration = Duration::from_secs(300);
 
 /// Control tag: a heartbeat was heard.
@@ -73,7 +72,7 @@ const TAG_FRAGMENTATION_RECEIVED: u8 = 2;
 /// Control tag: a path MTU test was received; body u16 MTU.
 const TAG_PMTU_VERIFIED: u8 = 3;
 
-/// Why a sleeve tunnel is dead for good.
+/// Why a sleeve tunnel has failed permanently.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum SleeveError {
     /// 60 s without a valid heartbeat.
@@ -84,7 +83,7 @@ pub enum SleeveError {
     CounterExhausted,
 }
 
-/// What a sleeve tunnel wants done or known.
+/// An action or notification from a sleeve tunnel's state machine.
 pub type SleeveOutput = TunnelOutput<SleeveProbe>;
 
 /// Where a tunnel is in its life.
@@ -98,7 +97,7 @@ enum State {
 /// What is known of the two directions of a path, and what was said about them.
 #[derive(Debug, Default)]
 struct Directions {
-    /// The far end says that it hears us.
+    /// The peer says that it hears us.
     out: bool,
     /// We hear it.
     inward: bool,
@@ -106,16 +105,16 @@ struct Directions {
     said: Option<Result<(), Direction>>,
 }
 
-/// One sleeve tunnel's control machine.
+/// One sleeve tunnel's state machine.
 #[derive(Debug)]
 pub struct Sleeve {
-    /// Whose path it finds out about, for the log.
+    /// The name of the kind of tunnel that is probed, for the log.
     overlay: &'static str,
     config: TunnelConfig,
     state: State,
     address: Option<SocketAddr>,
     directions: Directions,
-    /// Whether the far end ever said that it hears us: heartbeats are slow from then on.
+    /// Whether the peer ever said that it hears us: heartbeats are slow from then on.
     was_acknowledged: bool,
     stack_frag: bool,
     pmtu: PathMtu,
@@ -127,13 +126,13 @@ pub struct Sleeve {
     heartbeat_wait: Duration,
     /// When a tunnel that was never established is said to be blocked.
     blocked_at: Option<Instant>,
-    /// When the far end is asked to say something, once it was heard.
+    /// When the peer is asked to say something, once it was heard.
     ask_at: Option<Instant>,
-    /// How often it was since it was heard.
+    /// The number of such requests since the peer was last heard.
     asked: u32,
-    /// The far end answered a test, or said that it hears us.
+    /// The peer answered a test, or said that it hears us.
     answered_at: Option<Instant>,
-    /// When nothing of ours is taken to arrive, unless something is answered until then.
+    /// When the outbound direction counts as blocked, unless an acknowledgement arrives first.
     silent_at: Option<Instant>,
     /// `None` before it is confirmed, and while it is on hold.
     dead_at: Option<Instant>,
@@ -153,7 +152,7 @@ impl Sleeve {
         Self::with_pmtu(config, pmtu, "sleeve")
     }
 
-    /// The same for datagrams of any kind, which this search knows.
+    /// Like [`Self::new`], with the given path MTU discovery. WireGuard tunnels use it to probe their paths.
     pub(crate) fn with_pmtu(config: TunnelConfig, pmtu: PathMtu, overlay: &'static str) -> Self {
         let remote = canonical(config.remote_address);
         let punched = config
@@ -186,7 +185,7 @@ impl Sleeve {
         }
     }
 
-    /// The connection is registered: starts heartbeats and the death timer.
+    /// Starts heartbeats and the heartbeat timeout. Called once the connection is registered.
     pub fn confirm(&mut self, now: Instant) {
         if self.state != State::Prepared {
             return;
@@ -197,7 +196,7 @@ impl Sleeve {
         self.start_heartbeats(now);
     }
 
-    /// News from the data plane.
+    /// Handles an event from the data plane.
     pub fn handle_event(&mut self, event: SleeveEvent, now: Instant) {
         match event {
             SleeveEvent::Special { from, kind } => self.handle_special(from, kind, now),
@@ -209,7 +208,7 @@ impl Sleeve {
         }
     }
 
-    /// An authenticated special frame from the remote arrived.
+    /// Handles an authenticated heartbeat or probe from the peer.
     pub fn handle_special(&mut self, from: SocketAddr, kind: SpecialKind, now: Instant) {
         if !self.is_live() {
             return;
@@ -231,7 +230,7 @@ impl Sleeve {
         }
     }
 
-    /// A DF send was refused; the kernel's path MTU towards the remote.
+    /// Handles a DF datagram that the kernel refused as too big. `path_mtu_bytes` is the kernel's path MTU.
     pub fn handle_too_big(&mut self, path_mtu_bytes: usize, now: Instant) {
         if self.is_live() {
             self.pmtu.handle_too_big(path_mtu_bytes, now);
@@ -239,7 +238,7 @@ impl Sleeve {
         }
     }
 
-    /// Frames are sent through the tunnel: whether they get through is asked more often.
+    /// Records that the tunnel carries traffic, so that its path is probed more often.
     pub fn handle_busy(&mut self, now: Instant) {
         if !self.is_live() {
             return;
@@ -252,21 +251,21 @@ impl Sleeve {
         }
     }
 
-    /// The device that leads to the peer takes no batches.
+    /// Handles the report that the outgoing device does not accept GSO batches.
     pub fn handle_batch_refused(&mut self, now: Instant) {
         if self.is_live() && self.batches.handle_refused(now) {
             self.outputs.push_back(SleeveOutput::Changed);
         }
     }
 
-    /// The data plane has no datagram number left.
+    /// Fails the tunnel because the data plane has run out of sequence numbers.
     pub fn handle_counter_exhausted(&mut self) {
         if self.is_live() {
             self.fail(SleeveError::CounterExhausted);
         }
     }
 
-    /// A control message of the other end's sleeve.
+    /// Handles a control message from the peer's sleeve tunnel.
     pub fn handle_control(&mut self, tag: u8, body: &[u8], now: Instant) {
         if !self.is_live() {
             return;
@@ -308,7 +307,7 @@ impl Sleeve {
         }
     }
 
-    /// Somebody wants to know whether it works now: a small test leaves, and one of full size.
+    /// Sends a small and a full-size probe now, to check on demand whether the tunnel works.
     pub fn probe_now(&mut self, now: Instant) {
         if !self.is_live() {
             return;
@@ -323,18 +322,18 @@ impl Sleeve {
         }
     }
 
-    /// The connection has other keys.
+    /// Switches to the connection's new keys.
     pub fn rekey(&mut self, protection: Protection) {
         self.config.protection = protection;
         self.outputs.push_back(SleeveOutput::Changed);
     }
 
-    /// What is known of the far end's life.
+    /// Returns when the peer was last heard, and the round-trip time.
     pub fn liveness(&self) -> TunnelLiveness {
         self.stopwatch.liveness
     }
 
-    /// The daemon was starved of CPU time: the next [`Self::handle_timeout`] probes again where it would give up.
+    /// Makes the next [`Self::handle_timeout`] probe again instead of giving up. Called after CPU starvation.
     pub fn postpone_verdicts(&mut self, now: Instant) {
         if !self.is_live() || self.is_on_hold() {
             return;
@@ -358,7 +357,7 @@ impl Sleeve {
         }
     }
 
-    /// Does what is due.
+    /// Runs the timers that have expired.
     pub fn handle_timeout(&mut self, now: Instant) {
         if !self.is_live() {
             return;
@@ -415,7 +414,7 @@ impl Sleeve {
         }
     }
 
-    /// When [`Self::handle_timeout`] wants to be called, and what for.
+    /// Returns when to call [`Self::handle_timeout`], and the name of that timer.
     pub fn poll_timeout(&self) -> Option<(Instant, &'static str)> {
         if !self.is_live() {
             return None;
@@ -440,12 +439,12 @@ impl Sleeve {
             .min()
     }
 
-    /// The next thing to do.
+    /// Returns the next pending output.
     pub fn poll_output(&mut self) -> Option<SleeveOutput> {
         self.outputs.pop_front()
     }
 
-    /// What the data plane needs to know.
+    /// Returns the parameters that the data plane needs for this tunnel.
     pub fn params(&self) -> SleeveParams {
         SleeveParams {
             protection: self.config.protection.clone(),
@@ -460,22 +459,22 @@ impl Sleeve {
         }
     }
 
-    /// Where datagrams go, once known.
+    /// Returns the peer's UDP address, once it is known.
     pub fn remote_address(&self) -> Option<SocketAddr> {
         self.address
     }
 
-    /// Overlay MTU, bytes.
+    /// Returns the overlay MTU in bytes.
     pub fn mtu_bytes(&self) -> usize {
         self.pmtu.mtu_bytes()
     }
 
-    /// Largest UDP payload of a DF datagram, bytes.
+    /// Returns the largest UDP payload of a DF datagram in bytes.
     pub fn max_payload_bytes(&self) -> usize {
         self.pmtu.max_payload_bytes()
     }
 
-    /// The longest IP packet that the path was seen to carry, bytes, once that is known.
+    /// Returns the verified underlay path MTU in bytes, once it is known.
     pub fn path_mtu_bytes(&self) -> Option<usize> {
         let ip = self.address?.ip();
         let headers = pmtu::underlay_header_bytes(ip);
@@ -483,17 +482,17 @@ impl Sleeve {
         is_known.then(|| self.pmtu.max_payload_bytes() + headers)
     }
 
-    /// Whether the path was seen to carry more than the kernel believes.
+    /// Returns whether probes showed a larger path MTU than the one that the kernel has cached.
     pub fn exceeds_kernel(&self) -> bool {
         self.pmtu.exceeds_kernel()
     }
 
-    /// Whether datagrams get through one by one, but not in batches.
+    /// Returns whether the path delivers single datagrams but drops GSO batches.
     pub fn refuses_batches(&self) -> bool {
         self.batches.are_refused()
     }
 
-    /// Whether IP fragmentation was seen to work end to end since the last test.
+    /// Returns whether IP fragmentation was seen to work end to end since the last test.
     pub fn stack_frag(&self) -> bool {
         self.stack_frag
     }
@@ -506,7 +505,7 @@ impl Sleeve {
         self.dead_at.is_none()
     }
 
-    /// No heartbeat came for long, and the link may have another tunnel to live by.
+    /// Puts the tunnel on hold after a heartbeat timeout, because the link may have another tunnel.
     fn hold(&mut self) {
         (self.blocked_at, self.silent_at) = (None, None);
         self.directions.inward = false;
@@ -514,7 +513,7 @@ impl Sleeve {
         self.outputs.push_back(SleeveOutput::OnHold);
     }
 
-    /// Sends one now, and the next ones soon.
+    /// Sends a heartbeat now and restarts the fast heartbeat schedule.
     pub(crate) fn start_heartbeats(&mut self, now: Instant) {
         self.send_heartbeat();
         self.heartbeat_wait = FIRST_HEARTBEAT;
@@ -532,7 +531,7 @@ impl Sleeve {
         self.heartbeat_wait
     }
 
-    /// Something of the far end arrived. Before its first heartbeat, or the one that ends a hold, that means nothing.
+    /// Records a datagram from the peer. It counts only after the first heartbeat, or the one that ends a hold.
     fn hear(&mut self, now: Instant) {
         self.stopwatch.liveness.heard_at = Some(now);
         if self.ask_at.is_none() || self.is_on_hold() {
@@ -546,8 +545,7 @@ impl Sleeve {
         }
     }
 
-    /// Nothing arrived for long. Told once more that it is heard, the far end repeats its tests, an
-    /// original too.
+    /// Repeats "established" after a silence. That makes the peer repeat its probes, even if it is Weave Net.
     fn ask(&mut self, now: Instant) {
         let wait = if self.asked < ASK_ATTEMPTS {
             ASK_WAIT
@@ -561,7 +559,7 @@ impl Sleeve {
         self.send_control(TAG_ESTABLISHED, Vec::new());
     }
 
-    /// The far end says that something of ours arrived.
+    /// The peer says that something of ours arrived.
     fn handle_answer(&mut self, now: Instant) {
         self.answered_at = Some(now);
         self.silent_at = None;
@@ -571,7 +569,8 @@ impl Sleeve {
         }
     }
 
-    /// A whole round of tests was not answered. If another one was meanwhile, it is asked again, and counts from then.
+    /// Handles a round of probes without an answer. If another probe was answered meanwhile, probes again and counts
+    /// from then.
     fn handle_silence(&mut self, now: Instant) {
         let is_recent = |at: &Instant| now.saturating_duration_since(*at) < pmtu::ROUND_TIME;
         if let Some(at) = self.answered_at.filter(is_recent) {
@@ -582,10 +581,10 @@ impl Sleeve {
         }
     }
 
-    /// Nothing of ours arrives any more.
+    /// Marks the outbound direction as blocked.
     fn lose_way_out(&mut self) {
         self.silent_at = None;
-        // Only by a heartbeat does the far end learn where we are now.
+        // Only by a heartbeat does the peer learn where we are now.
         self.send_heartbeat();
         self.batches.reset_verdict();
         if self.directions.out {
@@ -594,7 +593,7 @@ impl Sleeve {
         }
     }
 
-    /// Says whether the tunnel works, if that is news. One that was never established is given some time.
+    /// Reports whether the tunnel works, if that has changed. A new tunnel gets `BLOCKED_AFTER` first.
     fn say_directions(&mut self) {
         let works = match (self.directions.out, self.directions.inward) {
             (true, true) => Ok(()),
@@ -603,7 +602,7 @@ impl Sleeve {
             (false, false) if self.was_acknowledged && self.ask_at.is_some() => {
                 Err(Direction::Both)
             }
-            // Who was dialled does not know where to send before it heard something.
+            // The acceptor does not know where to send until it has received a datagram.
             (false, false) if self.config.outbound => Err(Direction::Outward),
             (false, false) => Err(Direction::Inward),
         };
@@ -672,7 +671,7 @@ impl Sleeve {
 
     fn handle_established(&mut self, now: Instant) {
         if self.was_acknowledged {
-            // It hears nothing, and asks whether we are still there, and where.
+            // The peer receives nothing, and asks whether and where we are still reachable.
             self.send_heartbeat();
         } else {
             self.was_acknowledged = true;
@@ -769,7 +768,7 @@ impl Sleeve {
     }
 }
 
-/// The tick after `last`, keeping the phase unless time jumped over it.
+/// Returns the tick after `last`, keeping the phase unless time jumped over it.
 fn next_tick(last: Instant, interval: Duration, now: Instant) -> Instant {
     let next = last + interval;
     if next > now { next } else { now + interval }

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 /// A timer that is handled this late shows that the daemon was kept from running.
 pub const LATE: Duration = Duration::from_millis(250);
-/// How long the daemon must keep time again before it may declare a path blocked.
+/// How long timers must be punctual again before a path may be declared blocked.
 pub const RECOVERY: Duration = Duration::from_millis(2500);
 
 /// When timers were last handled late.

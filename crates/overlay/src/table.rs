@@ -1,4 +1,4 @@
-//! What the control plane publishes to the data plane.
+//! The forwarding table that the control plane publishes, and the events that the data plane returns.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,22 +9,22 @@ use crate::kind::{Kind, NeighbourTunnels, TunnelEvent, TunnelParams};
 use crate::mac::MacSighting;
 pub use crate::routes::Routes;
 
-/// Immutable snapshot the data plane forwards by.
+/// An immutable snapshot of routes and tunnels, from which the data plane forwards.
 ///
-/// Invariant: a next hop named in the routes that can be reached has an entry in `neighbours`; a hop
-/// without one is dropped and counted.
+/// Invariant: a reachable next hop in the routes has an entry in `neighbours`. Frames for a hop without one are dropped
+/// and counted.
 #[derive(Debug, Clone, Default)]
 pub struct ForwardingTable {
-    /// Our own name.
+    /// This host's peer name.
     pub us: PeerName,
-    /// Where frames go. Snapshots that differ in their neighbours only share it.
+    /// The routes. Snapshots that differ only in their neighbours share them.
     pub routes: Arc<Routes>,
     /// Each peer we have a tunnel to.
     pub neighbours: BTreeMap<PeerName, Arc<Neighbour>>,
 }
 
 impl ForwardingTable {
-    /// The neighbour of a link.
+    /// Returns the neighbour at the other end of a link.
     pub fn neighbour(&self, link: LinkId) -> Option<&Arc<Neighbour>> {
         self.neighbours
             .values()
@@ -32,36 +32,36 @@ impl ForwardingTable {
     }
 }
 
-/// A peer with a connection of its own, and the ways to send to it.
+/// A directly connected peer and the tunnels to it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Neighbour {
     /// The connection. A new one to the same peer has another link, and with it new counters and
     /// replay windows.
     pub link: LinkId,
-    /// Which connection to be published this is: no two have the same number, and a snapshot never
-    /// has one for the first time that is not above all in the snapshots before.
+    /// The connection's registration number. It is unique, and a connection that is new in a snapshot has a higher
+    /// number than all in earlier snapshots.
     pub serial: u64,
     /// The peer.
     pub remote: PeerName,
-    /// What each kind of tunnel needs.
+    /// The parameters of each kind of tunnel to the peer.
     pub tunnels: NeighbourTunnels,
     /// The kind that carries traffic; probes are sent regardless.
     pub chosen: Option<Kind>,
 }
 
 impl Neighbour {
-    /// The lane that carries traffic.
+    /// Returns the parameters of the tunnel that carries traffic.
     pub fn active_tunnel(&self) -> Option<&Arc<TunnelParams>> {
         self.tunnels.get(self.chosen?)
     }
 }
 
-/// What the data plane tells the control plane.
+/// An event from the data plane for the control plane.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PlaneEvent {
-    /// Something happened on one lane.
+    /// An event of one tunnel.
     Tunnel(TunnelEvent),
-    /// Where forwarders learned addresses since they last told, at least one of each peer.
+    /// MAC addresses learned since the last report, at least one for each peer concerned.
     Learned(Vec<MacSighting>),
     /// The peers that containers of this host have sent unicast IP frames to.
     SentTo(Vec<PeerName>),

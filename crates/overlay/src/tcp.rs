@@ -1,6 +1,6 @@
-//! The control machine of the TCP tunnel, the last resort where UDP is blocked (docs/protocol/extensions.md). It is a
-//! second TCP connection to the router port, which carries sleeve's datagrams, so that frames never queue in front of the
-//! link's own messages. It exists only while an end needs it.
+//! The state machine of the TCP tunnel, the last resort where UDP is blocked (docs/protocol/extensions.md). It is a
+//! second TCP connection to the router port, which carries sleeve's datagrams, so that frames never queue in front of
+//! the link's own messages. It exists only while an end needs it.
 //!
 //! ```text
 //! dialler                                       acceptor
@@ -26,7 +26,7 @@ use crate::sleeve::params::{SleeveParams, SleeveProbe};
 use crate::sleeve::pmtu::{SMALL_PROBE_BYTES, overhead_bytes};
 use crate::tunnel::{Direction, StreamRequest, Token, TunnelConfig, TunnelOutput};
 
-/// The largest overlay IP packet, bytes. With sleeve's headers it fits a record.
+/// The largest overlay IP packet, in bytes. With sleeve's headers it fits a record.
 const MTU_BYTES: usize = 65_400;
 /// The bounds of the interval between two tokens, which doubles.
 const RETRY_MIN: Duration = Duration::from_secs(2);
@@ -45,10 +45,10 @@ const TAG_OPEN: u8 = 2;
 /// Control tag: a probe arrived; one byte that says whether it was small.
 const TAG_ANSWER: u8 = 3;
 
-/// What the data plane reports.
+/// An event that the data plane reports about a TCP tunnel.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TcpEvent {
-    /// It has the connection.
+    /// The data plane has taken over the tunnel's TCP connection.
     Opened,
     /// The connection has ended.
     Closed,
@@ -56,7 +56,7 @@ pub enum TcpEvent {
     Probe(usize),
 }
 
-/// The control machine of one tunnel.
+/// The state machine of one tunnel.
 #[derive(Debug)]
 pub struct Tcp {
     config: TunnelConfig,
@@ -93,17 +93,18 @@ impl Tcp {
         }
     }
 
-    /// The connection is registered. The tunnel is on hold until it works.
+    /// Starts the tunnel once the connection is registered. It is on hold until it works.
     pub fn confirm(&mut self) {
         self.outputs.push_back(TunnelOutput::OnHold);
     }
 
-    /// In place of [`Self::confirm`]: a connection of the previous process has ended with it, and may be needed again.
+    /// Resumes after a handover, instead of [`Self::confirm`]. The previous process's TCP connection ended with it, and
+    /// may be needed again.
     pub(crate) fn resume(&mut self, now: Instant) {
         self.hold_at = Some(now + HOLD_AFTER);
     }
 
-    /// Says whether all other tunnels are blocked.
+    /// Sets whether this end needs the tunnel, which it does while all others are blocked.
     pub fn set_needed(&mut self, is_needed: bool, now: Instant) {
         if std::mem::replace(&mut self.needs[0], is_needed) != is_needed {
             self.say_need();
@@ -111,7 +112,7 @@ impl Tcp {
         }
     }
 
-    /// A control message of the other end's machine.
+    /// Handles a control message from the peer's state machine.
     pub fn handle_control(&mut self, tag: u8, body: &[u8], now: Instant) {
         match (tag, body, self.config.outbound) {
             (TAG_NEED, [is_needed], _) => self.needs[1] = *is_needed != 0,
@@ -124,7 +125,7 @@ impl Tcp {
         self.follow_stream(now);
     }
 
-    /// News from the data plane.
+    /// Handles an event from the data plane.
     pub fn handle_event(&mut self, event: TcpEvent, now: Instant) {
         match event {
             TcpEvent::Opened if self.config.outbound => self.has_stream[0] = true,
@@ -161,18 +162,18 @@ impl Tcp {
         self.established
     }
 
-    /// The connection has other keys.
+    /// Switches to the connection's new keys.
     pub fn rekey(&mut self, protection: Protection) {
         self.config.protection = protection;
         self.outputs.push_back(TunnelOutput::Changed);
     }
 
-    /// What is known of the far end's life.
+    /// Returns when the peer was last heard, and the round-trip time.
     pub fn liveness(&self) -> TunnelLiveness {
         self.stopwatch.liveness
     }
 
-    /// Does what is due.
+    /// Runs the timers that have expired.
     pub fn handle_timeout(&mut self, now: Instant) {
         if self.hold_at.take_if(|at| *at <= now).is_some() {
             self.outputs.push_back(TunnelOutput::OnHold);
@@ -190,19 +191,19 @@ impl Tcp {
         }
     }
 
-    /// When [`Self::handle_timeout`] wants to be called, and what for.
+    /// Returns when to call [`Self::handle_timeout`], and the name of that timer.
     pub fn poll_timeout(&self) -> Option<(Instant, &'static str)> {
         let token_at = self.token_at.filter(|_| !self.config.outbound);
         let timers = [token_at, self.close_at, self.hold_at];
         Some((timers.into_iter().flatten().min()?, "TCP tunnel"))
     }
 
-    /// The next thing to do.
+    /// Returns the next pending output.
     pub fn poll_output(&mut self) -> Option<TunnelOutput<SleeveProbe>> {
         self.outputs.pop_front()
     }
 
-    /// What the data plane needs to know.
+    /// Returns the parameters that the data plane needs for this tunnel.
     pub fn params(&self) -> SleeveParams {
         SleeveParams {
             protection: self.config.protection.clone(),
@@ -239,7 +240,7 @@ impl Tcp {
         self.follow_stream(now);
     }
 
-    /// Says whether the tunnel works, if that is news.
+    /// Says whether the tunnel works, if that has changed.
     fn follow_stream(&mut self, now: Instant) {
         let works = self.has_stream == [true; 2];
         match (std::mem::replace(&mut self.established, works), works) {

@@ -1,4 +1,4 @@
-//! What the tests of the data half share.
+//! Helpers for the tests of the packet path.
 
 use std::ops::Range;
 
@@ -6,19 +6,19 @@ use wire::ethernet::{fold, sum};
 
 use crate::frame::segment::{Gso, NEEDS_CHECKSUM, VnetHeader};
 
-/// Bytes of lower-case hex.
+/// Decodes lower-case hex.
 pub(crate) fn unhex(hex: &str) -> Vec<u8> {
     (0..hex.len() / 2)
         .map(|i| u8::from_str_radix(&hex[2 * i..2 * i + 2], 16).expect("vectors are hex"))
         .collect()
 }
 
-/// The vectors of one kind in `sleeve.json`.
+/// Returns the vectors of one kind in `sleeve.json`.
 pub(crate) fn sleeve_vectors(kind: &str) -> Vec<serde_json::Value> {
     vectors(include_str!("../testdata/sleeve.json"), kind)
 }
 
-/// The vectors of one kind in a vector file.
+/// Returns the vectors of one kind in a vector file.
 pub(crate) fn vectors(text: &str, kind: &str) -> Vec<serde_json::Value> {
     let file: serde_json::Value = serde_json::from_str(text).expect("vectors are JSON");
     let all = file["vectors"].as_array().expect("vectors are a list");
@@ -28,7 +28,7 @@ pub(crate) fn vectors(text: &str, kind: &str) -> Vec<serde_json::Value> {
         .collect()
 }
 
-/// A TCP or UDP super-frame as a kernel with these offloads hands it over: partial checksum.
+/// A TCP or UDP GSO frame as a kernel with these offloads hands it over: partial checksum.
 #[derive(Debug, Clone)]
 pub(crate) struct SuperFrameSpec {
     pub(crate) is_ipv4: bool,

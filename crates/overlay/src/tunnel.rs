@@ -1,6 +1,5 @@
-//! What the control machines of all kinds of tunnel have in common: what they are told about their
-//! connection and what they ask for. Knows no kind; each kind's machine stands on this, and the
-//! switch on the machines.
+//! The configuration, outputs and errors that the state machines of all kinds of tunnel share. This module knows no
+//! kind. Each state machine builds on it, and the path selector on the state machines.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -11,12 +10,12 @@ use crate::offer::NegotiatedPaths;
 use crate::protection::Protection;
 use crate::ticks::Ticks;
 
-/// What tunnels need to know of this host.
+/// The settings of this host that tunnels need.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LocalConfig {
     /// Port of the router, TCP and UDP.
     pub port: u16,
-    /// Largest IP packet that the bridge takes, bytes.
+    /// Largest IP packet that the bridge takes, in bytes.
     pub mtu_bytes: usize,
 }
 
@@ -27,34 +26,34 @@ pub struct TunnelConfig {
     pub remote_label: String,
     /// TCP address of the remote; where datagrams go if we dialled.
     pub remote_address: SocketAddr,
-    /// Our own address of that TCP connection.
+    /// The local address of the link's TCP connection.
     pub local_ip: Option<IpAddr>,
-    /// Whether we dialled.
+    /// Whether this host dialled the connection.
     pub outbound: bool,
     /// Connection UID; a heartbeat must carry it.
     pub uid: u64,
-    /// How datagrams are sealed.
+    /// How datagrams are encrypted.
     pub protection: Protection,
-    /// Our name, if the kernel may seal for this connection by IPsec.
+    /// This host's peer name, from which IPsec keys derive; `None` if the connection may not use IPsec.
     pub ipsec_as: Option<PeerName>,
-    /// This host.
+    /// This host's port and MTU.
     pub local: LocalConfig,
-    /// What both ends are capable of.
+    /// The capabilities that both ends have.
     pub capabilities: Capabilities,
-    /// Between Wefts that encrypt: which path is to carry, and how their WireGuards meet.
+    /// The negotiated encrypted path and WireGuard parameters, between Weft peers that encrypt.
     pub paths: Option<NegotiatedPaths>,
-    /// The daemon's ticks, if both ends keep idle tunnels quiet.
+    /// The shared timer ticks, if both ends reduce the probing of idle tunnels (`Capability::Quiet`).
     pub quiet: Option<Ticks>,
-    /// The remote's sleeve port, if the link is a simultaneous open through NAT. Both ends then send first.
+    /// The peer's sleeve port, if the link was made by NAT hole punching. Both ends then send first.
     pub punched: Option<u16>,
-    /// The seed of its tokens, if the connection may have a TCP tunnel.
+    /// The seed for the TCP tunnel's tokens, if the connection may have that tunnel.
     pub tcp_seed: Option<[u8; 32]>,
 }
 
 /// The random bytes by which the acceptor recognises the connection of a TCP tunnel. Each is used once.
 pub type Token = [u8; 16];
 
-/// What the shell is to do about the connection of a TCP tunnel.
+/// A request to the daemon to open or close the TCP connection of a TCP tunnel.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StreamRequest {
     /// Give the data plane the next connection that presents this token, in place of any earlier token.
@@ -65,55 +64,54 @@ pub enum StreamRequest {
     Close,
 }
 
-/// One of the two ways between the ends of a tunnel, as we see it.
+/// A direction of a tunnel, as seen from this host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Direction {
     /// From us to the peer.
     Outward,
     /// From the peer to us.
     Inward,
-    /// Either way.
+    /// Both directions.
     Both,
 }
 
-/// What a tunnel's control machine wants done or known, in order. `P` is what its kind sends over
-/// its lane.
+/// An action or notification from a tunnel's state machine, to be handled in order. `P` is its type of probe.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum TunnelOutput<P> {
-    /// Send a control message to the other end's machine.
+    /// Send a control message to the peer's state machine, over the link.
     Control {
-        /// The kind's own tag.
+        /// The message type, specific to the kind of tunnel.
         tag: u8,
-        /// Body.
+        /// The message's payload.
         body: Vec<u8>,
     },
-    /// The same, but only once the data plane has the lane as it is now.
+    /// Send a control message without a body, once the data plane has the tunnel's current parameters.
     ControlLater {
-        /// The kind's own tag.
+        /// The message type, specific to the kind of tunnel.
         tag: u8,
     },
-    /// Send this over the lane.
+    /// Send this heartbeat or probe through the tunnel.
     Probe(P),
-    /// Have this done about its TCP connection.
+    /// Open or close the tunnel's TCP connection.
     Stream(StreamRequest),
-    /// It works in both directions, for the first time or again.
+    /// The tunnel works in both directions, for the first time or again.
     Established,
-    /// It does not, or not any more: datagrams of this direction do not get through.
+    /// Datagrams in this direction do not get through.
     Blocked(Direction),
-    /// The far end was heard. Said by those that cannot tell more.
+    /// A heartbeat arrived. Only tunnels that get no acknowledgements report this.
     Heard,
-    /// It cannot carry traffic for now.
+    /// The tunnel cannot carry traffic for now.
     OnHold,
-    /// It can again.
+    /// The tunnel is no longer on hold.
     Released,
-    /// Its lane changed: publish before later probes.
+    /// The tunnel's parameters changed. Publish them before sending later probes.
     Changed,
-    /// Dead for good, and why; nothing follows.
+    /// The tunnel has failed permanently, for this reason. No output follows.
     Failed(String),
 }
 
 impl<P> TunnelOutput<P> {
-    /// The same with what is sent seen as something else.
+    /// Converts the probe, if this output holds one, to another type.
     pub fn map_probe<Q>(self, map: impl FnOnce(P) -> Q) -> TunnelOutput<Q> {
         match self {
             Self::Control { tag, body } => TunnelOutput::Control { tag, body },
@@ -131,19 +129,19 @@ impl<P> TunnelOutput<P> {
     }
 }
 
-/// Why a kind of tunnel cannot be had for a connection.
+/// Why a connection cannot use a kind of tunnel.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Unusable {
-    /// The kind needs something of both ends.
+    /// One end lacks support for it, or the two ends' settings do not match.
     #[error("one of the peers does not support it, or their --tunnel-range differs")]
     Unpaired,
-    /// The kind cannot encrypt it.
+    /// The connection is encrypted, and this kind cannot encrypt it.
     #[error("the connection is encrypted")]
     Encrypted,
-    /// The kind uses one port for all peers.
+    /// This kind needs the same port on all peers, and the peer uses this other one.
     #[error("the peer uses port {0}, which differs from this host's")]
     OtherPort(u16),
-    /// The kind does not pass NAT.
+    /// The link was made by NAT hole punching, which this kind does not support.
     #[error("the connection passes through NAT")]
     Punched,
     /// The kind needs IPv4.
@@ -151,31 +149,30 @@ pub enum Unusable {
     NotIpv4(IpAddr),
 }
 
-/// What happens to tunnels of any kind, for those who tell of it without knowing the kind. A kind
-/// takes what it has a word for.
+/// A data-plane event that is independent of the kind of tunnel. Each kind converts the signals that apply to it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Signal {
     /// A heartbeat arrived.
     Heartbeat {
-        /// Connection UID it carried.
+        /// The connection UID in the heartbeat.
         connection_uid: u64,
     },
-    /// A frame arrived that the network may have fragmented.
+    /// A fragmentation probe arrived.
     FragmentationTest,
-    /// A test of the path's MTU arrived.
+    /// A path MTU probe arrived.
     MtuTest {
-        /// Whole frame length.
+        /// The length of the Ethernet frame in bytes.
         frame_bytes: usize,
     },
-    /// A datagram that must not be fragmented was refused.
+    /// The kernel refused a DF datagram as too big.
     TooBig {
         /// The kernel's path MTU towards the peer: bytes of IP packet, header included.
         path_mtu_bytes: usize,
     },
-    /// The lane cannot send any more, ever.
+    /// The tunnel can never send again.
     Exhausted,
-    /// The first frame since the last probe was sent over the lane.
+    /// The first frame since the last probe was sent over the tunnel.
     Busy,
-    /// The first batch of datagrams since the last probe was ready for the lane.
+    /// The first batch of datagrams since the last probe was ready for the tunnel.
     BatchNeeded,
 }

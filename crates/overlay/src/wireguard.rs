@@ -1,6 +1,6 @@
-//! The control machine of one connection's tunnel by WireGuard (docs/internals/datapath.md). Handshakes and sessions are the
-//! business of the host's interface, the kernel's or our engine, to which the data plane gives each lane as a peer. Here it is
-//! found out whether frames get through, and how large: by sleeve's tests and answers, in other datagrams.
+//! The state machine of one connection's WireGuard tunnel (docs/internals/datapath.md). Handshakes and sessions belong
+//! to the host's WireGuard interface, in the kernel or in userspace, on which the data plane configures one peer per
+//! tunnel. This module checks liveness and discovers the path MTU, with sleeve's probes sent through WireGuard.
 //!
 //! ```text
 //! dialler                                        acceptor
@@ -9,7 +9,7 @@
 //!                     ─── heartbeats, tests ◄─►  as sleeve from here on
 //! ```
 //!
-//! A handshake that came before its peer would be tried again only five seconds later, hence the first message.
+//! The `ready` message exists because a handshake that arrives before its peer is configured is retried only after 5 s.
 
 pub mod framing;
 
@@ -26,43 +26,44 @@ use crate::sleeve::pmtu::{PathMtu, underlay_header_bytes};
 use crate::sleeve::{Sleeve, SleeveOutput};
 use crate::tunnel::{TunnelConfig, Unusable};
 
-/// What seals its datagrams, for `status`.
+/// The name of WireGuard's cipher, for `status`.
 pub const CIPHER_NAME: &str = "chacha20-poly1305";
 
 /// Control tag, beside those of sleeve: the acceptor's interface knows the dialler.
 const TAG_READY: u8 = 0;
 
-/// UDP port of its datagrams, by that of the router.
+/// Returns WireGuard's UDP port for this router port.
 pub const fn port(router_port: u16) -> u16 {
     router_port.wrapping_add(2)
 }
 
-/// Bytes from an overlay IP packet to the underlay one that takes it to this address, padding aside.
+/// Returns the encapsulation overhead in bytes towards this address, without padding.
 pub fn overhead_bytes(remote: IpAddr) -> usize {
     underlay_header_bytes(remote) + framing::MESSAGE_BYTES + framing::INNER_BYTES
 }
 
-/// How to reach one neighbour.
+/// The parameters that the data plane needs to reach one neighbour over WireGuard.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WireguardParams {
-    /// What is known of the path, and the connection's keys.
+    /// The probed properties of the path, and the connection's keys.
     pub path: SleeveParams,
     /// UID of the connection.
     pub uid: u64,
-    /// Who is at its other end.
+    /// The neighbour's WireGuard key and the negotiated settings.
     pub pairing: WireguardPairing,
-    /// Where that is by the link; WireGuard follows whoever moves.
+    /// The neighbour's initial endpoint, derived from the link. WireGuard follows the peer if it roams.
     pub endpoint: SocketAddr,
-    /// Whether the kernel's programs can send all that the bridge takes. If not the threads do, which cut, clamp and answer.
+    /// Whether the eBPF programs can send every frame that the bridge accepts. If not, the threads send them, because
+    /// they can fragment, clamp the MSS and return ICMP errors.
     pub uses_ebpf: bool,
     /// Whether both ends are behind NAT, so that both must send first.
     pub is_punched: bool,
-    /// How often nothing got through for a minute.
+    /// How often the tunnel was put on hold after a minute of silence. Each time, its WireGuard peer is recreated.
     pub holds: u32,
 }
 
 impl WireguardParams {
-    /// The newest pre-shared key, and whether the other end is known to have it too.
+    /// Returns the newest pre-shared key, and whether the other end is known to have it too.
     pub fn preshared(&self) -> Option<(&Preshared, bool)> {
         let Protection::Renewed(ring, _) = &self.path.protection else {
             return None;
@@ -71,21 +72,22 @@ impl WireguardParams {
         Some((&ring.preshared, is_common))
     }
 
-    /// Whether it is for us to begin a handshake under each new one. A kernel cannot be told to.
+    /// Returns whether this end initiates the handshake after each new pre-shared key. Kernel WireGuard cannot be told
+    /// to.
     pub const fn begins_handshakes(&self) -> bool {
         !self.pairing.is_kernel && (self.path.outbound || self.pairing.is_peer_kernel)
     }
 }
 
-/// The control machine of one tunnel.
+/// The state machine of one tunnel.
 #[derive(Debug)]
 pub struct Wireguard {
-    /// Finds out what the path carries.
+    /// The sleeve state machine that probes the path.
     pub(crate) prober: Sleeve,
     uid: u64,
     pairing: WireguardPairing,
     endpoint: SocketAddr,
-    /// Largest IP packet of the bridge, bytes, if the kernel's programs reach the neighbour's VXLAN port.
+    /// Largest IP packet of the bridge, in bytes, if the eBPF programs reach the neighbour's VXLAN port.
     programs_mtu_bytes: Option<usize>,
     stage: Stage,
     is_punched: bool,
@@ -96,9 +98,9 @@ pub struct Wireguard {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Stage {
-    /// We are to say that we are ready.
+    /// This end has yet to send `ready`.
     Owing,
-    /// The other end is.
+    /// This end is waiting for the peer's `ready`.
     Waiting,
     Ready,
 }
@@ -109,7 +111,7 @@ impl Wireguard {
         let pairing = config.paths.and_then(|paths| paths.pairing);
         let pairing = pairing.ok_or(Unusable::Unpaired)?;
         let mut endpoint = canonical(config.remote_address);
-        // Who forwards the port that we dialled to another is taken to do so with those behind it.
+        // If the dialled port is forwarded to another, the ports after it are assumed to be forwarded too.
         let (router_port, stage) = if config.outbound {
             (endpoint.port(), Stage::Waiting)
         } else {
@@ -137,13 +139,13 @@ impl Wireguard {
         })
     }
 
-    /// What it has found out, for the process that goes on with it.
+    /// Serialises the tunnel's state for the next process in a handover.
     pub(crate) fn hand_over(&self, out: &mut Writer) {
         self.prober.hand_over(out);
         out.put(&(self.stage == Stage::Ready));
     }
 
-    /// In place of confirming its prober.
+    /// Restores the state from a handover. Called instead of confirming the prober.
     pub(crate) fn resume(&mut self, from: &mut Reader<'_>, now: Instant) -> Option<()> {
         self.prober.resume(from, now)?;
         if from.take()? {
@@ -152,7 +154,7 @@ impl Wireguard {
         Some(())
     }
 
-    /// A control message of the other end's machine.
+    /// Handles a control message from the peer's state machine.
     pub fn handle_control(&mut self, tag: u8, body: &[u8], now: Instant) {
         if tag != TAG_READY {
             self.prober.handle_control(tag, body, now);
@@ -162,7 +164,7 @@ impl Wireguard {
         }
     }
 
-    /// The next thing to do.
+    /// Returns the next pending output.
     pub fn poll_output(&mut self) -> Option<SleeveOutput> {
         if self.stage == Stage::Owing {
             self.stage = Stage::Ready;
@@ -182,7 +184,7 @@ impl Wireguard {
         Some(output)
     }
 
-    /// What the data plane needs to know.
+    /// Returns the parameters that the data plane needs for this tunnel.
     pub fn params(&self) -> WireguardParams {
         let path = self.prober.params();
         let fits = |bytes: usize| bytes <= path.mtu_bytes;

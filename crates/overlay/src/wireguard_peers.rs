@@ -1,9 +1,10 @@
-//! The peers that the WireGuard of a host should have, made of each [`ForwardingTable`]: one for each lane. What comes out
-//! are differences, the same for the kernel's interface and for our engine.
+//! Reconciles the peers of the host's WireGuard interface with each [`ForwardingTable`]: one peer for each WireGuard
+//! tunnel. The result is a list of updates, which is the same for kernel and userspace WireGuard.
 //!
-//! A peer lives as long as its connection. It is made anew by the next, and when its path is put on hold, so nothing that either
-//! end remembers of the other's clock is in its way. But two kernels forward without their daemons: between them a peer *lingers*
-//! through the grace of its address, and a connection that comes meanwhile goes on with its session.
+//! A peer lives as long as its connection. It is recreated for the next connection, and when its path is put on hold,
+//! so that no remembered handshake timestamp can block a new handshake. But two kernels keep forwarding without their
+//! daemons. Between them a peer *lingers* during the graceful restart of its address, and a connection that arrives in
+//! that time keeps the session.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr};
@@ -17,14 +18,14 @@ use crate::protection::Preshared;
 use crate::table::ForwardingTable;
 use crate::wireguard::WireguardParams;
 
-/// What the interface was told.
+/// The peers that are configured on the WireGuard interface.
 pub struct WireguardPeers {
-    /// Ours and those of all peers. Invariant: no two connections have the same; the first keeps it.
+    /// Our public key and those of all peers. Invariant: no two connections share a key; the first one keeps it.
     keys: BTreeSet<PublicKey>,
     configured: BTreeMap<LinkId, ConfiguredPeer>,
     /// Peers without a connection, and their addresses.
     lingering: BTreeMap<PublicKey, Ipv4Addr>,
-    /// Whether the connections of the next table are those that they have had all along.
+    /// Whether the connections in the next table come from a handover, and so keep their sessions.
     are_handed_over: bool,
 }
 
@@ -38,38 +39,38 @@ struct ConfiguredPeer {
     common: u64,
 }
 
-/// What is to be done, in this order.
+/// The updates to apply to the WireGuard interface, in the order of the fields.
 #[derive(Default)]
 pub struct PeerDiffs {
-    /// Peers that go, with all their keys.
+    /// The peers to remove, with all their keys.
     pub removed: Vec<PublicKey>,
-    /// Peers that come or change.
+    /// The peers to add or modify.
     pub changed: Vec<PeerDiff>,
-    /// With whom a handshake is to be begun.
+    /// The peers with which to initiate a handshake.
     pub handshakes: Vec<PublicKey>,
 }
 
-/// What becomes of one peer; `None` leaves something as it is.
+/// The new settings of one WireGuard peer. `None` leaves a setting unchanged.
 pub struct PeerDiff {
-    /// Whose connection it is.
+    /// The link that the peer belongs to.
     pub link: LinkId,
-    /// Its static key.
+    /// The peer's static public key.
     pub key: PublicKey,
-    /// Where to call it.
+    /// The peer's UDP endpoint.
     pub endpoint: Option<SocketAddr>,
-    /// Its pre-shared key.
+    /// The peer's new pre-shared key.
     pub preshared: Option<Preshared>,
-    /// Its tunnel address, the only one allowed; it has none without a short id.
+    /// The peer's tunnel address, which is its only allowed IP. A peer without a short id has none.
     pub address: Option<Option<Ipv4Addr>>,
 }
 
 impl WireguardPeers {
-    /// None yet, of the interface with this key.
+    /// Creates an empty set for the interface with this public key.
     pub fn new(own: PublicKey) -> Self {
         Self::with_lingering(own, [])
     }
 
-    /// Those that a killed daemon left it, with their addresses.
+    /// Creates a set with the lingering peers, and their addresses, that a killed daemon left on the interface.
     pub fn with_lingering(
         own: PublicKey,
         left: impl IntoIterator<Item = (PublicKey, Ipv4Addr)>,
@@ -82,18 +83,18 @@ impl WireguardPeers {
         }
     }
 
-    /// That daemon was not killed, and its connections go on: so do all their sessions.
+    /// Keeps the sessions of all existing peers, because their connections were handed over and not lost.
     pub const fn keep_sessions(&mut self) {
         self.are_handed_over = true;
     }
 
-    /// Each peer and its connection.
+    /// Iterates over the link and public key of each configured peer.
     pub fn iter(&self) -> impl Iterator<Item = (LinkId, PublicKey)> {
         self.configured.iter().map(|(link, peer)| (*link, peer.key))
     }
 
-    /// The interface has these peers, whatever it was told: those that it lacks are told again. Returns those that are
-    /// not ours.
+    /// Compares with the peers that the interface really has. Missing ones are configured again by the next update.
+    /// Returns the foreign ones.
     pub fn compare(&mut self, there: &BTreeSet<PublicKey>) -> Vec<PublicKey> {
         self.keep(|_, peer| there.contains(&peer.key));
         let others = there.difference(&self.keys).copied();
@@ -102,12 +103,12 @@ impl WireguardPeers {
             .collect()
     }
 
-    /// The interface did not take these: all of each is told again.
+    /// Forgets updates that the interface rejected, so that those peers are configured again in full.
     pub fn retract(&mut self, changes: &PeerDiffs) {
         self.keep(|link, _| changes.changed.iter().all(|change| change.link != link));
     }
 
-    /// Ends the lingering of all whose address is not served any more.
+    /// Returns the updates that remove the lingering peers whose addresses are no longer served.
     pub fn release(&mut self, is_served: impl Fn(Ipv4Addr) -> bool) -> PeerDiffs {
         let over = self.lingering.extract_if(.., |_, ip| !is_served(*ip));
         PeerDiffs {
@@ -116,7 +117,7 @@ impl WireguardPeers {
         }
     }
 
-    /// From what it was told to what this table says.
+    /// Returns the updates that bring the interface in line with this table.
     pub fn update(&mut self, table: &ForwardingTable) -> PeerDiffs {
         let tunnels = table.neighbours.values();
         let tunnels =
@@ -169,8 +170,8 @@ impl WireguardPeers {
         let change = PeerDiff {
             link,
             key,
-            // Who was dialled waits to be called: only then a way back through a NAT is open.
-            // Between two NATs, each end opens its own.
+            // The acceptor waits for the dialler's first packet, which opens the return path through a NAT. Between two
+            // NATs, each end opens its own.
             endpoint: (before.is_none()
                 && (params.path.outbound || params.is_punched)
                 && !self.are_handed_over)
@@ -201,7 +202,7 @@ impl WireguardPeers {
         self.configured.insert(link, peer);
     }
 
-    /// Forgets all others, and returns them.
+    /// Keeps the peers for which `stays` is true, and returns the others.
     fn keep(&mut self, stays: impl Fn(LinkId, &ConfiguredPeer) -> bool) -> Vec<ConfiguredPeer> {
         let gone = self
             .configured
@@ -215,12 +216,12 @@ impl WireguardPeers {
 }
 
 impl PeerDiffs {
-    /// Whether nothing is to be done.
+    /// Returns whether there is no update.
     pub fn is_empty(&self) -> bool {
         self.removed.is_empty() && self.changed.is_empty() && self.handshakes.is_empty()
     }
 
-    /// All but the handshakes, as our engine takes them.
+    /// Converts all updates but the handshakes to settings for userspace WireGuard.
     pub fn settings(&self) -> Settings {
         let removed = self.removed.iter().map(|key| PeerSettings {
             remove: true,

@@ -1,27 +1,28 @@
-//! The port of the bridge by which the network is reached, a TAP or the kernel's VXLAN device: what it is called here,
-//! and what others may have set on it.
+//! The bridge port that leads to the overlay, which is a TAP or the kernel's VXLAN device: its name, and a check for
+//! hairpin mode.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use linux::netlink::{Link, LinkError, LinkKind, Netlink};
 
-/// Name of the TAP, one per network namespace: that of the original's port, which its users know.
+/// The name of the TAP, one per network namespace. It is the name of Weave Net's port, which its users know.
 pub const TAP_NAME: &str = "vethwe-bridge";
-/// Its name where the original left its own port behind.
+/// The TAP's name if a port left over from Weave Net has taken the usual one.
 pub const FALLBACK_TAP_NAME: &str = "weft-tap";
 
-/// Name of the TAP where the kernel forwards and the port is its device: frames of sleeve pass here.
+/// The name of the TAP behind the eBPF programs, when the VXLAN device is the bridge port. Sleeve's frames pass through
+/// it.
 pub const SLEEVE_NAME: &str = "weft-sleeve";
 
-/// A port of the bridge that a data plane needs. Whoever keeps the bridge plugs it in, with the
-/// bridge's MTU and segmentation limit, and does so again when somebody took it out.
+/// A bridge port that the data plane needs. The owner of the bridge attaches it, with the bridge's MTU and GSO limit,
+/// and attaches it again if it is removed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BridgePort {
     /// Name of the interface, which lives as long as the data plane.
     pub interface: &'static str,
 }
 
-/// What the TAP is called in the network namespace of the calling thread.
+/// Returns the name that the TAP has or will get in the calling thread's network namespace.
 pub fn tap_name() -> Result<&'static str, LinkError> {
     let link = Netlink::open()?.link(TAP_NAME)?;
     let is_ours = |link: Link| matches!(link.kind, LinkKind::Tun | LinkKind::Vxlan);
@@ -33,7 +34,7 @@ pub fn tap_name() -> Result<&'static str, LinkError> {
     })
 }
 
-/// What an operator should know about the name of the TAP, if it is not the usual one.
+/// Returns a notice for the operator if the TAP does not have its usual name.
 pub fn name_notice(tap_name: &str) -> Option<String> {
     let text = || {
         format!("{TAP_NAME} is left over from Weave Net, so Weft's bridge port is named {tap_name}")
@@ -57,7 +58,7 @@ impl HairpinWatch {
         }
     }
 
-    /// Looks once, in the network namespace of the calling thread; logs when it was switched on.
+    /// Checks the port in the calling thread's network namespace, and logs an error if hairpin mode was switched on.
     pub(crate) fn check(&self) {
         let link = Netlink::open().and_then(|mut netlink| netlink.link(self.port));
         // A port that is gone or cannot be read is others' concern.

@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-/// Monotonic time.
+/// Returns the current monotonic time.
 #[expect(
     clippy::disallowed_methods,
     reason = "the one place that reads the monotonic clock"

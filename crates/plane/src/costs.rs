@@ -1,4 +1,4 @@
-//! What the encrypted paths cost on this processor.
+//! Measures the CPU cost of each encrypted path on this host.
 
 use std::time::Duration;
 
@@ -8,12 +8,12 @@ use overlay::protection::Cipher;
 
 use crate::clock;
 
-/// Runs of each path. The least counts: whatever else the machine does only adds.
+/// The number of runs for each path. The fastest counts, because other load can only add time.
 const RUNS: usize = 20;
-/// Packets of a run: far more time than a look at the clock, and far less than a turn on a core.
+/// The packets in one run: far longer than reading the clock, and far shorter than a scheduler time slice.
 const PACKETS: u32 = 32;
 
-/// Measures them, which takes some milliseconds. The paths take turns, so that all meet the same conditions.
+/// Measures the cost of each path, which takes a few milliseconds. The paths alternate, so that all see the same load.
 pub fn measure_costs() -> Costs {
     let mut trials: [(&mut dyn FnMut(), Duration); 3] = [
         (&mut wireguard_workload(), Duration::MAX),

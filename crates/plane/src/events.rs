@@ -1,7 +1,7 @@
-//! What the data plane tells the control plane: a bounded queue on which no thread ever waits.
+//! The bounded event queue from the data plane to the control plane. No sender ever blocks on it.
 //!
-//! Many threads put events in; one reader takes them out, by asking or by leaving a waker. The queue
-//! also carries the end of the data plane and why, behind the events that came before it.
+//! Many threads send. One reader polls, or registers a waker. After the last event, the queue reports that the data
+//! plane has stopped, and why.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
@@ -14,34 +14,34 @@ use overlay::table::PlaneEvent;
 use wire::PeerName;
 use wire::ethernet::MacAddr;
 
-/// Why the data plane does not run any more.
+/// Why the data plane has stopped.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum StopReason {
-    /// It was told to.
+    /// It was asked to stop.
     #[error("the data plane was stopped")]
     Stopped,
-    /// Somebody took out of the kernel what only a new start makes.
+    /// Another program removed this kernel object, which only a restart can recreate.
     #[error("{0} was removed by another program")]
     Removed(&'static str),
-    /// A thread met an error it cannot go on with.
+    /// A thread failed with an unrecoverable I/O error.
     #[error("data-plane thread {thread}: {source}")]
     Failed {
         /// Name of the thread.
         thread: &'static str,
-        /// What it met.
+        /// The error.
         source: Arc<io::Error>,
     },
-    /// A thread broke an invariant.
+    /// A thread panicked, which means that an invariant was broken.
     #[error("data-plane thread {thread} panicked: {message}")]
     Panicked {
         /// Name of the thread.
         thread: &'static str,
-        /// What it said.
+        /// The panic message.
         message: String,
     },
 }
 
-/// A queue for so many events, and its reader.
+/// Creates a queue with room for this many events, and returns both its ends.
 pub(crate) fn queue(room: usize) -> (Sender, Events) {
     let state = State {
         room,
@@ -58,8 +58,8 @@ pub(crate) fn queue(room: usize) -> (Sender, Events) {
 struct State {
     room: usize,
     waiting: VecDeque<TunnelEvent>,
-    /// Where addresses were learned since the reader last asked, one of each peer: it wants to know the
-    /// peers, and who invents addresses keeps out neither heartbeats nor the sightings of others.
+    /// One MAC address learned at each peer since the last read. The reader needs only the peers, and a flood of forged
+    /// addresses must not crowd out heartbeats or other peers' addresses.
     learned: BTreeMap<PeerName, MacAddr>,
     /// The peers that containers have sent to since then.
     destinations: BTreeSet<PeerName>,
@@ -68,12 +68,12 @@ struct State {
     reader: Option<Waker>,
 }
 
-/// The end where events go in; cheap to clone.
+/// The sending end of the queue. It is cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Sender(Arc<Mutex<State>>);
 
 impl Sender {
-    /// Whether the event found room.
+    /// Queues an event. Returns false if the queue is full or the data plane has stopped.
     pub(crate) fn send(&self, event: TunnelEvent) -> bool {
         let mut state = lock(&self.0);
         if state.waiting.len() >= state.room || state.ended.is_some() {
@@ -93,7 +93,7 @@ impl Sender {
         }
     }
 
-    /// Notes that an address was learned; of several at one peer the first stands for all.
+    /// Reports a learned MAC address. Until the next read, only the first for each peer is kept.
     pub(crate) fn learned(&self, sighting: MacSighting) {
         let mut state = lock(&self.0);
         if state.ended.is_none() && !state.learned.contains_key(&sighting.peer) {
@@ -110,7 +110,7 @@ impl Sender {
         }
     }
 
-    /// Says that the data plane ended; the first to say so gives the reason.
+    /// Reports that the data plane has stopped. The first reason given is kept.
     pub(crate) fn end(&self, why: StopReason) {
         let mut state = lock(&self.0);
         if state.ended.is_none() {
@@ -120,16 +120,16 @@ impl Sender {
     }
 }
 
-/// The end where events come out.
+/// The receiving end of the data plane's event queue.
 pub struct Events(Arc<Mutex<State>>);
 
 impl Events {
-    /// The next event, if there is one. An error once the data plane ended and all events are out.
+    /// Returns the next event, if any. Returns an error once the data plane has stopped and the queue is empty.
     pub fn try_next(&mut self) -> Result<Option<PlaneEvent>, StopReason> {
         lock(&self.0).next()
     }
 
-    /// The next event; `Pending` leaves the waker, which is woken at the next event or the end.
+    /// Polls for the next event. On `Pending`, the waker is woken by the next event or when the data plane stops.
     pub fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Result<PlaneEvent, StopReason>> {
         let mut state = lock(&self.0);
         match state.next() {
@@ -168,7 +168,7 @@ impl State {
     }
 }
 
-/// Wakes the reader with the queue open again, so that it does not wake to wait.
+/// Wakes the reader after releasing the lock, so that it does not block at once.
 fn wake_reader(mut state: MutexGuard<'_, State>) {
     let reader = state.reader.take();
     drop(state);
@@ -177,7 +177,7 @@ fn wake_reader(mut state: MutexGuard<'_, State>) {
     }
 }
 
-/// What a thread that panicked left behind is whole: it is changed in one step.
+/// Locks a mutex and ignores poisoning. The state is changed in single steps, so a panic leaves it consistent.
 pub(crate) fn lock<T>(state: &Mutex<T>) -> MutexGuard<'_, T> {
     state.lock().unwrap_or_else(PoisonError::into_inner)
 }

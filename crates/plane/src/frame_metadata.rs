@@ -1,10 +1,10 @@
-//! Frame metadata: the header that the eBPF programs and the packet threads exchange with each frame (`struct label`
-//! of `bpf/fastdp.c`).
+//! Frame metadata: the header that the eBPF programs and the packet threads exchange with each frame (`struct
+//! frame_metadata` of `bpf/fastdp.c`).
 //!
 //! ```text
 //! from eBPF  metadata | frame
 //! to eBPF    MAC addresses (12) | EtherType that eBPF can move (2) | metadata | rest of the frame
-//! metadata   EtherType (2) | what (2) | origin (6) | destination (6) | address flags (4) | remote IP (16) | local IP (16)
+//! metadata   EtherType (2) | action (2) | origin (6) | destination (6) | flags (4) | remote IP (16) | local IP (16)
 //! ```
 //!
 //! From eBPF, the EtherType is that of a VLAN tag, or 0. EtherTypes, peer names and IPv6 addresses are in network byte
@@ -26,7 +26,7 @@ const IS_IPV6: u32 = 1;
 const HAS_NO_CHECKSUM: u32 = 2;
 const MUST_NOT_BE_FRAGMENTED: u32 = 4;
 
-/// What is to be done with a frame.
+/// The action that the receiver of a frame's metadata must take.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum FrameAction {
     /// An ordinary frame between the peers in the envelope.

@@ -24,7 +24,7 @@ pub(crate) struct GracefulRestart {
     current: Tables,
     /// Peers whose connection the kernel must not carry in clear, with their addresses.
     refused: BTreeMap<PeerName, Option<IpAddr>>,
-    /// The tunnel addresses of the kernel's WireGuard. Traffic to them is encrypted.
+    /// The tunnel addresses of kernel WireGuard. Traffic to them is encrypted.
     pub(crate) tunnels: Option<Cidr>,
     /// Neighbours that announced their stop.
     departing: BTreeSet<PeerName>,
@@ -40,7 +40,7 @@ pub(crate) struct GracefulRestart {
     ids: BTreeMap<u16, (PeerName, Instant)>,
 }
 
-/// A withdrawn route. It is used while there is no current one, or during the hold-down of that.
+/// A withdrawn route. It is used while there is no current route, or during the current route's hold-down.
 #[derive(Debug)]
 struct StaleRoute {
     way: KernelNextHop,
@@ -70,7 +70,8 @@ impl GracefulRestart {
         }
     }
 
-    /// Takes new tables from the control plane, which also has connections to `refused`. Returns the tables for the kernel.
+    /// Takes new tables from the control plane, and returns the tables for the kernel. No stale unencrypted route may
+    /// lead to a peer in `refused`.
     pub(crate) fn update(
         &mut self,
         tables: Tables,
@@ -128,7 +129,7 @@ impl GracefulRestart {
         }
     }
 
-    /// Keeps nothing for this neighbour, whether its connection has ended or is about to.
+    /// Denies this neighbour a grace period, whether its connection has ended or is about to.
     pub(crate) fn skip_grace(&mut self, peer: PeerName) {
         self.departing.insert(peer);
     }
@@ -172,13 +173,13 @@ impl GracefulRestart {
         tables
     }
 
-    /// The addresses of present and recent neighbours whose keys are still needed.
+    /// Iterates over the addresses of present and recent neighbours whose keys are still needed.
     pub(crate) fn keyed_addresses(&self) -> impl Iterator<Item = IpAddr> {
         let recent = self.keyed.keys();
         self.current.neighbours.keys().chain(recent).copied()
     }
 
-    /// When [`Self::refresh`] must be called next.
+    /// Returns when [`Self::refresh`] must be called next.
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
         let entries = self.ids.values().chain(self.keyed.values());
         let entries = entries.chain(self.gone.values()).map(|(_, until)| *until);
@@ -219,7 +220,7 @@ impl GracefulRestart {
             .retain(|id, (_, until)| !current.short_ids.contains_key(id) && *until > now);
     }
 
-    /// Whether nothing stale may go to this peer at this address.
+    /// Returns whether nothing stale may go to this peer at this address.
     fn is_refused(&self, ip: IpAddr, peer: PeerName) -> bool {
         self.departing.contains(&peer)
             || self.refused.values().any(|other| *other == Some(ip))
@@ -255,7 +256,7 @@ impl StaleRoute {
     }
 }
 
-/// Where the kernel sends frames for a peer, if it does that itself.
+/// Returns where the kernel sends frames for a peer, if it does that itself.
 fn next_hop_of(tables: &Tables, destination: &PeerName) -> Option<IpAddr> {
     tables.next_hops.get(destination)?.vxlan_address()
 }

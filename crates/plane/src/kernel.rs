@@ -1,5 +1,5 @@
-//! The kernel's part of the data plane: its programs are told what the threads are told, and send heartbeats
-//! by the way that frames go.
+//! The in-kernel part of the data plane. It writes each forwarding table to the BPF maps, and sends and receives the
+//! fast datapath's heartbeats, which take the same path as frames.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -38,22 +38,23 @@ use crate::ipsec::{IpsecAssociations, needs_ipsec};
 /// After which time tables that the kernel refused are written again.
 const RETRY: Duration = Duration::from_secs(1);
 
-/// The programs and what they were told.
+/// The loaded eBPF programs, with their maps and IPsec associations.
 pub(crate) struct KernelDatapath {
     state: Mutex<State>,
-    /// Many, and slow to read: not under the lock that heartbeats need.
+    /// The MAC map. It is large and slow to read, so it is outside the lock that heartbeats need.
     macs: MacMap,
     /// For the threads, which must not wait while the state is written to the kernel.
     table: ArcSwap<ForwardingTable>,
-    /// Farewells that they heard, with the connections named in them.
+    /// The farewells (shutdown notices) that the threads received, with the connection UID in each.
     farewells: Mutex<BTreeMap<PeerName, u64>>,
     /// Connections whose last heartbeat had a wrong checksum.
     garbled: Mutex<BTreeSet<LinkId>>,
-    /// While there is one no heartbeat goes or is heard, so that both ends of each connection use another tunnel.
+    /// Set while the kernel rejects the tables. No heartbeat is sent or accepted then, so both ends of each connection
+    /// use another tunnel.
     refusal: ArcSwapOption<Refusal>,
 }
 
-/// That the kernel did not take all of the last tables.
+/// Records that the kernel rejected part of the last tables.
 struct Refusal {
     why: String,
     retry_at: Instant,
@@ -64,14 +65,14 @@ struct State {
     ipsec: IpsecAssociations,
     table: Arc<ForwardingTable>,
     graceful_restart: GracefulRestart,
-    /// UID of the last connection to each peer that the programs know.
+    /// UID of the last connection to each peer that the eBPF programs know.
     uids: BTreeMap<PeerName, u64>,
-    /// From where they take the packets of each neighbour.
+    /// The addresses from which the eBPF programs accept each neighbour's packets.
     addresses: BTreeMap<PeerName, Vec<IpAddr>>,
 }
 
 impl KernelDatapath {
-    /// Of programs that forward nothing yet but what those of the daemon before us did.
+    /// Wraps loaded eBPF programs, which so far forward only by the previous daemon's tables.
     pub(crate) fn of((fastdp, news): (Fastdp, BpfEvents)) -> (Self, BpfEvents) {
         let places = fastdp.mac_map();
         let state = State {
@@ -93,17 +94,17 @@ impl KernelDatapath {
         (kernel, news)
     }
 
-    /// Before the first snapshot: what it can seal with.
+    /// Sets the IPsec handle for encrypted tunnels. Call before the first table.
     pub(crate) fn set_ipsec(&self, ipsec: Ipsec) {
         lock(&self.state).ipsec = IpsecAssociations::new(Some(ipsec));
     }
 
-    /// Likewise: the tunnel addresses, if WireGuard is the kernel's.
+    /// Sets the tunnel addresses of kernel WireGuard. Call before the first table.
     pub(crate) fn set_tunnel_range(&self, range: Cidr) {
         lock(&self.state).graceful_restart.tunnels = Some(range);
     }
 
-    /// Where neighbours are, or were until just now, whose keys are still needed.
+    /// Returns the addresses of present and recent neighbours whose keys are still needed.
     pub(crate) fn keyed_addresses(&self) -> BTreeSet<IpAddr> {
         lock(&self.state)
             .graceful_restart
@@ -111,14 +112,15 @@ impl KernelDatapath {
             .collect()
     }
 
-    /// Publishes a snapshot. While the kernel does not take it, other tunnels carry the traffic.
+    /// Writes a forwarding table to the BPF maps. While the kernel rejects it, other tunnels carry the traffic.
     pub(crate) fn program(&self, table: &Arc<ForwardingTable>, events: &Sender) {
         self.table.store(Arc::clone(table));
         lock(&self.garbled).retain(|link| table.neighbour(*link).is_some());
         self.refresh(events);
     }
 
-    /// Has our programs forward by the first snapshot in the place of those of the daemon before us, with its seals.
+    /// Replaces the previous daemon's eBPF programs with ours, using this first table, and adopts its IPsec
+    /// associations.
     pub(crate) fn replace_programs(
         &self,
         table: &Arc<ForwardingTable>,
@@ -126,7 +128,7 @@ impl KernelDatapath {
     ) -> Result<(), FastdpError> {
         let mut state = lock(&self.state);
         let _of_lost_connections = state.ipsec.inherit(table)?;
-        // Their seals end here, so there is no grace for them.
+        // Their IPsec associations end here, so they get no grace period.
         let neighbours = Vec::from_iter(state.fastdp.tables().neighbours.values().copied());
         for lost in neighbours
             .into_iter()
@@ -149,14 +151,14 @@ impl KernelDatapath {
         self.refresh(events);
     }
 
-    /// The short id that the programs have for us.
+    /// Returns this host's short id in the BPF maps.
     pub(crate) fn short_id(&self) -> Option<u16> {
         let state = lock(&self.state);
         let tables = state.fastdp.tables();
         tables.next_hops.get(&tables.us)?.short_id()
     }
 
-    /// When [`Self::refresh`] has something to do.
+    /// Returns when [`Self::refresh`] must be called next.
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
         let retry_at = self.refusal.load_full().map(|refusal| refusal.retry_at);
         let next = lock(&self.state).graceful_restart.next_deadline();
@@ -165,7 +167,7 @@ impl KernelDatapath {
         Some(if has_news { clock::now() } else { next })
     }
 
-    /// The state, told of the farewells that name their sender's connection.
+    /// Locks the state, after applying the farewells that name their sender's current connection.
     fn informed_state(&self) -> MutexGuard<'_, State> {
         let farewells = std::mem::take(&mut *lock(&self.farewells));
         let mut state = lock(&self.state);
@@ -177,11 +179,11 @@ impl KernelDatapath {
         state
     }
 
-    /// Writes the last snapshot as of now: what was kept of neighbours that are gone ends, what was refused is tried again.
+    /// Rewrites the last table: expires the stale entries of departed neighbours, and retries what the kernel rejected.
     pub(crate) fn refresh(&self, events: &Sender) {
         let mut state = self.informed_state();
         let table = self.table.load_full();
-        // The programs forget a lane before it loses its seal, and hear of one after it got it.
+        // A tunnel leaves the BPF maps before it loses its IPsec associations, and enters them after it has got them.
         let mut done = state.follow(&table);
         if done.is_ok() && state.ipsec.update(&table, events) {
             done = state.follow(&table);
@@ -203,7 +205,7 @@ impl KernelDatapath {
         self.refusal.load().is_some()
     }
 
-    /// A heartbeat and what goes in front of it, if there is a tunnel.
+    /// Builds a heartbeat with its metadata and virtio header. Returns `None` if the link has no usable tunnel.
     pub(crate) fn heartbeat(
         &self,
         link: LinkId,
@@ -239,7 +241,7 @@ impl KernelDatapath {
         ))
     }
 
-    /// A farewell for each Weft, and its label.
+    /// Builds a farewell (shutdown notice) and its metadata for each Weft neighbour.
     pub(crate) fn farewells(&self) -> Vec<(FrameMetadata, Vec<u8>)> {
         let state = lock(&self.state);
         let farewell = |(peer, uid): (&PeerName, &u64)| {
@@ -252,7 +254,8 @@ impl KernelDatapath {
         state.uids.iter().filter_map(farewell).collect()
     }
 
-    /// What a heartbeat that arrived tells, if it is from a neighbour.
+    /// Handles a heartbeat, probe or farewell from the eBPF programs. Returns the event to report, if it is from a
+    /// neighbour.
     pub(crate) fn handle_probe(
         &self,
         label: &FrameMetadata,
@@ -275,7 +278,7 @@ impl KernelDatapath {
         if self.is_suspended() {
             return None;
         }
-        // It has met no card, if it comes from this machine.
+        // A frame from this machine has passed no NIC, so its checksum may be partial.
         complete_checksum(header, frame).ok()?;
         let (connection_uid, is_right) =
             parse_wrapped_heartbeat(frame).or_else(|| Some((parse_heartbeat(frame)?, true)))?;
@@ -295,7 +298,7 @@ impl KernelDatapath {
         is_right.then(|| heard.on(neighbour.link))
     }
 
-    /// Why neighbours cannot use it, in a line each for the operator.
+    /// Returns the problems that keep neighbours off the fast datapath, one line each, for the operator.
     pub(crate) fn troubles(&self) -> Vec<String> {
         let (table, links) = (self.table.load(), lock(&self.garbled).clone());
         let neighbours = links.into_iter().filter_map(|link| table.neighbour(link));
@@ -306,19 +309,19 @@ impl KernelDatapath {
             .collect()
     }
 
-    /// The connection to a peer, if it is a neighbour.
+    /// Returns the link to a peer, if it is a neighbour.
     pub(crate) fn link_to(&self, peer: PeerName) -> Option<LinkId> {
         Some(self.table.load().neighbours.get(&peer)?.link)
     }
 
-    /// Says which addresses containers of this host have.
+    /// Sets the IP addresses of local containers, so that ARP and ND requests for them are not flooded.
     pub(crate) fn set_attached(&self, addresses: impl Iterator<Item = IpAddr>) {
         if let Err(error) = lock(&self.state).fastdp.set_attached(addresses) {
             tracing::debug!(%error, "questions for some addresses of this host go to all others");
         }
     }
 
-    /// Puts right what others did to it. An error if that takes a new start.
+    /// Repairs what other programs changed. Returns an error if that requires a restart.
     pub(crate) fn reconcile(&self) -> Result<(), StopReason> {
         let mut state = lock(&self.state);
         for (what, is_there) in [
@@ -337,7 +340,7 @@ impl KernelDatapath {
         Ok(())
     }
 
-    /// Ends forwarding, and only then what kept it secret. Whether nothing is forwarded any more.
+    /// Stops forwarding, and only then removes the IPsec state. Returns whether forwarding has stopped.
     pub(crate) fn stop(&self) -> bool {
         if inherited::is_handover_pending() {
             return false;
@@ -351,7 +354,7 @@ impl KernelDatapath {
         has_ended
     }
 
-    /// Known Ethernet addresses, where each was last seen, and how long ago.
+    /// Returns each known MAC address with the peer where it was last seen, and how long ago.
     pub(crate) fn macs(&self) -> Vec<(MacAddr, PeerName, Duration)> {
         let mut all = self.macs.all();
         let state = lock(&self.state);
@@ -364,7 +367,7 @@ impl KernelDatapath {
         all
     }
 
-    /// What the programs counted for the connection to a peer, if they serve it.
+    /// Returns the eBPF programs' counters for the link to a peer, if they serve it.
     pub(crate) fn link_counters(&self, peer: PeerName) -> NeighbourStats {
         let state = lock(&self.state);
         let mut all = NeighbourStats::default();
@@ -381,7 +384,7 @@ impl KernelDatapath {
         all
     }
 
-    /// What the programs counted.
+    /// Returns the eBPF programs' global counters.
     pub(crate) fn counters(&self) -> Vec<(&'static str, u64)> {
         lock(&self.state).fastdp.counters().collect()
     }
@@ -406,7 +409,7 @@ impl State {
             .neighbours
             .values()
             .filter(|neighbour| neighbour.tunnels.fastdp().is_none());
-        // A seal ends with its connection, and so does what an original forwards by.
+        // IPsec associations end with their connection, and so do a Weave Net peer's forwarding entries.
         let is_weave = |neighbour: &Neighbour| {
             neighbour
                 .tunnels
@@ -437,7 +440,8 @@ impl State {
     }
 }
 
-/// The connection and its lane, if a special frame came from the tunnel address of the neighbour that it names, and is for us.
+/// Returns the connection and its tunnel, if a special frame came from the tunnel address of the neighbour that it
+/// names, and is for us.
 fn by_wireguard<'t>(
     table: &'t ForwardingTable,
     label: &FrameMetadata,
@@ -466,7 +470,7 @@ fn garbling(neighbour: &Neighbour) -> String {
     )
 }
 
-/// What has a frame of our own go to a neighbour, if it has a lane.
+/// Returns the metadata that sends a frame of ours to a neighbour, if it has a fast datapath tunnel.
 fn label(us: PeerName, neighbour: &Neighbour) -> Option<FrameMetadata> {
     let params = neighbour.tunnels.fastdp()?;
     let address = Address {
@@ -477,7 +481,7 @@ fn label(us: PeerName, neighbour: &Neighbour) -> Option<FrameMetadata> {
     Some(label_to(us, neighbour, address))
 }
 
-/// The same inside the kernel's WireGuard.
+/// The same inside kernel WireGuard.
 fn label_inside(state: &State, neighbour: &Neighbour) -> Option<FrameMetadata> {
     let range = state.graceful_restart.tunnels?;
     let mut addresses = state.addresses.get(&neighbour.remote)?.iter();

@@ -1,10 +1,10 @@
 //! The data plane of a host: threads that carry frames between the bridge and the tunnels.
 //!
-//! Its face is small: [`Plane::ports`] are the ports of the bridge it needs, which somebody else plugs
-//! in and keeps, [`Plane::program`] publishes what to do, [`Plane::probe`] sends a special frame,
-//! [`Events`] are what the threads have to tell, [`Plane::counters`] and [`Plane::macs`] what they
-//! count and learn. What happens to a frame is decided by pure code (`overlay::frame`); here are the
-//! system calls and the threads. It knows no runtime: whoever waits for events gives a waker.
+//! [`Plane::ports`] lists the bridge ports that the caller must attach, [`Plane::program`] publishes a forwarding
+//! table, and [`Plane::probe`] sends a heartbeat or probe. [`Events`] delivers the threads' events, and
+//! [`Plane::counters`] and [`Plane::macs`] return their counters and learned addresses. Pure code (`overlay::frame`)
+//! decides what happens to each frame; this crate has the system calls and the threads. It needs no async runtime: the
+//! reader of events supplies a waker.
 
 mod bpf_events;
 mod bridge_port;

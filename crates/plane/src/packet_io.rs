@@ -1,4 +1,4 @@
-//! Where the pure half's results go: the TAP, the sockets, the queue of events.
+//! Writes the output of the pure packet paths to the TAP, the sockets and the event queue.
 
 use std::fmt;
 use std::io::{self, IoSlice};
@@ -34,25 +34,25 @@ use crate::sockets::Sockets;
 use crate::streams::Streams;
 use crate::wireguard::Wireguard;
 
-/// A tunnel's too-big reports are at least this far apart, each costing some system calls; the
-/// control half needs one, and asks again by its next test.
+/// The minimum interval between a tunnel's too-big reports, each of which costs several system calls. The control plane
+/// needs only one, and its next probe causes another.
 const TOO_BIG_PAUSE: Duration = Duration::from_millis(20);
 /// Tunnels whose last too-big report is remembered.
 const TOO_BIG_TUNNELS_MAX: usize = 64;
-/// Least bytes behind the header of a frame that the kernel's programs take: those of Ethernet.
+/// Least bytes behind the header of a frame that the eBPF programs take: those of Ethernet.
 const PAYLOAD_MIN_BYTES: usize = 46;
 /// Complaints of one kind are at least this far apart in the log.
 const LOG_PAUSE: Duration = Duration::from_secs(5);
 
-/// One user of the TAP and the sockets: a thread, or the control plane for its probes.
+/// The handles through which one thread, or the control plane for its probes, writes to the TAP and the sockets.
 pub(crate) struct PacketIo {
     pub(crate) tap: Arc<Tap>,
-    /// Those of sleeve.
+    /// Sleeve's UDP sockets.
     pub(crate) sockets: Arc<Sockets>,
     pub(crate) wireguard: Option<Arc<Wireguard>>,
     pub(crate) streams: Arc<Streams>,
     pub(crate) counters: Arc<Counters>,
-    /// Whether the kernel's programs take what is written to the TAP.
+    /// Whether eBPF programs receive what is written to the TAP, so that frames need metadata.
     has_ebpf: bool,
     events: Sender,
     too_big: Vec<((LinkId, Kind), Instant)>,
@@ -86,14 +86,14 @@ impl PacketIo {
         }
     }
 
-    /// Tells the control plane, or counts that it could not be told.
+    /// Queues an event for the control plane, or counts it as dropped.
     pub(crate) fn report(&self, event: TunnelEvent) {
         if !self.events.send(event) {
             self.counters.count(DropReason::EventQueueFull);
         }
     }
 
-    /// Tells it of the path of a tunnel that the threads send by.
+    /// Queues an event for the tunnel of this link and kind.
     pub(crate) fn report_for(&self, (link, kind): (LinkId, Kind), event: SleeveEvent) {
         let event = match kind {
             Kind::Wireguard => TunnelEventKind::Wireguard(event),
@@ -112,8 +112,8 @@ impl PacketIo {
         self.report(event.on(link));
     }
 
-    /// By which sockets and to where so many bytes of a tunnel leave now. `None`: our engine has no session for them, and sees to
-    /// one.
+    /// Returns the sockets and path for sending `bytes` through a tunnel now. Returns `None` if userspace WireGuard has
+    /// no session, in which case it starts a handshake.
     pub(crate) fn resolve_egress(
         &self,
         tunnel: &Tunnel,
@@ -132,7 +132,7 @@ impl PacketIo {
         Some((Arc::clone(&wireguard.sockets), path))
     }
 
-    /// Sends a run of datagrams.
+    /// Sends a run of datagrams of `size` bytes each, with UDP GSO where the path allows it.
     pub(crate) fn send(
         &mut self,
         tunnel: &Tunnel,
@@ -190,8 +190,8 @@ impl PacketIo {
         }
     }
 
-    /// Sends one test datagram beyond the limits known, whatever the kernel knows of the path. That
-    /// the interface refuses it is an answer, too, and no news.
+    /// Sends one probe that exceeds the known limits, ignoring the kernel's path MTU. If the interface refuses it, that
+    /// is an expected result and is not reported.
     pub(crate) fn send_oversized(&mut self, tunnel: &Tunnel, path: &UdpPath, datagram: &[u8]) {
         let Some((sockets, path)) = &self.resolve_egress(tunnel, path, datagram.len()) else {
             return self.counters.count(DropReason::AwaitingContact);
@@ -250,7 +250,7 @@ impl PacketIo {
         true
     }
 
-    /// Writes one frame for the kernel's programs.
+    /// Writes one frame with its metadata to the TAP, for the eBPF programs.
     pub(crate) fn inject_to_ebpf(
         &mut self,
         label: &FrameMetadata,
@@ -298,7 +298,7 @@ impl PacketIo {
         }
     }
 
-    /// No error of a send is fatal: networks come back.
+    /// Counts and logs a failed send. None is fatal, because networks recover.
     fn send_failed(&mut self, error: &io::Error, count: u64) {
         self.counters.count_all(DropReason::SendFailed, count);
         if is_due(&mut self.failed) {
@@ -398,7 +398,7 @@ impl PacketSink<Framings> for PacketIo {
     }
 }
 
-/// The far end of a tunnel, and where it expects us.
+/// Returns the peer of a tunnel, and where it expects us.
 const fn peer(path: &UdpPath) -> UdpPeer {
     UdpPeer {
         address: path.to,
@@ -406,7 +406,7 @@ const fn peer(path: &UdpPath) -> UdpPeer {
     }
 }
 
-/// Whether it is time to log again.
+/// Returns whether it is time to log again.
 fn is_due(last: &mut Option<Instant>) -> bool {
     let now = clock::now();
     let is_due = last.is_none_or(|last| now - last >= LOG_PAUSE);

@@ -1,18 +1,17 @@
-//! A running data plane: a TAP, UDP sockets, and threads between them: two for each queue
-//! of the TAP (one, `weft-data`, for both ways where the process may use one core only). Frames of a flow
-//! and datagrams of a peer are always with the same.
+//! A running data plane: a multi-queue TAP, UDP sockets, and two threads for each queue of the TAP (or one,
+//! `weft-data`, for both directions if the process has only one core). The frames of a flow, and the datagrams of a
+//! peer, always stay on the same thread.
 //!
 //! ```text
-//!  bridge ── TAP ──► weft-tx: cut, seal, batch ──► UDP (GSO)
-//!         ◄──────── weft-rx: open, merge, relay ◄── UDP (GRO)
+//!  bridge ── TAP ──► weft-tx: segment, encrypt, batch ──► UDP (GSO)
+//!         ◄──────── weft-rx: decrypt, coalesce, relay ◄── UDP (GRO)
 //! ```
 //!
-//! The TAP is a port of the bridge, or behind the kernel's programs, which forward by themselves what the fast datapath
-//! carries and leave the rest to the threads (`docs/internals/datapath.md`).
+//! The TAP is a port of the bridge, or sits behind the eBPF programs, which forward the fast datapath's traffic
+//! themselves and punt the rest to the threads (`docs/internals/datapath.md`).
 //!
-//! Everything a frame's way depends on is in the pure half (`overlay::frame`); here are the system
-//! calls, the threads, and the hand-over: snapshots go in by an atomic swap and are read once per
-//! batch, events come out by a bounded queue. The threads never wait for the control plane.
+//! All forwarding decisions are in `overlay::frame`. Tables are published by an atomic swap and read once per batch,
+//! and events return through a bounded queue. The threads never wait for the control plane.
 
 mod handover;
 
@@ -65,42 +64,43 @@ pub use handover::Successor;
 
 /// Events that may wait for the control plane; more are dropped and counted.
 const EVENTS_MAX: usize = 1024;
-/// How often it is looked whether the kernel has kept something for long enough.
+/// The interval between checks for stale entries that have expired in the BPF maps.
 const RENEWAL_PAUSE: Duration = Duration::from_millis(500);
 
-/// How to start a data plane.
+/// The configuration of a data plane.
 #[derive(Debug, Clone)]
 pub struct Config {
-    /// Largest IP packet the bridge takes, bytes.
+    /// Largest IP packet the bridge takes, in bytes.
     pub bridge_mtu_bytes: usize,
     /// Where to bind; `None` is all addresses, of IPv6 too where the host has it.
     pub listen: Option<IpAddr>,
-    /// UDP port.
+    /// Sleeve's UDP port, from which the other ports are derived.
     pub port: u16,
-    /// Our name.
+    /// This host's peer name.
     pub name: PeerName,
-    /// Queues of the TAP, at least one.
+    /// The number of TAP queues, at least one.
     pub queues: usize,
-    /// Whether the kernel is to forward what it can.
+    /// The settings of the eBPF programs, or `None` to forward only in userspace.
     pub fastdp: Option<FastdpConfig>,
-    /// Why the kernel cannot seal, where it should.
+    /// Why IPsec is unavailable, if it is wanted but missing.
     pub no_ipsec: Option<String>,
-    /// Whether there is to be WireGuard.
+    /// The WireGuard settings, or `None` for no WireGuard.
     pub wireguard: Option<WireguardConfig>,
 }
 
-/// How the kernel is to forward.
+/// The settings of the eBPF programs.
 #[derive(Debug, Clone)]
 pub struct FastdpConfig {
-    /// Largest segmentation-offload packet, bytes.
+    /// Largest segmentation-offload packet, in bytes.
     pub gso_max_bytes: u32,
-    /// Whether questions for known addresses are answered on this host.
+    /// Whether the eBPF programs answer ARP and ND requests for known remote addresses (proxy ARP).
     pub has_proxy_arp: bool,
     /// The number of MAC addresses that the kernel remembers; `None` for the default.
     pub mac_table_size: Option<u32>,
-    /// Whether it can carry frames to anybody. If not, its programs only take them past the bridge, and nobody misses them.
+    /// Whether any tunnel can use the eBPF programs. If not, they only bypass the bridge, and failing to load them is
+    /// no error.
     pub can_tunnel: bool,
-    /// Whether its port is shut to all that IPsec has not sealed, and then the only subnets that are reached in clear.
+    /// If set, the VXLAN port accepts only IPsec traffic, except from these trusted subnets.
     pub ipsec_exempt: Option<Vec<Cidr>>,
 }
 
@@ -108,10 +108,10 @@ pub struct FastdpConfig {
 pub struct Plane {
     port_name: &'static str,
     hairpin: HairpinWatch,
-    /// What is so from the start.
+    /// The problems found at start.
     troubles: Vec<String>,
     no_ipsec: Option<String>,
-    /// Whether a connection is sealed as those to originals are, so that IPsec is missed.
+    /// Whether a connection is encrypted in Weave Net's way, so that missing IPsec matters.
     has_secretbox: AtomicBool,
     shared: Arc<Shared>,
     taps: Vec<Arc<Tap>>,
@@ -122,7 +122,7 @@ pub struct Plane {
     threads: Mutex<Vec<JoinHandle<()>>>,
     probe_counters: Arc<Counters>,
     thread_counters: Vec<Arc<Counters>>,
-    /// Whether somebody waits to end what the kernel keeps for a while.
+    /// Whether the thread that expires stale BPF entries is running.
     is_renewing: Arc<AtomicBool>,
 }
 
@@ -136,7 +136,7 @@ struct Parts {
     troubles: Vec<String>,
 }
 
-/// What the threads take that do not run yet.
+/// The resources for the threads that are not started yet.
 struct Work {
     ports: Vec<PacketIo>,
     of_streams: PacketIo,
@@ -144,16 +144,16 @@ struct Work {
     inbox: Option<InputReceiver>,
 }
 
-/// What went by one connection.
+/// The traffic counters of one link.
 #[derive(Debug)]
 pub struct LinkTraffic {
     /// The connection.
     pub link: LinkId,
-    /// Its other end.
+    /// The peer at the other end of the link.
     pub peer: PeerName,
     /// Packets and bytes each way, and drops by cause (docs/internals/datapath.md, "What is counted").
     pub counters: BTreeMap<String, u64>,
-    /// The part of them that the kernel counted, which begins and ends with another thing than the connection.
+    /// The eBPF programs' share of those counters. Their lifetime differs from the connection's.
     pub by_kernel: BTreeMap<&'static str, u64>,
     /// How long ago the last frame came.
     pub silence: Option<Duration>,
@@ -162,22 +162,22 @@ pub struct LinkTraffic {
 /// Why a data plane did not start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// No TAP.
+    /// The TAP could not be created.
     #[error(transparent)]
     Tap(#[from] TapError),
-    /// The kernel does not forward.
+    /// The eBPF datapath could not be set up or removed.
     #[error(transparent)]
     Fastdp(#[from] FastdpError),
-    /// What is left of the kernel's WireGuard does not go.
+    /// Leftover state of kernel WireGuard could not be removed.
     #[error(transparent)]
     Wireguard(#[from] WireguardError),
     /// The port is taken, or the address is not ours.
     #[error(transparent)]
     Bind(#[from] UdpError),
-    /// The daemon before us has another kind of data plane, or did not hand over all of it.
+    /// The previous daemon has a different kind of data plane, or did not hand over all of it.
     #[error("the running data plane cannot be taken over")]
     Incompatible,
-    /// The system has no more threads or descriptors for us.
+    /// The system is out of threads or file descriptors.
     #[error("starting the data plane's threads")]
     Threads(#[from] io::Error),
 }
@@ -216,7 +216,7 @@ impl Plane {
         Ok((plane, events))
     }
 
-    /// One whose threads do not run yet.
+    /// Assembles a data plane without starting its threads.
     fn of(config: Config, parts: Parts) -> io::Result<(Self, Events, Work)> {
         let Parts {
             port_name,
@@ -314,7 +314,7 @@ impl Plane {
         Ok(())
     }
 
-    /// The ports of the bridge it needs.
+    /// Returns the ports that the caller must attach to the bridge.
     pub fn ports(&self) -> Vec<BridgePort> {
         vec![BridgePort {
             interface: self.port_name,
@@ -326,8 +326,9 @@ impl Plane {
         self.hairpin.check();
     }
 
-    /// Looks at what others may have changed: complains of hairpin mode, puts programs back, and ends if its devices are
-    /// gone. Blocks for a moment, and wants to be called now and then in the network namespace it was started in.
+    /// Checks for changes by other programs: logs hairpin mode, reattaches the eBPF programs, and stops the data plane
+    /// if its devices are gone. It blocks briefly. Call it periodically in the network namespace where the data plane
+    /// started.
     pub fn reconcile(&self) {
         if inherited::is_handover_pending() || self.shared.is_stopped() {
             return;
@@ -341,7 +342,7 @@ impl Plane {
         }
     }
 
-    /// Why there is no fast datapath or WireGuard although one is wanted, in lines for the operator.
+    /// Returns why the fast datapath or WireGuard is wanted but unavailable, in lines for the operator.
     pub fn troubles(&self) -> Vec<String> {
         let of_neighbours = self.shared.kernel.iter().flat_map(KernelDatapath::troubles);
         let missed = self
@@ -359,7 +360,7 @@ impl Plane {
             .collect()
     }
 
-    /// Publishes a snapshot; the threads follow it from their next batch on.
+    /// Publishes a forwarding table. The threads use it from their next batch on.
     pub fn program(&self, table: Arc<ForwardingTable>) {
         self.program_threads(&table);
         if let Some(kernel) = &self.shared.kernel {
@@ -397,7 +398,7 @@ impl Plane {
         self.has_secretbox.store(has_secretbox, Ordering::Relaxed);
     }
 
-    /// Has somebody end what the kernel keeps for a while, and write again what it refused.
+    /// Starts a thread that expires stale entries in the BPF maps and retries rejected updates.
     fn renew_later(&self, kernel: &KernelDatapath) {
         if kernel.next_deadline().is_none() || self.is_renewing.swap(true, Ordering::AcqRel) {
             return;
@@ -415,7 +416,7 @@ impl Plane {
                     }
                 } else {
                     is_renewing.store(false, Ordering::Release);
-                    // Somebody may have relied on us just now.
+                    // Another thread may have seen the flag set just now, and relied on this one.
                     if kernel.next_deadline().is_none() || is_renewing.swap(true, Ordering::AcqRel)
                     {
                         return;
@@ -432,7 +433,7 @@ impl Plane {
         }
     }
 
-    /// Corrects what the threads learned.
+    /// Applies a correction to the threads' MAC table.
     pub fn correct_macs(&self, correction: &MacCorrection) {
         if let Some(macs) = self.shared.macs() {
             let macs = macs.write();
@@ -481,34 +482,34 @@ impl Plane {
         port.inject_to_ebpf(label, header, frame, &[whole]);
     }
 
-    /// What neighbours are told of our WireGuard, if there is one.
+    /// Returns the WireGuard interface as announced to neighbours, if there is one.
     pub fn wireguard(&self) -> Option<Interface> {
         Some(self.shared.wireguard.as_ref()?.interface)
     }
 
-    /// The number of its interface, if it is the kernel's. What leaves by that is sealed afterwards.
+    /// Returns the interface index of kernel WireGuard, if it is in use. Packets that leave through it get encrypted.
     pub fn wireguard_index(&self) -> Option<u32> {
         self.shared.wireguard.as_ref()?.index()
     }
 
-    /// What it says of each connection.
+    /// Returns the WireGuard session of each link.
     pub fn sessions(&self) -> BTreeMap<LinkId, Session> {
         let wireguard = self.shared.wireguard.as_deref();
         wireguard.map(Wireguard::sessions).unwrap_or_default()
     }
 
-    /// Whether the kernel forwards what it can.
+    /// Returns whether the eBPF programs are in use.
     pub fn has_fastdp(&self) -> bool {
         self.shared.kernel.is_some()
     }
 
-    /// Name of the interface for reports.
+    /// Returns the interface's name and forwarding method, for reports.
     pub fn interface(&self) -> String {
         let via = if self.has_fastdp() { "ebpf" } else { "tap" };
         format!("{} (via {via})", self.port_name)
     }
 
-    /// What happened to frames and datagrams so far. Probes that did not leave are no drops.
+    /// Returns the total counters of all threads and the eBPF programs. Unsent probes do not count as drops.
     pub fn counters(&self) -> BTreeMap<String, u64> {
         let mut sums = BTreeMap::new();
         for counters in self.thread_counters.iter().chain([&self.probe_counters]) {
@@ -542,7 +543,7 @@ impl Plane {
         sums
     }
 
-    /// The same of each connection, whoever forwarded.
+    /// Returns the counters of each link, summed over the threads and the eBPF programs.
     pub fn traffic(&self, now: Instant) -> Vec<LinkTraffic> {
         let now_millis = self.shared.millis(now);
         let (table, kernel) = (self.shared.table.load_full(), self.shared.kernel.as_ref());
@@ -566,21 +567,21 @@ impl Plane {
         table.hops().map(counted).collect()
     }
 
-    /// Where the datagrams of each connection go, which need not be where its link ends.
+    /// Returns the UDP destination of each link's datagrams, which may differ from the link's TCP address.
     pub fn endpoints(&self) -> Vec<(LinkId, SocketAddr)> {
         let table = self.shared.table.load();
         let paths = table.hops().filter_map(|hop| hop.path.as_ref());
         paths.map(|path| (path.link, path.to)).collect()
     }
 
-    /// Says which addresses containers of this host have: questions for them need not travel.
+    /// Sets the IP addresses of local containers, so that ARP and ND requests for them are not flooded.
     pub fn set_attached(&self, addresses: impl Iterator<Item = IpAddr>) {
         if let Some(kernel) = &self.shared.kernel {
             kernel.set_attached(addresses);
         }
     }
 
-    /// Known Ethernet addresses, where each was last seen, and how long ago.
+    /// Returns each known MAC address with the peer where it was last seen, and how long ago.
     pub fn macs(&self, now: Instant) -> Vec<(MacAddr, PeerName, Duration)> {
         if let Some(kernel) = &self.shared.kernel {
             return kernel.macs();
@@ -595,17 +596,17 @@ impl Plane {
             .collect()
     }
 
-    /// How many Ethernet addresses the kernel forwards by, if it does. Reads all of its table.
+    /// Returns the number of MAC addresses in the BPF map, if there is one. It reads the whole map.
     pub fn kernel_macs(&self) -> Option<usize> {
         Some(self.shared.kernel.as_ref()?.macs().len())
     }
 
-    /// The short id we had, if the kernel goes on forwarding with it.
+    /// Returns the short id with which the eBPF programs are still forwarding for this host, if any.
     pub fn short_id(&self) -> Option<u16> {
         self.shared.kernel.as_ref()?.short_id()
     }
 
-    /// Ends what the kernel forwards, which would go on without us. Safe to repeat.
+    /// Sends farewells and stops in-kernel forwarding, which would otherwise outlive the process. Safe to repeat.
     pub fn end_fastdp(&self) {
         if let Some(kernel) = &self.shared.kernel {
             for (label, frame) in kernel.farewells() {
@@ -632,7 +633,7 @@ impl Drop for Plane {
     }
 }
 
-/// Ends what the kernel forwards for a daemon that was killed, in the network namespace of the calling thread.
+/// Removes the in-kernel forwarding that a killed daemon left in the calling thread's network namespace.
 pub fn remove_leftovers() -> Result<(), StartError> {
     [TAP_NAME, FALLBACK_TAP_NAME]
         .into_iter()
@@ -642,8 +643,8 @@ pub fn remove_leftovers() -> Result<(), StartError> {
     Ok(linux::wireguard::remove_all()?)
 }
 
-/// The kernel's WireGuard of a killed daemon, if it is as ours would be. If not, and that daemon or we have a passphrase, all
-/// ends that it forwarded.
+/// Adopts a killed daemon's kernel WireGuard if it matches our settings. Otherwise, if either daemon has a passphrase,
+/// all its forwarding is removed.
 fn adopt_wireguard(config: &Config) -> Result<Option<AdoptedInterface>, StartError> {
     if config.wireguard.is_none() && !linux::wireguard::exists() {
         return Ok(None);
@@ -683,11 +684,11 @@ fn start_wireguard(
     started
 }
 
-/// The kernel's programs if they are wanted, or why there are none.
+/// The eBPF programs if they are wanted, or why there are none.
 type Behind = Result<Option<(KernelDatapath, BpfEvents)>, String>;
 
-/// Makes the TAP: behind the kernel's programs if it can be. Of what a killed daemon forwarded, only what is for
-/// `adopted` tunnel addresses goes on, if there are any.
+/// Makes the TAP: behind the eBPF programs if it can be. Of what a killed daemon forwarded, only what is for `adopted`
+/// tunnel addresses goes on, if there are any.
 fn open(
     port: &str,
     config: &Config,
@@ -715,7 +716,7 @@ fn open_as_port(port: &str, config: &Config) -> Result<Vec<Tap>, TapError> {
     Tap::create_queues(port, Layer::Frames, config.queues)
 }
 
-/// Makes a TAP behind the kernel's programs.
+/// Makes a TAP behind the eBPF programs.
 fn open_behind_kernel(
     port: &str,
     config: &Config,
@@ -769,7 +770,7 @@ fn complain(why: &StartError) -> String {
     format!("the fast datapath is not available, so all traffic uses sleeve: {why}")
 }
 
-/// Something a thread waits on beside its descriptors.
+/// Creates the eventfd that wakes a thread.
 fn waker() -> io::Result<OwnedFd> {
     Ok(eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?)
 }

@@ -1,4 +1,5 @@
-//! The special frames of the tunnels that the threads send by: they leave at once, on the thread of whoever asks.
+//! Sends the heartbeats and probes of the tunnels that the threads serve. They are sent at once, on the caller's
+//! thread.
 
 use std::sync::Arc;
 
@@ -20,7 +21,7 @@ use wire::sleeve::{PMTU_DISCOVERY_BYTES, UDP_PAYLOAD_MAX_BYTES};
 
 use crate::packet_io::PacketIo;
 
-/// What they are sent with.
+/// The buffer and I/O handles for sending probes.
 pub(crate) struct Probes {
     batch: GsoBatch<Framings>,
     pub(crate) port: PacketIo,
@@ -32,7 +33,7 @@ impl Probes {
         Self { batch, port }
     }
 
-    /// Sends one by a tunnel. Without an address to send to it is dropped.
+    /// Sends one probe through a tunnel. It is dropped if the peer's address is not known.
     pub(crate) fn send(
         &mut self,
         table: &ThreadTable,
@@ -95,8 +96,8 @@ impl Probes {
         }
     }
 
-    /// The kernel's WireGuard refuses no size, it sends fragments. If it would for this test: the longest packet that it sends
-    /// whole on that path, bytes.
+    /// Kernel WireGuard fragments instead of refusing a size. If it would fragment this probe, returns the largest
+    /// packet in bytes that it sends whole on that path.
     fn would_be_cut(&self, hop: &Hop<Framings>, probe: SleeveProbe) -> Option<usize> {
         let (SleeveProbe::MtuTest { frame_bytes }, Tunnel::Wireguard(tunnel)) =
             (probe, &*hop.tunnel)
@@ -120,7 +121,7 @@ impl Probes {
     }
 }
 
-/// A test of a size is that long on the wire.
+/// Returns the tunnel without padding, so that a probe has exactly its size on the wire.
 fn unpadded(tunnel: &Arc<Tunnel>) -> Arc<Tunnel> {
     match &**tunnel {
         Tunnel::Sleeve(_) | Tunnel::Tcp(_) => Arc::clone(tunnel),
@@ -131,8 +132,8 @@ fn unpadded(tunnel: &Arc<Tunnel>) -> Arc<Tunnel> {
     }
 }
 
-/// Whether a probe looks for more than its lane is known to carry. The discovery probe asks the
-/// kernel what it knows, so it does not.
+/// Returns whether a probe looks for more than its tunnel is known to carry. The discovery probe asks the kernel what
+/// it knows, so it does not.
 fn is_beyond(hop: &Hop<Framings>, probe: SleeveProbe) -> bool {
     let SleeveProbe::MtuTest { frame_bytes } = probe else {
         return false;

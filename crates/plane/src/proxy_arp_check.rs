@@ -34,7 +34,7 @@ const SOLICITATION_BYTES: usize = 86;
 /// The verification of one proxy-ARP reply.
 pub(crate) struct ProxyArpCheck {
     pub(crate) answer: ProxyReply,
-    /// When [`Self::advance`] is to be called.
+    /// When [`Self::advance`] must be called next.
     pub(crate) due: Instant,
     checks: u32,
 }

@@ -1,5 +1,5 @@
-//! What the threads of the data plane and the control plane have in common: the plan, who is where, and
-//! the word to stop.
+//! The state that the data-plane threads and the control plane share: the forwarding table, the MAC table and the stop
+//! flag.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, RwLock};
@@ -14,37 +14,37 @@ use crate::events::{Sender, StopReason};
 use crate::kernel::KernelDatapath;
 use crate::wireguard::Wireguard;
 
-/// What the threads and the control plane have in common.
+/// The state that the threads and the control plane share.
 pub(crate) struct Shared {
     pub(crate) table: ArcSwap<ThreadTable>,
-    /// The kernel's programs, where they forward.
+    /// The eBPF datapath, if it is in use.
     pub(crate) kernel: Option<KernelDatapath>,
-    /// The WireGuard of this host, where there is a passphrase.
+    /// This host's WireGuard interface, if there is a passphrase.
     pub(crate) wireguard: Option<Arc<Wireguard>>,
     pub(crate) macs: RwLock<MacTable>,
     pub(crate) stopped: AtomicBool,
-    /// Written to make each thread look at `stopped`.
+    /// One eventfd for each thread, written to make it check `stopped`.
     pub(crate) wakers: Vec<OwnedFd>,
-    /// Zero of the MAC table's clock.
+    /// The epoch of the MAC table's clock.
     pub(crate) started: Instant,
     /// Largest IP packet our bridge takes.
     pub(crate) bridge_mtu_bytes: usize,
-    /// Where news goes.
+    /// The event queue to the control plane.
     pub(crate) events: Sender,
 }
 
 impl Shared {
-    /// Who is where, unless the kernel knows.
+    /// Returns the userspace MAC table, or `None` if the eBPF programs keep it.
     pub(crate) fn macs(&self) -> Option<&RwLock<MacTable>> {
         self.kernel.is_none().then_some(&self.macs)
     }
 
-    /// The MAC table's clock.
+    /// Converts an instant to the MAC table's clock.
     pub(crate) fn millis(&self, now: Instant) -> u64 {
         u64::try_from((now - self.started).as_millis()).unwrap_or(u64::MAX)
     }
 
-    /// Ends all threads. The first reason given is the one told.
+    /// Stops all threads. The first reason given is the one reported.
     pub(crate) fn stop(&self, why: StopReason) {
         self.events.end(why);
         self.stopped.store(true, Ordering::Release);
@@ -55,14 +55,14 @@ impl Shared {
         }
     }
 
-    /// Has WireGuard forget the peers whose grace is over.
+    /// Removes the WireGuard peers whose grace period is over.
     pub(crate) fn release_peers(&self) {
         if let (Some(kernel), Some(wireguard)) = (&self.kernel, &self.wireguard) {
             wireguard.release(|| kernel.keyed_addresses());
         }
     }
 
-    /// Ends what the kernel forwards, and if that is done what kept it secret. Safe to repeat.
+    /// Stops in-kernel forwarding and, only if that succeeds, removes the encryption state. Safe to repeat.
     pub(crate) fn end_forwarding(&self) {
         if self.kernel.as_ref().is_none_or(KernelDatapath::stop) {
             self.wireguard.iter().for_each(|of| of.remove());

@@ -1,4 +1,4 @@
-//! The sockets of one UDP port.
+//! The IPv4 and IPv6 sockets of one UDP port.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::fd::BorrowedFd;
@@ -13,7 +13,7 @@ pub(crate) struct Sockets {
 }
 
 impl Sockets {
-    /// On one address or on all, for so many threads that receive.
+    /// Binds the port on one address or on all, with receiving sockets for this many threads.
     pub(crate) fn bind(
         listen: Option<IpAddr>,
         port: u16,
@@ -43,7 +43,7 @@ impl Sockets {
         })
     }
 
-    /// Puts them into a parcel.
+    /// Adds the sockets to a handover message.
     pub(crate) fn hand_over<'d>(&'d self, parcel: &mut FdMessage<'d>) {
         parcel.record.put(&(self.v4.is_some(), self.v6.is_some()));
         self.v4
@@ -52,7 +52,7 @@ impl Sockets {
             .for_each(|pair| pair.hand_over(parcel));
     }
 
-    /// Takes them out.
+    /// Takes the sockets from a handover message.
     pub(crate) fn resume(contents: &mut FdMessageReader<'_>) -> Option<Self> {
         let (has_v4, has_v6) = contents.record.take()?;
         let mut pair = |is_there| {
@@ -68,12 +68,12 @@ impl Sockets {
         })
     }
 
-    /// Those of a queue's thread that receive: IPv4, then IPv6.
+    /// Returns the receiving sockets of a queue's thread: IPv4, then IPv6.
     pub(crate) fn receivers(&self, queue: usize) -> [Option<BorrowedFd<'_>>; 2] {
         [&self.v4, &self.v6].map(|pair| pair.as_ref()?.receiver(queue))
     }
 
-    /// The pair of an address's family.
+    /// Returns the sockets of this address's family.
     pub(crate) const fn towards(&self, to: SocketAddr) -> Option<&UdpSocketGroup> {
         if to.is_ipv4() {
             self.v4.as_ref()

@@ -30,7 +30,7 @@ const ARENA_BYTES: usize = 256 << 10;
 /// The epoll token of the waker. Connections are numbered from 1.
 const WAKER: u64 = 0;
 
-/// One connection.
+/// The TCP connection of one TCP tunnel.
 pub(crate) struct Stream {
     pub(crate) link: LinkId,
     pub(crate) remote: SocketAddr,
@@ -42,7 +42,7 @@ pub(crate) struct Stream {
     unread: Mutex<Vec<u8>>,
 }
 
-/// All connections.
+/// The TCP connections of all TCP tunnels.
 pub(crate) struct Streams {
     by_link: ArcSwap<BTreeMap<LinkId, Arc<Stream>>>,
     /// The last token. Its lock orders all changes, and the events that tell of them.
@@ -89,7 +89,7 @@ impl Streams {
         Ok(())
     }
 
-    /// Ends the connections of all other links, without an event.
+    /// Closes the connections of all links for which `stays` is false, without an event.
     pub(crate) fn retain(&self, stays: impl Fn(LinkId) -> bool) {
         let _changing = lock(&self.changes);
         if !self.by_link.load().keys().all(|link| stays(*link)) {

@@ -1,9 +1,8 @@
-//! The threads of the data plane: for each queue of the TAP one to UDP and one from it, or one for
-//! both where there is one core to run on, so that an acknowledgement does not cost two changes of
-//! thread.
+//! The data-plane threads. Each queue of the TAP has a transmit and a receive thread. With only one core, one thread
+//! does both, so that a TCP acknowledgement does not cost two context switches.
 //!
-//! A direction knows whether its descriptor may have more for it. It reads until a batch is full, and then goes on, or
-//! until the descriptor is empty, and then waits for the poller.
+//! Each direction tracks whether its descriptor may be readable. It reads batch after batch until the descriptor is
+//! empty, and then waits in epoll.
 
 use std::io::{self, ErrorKind};
 use std::ops::Range;
@@ -46,11 +45,11 @@ const ARENA_BYTES: usize = 8 * RECEIVE_BYTES;
 const SWEEP_EVERY: Duration = Duration::from_secs(60);
 /// Batches of a busy thread before it looks at the descriptors it believes idle.
 const BATCHES_UNTIL_POLL: u32 = 8;
-/// Place of our WireGuard engine's first socket among those that receive, behind sleeve's of IPv4 and IPv6.
+/// Place of userspace WireGuard's first socket among those that receive, behind sleeve's of IPv4 and IPv6.
 const FIRST_OF_ENGINE: usize = 2;
 
-/// Starts the threads between these ports, two for each queue: one per direction, or one for both if
-/// this process may use one core only.
+/// Starts the packet threads, given two [`PacketIo`] for each queue: one thread per direction, or one for both if the
+/// process has only one core.
 pub(crate) fn spawn_all(
     shared: &Arc<Shared>,
     ports: Vec<PacketIo>,
@@ -96,7 +95,7 @@ fn spawn(
     })
 }
 
-/// Starts the thread of our WireGuard engine.
+/// Starts the handshake thread of userspace WireGuard.
 pub(crate) fn spawn_handshakes(
     shared: &Arc<Shared>,
     inbox: InputReceiver,
@@ -106,7 +105,7 @@ pub(crate) fn spawn_handshakes(
     let spawned = Builder::new().name(NAME.to_owned()).spawn(move || {
         let work = || own.wireguard.iter().try_for_each(|of| of.run(&inbox));
         match run_catching_panics(NAME, work) {
-            // It was told to, and the others may be wanted for a moment yet.
+            // It was asked to stop, and the other threads may still be needed for a moment.
             StopReason::Stopped => {}
             why @ (StopReason::Failed { .. }
             | StopReason::Panicked { .. }
@@ -153,7 +152,7 @@ pub(crate) fn spawn_streams(
     spawned.inspect_err(|_| shared.stop(StopReason::Stopped))
 }
 
-/// Why a thread ended: by itself, by an error, or by a panic.
+/// Runs a thread's work, and returns why it ended: normally, with an error, or in a panic.
 pub(crate) fn run_catching_panics(
     thread: &'static str,
     work: impl FnOnce() -> io::Result<()>,
@@ -213,7 +212,7 @@ fn work(
     Ok(())
 }
 
-/// The place where the thread of these directions waits.
+/// Returns the place where the thread of these directions waits.
 fn poller(
     shared: &Shared,
     waker: usize,
@@ -265,7 +264,7 @@ fn sweep(shared: &Shared) {
     macs.expire(shared.millis(clock::now()));
 }
 
-/// The way from the TAP to the sockets.
+/// The transmit direction, from the TAP to the sockets.
 struct Capture {
     port: PacketIo,
     tap: Arc<Tap>,
@@ -342,7 +341,7 @@ impl Capture {
     }
 }
 
-/// What is left to do for a frame; `None`: it is a probe.
+/// Returns the work that the eBPF programs left for a frame, or `None` for a probe.
 const fn punted_work(label: FrameMetadata) -> Option<PuntedWork> {
     let origin = label.envelope.origin;
     match label.action {
@@ -356,7 +355,7 @@ const fn punted_work(label: FrameMetadata) -> Option<PuntedWork> {
     }
 }
 
-/// The way from the sockets to the TAP, or to other sockets.
+/// The receive direction, from the sockets to the TAP or to other sockets.
 struct Receive {
     port: PacketIo,
     /// Whose sockets are read.
@@ -444,7 +443,7 @@ impl Receive {
     }
 }
 
-/// The sockets that the thread of a queue reads, each in its place.
+/// Returns the sockets that the thread of a queue reads, each in its place.
 fn receivers<'s>(
     shared: &'s Shared,
     of_sleeve: &'s Sockets,

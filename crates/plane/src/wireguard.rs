@@ -1,5 +1,5 @@
-//! The WireGuard of this host, the kernel's or our engine: it is given a peer for each lane (`overlay::peers`), and says what
-//! became of them.
+//! This host's WireGuard interface, in the kernel or in userspace. It configures one peer for each tunnel
+//! (`overlay::wireguard_peers`) and reports their sessions.
 
 mod handover;
 mod key_history;
@@ -33,34 +33,34 @@ use crate::events::{StopReason, lock};
 use crate::sockets::Sockets;
 use key_history::KeyHistory;
 
-/// What WireGuard is wanted with.
+/// The settings of this host's WireGuard interface.
 #[derive(Debug, Clone)]
 pub struct WireguardConfig {
-    /// The tunnel addresses.
+    /// The range of tunnel addresses inside WireGuard.
     pub range: TunnelRange,
-    /// Whether it is to be the kernel's, if that can be had. That takes the programs of the fast datapath.
+    /// Whether to use kernel WireGuard if it is available. That requires the fast datapath's eBPF programs.
     pub prefers_kernel: bool,
-    /// Where `wg` can look at our engine.
+    /// The path of the socket through which the `wg` tool inspects userspace WireGuard.
     pub socket: Option<PathBuf>,
 }
 
-/// Where `wg` looks for it.
+/// Returns the socket path where the `wg` tool looks for Weft's interface.
 pub fn default_socket() -> PathBuf {
     wg::socket::default_path(NAME)
 }
 
-/// What WireGuard says of a connection.
+/// The state of one link's WireGuard session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Session {
-    /// Where the neighbour was heard from last, or is called.
+    /// The neighbour's current endpoint: where it was last heard from, or else the configured one.
     pub endpoint: Option<SocketAddr>,
     /// How long ago the last handshake was.
     pub handshake_age: Option<Duration>,
-    /// Which renewal the pre-shared key of that handshake was of, and how long ago that was.
+    /// The renewal number and the age of the pre-shared key that the last handshake used.
     pub key: Option<(u64, Duration)>,
 }
 
-/// Why there is none at all.
+/// Why WireGuard could not be started.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum NoWireguard {
     #[error("the WireGuard port, {0} + 2, is out of range")]
@@ -71,11 +71,11 @@ pub(crate) enum NoWireguard {
     System(#[from] io::Error),
 }
 
-/// The kernel's interface as a killed daemon left it, and the way into it.
+/// The kernel WireGuard interface that a killed daemon left, with the sockets that send into it.
 pub(crate) struct AdoptedInterface(kernel::Interface, UdpSocketGroup, TunnelRange);
 
 impl AdoptedInterface {
-    /// If it is where ours would be.
+    /// Adopts the existing interface if it matches our settings.
     pub(crate) fn find(config: &WireguardConfig, router_port: u16) -> Option<Self> {
         let found = with_stack_wiped(|| kernel::Interface::adopt(setup(config, router_port)));
         let found = found.inspect_err(|error| tracing::warn!(%error, "cannot reuse the existing WireGuard interface; recreating it"));
@@ -83,7 +83,7 @@ impl AdoptedInterface {
         Some(Self(interface, inside, config.range))
     }
 
-    /// Its tunnel addresses.
+    /// Returns the interface's range of tunnel addresses.
     pub(crate) fn range(&self) -> Cidr {
         self.2.cidr()
     }
@@ -97,19 +97,19 @@ fn setup(config: &WireguardConfig, router_port: u16) -> kernel::Setup {
     }
 }
 
-/// The interface, and what it was told.
+/// This host's WireGuard interface and its configured peers.
 pub(crate) struct Wireguard {
-    /// What neighbours are told of it.
+    /// The interface as announced to neighbours.
     pub(crate) interface: Interface,
-    /// Our engine's port, or the way into the kernel's interface.
+    /// The UDP sockets of userspace WireGuard, or those that send into the kernel's interface.
     pub(crate) sockets: Arc<Sockets>,
-    /// Why it is not the kernel's although that was there.
+    /// Why kernel WireGuard is not used although it was preferred.
     pub(crate) trouble: Option<String>,
     backend: Backend,
     state: Mutex<State>,
-    /// By the address of each neighbour, the one of ours that it knows us by.
+    /// For each neighbour's address, the local address that it knows us by.
     locals: ArcSwap<HashMap<IpAddr, IpAddr>>,
-    /// Whether our engine is to end, or the kernel's interface is removed.
+    /// Whether userspace WireGuard is to end, or the kernel's interface is removed.
     is_stopped: AtomicBool,
 }
 
@@ -118,7 +118,7 @@ enum Backend {
     Kernel(Box<kernel::Interface>),
 }
 
-/// What a [`Wireguard`] is made of; with our engine also what its thread is to take.
+/// What a [`Wireguard`] is made of; with userspace WireGuard also what its thread is to take.
 struct Parts(Backend, Sockets, Option<InputReceiver>);
 
 impl Parts {
@@ -148,15 +148,16 @@ impl Parts {
 
 struct State {
     peers: WireguardPeers,
-    /// What seals for each, and when it got which pre-shared key.
+    /// The encryptor and the history of pre-shared keys of each link.
     sealers: BTreeMap<LinkId, (Encryptor, KeyHistory)>,
     table: Arc<ForwardingTable>,
-    /// Where `wg` finds our engine.
+    /// Where `wg` finds userspace WireGuard.
     socket: Option<UapiSocket>,
 }
 
 impl Wireguard {
-    /// Adopted or with a fresh key, beside a router at this address and port; with our engine also what its thread is to [take](Self::run).
+    /// Starts WireGuard, adopted or with a fresh key, for a router at this address and port. For userspace WireGuard,
+    /// also returns the inbox to pass to [`Self::run`].
     pub(crate) fn start(
         config: &WireguardConfig,
         (listen, router_port): (Option<IpAddr>, u16),
@@ -231,7 +232,7 @@ impl Wireguard {
         (wireguard, inbox)
     }
 
-    /// Our engine, if it is that.
+    /// Returns the userspace implementation, if it is in use.
     pub(crate) const fn engine(&self) -> Option<&Arc<WireguardEngine>> {
         match &self.backend {
             Backend::Engine(engine) => Some(engine),
@@ -239,7 +240,7 @@ impl Wireguard {
         }
     }
 
-    /// The number of the kernel's interface, if it is that.
+    /// Returns the index of the kernel's interface, if it is in use.
     pub(crate) const fn index(&self) -> Option<u32> {
         match &self.backend {
             Backend::Engine(_) => None,
@@ -247,13 +248,13 @@ impl Wireguard {
         }
     }
 
-    /// Does our engine's handshakes on the calling thread, until [`Self::stop`].
+    /// Runs userspace WireGuard's handshakes on the calling thread, until [`Self::stop`].
     pub(crate) fn run(&self, inbox: &InputReceiver) -> io::Result<()> {
         self.engine()
             .map_or(Ok(()), |engine| engine.run(inbox, &mut &*self))
     }
 
-    /// Ends that.
+    /// Makes [`Self::run`] return.
     pub(crate) fn stop(&self) {
         if let Some(engine) = self.engine() {
             self.is_stopped.store(true, Ordering::Release);
@@ -261,8 +262,8 @@ impl Wireguard {
         }
     }
 
-    /// Removes what others can see of it. The kernel's programs must send nothing any more. Safe to repeat, also when the next
-    /// daemon has begun.
+    /// Removes the kernel's interface and the `wg` socket. The eBPF programs must have stopped sending. Safe to repeat,
+    /// even after the next daemon has started.
     pub(crate) fn remove(&self) {
         let mut state = lock(&self.state);
         state.socket = None;
@@ -274,7 +275,7 @@ impl Wireguard {
         }
     }
 
-    /// Has the interface follow a snapshot, and then shows what seals for each connection.
+    /// Updates the peers from a forwarding table, then calls `then` with a lookup of each link's encryptor.
     pub(crate) fn program<T>(
         &self,
         table: &Arc<ForwardingTable>,
@@ -286,7 +287,8 @@ impl Wireguard {
         then(&|link| Some(state.sealers.get(&link)?.0.clone()))
     }
 
-    /// Puts right what others did to the kernel's interface, and what it refused. An error if that takes a new start.
+    /// Repairs changes to the kernel's interface and retries rejected updates. Returns an error if that requires a
+    /// restart.
     pub(crate) fn reconcile(&self) -> Result<(), StopReason> {
         let mut state = lock(&self.state);
         let Backend::Kernel(interface) = &self.backend else {
@@ -305,7 +307,7 @@ impl Wireguard {
                 let foreign = state.peers.compare(&there);
                 self.follow(&mut state, foreign);
             }
-            // The next daemon has our engine, and says why.
+            // The next daemon uses userspace WireGuard, and reports why.
             Err(error) if error.is_unsafe() => {
                 tracing::error!(%error, "kernel WireGuard is not safe to use");
                 return Err(StopReason::Removed(
@@ -324,7 +326,7 @@ impl Wireguard {
         };
         let (mut state, served) = (lock(&self.state), served());
         let changes = state.peers.release(|ip| served.contains(&ip.into()));
-        // What stays is removed as foreign.
+        // A peer that is not removed here is later removed as foreign.
         if let Err(error) = tell_kernel(interface, &changes) {
             tracing::warn!(%error, "kernel WireGuard rejected the configuration");
         }
@@ -381,7 +383,7 @@ impl Wireguard {
         }
     }
 
-    /// What it says of each connection that it has a peer for.
+    /// Returns the session of each link that has a WireGuard peer.
     pub(crate) fn sessions(&self) -> BTreeMap<LinkId, Session> {
         // Not under the lock that each snapshot needs.
         let of_kernel: BTreeMap<_, _> = match &self.backend {
@@ -436,7 +438,7 @@ impl EngineIo for &Wireguard {
             }
             // Heartbeats are sent again; nothing waits for a session.
             Output::SendStaged => return,
-            // That the path is lost the tunnel's machine says, and to whom.
+            // The tunnel's state machine reports a lost path, and names the peer.
             Output::Notice(notice) => return tracing::debug!("{notice}"),
         };
         let local = self.locals.load().get(&address.ip()).copied();
@@ -450,7 +452,7 @@ impl EngineIo for &Wireguard {
 }
 
 impl Backend {
-    /// The peers that it has from a killed daemon, and their addresses.
+    /// Returns the peers that it has from a killed daemon, and their addresses.
     fn left(&self) -> Vec<(PublicKey, Ipv4Addr)> {
         let Self::Kernel(interface) = self else {
             return Vec::new();
@@ -468,7 +470,7 @@ impl Backend {
         }
     }
 
-    /// Lets `wg` see our engine; the kernel's it finds by itself.
+    /// Lets `wg` see userspace WireGuard; the kernel's it finds by itself.
     fn show(&self, path: PathBuf, port: u16) -> Option<UapiSocket> {
         let Self::Engine(engine) = self else {
             return None;

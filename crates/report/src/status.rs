@@ -1,7 +1,7 @@
 //! The plain texts of `status` and its sub-reports (docs/protocol/cli-api.md 5), from a report.
 //!
-//! Scripts parse these; the only change is a blank between attributes of a connection, which the
-//! original runs together.
+//! Scripts parse these; the only change is a blank between attributes of a connection, which
+//! Weave Net runs together.
 
 mod allocation;
 mod names;
@@ -25,7 +25,7 @@ const STATES: [&str; 6] = [
     "waiting",
 ];
 
-/// The summary: labels right-aligned to column 15. What is wrong comes first, what the original does not tell last.
+/// The summary: labels right-aligned to column 15. What is wrong comes first, what Weave Net does not tell last.
 pub fn summary(report: &Report) -> String {
     let mut text = troubles(&report.troubles);
     text.push_str(&services(report));
@@ -103,7 +103,7 @@ fn duration(secs: u64) -> String {
     }
 }
 
-/// The summary of the original.
+/// The summary of Weave Net.
 fn services(report: &Report) -> String {
     let router = &report.router;
     let mut text = String::new();

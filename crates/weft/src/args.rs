@@ -2,7 +2,7 @@
 //!
 //! What was typed becomes these types, and nothing of the system is looked at on the way (`parse`);
 //! what it means is the business of the modules that take them. Help, usage, "did you mean", completions
-//! and man pages come from the same declaration. The original's verbs and flags: docs/protocol/cli-api.md 2, 3.
+//! and man pages come from the same declaration. Weave Net's verbs and flags: docs/protocol/cli-api.md 2, 3.
 
 pub(crate) mod absent;
 pub(crate) mod daemon;

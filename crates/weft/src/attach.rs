@@ -240,7 +240,7 @@ fn refuse_bare(client: &Client, addresses: &[String]) -> Outcome {
     Err(Failure::exit(1, message))
 }
 
-/// Has addresses given or taken, and prints them without their prefix lengths, as the original does.
+/// Has addresses given or taken, and prints them without their prefix lengths, as Weave Net does.
 fn change(
     client: &Client,
     awaited: &'static str,

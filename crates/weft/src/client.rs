@@ -84,7 +84,7 @@ fn refusal(error: &RequestError) -> Option<std::io::ErrorKind> {
     }
 }
 
-/// Asks whether the daemon lives. Any answer says so: an original knows no such request.
+/// Asks whether the daemon lives. Any answer says so: Weave Net knows no such request.
 fn pulse() -> Option<Pulse> {
     let answer = send(|daemon| daemon.probe("/v1/pulse", timeout::TIMEOUT)).ok()?;
     Some(serde_json::from_str(&answer.body).unwrap_or_default())
@@ -249,7 +249,7 @@ impl Client {
         });
     }
 
-    /// What the daemon does not have; the original says nothing.
+    /// What the daemon does not have; Weave Net says nothing.
     pub(crate) fn not_found(&self) -> Failure {
         Failure::exit(self.codes.not_found, "")
     }

@@ -336,7 +336,7 @@ fn refuse_second(program: CalledAs, control_address: &str) -> Outcome {
     if is_running() {
         return Err(Failure::exit(EXIT_RUNNING, hints::already_running(program)));
     }
-    // Another daemon, or the original, on the same control address.
+    // Another daemon, or Weave Net, on the same control address.
     if !control_address.starts_with('/') && !control_address.is_empty() {
         let endpoint = Endpoint::Tcp(control_address.to_owned());
         let status = endpoint.probe("/status", PROBE_PATIENCE);

@@ -1,7 +1,7 @@
 //! The `weft` binary: the command line, and the daemon behind its `daemon` verb.
 //!
 //! Called by the name `weave` it speaks of itself by that name. Verbs, flags, outputs and exit codes
-//! of the original are those of docs/protocol/cli-api.md 2 and 3; data goes to standard output, words to
+//! of Weave Net are those of docs/protocol/cli-api.md 2 and 3; data goes to standard output, words to
 //! standard error.
 
 /// Replaces the standard macro, which panics if it cannot write. A daemon's standard error is its log, and that disk may be full.
@@ -167,7 +167,7 @@ fn run(client: Client, verb: Verb, given: &Given) -> Outcome {
     }
 }
 
-/// The original's help goes to standard error; ours was asked for, so it is data.
+/// Weave Net's help goes to standard error; ours was asked for, so it is data.
 fn show_help(client: &Client, args: &PageArgs) -> Outcome {
     let verb = help::known(client.program, args)?;
     let text = help::text(client.program, verb);

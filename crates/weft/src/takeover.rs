@@ -4,7 +4,7 @@
 //!   survey ──► plan ──► steps, each with its undo ──► journal
 //! ```
 //!
-//! Anything may have happened after an interruption, even a boot that started the original. So going on repeats the steps, and going back
+//! Anything may have happened after an interruption, even a boot that started Weave Net. So going on repeats the steps, and going back
 //! undoes them all; the journal has the plan for that.
 
 mod engine;

@@ -53,7 +53,7 @@ pub(crate) const MAX_PROTOCOL_VERSION: Variable = Variable {
     name: "WEFT_MAX_PROTOCOL_VERSION",
     help: "for testing: highest protocol version; below 3, encrypted connections to Weft peers fail [default: 3]",
 };
-/// To rehearse, between Wefts, what they do with originals. Nothing a user has to choose.
+/// To rehearse, between Wefts, what they do with Weave Net peers. Nothing a user has to choose.
 pub(crate) const SLEEVE_CIPHER: Variable = Variable {
     name: "WEFT_SLEEVE_CIPHER",
     help: "for testing: secretbox makes sleeve use Weave Net's cipher with Weft peers too [default: auto]",

@@ -123,7 +123,7 @@ fn take_over(client: &Client, peer: &str, force: bool) -> Result<String, Failure
     let path = format!("/peer/{}{force}", api::client::encode_segment(peer));
     let client = client.waiting("the other peers to agree");
     let answer = client.exchange("DELETE", &path, None, None)?;
-    // Its text is the original's, which takes that for a success.
+    // Its text is Weave Net's, which takes that for a success.
     if answer.refusal.as_deref() == Some(UNKNOWN_PEER) {
         let message = format!("no peer named {peer} owns addresses");
         return Err(Failure::exit(1, message));

@@ -1,16 +1,16 @@
-//! The clocks of an interface: the only place in it that reads them.
+//! Reads the system clocks. No other module of this crate does.
 
 use std::time::Duration;
 
 use rustix::time::{ClockId, clock_gettime};
 use wireguard::output::Now;
 
-/// Time since the machine started. It goes on while the machine is suspended: keys get old then, too.
+/// Returns the time since boot. It includes time spent suspended, during which keys also age.
 pub fn uptime() -> Duration {
     read(ClockId::Boottime)
 }
 
-/// That, and the time since 1970.
+/// Returns the time since boot and the Unix time.
 pub fn now() -> Now {
     Now {
         uptime: uptime(),
@@ -19,6 +19,6 @@ pub fn now() -> Now {
 }
 
 fn read(clock: ClockId) -> Duration {
-    // A clock before 1970 is one at 1970.
+    // A time before 1970 counts as 1970.
     clock_gettime(clock).try_into().unwrap_or_default()
 }

@@ -1,4 +1,4 @@
-//! What the thread that does handshakes and timers does for an interface.
+//! The I/O of the handshake thread in `weft wg`: sends handshake messages, logs notices and tracks the link's state.
 
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::time::Duration;
@@ -10,10 +10,10 @@ use wireguard::shared_peer::Endpoint;
 use crate::engine::{EngineIo, with_stack_wiped};
 use crate::shared::{Shared, signal_eventfd};
 
-/// Time between two notices of a kind: strangers may cause them.
+/// The minimum time between two logged notices of one kind, because remote senders can cause them.
 const NOTICE_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The interface, as that thread knows it.
+/// The handshake thread's view of the TUN interface and the UDP port.
 pub(crate) struct Control<'s> {
     shared: &'s Shared,
     is_up: bool,
@@ -33,7 +33,7 @@ impl<'s> Control<'s> {
 
 impl EngineIo for Control<'_> {
     fn on_wake(&mut self, has_changed: bool, now: Now) -> bool {
-        // Who calls may be faster than the news that it is up.
+        // A peer's handshake may arrive before the notification that the link is up.
         if has_changed || !self.is_up {
             refresh_link(self.shared, &mut self.is_up, now);
         }
@@ -58,7 +58,7 @@ impl EngineIo for Control<'_> {
             Output::Notice(notice) => {
                 let last = &mut self.noticed[kind(notice)];
                 if matches!(notice, Notice::NoEndpoint(_)) {
-                    // Peers that call when they want to have none until then.
+                    // This is normal for a peer that has no endpoint until it initiates.
                     tracing::debug!("{notice}");
                 } else if *last == Duration::ZERO || now.uptime >= *last + NOTICE_INTERVAL {
                     *last = now.uptime;
@@ -69,7 +69,7 @@ impl EngineIo for Control<'_> {
     }
 }
 
-/// Looks what the interface carries and whether it is up, and tells the device if that has changed.
+/// Reads the interface's MTU and state, and tells the device if it went up or down.
 fn refresh_link(shared: &Shared, is_up: &mut bool, now: Now) {
     if let Some(mtu_bytes) = shared.tun().mtu_bytes() {
         shared.mtu_bytes.store(mtu_bytes, Relaxed);
@@ -83,11 +83,11 @@ fn refresh_link(shared: &Shared, is_up: &mut bool, now: Now) {
     if shared.was_set_down.swap(false, SeqCst) {
         set_up(false);
     }
-    // Of one in another namespace we would not hear when it comes up again.
+    // An interface in another namespace counts as up, because no notification would say when it comes up again.
     set_up(shared.tun().is_up().unwrap_or(true));
 }
 
-/// Cookies may take a quarter of a socket's room, and half where peers are known to be.
+/// Returns whether a cookie reply may be sent: up to a quarter of the send buffer, or half for a known peer's address.
 fn has_room(shared: &Shared, to: Endpoint, is_known: bool) -> bool {
     shared.port.load().send_buffer_usage(to.address) < if is_known { 0.5 } else { 0.25 }
 }
@@ -101,7 +101,7 @@ const fn kind(notice: Notice) -> usize {
     }
 }
 
-/// A peer's place in the words of the socket.
+/// Converts a peer's endpoint to the socket layer's type.
 pub(crate) const fn udp_peer(endpoint: Endpoint) -> UdpPeer {
     UdpPeer {
         address: endpoint.address,

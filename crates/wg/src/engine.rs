@@ -1,5 +1,5 @@
-//! An engine at work: its device, and the thread that does handshakes and timers. The interface of `weft wg` has one, and so
-//! has the data plane of a daemon whose kernel has no WireGuard.
+//! Userspace WireGuard's control half: a device, and the loop of the thread that runs its handshakes and timers. `weft
+//! wg` uses it, and so does the data plane of a daemon whose kernel has no WireGuard.
 
 use std::io;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
@@ -16,39 +16,40 @@ use zeroize::Zeroizing;
 use crate::clock;
 use crate::handshake_queue::{EngineInput, HandshakeQueue};
 
-/// When so many datagrams wait, strangers have to show where they are.
+/// The number of queued handshake messages above which the device is under load and requires cookies.
 const UNDER_LOAD_FROM: usize = 512;
-/// How long that goes on.
+/// How long the device then stays under load.
 const UNDER_LOAD_FOR: Duration = Duration::from_secs(1);
-/// How often it is looked meanwhile where peers are.
+/// How often the peers' endpoint addresses are collected while under load.
 const ENDPOINT_REFRESH: Duration = Duration::from_secs(1);
-/// How much the thread gives way to others, as `nice` counts it.
+/// The `nice` increment of the handshake thread.
 const NICENESS: i32 = 10;
-/// News taken before anything is sent.
+/// The most inputs that are processed before outputs are sent.
 const BATCH: usize = 64;
-/// Longest sleep: the clock that counts it stands still while the machine is suspended, and that of the timers does not.
+/// The longest sleep. The sleep's clock stops while the machine is suspended, and the timers' clock does not.
 const SLEEP_MAX: Duration = Duration::from_secs(30);
 
-/// What the threads of an engine have in common.
+/// A userspace WireGuard device with its handshake queue, shared by the handshake thread and the data threads.
 pub struct WireguardEngine {
     table: Arc<LookupTables>,
     device: Mutex<Device>,
     queue: HandshakeQueue,
 }
 
-/// What its thread is told; [`WireguardEngine::run`] takes it.
+/// The receiving end of the handshake queue, for [`WireguardEngine::run`].
 pub struct InputReceiver(Receiver<EngineInput>);
 
-/// What is around an engine.
+/// The I/O that the owner of a [`WireguardEngine`] provides to its handshake thread.
 pub trait EngineIo {
-    /// Its thread is awake; `has_changed`: by [`WireguardEngine::notify_changed`]. Whether it goes on.
+    /// Called whenever the thread wakes. `has_changed` is set after [`WireguardEngine::notify_changed`]. Returns
+    /// `false` to stop the thread.
     fn on_wake(&mut self, has_changed: bool, now: Now) -> bool;
-    /// Does what the device says.
+    /// Carries out an output of the device.
     fn handle_output(&mut self, output: Output, now: Now);
 }
 
 impl WireguardEngine {
-    /// With a device that is up, and has neither key nor peers.
+    /// Creates an engine whose device is up, and has neither a key nor peers.
     pub fn new() -> io::Result<(Self, InputReceiver)> {
         let device = Device::new(*entropy()?);
         let (waiting, input) = HandshakeQueue::new();
@@ -60,23 +61,23 @@ impl WireguardEngine {
         Ok((engine, InputReceiver(input)))
     }
 
-    /// The control half. Threads that carry packets never ask for it.
+    /// Locks the device. Data threads never call this.
     pub fn device(&self) -> MutexGuard<'_, Device> {
         self.device.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Wakes its thread: the device was changed, or something around it.
+    /// Wakes the handshake thread after a change to the device or its interface.
     pub fn notify_changed(&self) {
         self.queue.notify_changed();
     }
 
-    /// Makes the calling thread its own, until the surroundings say otherwise.
+    /// Runs handshakes and timers on the calling thread, until [`EngineIo::on_wake`] returns `false`.
     pub fn run(
         &self,
         InputReceiver(input): &InputReceiver,
         owner: &mut dyn EngineIo,
     ) -> io::Result<()> {
-        // Packets go first: what strangers have us do is not to keep anybody's datagram waiting.
+        // Data threads have priority, so that a flood of handshakes does not delay packets.
         rustix::process::nice(NICENESS)?;
         let mut busy_until = Duration::ZERO;
         let mut places_due = Duration::ZERO;
@@ -109,13 +110,13 @@ impl WireguardEngine {
             if due.is_some_and(|due| due <= now.uptime) {
                 with_stack_wiped(|| self.device().handle_timeout(now));
             }
-            // The device is not held while something is sent.
+            // The device is not locked while a datagram is sent.
             let outputs = std::iter::from_fn(|| self.device().poll_output());
             outputs.for_each(|output| owner.handle_output(output, now));
         }
     }
 
-    /// `is_busy`: more datagrams come than can be served.
+    /// Passes a batch of inputs to the device. `is_busy` means that it is under load.
     fn take(
         &self,
         entropy: &[u8; 32],
@@ -155,14 +156,14 @@ impl HandshakeHandler for WireguardEngine {
     }
 }
 
-/// Bytes nobody can know.
+/// Returns 32 bytes from the system's cryptographic random generator.
 pub fn entropy() -> io::Result<Zeroizing<[u8; 32]>> {
     let mut bytes = Zeroizing::new([0; 32]);
     rustix::rand::getrandom(&mut *bytes, rustix::rand::GetRandomFlags::empty())?;
     Ok(bytes)
 }
 
-/// Does something with keys, and writes over what that left on the stack.
+/// Runs `work`, and then zeroes the stack that it used, so that no key material stays there.
 pub fn with_stack_wiped<T>(work: impl FnOnce() -> T) -> T {
     /// More than a handshake takes, bytes.
     const STACK_BYTES: usize = 48 << 10;

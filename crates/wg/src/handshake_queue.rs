@@ -1,5 +1,5 @@
-//! What waits for the thread that does handshakes. There is room for what it does in a moment, and no address takes the room
-//! of others: who floods us keeps nobody from connecting.
+//! The bounded input queue of the handshake thread. It holds only a moment's work and limits each source address, so
+//! that one sender's flood does not keep others from connecting.
 
 use std::collections::BTreeSet;
 use std::collections::hash_map::RandomState;
@@ -12,44 +12,44 @@ use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use arc_swap::ArcSwap;
 use wireguard::shared_peer::{Endpoint, Event};
 
-/// News that may wait.
+/// The capacity of the queue.
 const ALL_MAX: usize = 4096;
-/// How many of them may be of strangers.
+/// The most queued datagrams from arbitrary addresses.
 const DATAGRAMS_MAX: usize = 3072;
-/// How many more may be of addresses where peers are known to be.
+/// The additional room for datagrams from the addresses of known peers.
 const RESERVED: usize = 512;
-/// Datagrams of one address that may wait.
+/// The most queued datagrams from one address.
 const ADDRESS_MAX: usize = 64;
-/// From so many on, who sends more has to show that it is there.
+/// The number of queued datagrams from one address at which its further ones need a cookie.
 const COOKIE_REQUIRED_FROM: usize = 16;
-/// Addresses are counted together that fall into one of these.
+/// The number of hash buckets in which source addresses are counted.
 const BUCKETS: usize = 4096;
 
-/// What the control thread is told. What does not find room is lost, as datagrams may be.
+/// An input for the handshake thread. It is dropped if the queue is full, as a datagram may be.
 pub(crate) enum EngineInput {
-    /// By a thread that carries packets.
+    /// An event from a data thread.
     Event(Event),
-    /// Somebody's handshake, or an answer to ours.
+    /// A received initiation, response or cookie reply.
     Datagram {
         from: Endpoint,
         message: Vec<u8>,
-        /// Whether many of that address wait.
+        /// Whether so many datagrams from that address are queued that this one needs a cookie.
         needs_cookie: bool,
     },
-    /// Something was changed: see [`HandshakeQueue::take_changed`].
+    /// A wake-up after a change: see [`HandshakeQueue::take_changed`].
     Changed,
 }
 
-/// The place where they wait, as all threads see it.
+/// The sending end of the queue, with its counters. All threads share it.
 pub(crate) struct HandshakeQueue {
     sender: SyncSender<EngineInput>,
     changed: AtomicBool,
     datagrams: AtomicUsize,
-    /// Of each kind of address.
+    /// The number of queued datagrams in each bucket.
     by_address: Box<[AtomicUsize]>,
-    /// Nobody can know which addresses are of one kind.
+    /// Randomly keyed, so that a sender cannot predict which addresses share a bucket.
     hasher: RandomState,
-    /// Where peers are known to be.
+    /// The addresses of known peers.
     known: ArcSwap<BTreeSet<IpAddr>>,
 }
 
@@ -67,29 +67,29 @@ impl HandshakeQueue {
         (waiting, receiver)
     }
 
-    /// Tells the control thread, without waiting. False: too much waits already.
+    /// Queues an input without blocking. Returns `false` if the queue is full.
     pub(crate) fn push(&self, input: EngineInput) -> bool {
         self.sender.try_send(input).is_ok()
     }
 
-    /// The device was changed, or its link: it may have something to do.
+    /// Records that the device or its link has changed, and wakes the handshake thread.
     pub(crate) fn notify_changed(&self) {
         self.changed.store(true, SeqCst);
         // If there is no room, the thread is awake.
         self.push(EngineInput::Changed);
     }
 
-    /// Whether that was told since this was last asked.
+    /// Returns whether a change was recorded since the last call.
     pub(crate) fn take_changed(&self) -> bool {
         self.changed.swap(false, SeqCst)
     }
 
-    /// Keeps some room for these addresses that no crowd of strangers can take.
+    /// Sets the addresses that may use the reserved room, which a flood from other addresses cannot fill.
     pub(crate) fn reserve_for(&self, addresses: Arc<BTreeSet<IpAddr>>) {
         self.known.store(addresses);
     }
 
-    /// Hands on what somebody sent.
+    /// Queues a received handshake message, or drops it if a limit is reached.
     pub(crate) fn push_datagram(&self, from: Endpoint, message: &[u8]) {
         let places = self.bucket(from);
         let others = places.fetch_add(1, Relaxed);
@@ -107,14 +107,14 @@ impl HandshakeQueue {
         }
     }
 
-    /// Has to be told of all news that are taken.
+    /// Updates the counters. It must be called for every input that is taken from the queue.
     pub(crate) fn note_dequeued(&self, input: &EngineInput) {
         if let EngineInput::Datagram { from, .. } = input {
             self.leave(*from);
         }
     }
 
-    /// Datagrams that wait.
+    /// Returns the number of queued datagrams.
     pub(crate) fn datagrams(&self) -> usize {
         self.datagrams.load(Relaxed)
     }
@@ -125,7 +125,7 @@ impl HandshakeQueue {
     }
 
     fn bucket(&self, from: Endpoint) -> &AtomicUsize {
-        // Who has one address of IPv6 has all beside it.
+        // An IPv6 /64 counts as one address, because a sender usually has all of it.
         let address = match from.address.ip() {
             IpAddr::V4(ip) => u64::from(ip.to_bits()),
             IpAddr::V6(ip) => (ip.to_bits() >> 64) as u64,

@@ -2,15 +2,15 @@
 //! other.
 //!
 //! ```text
-//!   programs ─► TUN ── outward ─► cut, seal ─► UDP ─► peers
-//!   programs ◄─ TUN ◄─ merge, open ── inward ◄─ UDP ◄─ peers
+//!   programs ─► TUN ── send ─► segment, encrypt ─► UDP ─► peers
+//!   programs ◄─ TUN ◄─ coalesce, decrypt ── receive ◄─ UDP ◄─ peers
 //!                         │ handshakes, events
 //!   wg ─► socket ─► control ◄┘   wireguard::device::Device
 //! ```
 //!
-//! Each queue has two threads (`threads`), one for each way, which never wait for the one that does handshakes and timers.
-//! What the protocol says is in `wireguard`, what is cut and merged in `overlay::frame`. A daemon's data plane runs the same
-//! [`engine`], with frames in the place of packets.
+//! Each TUN queue has two threads (`threads`), one for each direction, which never wait for the handshake thread. The
+//! crate `wireguard` implements the protocol, and `overlay::frame` does segmentation (GSO) and coalescing (GRO). A
+//! daemon's data plane runs the same [`engine`], with frames instead of packets.
 
 pub mod clock;
 mod control;
@@ -37,31 +37,31 @@ use rustix::fs::inotify;
 use shared::{MTU_BYTES, SUPER_PACKET_BYTES_MAX, Shared};
 use socket::{SocketError, UapiSocket};
 
-/// Names the file that gets the name of the interface, as other implementations know it.
+/// The environment variable that names a file for the interface's name, as in other implementations.
 const NAME_FILE: &str = "WG_TUN_NAME_FILE";
 
-/// Why there is no interface, or no more.
+/// Why the interface could not start, or has stopped.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// It cannot be made.
+    /// The TUN device could not be created.
     #[error(transparent)]
     Tun(#[from] TapError),
-    /// It cannot be set up.
+    /// The link could not be configured.
     #[error(transparent)]
     Link(#[from] LinkError),
-    /// There is no port.
+    /// The UDP port could not be bound.
     #[error(transparent)]
     Port(#[from] UdpError),
-    /// Nobody could configure it.
+    /// The configuration socket could not be created.
     #[error(transparent)]
     Socket(#[from] SocketError),
-    /// The system lacks something.
+    /// A system call failed during the named step.
     #[error("{0}: {1}")]
     System(&'static str, io::Error),
 }
 
-/// Makes an interface with so many queues, each with two threads, and serves it until it is removed, or its socket is, or
-/// the process is told to end. `ready` is called when it can be configured. To be called before other threads are started.
+/// Creates an interface with `queues` queues, and serves it until the interface or its configuration socket is removed,
+/// or SIGINT or SIGTERM arrives. Calls `ready` once it can be configured. Call this before starting other threads.
 pub fn run(name: &str, queues: usize, ready: impl FnOnce()) -> Result<(), Error> {
     let failed = |what| move |error: io::Error| Error::System(what, error);
     let signals = linux::proc::termination_signalfd().map_err(failed("signals"))?;
@@ -70,7 +70,7 @@ pub fn run(name: &str, queues: usize, ready: impl FnOnce()) -> Result<(), Error>
     let mut netlink = Netlink::open()?;
     if let Some(link) = netlink.link(&name)? {
         netlink.change(&link, &[LinkProperty::Mtu(MTU_BYTES)])?;
-        // Without it a few datagrams of each batch go alone.
+        // Without this limit, a few datagrams of each batch need a send call of their own.
         let limit = LinkProperty::GsoMax(SUPER_PACKET_BYTES_MAX);
         if let Err(error) = netlink.change(&link, &[limit]) {
             tracing::debug!(%error, "super-packets not limited");
@@ -97,7 +97,7 @@ pub fn run(name: &str, queues: usize, ready: impl FnOnce()) -> Result<(), Error>
     wait(&signals, &links, &mut netlink, &socket, &shared).map_err(failed("waiting"))
 }
 
-/// Returns when there is a reason to end.
+/// Blocks until there is a reason to stop.
 fn wait(
     signals: &impl rustix::fd::AsFd,
     links: &Watch,
@@ -106,7 +106,7 @@ fn wait(
     shared: &Shared,
 ) -> io::Result<()> {
     let watch = inotify::init(inotify::CreateFlags::CLOEXEC | inotify::CreateFlags::NONBLOCK)?;
-    // The file stays as long as the socket is open, but not its name.
+    // The inode lives as long as the socket is open, so watch for the loss of its name.
     let changes = inotify::WatchFlags::ATTRIB | inotify::WatchFlags::MOVE_SELF;
     inotify::add_watch(&watch, socket.path(), changes)?;
     while socket.is_in_place() {
@@ -142,7 +142,7 @@ fn wait(
     Ok(())
 }
 
-/// The number of the interface, while it is in our namespace: elsewhere its name and number may be another's here.
+/// Returns the interface's index while it is in our namespace. Otherwise its name and index may be another link's here.
 fn index(netlink: &mut Netlink, tun: &Tap) -> Option<u32> {
     tun.is_up()?;
     Some(netlink.link(&tun.name()?).ok()??.index)

@@ -1,7 +1,7 @@
-//! The way in: datagrams of peers are opened, and their packets given to the interface.
+//! The receive path: decrypts the peers' datagrams, and writes their packets to the TUN interface.
 //!
-//! Packets are merged as frames are (`overlay::frame::merge`): where the head of a message was, an Ethernet header is
-//! written, which is left out when the interface gets them.
+//! Packets are coalesced (GRO) by the code that `overlay::frame` has for frames. For that, an Ethernet header
+//! overwrites each message's header, and is left out when the packet is written.
 
 use std::io::IoSlice;
 use std::ops::Range;
@@ -23,20 +23,20 @@ use wireguard::shared_peer::{Endpoint, Event};
 use crate::clock;
 use crate::shared::{Queue, SUPER_PACKET_BYTES_MAX, Shared};
 
-/// Largest merged frame, bytes: what another `weft wg` cut comes out whole, and what a hub passes on to the next peer is not cut
-/// by the kernel.
+/// The largest coalesced frame, in bytes. What another `weft wg` segmented is reassembled whole, and the kernel does
+/// not segment what a hub forwards to the next peer.
 const WHOLE_BYTES_MAX: usize = ETHERNET_HEADER_BYTES + SUPER_PACKET_BYTES_MAX as usize - 1;
 
-/// Room for what is received before packets are handed on; a batch ends when another full receive might not fit.
+/// The size of the receive buffer. A batch ends when another full receive might not fit.
 const ARENA_BYTES: usize = 8 * RECEIVE_BYTES;
 
-/// Receives of one batch: datagrams may be small, and others wait.
+/// The most receive calls in one batch, so that small datagrams do not delay other work.
 const RECEIVES_MAX: usize = 128;
 
-/// So many batches in a row without a packet of a peer are a flood.
+/// The number of consecutive batches without an authenticated data message that counts as a flood.
 const FLOOD_FROM: u8 = 8;
 
-/// What the way in remembers.
+/// The state of the receive path of one queue.
 pub(crate) struct Receiver<'s> {
     shared: &'s Shared,
     tun: &'s Tap,
@@ -60,7 +60,8 @@ impl<'s> Receiver<'s> {
         }
     }
 
-    /// Takes what a socket has, as much as there is room for. True: that was all, and a flood with nobody's packets in it.
+    /// Receives and delivers one batch from a socket. Returns `true` if the socket is now empty and is being flooded
+    /// with datagrams that carry no peer's packets.
     pub(crate) fn receive_batch(&mut self, socket: BorrowedFd<'_>) -> bool {
         self.inbound.begin(self.shared.engine.table());
         let now = clock::uptime();
@@ -70,7 +71,7 @@ impl<'s> Receiver<'s> {
             if filled + RECEIVE_BYTES > self.arena.len() {
                 break;
             }
-            // Errors tell of datagrams sent before.
+            // An error here may also be about a datagram that was sent earlier.
             let Ok(arrival) = receive(socket, &mut self.arena[filled..filled + RECEIVE_BYTES])
             else {
                 is_drained = true;
@@ -83,7 +84,7 @@ impl<'s> Receiver<'s> {
                 self.take(&arrival, start..stop, now);
                 start = stop;
             }
-            // What is merged stays where it is until all is written.
+            // Coalesced packets stay in the buffer until the batch is written.
             filled = end;
         }
         let (shared, tun) = (self.shared, self.tun);
@@ -146,7 +147,7 @@ impl<'s> Receiver<'s> {
     }
 }
 
-/// Gives a packet, or several merged ones, to the interface.
+/// Writes a packet, or several coalesced ones, to the interface.
 fn inject(tun: &Tap, header: VnetHeader, arena: &[u8], parts: &[Range<usize>]) {
     let shift = ETHERNET_HEADER_BYTES as u16;
     let header = if header.flags & NEEDS_CHECKSUM == 0 {
@@ -165,7 +166,7 @@ fn inject(tun: &Tap, header: VnetHeader, arena: &[u8], parts: &[Range<usize>]) {
         *slice = IoSlice::new(&arena[part.start + skipped..part.end]);
     }
     if let Err(error) = tun.write(&slices[..=parts.len().min(PARTS_MAX)]) {
-        // While it is down, for one.
+        // This happens while the interface is down, for example.
         tracing::trace!(%error, "packet not handed on");
     }
 }

@@ -1,11 +1,11 @@
-//! The way out: packets of the interface are sent to peers.
+//! The send path: reads packets from the TUN interface, segments and encrypts them, and sends them with UDP GSO.
 //!
-//! What is cut and sealed here has room for an Ethernet header in front of each packet, since `overlay::frame` cuts
-//! frames: it lies where the head of the message comes afterwards.
+//! `overlay::frame` segments Ethernet frames, so each packet has room for an Ethernet header in front. The message's
+//! header later overwrites it.
 //!
 //! ```text
 //! datagram   .. | Ethernet 14 | packet | padding | 16
-//!            head of the message 16 | …
+//!            message header 16 | …
 //! ```
 
 use std::collections::VecDeque;
@@ -32,16 +32,16 @@ use crate::clock;
 use crate::control::udp_peer;
 use crate::shared::{Queue, Shared, signal_eventfd};
 
-/// Packets read before all that was made of them is sent.
+/// The most packets that are read before their datagrams are sent.
 const PACKETS_MAX: usize = 64;
-/// Packets that wait for a session with one peer, and in all.
+/// The most packets that are staged (queued until there is a session) for one peer, and in total.
 const STAGED_MAX: usize = 128;
 const STAGED_ALL_MAX: usize = 1024;
-/// How often those are looked at without being called.
+/// How often staged packets are retried without a wake-up.
 pub(crate) const STAGED_RETRY: Duration = Duration::from_secs(1);
-/// How often the control thread is to ask a busy interface what it carries: nobody tells of one in another namespace.
+/// How often the handshake thread rereads a busy interface's MTU. One in another namespace sends no notifications.
 const MTU_REFRESH: Duration = Duration::from_secs(1);
-/// The Ethernet header begins so far into a datagram.
+/// The offset of the Ethernet header in a datagram.
 const FRAME_START: usize = DATA_HEADER_BYTES - ETHERNET_HEADER_BYTES;
 
 /// A packet that waits for a session.
@@ -52,17 +52,17 @@ struct StagedPacket {
     frame: Vec<u8>,
 }
 
-/// What the way out remembers.
+/// The state of the send path of one queue.
 pub(crate) struct Sender<'s> {
     shared: &'s Shared,
     queue: &'s Queue,
     buffer: Box<[u8]>,
     now: Duration,
-    /// Who got the last packet, by its address.
+    /// The destination address and peer of the last packet.
     recent: Option<(IpAddr, Arc<SharedPeer>)>,
     batch: GsoBatch<'s>,
     staged: VecDeque<StagedPacket>,
-    /// When those were last looked at.
+    /// When the staged packets were last retried.
     staged_retried_at: Duration,
 }
 
@@ -85,7 +85,8 @@ impl<'s> Sender<'s> {
         !self.staged.is_empty()
     }
 
-    /// Sends what the interface has, for a while. `is_called`: there are new sessions. False: it was removed.
+    /// Reads and sends one batch of packets. `is_called` means that there are new sessions, so staged packets are
+    /// retried. Returns `false` if the interface was removed.
     pub(crate) fn send_batch(&mut self, is_called: bool) -> io::Result<bool> {
         self.now = clock::uptime();
         self.recent = None;
@@ -123,7 +124,7 @@ impl<'s> Sender<'s> {
         ControlFlow::Continue(())
     }
 
-    /// Packets whose session may be there now.
+    /// Retries the staged packets, and drops those that have waited too long.
     fn retry_staged(&mut self) {
         self.staged_retried_at = self.now;
         for StagedPacket {
@@ -140,7 +141,7 @@ impl<'s> Sender<'s> {
         }
     }
 
-    /// Takes one packet, with room for an Ethernet header in front; `since`: when it first came.
+    /// Sends or stages one packet, which follows room for an Ethernet header. `since` is when it was first staged.
     fn take(&mut self, header: VnetHeader, frame: &mut [u8], since: Option<Duration>) {
         let Some(packet) = IpHeader::read(&frame[ETHERNET_HEADER_BYTES..]) else {
             return;
@@ -150,7 +151,7 @@ impl<'s> Sender<'s> {
         };
         let waits = since.is_none() && peer.staged_packets.load(Relaxed) > 0;
         if waits && peer.can_send(self.now) {
-            // They came before.
+            // Staged packets go first, to keep the order.
             self.retry_staged();
         }
         let ecn = ecn_bits(&frame[ETHERNET_HEADER_BYTES..]);
@@ -201,7 +202,7 @@ impl<'s> Sender<'s> {
         Some(peer)
     }
 
-    /// Where the oldest packet is that waits for this peer in our queue.
+    /// Returns the position of this peer's oldest staged packet in this queue.
     fn first_staged(&self, peer: &Arc<SharedPeer>) -> Option<usize> {
         if peer.staged_packets.load(Relaxed) == 0 {
             return None;
@@ -214,10 +215,10 @@ impl<'s> Sender<'s> {
         if peer.endpoint().is_none() {
             return;
         }
-        // The oldest makes room: it is least likely to be waited for.
+        // Drop the oldest packet, which is the least likely to be still useful.
         let oldest = if peer.staged_packets.load(Relaxed) >= STAGED_MAX {
             let Some(at) = self.first_staged(&peer) else {
-                // Other queues have them all.
+                // All of the peer's staged packets are in other queues.
                 return;
             };
             Some(at)
@@ -229,7 +230,7 @@ impl<'s> Sender<'s> {
         }
         peer.staged_packets.fetch_add(1, Relaxed);
         if peer.can_send(self.now) {
-            // Since it was asked, so nobody may call.
+            // The session came up after the check, so no other wake-up may follow.
             signal_eventfd(&self.queue.ready);
         }
         self.staged.push_back(StagedPacket {
@@ -241,7 +242,7 @@ impl<'s> Sender<'s> {
     }
 }
 
-/// Datagrams to one peer that leave by one call.
+/// Datagrams to one peer that are sent with one UDP GSO call.
 struct GsoBatch<'s> {
     shared: &'s Shared,
     now: Duration,
@@ -282,7 +283,8 @@ impl<'s> GsoBatch<'s> {
         }
     }
 
-    /// What follows is for this peer, and has waited `since` some time; false: it cannot be sent to yet.
+    /// Selects the peer for the next packets, which have waited `since` that time. Returns `false` if it cannot be sent
+    /// to yet.
     fn aim(&mut self, peer: &Arc<SharedPeer>, ecn: u8, since: Duration) -> bool {
         let is_same = |(to, _, class): &(Arc<SharedPeer>, SendPath, u8)| {
             Arc::ptr_eq(to, peer) && *class == ecn
@@ -335,7 +337,7 @@ impl<'s> GsoBatch<'s> {
         if let Some((peer, path, ecn)) = self.aim.as_ref().filter(|_| self.count > 0) {
             let port = self.shared.port.load();
             let to = udp_peer(path.endpoint);
-            // Before they leave: the answer may be faster than we.
+            // Update the timers before sending, or the reply could be processed first.
             peer.note_sent(bytes.len(), true, self.now, &mut |event: Event| {
                 self.shared.engine.tell(event)
             });

@@ -1,4 +1,4 @@
-//! What the threads of an interface have in common.
+//! The state that all threads of a `weft wg` interface share.
 
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -14,32 +14,32 @@ use rustix::fd::OwnedFd;
 use crate::clock;
 use crate::engine::{InputReceiver, WireguardEngine};
 
-/// Largest packet unless somebody says otherwise, bytes: what fits into 1500 over IPv6.
+/// The default MTU in bytes, which fits a 1500-byte path over IPv6.
 pub(crate) const MTU_BYTES: u32 = 1420;
-/// Most bytes the kernel hands over at once: its datagrams fit one call.
+/// The largest GSO packet that the kernel may pass us, in bytes, so that its datagrams fit one send call.
 pub(crate) const SUPER_PACKET_BYTES_MAX: u32 = 62_000;
 
-/// What one pair of threads serves, one for each way.
+/// One TUN queue, served by one thread for each direction.
 pub(crate) struct Queue {
     pub(crate) tun: Tap,
-    /// Written to when packets that wait for a session may go.
+    /// An eventfd that is signalled when staged packets can be sent.
     pub(crate) ready: OwnedFd,
-    /// Written to when there is another port.
+    /// An eventfd that is signalled when the UDP port has changed.
     pub(crate) port_changed: OwnedFd,
 }
 
-/// What they share.
+/// The queues, UDP port and WireGuard engine of an interface.
 pub(crate) struct Shared {
-    /// At least one. A flow is always in the same.
+    /// The TUN queues; there is at least one. A flow always uses the same queue.
     pub(crate) queues: Vec<Queue>,
     pub(crate) port: ArcSwap<Port>,
     pub(crate) mark: AtomicUsize,
-    /// Largest packet of the interface, as the control thread last saw it.
+    /// The interface's MTU, as the handshake thread last read it.
     pub(crate) mtu_bytes: AtomicUsize,
-    /// Whether the interface was set down since the control thread last looked.
+    /// Whether the interface was set down since the handshake thread last checked.
     pub(crate) was_set_down: AtomicBool,
     pub(crate) engine: WireguardEngine,
-    /// Written to when a thread has ended.
+    /// An eventfd that is signalled when a thread has ended.
     pub(crate) ended: OwnedFd,
     why: Mutex<Option<io::Error>>,
 }
@@ -70,27 +70,27 @@ impl Shared {
         Ok((shared, inbox))
     }
 
-    /// The interface, to ask it something.
+    /// Returns the first TUN queue, for queries about the interface.
     pub(crate) fn tun(&self) -> &Tap {
         &self.queues[0].tun
     }
 
-    /// Why a thread ended.
+    /// Takes the result of the thread that ended.
     pub(crate) fn exit_result(&self) -> io::Result<()> {
         let mut why = self.why.lock().unwrap_or_else(PoisonError::into_inner);
         why.take().map_or(Ok(()), Err)
     }
 }
 
-/// Rings a bell.
+/// Makes an eventfd readable, which wakes the thread that polls it.
 pub(crate) fn signal_eventfd(event_fd: &OwnedFd) {
-    // Fails only when the counter is full, and then it rings already.
+    // This fails only if the counter is full, and then the eventfd is already readable.
     let _ = rustix::io::write(event_fd, &1_u64.to_ne_bytes());
 }
 
-/// Silences a bell.
+/// Resets an eventfd.
 pub(crate) fn clear_eventfd(event_fd: &OwnedFd) {
-    // Fails only when it does not ring.
+    // This fails only if it was not signalled.
     let _ = rustix::io::read(event_fd, &mut [0; 8]);
 }
 

@@ -1,6 +1,7 @@
-//! The socket that an interface is configured by, in the place and the words of the cross-platform configuration
-//! protocol of WireGuard: `get=1` or `set=1`, lines `key=value`, an empty line; the answer ends with `errno=` and a
-//! negative number, or 0.
+//! The configuration socket, with the path and syntax of WireGuard's cross-platform configuration protocol (UAPI).
+//!
+//! A request is `get=1` or `set=1`, then `key=value` lines, then an empty line. The response ends with `errno=` and 0
+//! or a negative number.
 
 use std::io::{self, Read, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
@@ -22,37 +23,37 @@ use crate::clock;
 use crate::engine::{WireguardEngine, with_stack_wiped};
 use crate::shared::{Shared, signal_eventfd};
 
-/// Where all implementations have them.
+/// The directory in which all implementations put their sockets.
 const DIRECTORY: &str = "/var/run/wireguard";
 /// Longest request, bytes: a hundred thousand allowed addresses and more.
 const REQUEST_BYTES_MAX: usize = 16 << 20;
-/// Room for a usual one, bytes.
+/// The initial buffer size for a request, in bytes.
 const REQUEST_BYTES: usize = 64 << 10;
-/// Clients at a time.
+/// The most clients that are served at once.
 const CLIENTS_MAX: usize = 32;
-/// Time until the next client is looked for when the system could not let one in.
+/// How long to wait after a client could not be accepted.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// Why there is no socket.
+/// Why the configuration socket could not be created.
 #[derive(Debug, thiserror::Error)]
 pub enum SocketError {
     /// Another process serves an interface of that name.
     #[error("{0} is in use: an interface with that name is already running")]
     InUse(PathBuf),
-    /// The system refuses.
+    /// A system call failed on this path.
     #[error("{0}: {1}")]
     System(PathBuf, io::Error),
 }
 
-/// Does what a request says.
+/// A handler that carries out a request and returns the response.
 type Answer = dyn Fn(&[u8]) -> Result<Zeroizing<String>, Errno> + Send + Sync;
 
-/// Where `wg` looks for the socket of an interface.
+/// Returns the path at which the `wg` tool looks for an interface's socket.
 pub fn default_path(interface: &str) -> PathBuf {
     Path::new(DIRECTORY).join(format!("{interface}.sock"))
 }
 
-/// A socket of our own. It goes when this is dropped.
+/// A listening configuration socket. Its file is removed when it is dropped.
 pub struct UapiSocket {
     listener: UnixListener,
     path: PathBuf,
@@ -60,7 +61,7 @@ pub struct UapiSocket {
 }
 
 impl UapiSocket {
-    /// Makes the one of an interface; what a process left that is gone gives way.
+    /// Listens at `path`, with an inherited socket if there is one. A stale socket file is replaced.
     pub fn bind(path: PathBuf) -> Result<Self, SocketError> {
         let failed = |error| SocketError::System(path.clone(), error);
         let listener = match inherited::take_unix(&path) {
@@ -89,7 +90,7 @@ impl UapiSocket {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(failed(error)),
             _ => {}
         }
-        // Whoever may connect may ask for the private key.
+        // Only the owner may connect, because any client can read the private key.
         let before = rustix::process::umask(Mode::RWXG | Mode::RWXO);
         let listener = UnixListener::bind(path);
         rustix::process::umask(before);
@@ -100,7 +101,7 @@ impl UapiSocket {
         &self.path
     }
 
-    /// Whether it is still where it was made.
+    /// Returns whether the path still leads to this socket.
     pub(crate) fn is_in_place(&self) -> bool {
         std::fs::metadata(&self.path).is_ok_and(|file| file.ino() == self.inode)
     }
@@ -115,7 +116,7 @@ impl UapiSocket {
         })
     }
 
-    /// Lets clients see an engine that listens on this port, and change nothing of it.
+    /// Answers `get` requests about an engine that listens on `port`, and rejects all other requests.
     pub fn serve_read_only(&self, engine: &Arc<WireguardEngine>, port: u16) -> io::Result<()> {
         let (listener, engine) = (self.listener.try_clone()?, Arc::downgrade(engine));
         let answer: Arc<Answer> = Arc::new(move |request| {
@@ -137,9 +138,9 @@ fn answering(shared: &Arc<Shared>) -> Arc<Answer> {
     Arc::new(move |request| answer(request, &shared))
 }
 
-/// Serves whoever comes. That the system lacks something for one of them is no reason to end the interface.
+/// Accepts clients. A lack of resources for one of them does not stop the interface.
 fn serve_all(clients: impl Iterator<Item = io::Result<UnixStream>>, answer: &Arc<Answer>) {
-    // Each client holds one more.
+    // The reference count tracks the number of clients.
     let places = Arc::new(());
     for client in clients {
         let served = client.and_then(|stream| {
@@ -166,16 +167,16 @@ fn serve_all(clients: impl Iterator<Item = io::Result<UnixStream>>, answer: &Arc
 impl Drop for UapiSocket {
     fn drop(&mut self) {
         if self.is_in_place() && inherited::is_ours_to_remove(&self.path) {
-            // Who comes next removes it.
+            // If this fails, the next process removes the file.
             let _ = std::fs::remove_file(&self.path);
         }
     }
 }
 
-/// What clients ask, taken apart. It may hold keys, so nothing of it is left in memory.
+/// Splits a client's stream into requests. They may hold keys, so all buffers are zeroed.
 struct Requests<S> {
     stream: S,
-    /// What was read, and room for more. Never grows in place: what it grows out of would not be wiped.
+    /// The read buffer. It never grows in place, because a reallocation would leave a copy that is not zeroed.
     room: Zeroizing<Vec<u8>>,
     filled: usize,
 }
@@ -189,7 +190,7 @@ impl<S: Read> Requests<S> {
         }
     }
 
-    /// The next one with its empty line, or why it cannot be taken; `None`: the client is gone.
+    /// Returns the next request with its empty line, or why it is rejected, or `None` if the client has gone.
     fn next(&mut self) -> io::Result<Option<Result<Zeroizing<Vec<u8>>, Errno>>> {
         let (mut looked, mut is_too_long) = (0, false);
         loop {
@@ -203,7 +204,7 @@ impl<S: Read> Requests<S> {
                 }));
             }
             if self.filled == REQUEST_BYTES_MAX {
-                // The rest is read too: who still writes would not hear the answer.
+                // Read the rest too: a client that is still writing would not read the response.
                 is_too_long = true;
                 self.room[0] = self.room[self.filled - 1];
                 self.filled = 1;
@@ -212,7 +213,7 @@ impl<S: Read> Requests<S> {
             }
             looked = self.filled.saturating_sub(1);
             match self.stream.read(&mut self.room[self.filled..]) {
-                // Of one that was cut short nothing is done.
+                // A truncated request is not applied at all.
                 Ok(0) => {
                     return Ok((std::mem::take(&mut self.filled) > 0).then_some(Err(Errno::PROTO)));
                 }
@@ -256,7 +257,7 @@ fn talk(mut stream: &UnixStream, answer: &Answer) -> io::Result<()> {
     Ok(())
 }
 
-/// Does what a request says.
+/// Carries out a request and returns the response.
 fn answer(request: &[u8], shared: &Shared) -> Result<Zeroizing<String>, Errno> {
     let request = std::str::from_utf8(request).map_err(|_| Errno::INVAL)?;
     let (what, lines) = request.split_once('\n').unwrap_or_default();
@@ -276,7 +277,7 @@ fn describe(shared: &Shared) -> Zeroizing<String> {
     device.to_uapi(number, mark)
 }
 
-/// Does what is asked, all or nothing.
+/// Applies a `set` request, entirely or not at all.
 fn set(shared: &Shared, lines: &str) -> Result<(), Errno> {
     let lines = number_scopes(lines);
     let settings = match Settings::read(&lines) {
@@ -291,7 +292,7 @@ fn set(shared: &Shared, lines: &str) -> Result<(), Errno> {
             });
         }
     };
-    // Requests take turns, also with the port and its mark.
+    // The lock also serialises changes of the port and the fwmark.
     let mut device = shared.engine.device();
     if let Err(error) = set_port(shared, settings.listen_port, settings.mark) {
         drop(device);
@@ -300,12 +301,12 @@ fn set(shared: &Shared, lines: &str) -> Result<(), Errno> {
     }
     device.apply(settings, clock::now());
     drop(device);
-    // If it hears of nothing now, it has much to do and looks soon.
+    // If the queue is full, the handshake thread is busy and soon sees the change.
     shared.engine.notify_changed();
     Ok(())
 }
 
-/// Writes the number of an interface where a link-local endpoint names it, as `wg` does: `[fe80::1%eth0]:51820`.
+/// Replaces the interface name in link-local endpoints, which `wg` writes as `[fe80::1%eth0]:51820`, by its index.
 fn number_scopes(lines: &str) -> Zeroizing<String> {
     let mut all = Zeroizing::new(String::with_capacity(2 * lines.len() + 1));
     for line in lines.lines() {

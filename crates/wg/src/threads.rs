@@ -1,5 +1,5 @@
-//! The threads that carry packets: a pair for each queue, one for each way, or one for both where this process may use one
-//! core only, so that an acknowledgement does not cost two changes of thread.
+//! The data threads: two for each queue, one for each direction. If the process may use only one core, one thread
+//! serves both directions, so that an acknowledgement does not cost two context switches.
 
 use std::io;
 use std::sync::Arc;
@@ -12,11 +12,11 @@ use crate::receive::Receiver;
 use crate::send::{STAGED_RETRY, Sender};
 use crate::shared::{Shared, clear_eventfd, spawn};
 
-/// How long a thread that only receives lets a flood gather: to wake it, and the one that does handshakes, for each
-/// datagram costs more than to read them.
+/// How long a receive-only thread sleeps during a flood. Waking it and the handshake thread for each datagram costs
+/// more than reading the datagrams.
 const FLOOD_PAUSE: Duration = Duration::from_micros(200);
 
-/// Starts them.
+/// Starts the data threads of all queues.
 pub(crate) fn spawn_all(shared: &Arc<Shared>) -> io::Result<()> {
     let is_alone = std::thread::available_parallelism().map_or(1, usize::from) == 1;
     for place in 0..shared.queues.len() {
@@ -42,7 +42,7 @@ fn run(shared: &Shared, place: usize, is_out: bool, is_in: bool) -> io::Result<(
     let mut outward = is_out.then(|| Sender::new(shared, queue));
     let mut inward = is_in.then(|| Receiver::new(shared, queue));
     loop {
-        // Who only sends would keep one open that is not ours any more.
+        // A send-only thread holds no reference, or it would keep a replaced port open.
         let port = inward.is_some().then(|| shared.port.load_full());
         let sockets = port.iter().flat_map(|port| port.sockets(place));
         let sockets: Vec<BorrowedFd<'_>> = sockets.collect();
@@ -59,7 +59,7 @@ fn run(shared: &Shared, place: usize, is_out: bool, is_in: bool) -> io::Result<(
             all.push(PollFd::new(&queue.tun, PollFlags::IN));
             all.push(PollFd::new(&queue.ready, PollFlags::IN));
         }
-        // As long as there is this port.
+        // Poll these sockets until the port changes.
         let mut is_moved = false;
         while !is_moved {
             let look = Timespec {

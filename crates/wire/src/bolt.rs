@@ -1,4 +1,4 @@
-//! Files of bbolt, the original's database: one bucket is read out of them, or they are made of one.
+//! Files of bbolt, Weave Net's database: one bucket is read out of them, or they are made of one.
 //!
 //! Numbers are in the byte order of the host. Pages 0 and 1 are *meta* pages, of which the later transaction counts.
 //!
@@ -27,7 +27,7 @@ const META: u16 = 4;
 const FREE_LIST: u16 = 16;
 /// Flag of a leaf's element whose value is a bucket.
 const IS_BUCKET: u32 = 1;
-/// Pages and elements that are looked at; the original has six keys.
+/// Pages and elements that are looked at; Weave Net has six keys.
 const STEPS_MAX: usize = 4096;
 
 /// Keys and their values.

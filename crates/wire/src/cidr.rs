@@ -20,7 +20,7 @@ pub struct Cidr<A = IpAddr> {
 /// One of IPv4, where there is no other: in address allocation.
 pub type Ipv4Cidr = Cidr<Ipv4Addr>;
 
-/// Why a text is no address with a prefix; the messages are those users of the original know.
+/// Why a text is no address with a prefix; the messages are those users of Weave Net know.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ParseCidrError {
     /// Not an address, a slash and a length; holds the beginning of the text.

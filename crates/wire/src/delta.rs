@@ -40,7 +40,7 @@ const IS_V6: u8 = 8;
 /// Fewest bytes a connection, an entry of `have` or a removed name takes: bounds what is reserved.
 const NAME_BYTES: usize = 6;
 
-/// One message.
+/// A message of the topology channel between Weft peers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum TopologyMessage {
     /// A hash over what the sender knows; the receiver answers with `Have` if its own differs.

@@ -12,14 +12,14 @@ use crate::quote::printable;
 pub struct DuplicatePeer {
     /// The name of both.
     pub name: PeerName,
-    /// What we know it by.
+    /// The evidence that it exists.
     pub evidence: DuplicateEvidence,
 }
 
-/// How another machine showed that it has our name.
+/// The evidence that another machine has our peer name.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum DuplicateEvidence {
-    /// It introduced itself on a link.
+    /// It completed a link handshake with our name.
     Met {
         /// Its nickname, as it says.
         nickname: String,

@@ -151,7 +151,7 @@ mod tests {
 
     #[test]
     fn a_heartbeat_is_as_long_as_a_frame_gets_and_names_its_connection() {
-        // From the original: uid, MTU, the first bytes after the zeros.
+        // From Weave Net: uid, MTU, the first bytes after the zeros.
         for (uid, mtu_bytes, head) in [
             (0x0123_4567_89ab_cdef, 1376, "0123456789abcdef056e"),
             (1, 8916, "000000000000000122e2"),

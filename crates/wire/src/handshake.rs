@@ -42,7 +42,7 @@ pub struct VersionRange {
     pub max: u8,
 }
 
-/// Why an introduction failed. The texts are those of the original: users know them.
+/// Why a handshake failed. The texts are those of Weave Net: users know them.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum HandshakeError {
     /// The link ended before the first byte.
@@ -76,7 +76,7 @@ pub enum HandshakeError {
     /// We have a password, they have none.
     #[error("password specified, but peer requested an unencrypted connection")]
     PlaintextOffered,
-    /// They have a password, we have none. The original misspells a word here, and we do not.
+    /// They have a password, we have none. Weave Net misspells a word here, and we do not.
     #[error("no password specified, but peer requested an encrypted connection")]
     EncryptionOffered,
     /// Neither 0 nor 1.
@@ -97,7 +97,7 @@ pub enum HandshakeError {
     /// A feature that must be a number or a truth value is not.
     #[error("strconv.{function}: parsing {}: {reason}", quote(text))]
     BadValue {
-        /// The conversion the original names.
+        /// The conversion Weave Net names.
         function: &'static str,
         /// The beginning of the value.
         text: String,
@@ -115,7 +115,7 @@ pub enum HandshakeError {
     Gob(#[from] GobError),
 }
 
-/// Bytes as the original prints them: `[119 101]`.
+/// Bytes as Weave Net prints them: `[119 101]`.
 struct ByteList<'a>(&'a [u8]);
 
 impl fmt::Display for ByteList<'_> {

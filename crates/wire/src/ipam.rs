@@ -1,4 +1,4 @@
-//! What address allocation says and what the original stored of it (docs/protocol/ipam.md 9, docs/protocol/gob.md 6.3,
+//! What address allocation says and what Weave Net stored of it (docs/protocol/ipam.md 9, docs/protocol/gob.md 6.3,
 //! 6.4 and 6.6).
 //!
 //! Nothing is checked here but the format: whether a ring makes sense is for its reader to say.
@@ -14,7 +14,7 @@ pub mod stored;
 
 /// Most nicknames of one payload.
 pub const NICKNAMES_MAX: usize = 16 * 1024;
-/// Most nodes of one election. A peer of the original is a new node after each restart.
+/// Most nodes of one election. A Weave Net peer is a new node after each restart.
 pub const NODES_MAX: usize = 4096;
 /// Most peers a ring is first divided among.
 pub const SEEDS_MAX: usize = 4096;
@@ -35,8 +35,9 @@ pub struct GossipState {
     pub paxos: Option<BTreeMap<NodeId, NodeClaims>>,
     /// The ring, once there is one.
     pub ring: Option<Ring>,
-    /// Addresses in use at the sender that the ring gives to others. Only Wefts say them, as a second value behind the
-    /// state, where an original does not read: bytes, four for each, big-endian. At most [`USED_MAX`] are read.
+    /// Addresses in use at the sender that the ring gives to others. Only Weft peers say them, as a second value behind
+    /// the state, where a Weave Net peer does not read: bytes, four for each, big-endian. At most [`USED_MAX`] are
+    /// read.
     pub used: Vec<u32>,
     /// Cuts that the ring shows like any other. Only Wefts say them, as a third value: bytes, 21 for each. At most
     /// [`CUTS_MAX`] are read.
@@ -180,8 +181,7 @@ mod kind {
 }
 
 impl Unicast {
-    /// The payload. One of an unknown kind is its kind byte alone; never send that, it hangs an
-    /// original.
+    /// Returns the payload. One of an unknown kind is its kind byte alone; never send that, it hangs a Weave Net peer.
     pub fn encode(&self) -> Vec<u8> {
         let (kind, gob) = match self {
             Self::SpaceRequest(range) => (kind::SPACE_REQUEST, encode_range(*range)),
@@ -207,7 +207,7 @@ impl Unicast {
     }
 }
 
-/// Encodes a gossip payload; up to [`GossipState::used`] byte for byte what a fresh original sends.
+/// Encodes a gossip payload; up to [`GossipState::used`] byte for byte what a freshly started Weave Net sends.
 pub fn encode_state(state: &GossipState) -> Vec<u8> {
     let mut encoder = Encoder::new();
     encoder.definitions(&definitions::GOSSIP_STATE);
@@ -267,7 +267,7 @@ pub fn decode_state(payload: &[u8]) -> Result<GossipState, GobError> {
         state.paxos = Some(claims.collect::<Result<_, GobError>>()?);
     }
     state.ring = record.record("Ring")?.map(take_ring).transpose()?;
-    // Whatever else follows is passed over, as an original does.
+    // Whatever else follows is passed over, as a Weave Net peer does.
     let used = stream.require_bytes("used").unwrap_or_default();
     let used = used.as_chunks().0.iter().take(USED_MAX);
     state.used = used.copied().map(u32::from_be_bytes).collect();

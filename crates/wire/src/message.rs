@@ -137,7 +137,7 @@ impl Message {
         }
     }
 
-    /// Decodes tag and body. What follows a complete body is ignored, as the original does.
+    /// Decodes tag and body. What follows a complete body is ignored, as Weave Net does.
     pub fn decode(message: &[u8]) -> Result<Self, MessageError> {
         let (&tag, body) = message.split_first().ok_or(MessageError::Blank)?;
         let mut stream = Stream::new(body);

@@ -70,8 +70,8 @@ impl fmt::Debug for PeerName {
 impl FromStr for PeerName {
     type Err = ParsePeerNameError;
 
-    /// Parses the full form and the `::` shortened forms (docs/protocol/mesh.md 2.1). Blanks in front of a
-    /// group are tolerated, as the original does.
+    /// Parses the full form and the `::` shortened forms (docs/protocol/mesh.md 2.1). Blanks in front of a group are
+    /// tolerated, as Weave Net does.
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         parse(text)
             .map(Self::from_bytes)

@@ -41,13 +41,13 @@ const IS_DEAD: u8 = 4;
 const MARK_BYTES: usize = 6;
 const SHELF_BYTES: usize = 14;
 
-/// One message.
+/// A message of the names channel between Weft peers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum NamesMessage {
     /// A hash over what the sender knows; followed by a comparison if the receiver's own differs.
     Digest(Digest),
-    /// Hashes of what the sender knows; the receiver answers with `Entries` of shelves the sender lacks
-    /// and then `Have` of those that differ, be there any or not.
+    /// A digest for each origin. The receiver answers with the `Entries` of origins that the sender lacks, and then
+    /// with a `Have` of those that differ, even if none does.
     OriginDigests {
         /// The peers whose shelves are compared.
         scope: Scope,
@@ -79,7 +79,7 @@ pub struct Digest {
     pub is_answer: bool,
 }
 
-/// What somebody has of one peer.
+/// The digest of all names that the sender holds for one origin peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct OriginDigest {
     /// The peer.
@@ -88,12 +88,12 @@ pub struct OriginDigest {
     pub hash: u64,
 }
 
-/// Some entries of one peer.
+/// The digests of individual name entries of one origin peer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EntryDigests {
     /// The peer.
     pub origin: PeerName,
-    /// One for each entry; below 2^48.
+    /// One digest for each entry, below 2^48.
     pub digests: Vec<u64>,
 }
 

@@ -1,5 +1,5 @@
-//! Payload of the `nameserver` gossip channel (docs/protocol/gob.md 6.5): names of containers as originals
-//! tell them.
+//! Payload of the `nameserver` gossip channel (docs/protocol/gob.md 6.5): names of containers as Weave Net peers tell
+//! them.
 //!
 //! Nothing is checked here but the format: whether a name can be one is for its reader to say.
 
@@ -26,7 +26,7 @@ pub struct Entry {
 }
 
 impl Entry {
-    /// What two entries of one payload must never have in common: it ends the process of an original.
+    /// Returns what two entries of one payload must never have in common: it ends the process of a Weave Net peer.
     fn identity(&self) -> (&str, PeerName, &str, Ipv4Addr) {
         (&self.hostname, self.origin, &self.container, self.address)
     }
@@ -35,14 +35,14 @@ impl Entry {
 /// A payload.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Gossip {
-    /// Unix seconds at the sender. Originals end the link when theirs are more than 900 s away.
+    /// Unix seconds at the sender. Weave Net peers end the link when theirs are more than 900 s away.
     pub timestamp: i64,
     /// Entries in the order of the wire: by spelled name, origin, container and address.
     pub entries: Vec<Entry>,
 }
 
-/// Encodes a payload; byte for byte what a fresh original sends. Entries are put in order, and of
-/// two of one identity the first is left out.
+/// Encodes a payload; byte for byte what a freshly started Weave Net sends. Entries are put in order, and of two of one
+/// identity the first is left out.
 pub fn encode(timestamp: i64, mut entries: Vec<Entry>) -> Vec<u8> {
     entries.sort_by(|one, two| one.identity().cmp(&two.identity()));
     entries.dedup_by(|two, one| one.identity() == two.identity());

@@ -1,7 +1,7 @@
-//! Quoting of untrusted text the way the original's log lines and errors do (`%q`).
+//! Quoting of untrusted text the way Weave Net's log lines and errors do (`%q`).
 //!
-//! Peers' names and nicknames end up in error texts users compare and scripts grep for, so the
-//! form is a contract (docs/protocol/mesh.md 2.1, 3.5).
+//! Peers' names and nicknames end up in error texts users compare and scripts grep for, so the form is a contract
+//! (docs/protocol/mesh.md 2.1, 3.5).
 
 use std::fmt::Write;
 

@@ -48,7 +48,7 @@ pub enum Interest {
     Listed,
 }
 
-/// What one end says about a link.
+/// What one end needs a link for, and whether its tunnel works, as sent to the other end.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct LinkPreference {
     /// What it needs the link for.

@@ -4,7 +4,7 @@
 /// cost its memory for the life of the link.
 const IDLE_BYTES_MAX: usize = 64 * 1024;
 
-/// A queue of bytes: pushed at the back, looked at and consumed at the front.
+/// A queue of received bytes, which are appended at the back, and read and consumed at the front.
 #[derive(Debug, Default)]
 pub(crate) struct ReceiveQueue {
     bytes: Vec<u8>,

@@ -68,7 +68,7 @@ pub const fn overhead_bytes(encrypted: bool, ipv6_underlay: bool) -> usize {
     underlay + header + FRAME_HEADER_BYTES + ETHERNET_HEADER_BYTES
 }
 
-/// Why (the rest of) a datagram is dropped. The texts are the original's.
+/// Why (the rest of) a datagram is dropped. The texts are Weave Net's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum DatagramError {
     /// No room for the sender's name.

@@ -1,6 +1,6 @@
-//! ChaCha20-Poly1305 (RFC 8439), by the library that is faster for a text of that length on this processor.
+//! ChaCha20-Poly1305 (RFC 8439), using whichever of two libraries is faster for the message length on this processor.
 //!
-//! `ring` starts sooner and has nothing wider than AVX2; `dryoc` has AVX-512. The bytes are the same. Figures:
+//! `ring` has a lower setup cost but uses at most AVX2; `dryoc` has AVX-512. Their output is identical. Figures:
 //! docs/internals/datapath.md, "ChaCha20-Poly1305".
 
 use dryoc::classic::crypto_aead_chacha20poly1305_ietf::{
@@ -14,10 +14,10 @@ use crate::keys::{KEY_BYTES, Secret};
 
 /// Length of an authenticator, bytes.
 pub(crate) const TAG_BYTES: usize = 16;
-/// From this length on wide registers make up for their slower start, bytes.
+/// The message length from which AVX-512 makes up for its setup cost, in bytes.
 const AVX512_FROM_BYTES: usize = 1024;
 
-/// A key. Never printed, and wiped when dropped.
+/// An AEAD key. It is never printed, and is zeroed when dropped.
 pub(crate) struct Key {
     bytes: Secret,
     /// Shorter texts are left to `ring`.
@@ -36,7 +36,7 @@ impl Key {
         }
     }
 
-    /// Seals `text` in place; its last [`TAG_BYTES`] are room for the authenticator.
+    /// Encrypts `text` in place. Its last [`TAG_BYTES`] are overwritten with the authentication tag.
     #[inline]
     pub(crate) fn seal(&self, nonce: [u8; 12], text: &mut [u8], aad: &[u8]) {
         let (text, tag) = text.split_last_chunk_mut().expect("there is room");
@@ -50,7 +50,8 @@ impl Key {
         assert!(is_sealed, "a datagram is shorter than the mode allows");
     }
 
-    /// The reverse: what was sealed, in its place. `None`: somebody else sealed it, and its bytes are of no more use.
+    /// Decrypts `text` in place and returns the plaintext. Returns `None` if authentication fails; `text` is then
+    /// garbage.
     #[inline]
     pub(crate) fn open<'t>(
         &self,
@@ -70,7 +71,7 @@ impl Key {
     }
 }
 
-/// The nonce of a number: four zero bytes, then the number with its lowest byte first (the paper, 5.4).
+/// Returns the nonce for a counter: four zero bytes, then the counter in little-endian order (the paper, 5.4).
 #[inline]
 pub(crate) fn nonce(number: u64) -> [u8; 12] {
     let mut bytes = [0; 12];
@@ -78,14 +79,14 @@ pub(crate) fn nonce(number: u64) -> [u8; 12] {
     bytes
 }
 
-/// Made for each text, which is a copy of some bytes: `ring` does not wipe a key that is kept.
+/// Builds a `ring` key for one message, which only copies a few bytes. `ring` would not zero a key that is kept.
 #[inline]
 fn ring_key(key: &[u8; KEY_BYTES]) -> LessSafeKey {
     let key = UnboundKey::new(&CHACHA20_POLY1305, key);
     LessSafeKey::new(key.expect("a key of the right length"))
 }
 
-/// AVX-512 with its multiplication of 52 bits, by which `dryoc` does Poly1305.
+/// Returns whether the processor has AVX-512 with IFMA, which `dryoc` uses for Poly1305.
 #[cfg(target_arch = "x86_64")]
 fn has_avx512() -> bool {
     is_x86_feature_detected!("avx512vl") && is_x86_feature_detected!("avx512ifma")

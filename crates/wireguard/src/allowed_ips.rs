@@ -1,25 +1,25 @@
-//! Whose an address is: the longest prefix that holds it decides (the paper, 2).
+//! Cryptokey routing: finds the peer that owns an IP address, by longest-prefix match (the paper, 2).
 //!
-//! Prefixes lie within each other or apart, so together they cut all addresses into ranges of one owner each. Looking
-//! one up is a binary search among those, whatever lengths the prefixes have.
+//! Prefixes are either nested or disjoint, so they divide the address space into ranges with one owner each. A lookup
+//! is a binary search among those ranges, whatever the prefix lengths; there is no trie.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::str::FromStr;
 
-/// All addresses that begin alike.
+/// An IPv4 or IPv6 network prefix, such as `10.0.0.0/8`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Prefix {
     address: IpAddr,
     length: u8,
 }
 
-/// A text is no prefix.
+/// The text is not a valid prefix.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0:?} is not an address with a prefix length")]
 pub struct ParsePrefixError(String);
 
 impl Prefix {
-    /// The addresses that share so many bits with this one; `None`: it has fewer.
+    /// Returns the prefix of `length` bits that contains `address`, or `None` if the address has fewer bits.
     pub fn new(address: IpAddr, length: u8) -> Option<Self> {
         let address = match address {
             IpAddr::V4(ip) => {
@@ -73,7 +73,7 @@ impl FromStr for Prefix {
     }
 }
 
-/// Owners of all addresses.
+/// An immutable longest-prefix-match table from IP addresses to their owners.
 #[derive(Debug, Clone)]
 pub struct AllowedIps<T> {
     v4: Ranges<u32, T>,
@@ -94,7 +94,7 @@ impl<T: Clone> Default for AllowedIps<T> {
 }
 
 impl<T: Clone> AllowedIps<T> {
-    /// Of these prefixes, each of them given once.
+    /// Builds the table. Each prefix must occur only once.
     pub fn new(prefixes: impl IntoIterator<Item = (Prefix, T)>) -> Self {
         let (v4, v6) = prefixes
             .into_iter()
@@ -105,7 +105,7 @@ impl<T: Clone> AllowedIps<T> {
         }
     }
 
-    /// The owner of an address.
+    /// Returns the owner of the longest prefix that contains `address`.
     #[inline]
     pub fn find(&self, address: IpAddr) -> Option<&T> {
         match address {

@@ -1,4 +1,4 @@
-//! What an interface has for all its peers: its key, its numbers, and the list of what is to be done.
+//! The state of a device that all its peers use: the private key, the random generator, indices and the output queue.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -11,18 +11,18 @@ use crate::keys::{PrivateKey, PublicKey};
 use crate::output::{Notice, Output};
 use crate::session::Session;
 
-/// What all peers need.
+/// The device-wide state that is passed to each peer's methods.
 pub(crate) struct DeviceContext {
     pub(crate) private_key: Option<Arc<PrivateKey>>,
     pub(crate) rng: StdRng,
     pub(crate) table: Arc<LookupTables>,
-    /// Handshakes we began, by their number.
+    /// The peers of our pending initiations, by sender index.
     pub(crate) handshakes: HashMap<u32, PublicKey>,
     pub(crate) outputs: VecDeque<Output>,
 }
 
 impl DeviceContext {
-    /// A number that no handshake and no session has.
+    /// Returns a random index that no handshake or session uses.
     pub(crate) fn new_index(&mut self) -> u32 {
         loop {
             let index = self.rng.random();
@@ -32,12 +32,12 @@ impl DeviceContext {
         }
     }
 
-    /// From now on nobody can find out what was drawn so far, whatever of this process he sees.
+    /// Reseeds the generator from its own output, so that reading this process's memory cannot reveal earlier output.
     pub(crate) fn ratchet_rng(&mut self) {
         self.rng = StdRng::from_seed(self.rng.random());
     }
 
-    /// Nothing is received on these any more.
+    /// Removes sessions from the index table, so that they receive nothing more.
     pub(crate) fn remove_sessions(&self, sessions: impl IntoIterator<Item = Arc<Session>>) {
         for session in sessions {
             self.table.remove(session.local_index);

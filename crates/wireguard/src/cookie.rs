@@ -1,5 +1,7 @@
-//! Who may cost us a handshake (the paper, 5.4.4 and 5.4.7): every message shows that its sender knows whom it asks,
-//! and, when we are busy, that it gets what we send to its address.
+//! Denial-of-service mitigation with MACs and cookies (the paper, 5.4.4 and 5.4.7).
+//!
+//! `mac1` of a handshake message proves that the sender knows the receiver's public key. Under load the receiver also
+//! requires `mac2`, which proves that the sender can receive packets at its source address.
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -16,12 +18,12 @@ use crate::message::{COOKIE_BYTES, MessageType, array_at, cookie, u32_at};
 const LABEL_MAC1: &[u8] = b"mac1----";
 const LABEL_COOKIE: &[u8] = b"cookie--";
 
-/// Time for each cookie told: 50,000 in a second. What is left of it serves those who have one.
+/// Limits cookie replies to 50,000 a second, which leaves time for senders that already have a cookie.
 const REPLY_INTERVAL: Duration = Duration::from_micros(20);
-/// For how long that may be saved.
+/// How much unused time may accumulate for a burst of cookie replies.
 const REPLY_BURST: Duration = Duration::from_millis(20);
 
-/// The keys everybody can make who knows a peer.
+/// The keys for `mac1` and for cookie replies. Anyone can derive them from a peer's public key.
 struct CookieKeys {
     mac1: [u8; 32],
     cookie: [u8; 32],
@@ -36,35 +38,35 @@ impl CookieKeys {
     }
 }
 
-/// A message in front of its two authenticators, and they.
+/// Splits a handshake message into its body, `mac1` and `mac2`.
 fn split_macs(message: &[u8]) -> (&[u8], &[u8], &[u8]) {
     let (rest, mac2) = message.split_at(message.len() - MAC_BYTES);
     let (body, mac1) = rest.split_at(rest.len() - MAC_BYTES);
     (body, mac1, mac2)
 }
 
-/// Looks at what strangers send.
+/// Verifies the MACs of incoming handshake messages, and creates cookie replies.
 pub(crate) struct CookieChecker {
     keys: CookieKeys,
-    /// What cookies are made of, and since when.
+    /// The secret from which cookies are derived, and when it was generated.
     secret: Option<(Secret, Duration)>,
-    /// Until when there was time for all that were told.
+    /// The time up to which the rate limit for cookie replies is used up.
     spent_until: Duration,
 }
 
-/// What a message shows.
+/// The result of verifying the MACs of a handshake message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum MacCheck {
-    /// Nothing.
+    /// `mac1` is wrong.
     Invalid,
-    /// That its sender knows us.
+    /// Only `mac1` is valid: the sender knows our public key.
     ValidMac1,
-    /// That it is where it says, too.
+    /// Both MACs are valid: the sender also receives packets at its source address.
     ValidMac2,
 }
 
 impl CookieChecker {
-    /// The door of this peer.
+    /// Creates a checker for messages addressed to the public key `us`.
     pub(crate) fn new(us: &PublicKey) -> Self {
         Self {
             keys: CookieKeys::of(us),
@@ -73,7 +75,7 @@ impl CookieChecker {
         }
     }
 
-    /// What an initiation or response shows.
+    /// Verifies `mac1` and `mac2` of an initiation or response.
     pub(crate) fn check_macs(&self, message: &[u8], from: SocketAddr, now: Duration) -> MacCheck {
         let (body, mac1, mac2) = split_macs(message);
         if !constant_time_eq(&mac(&self.keys.mac1, body), mac1) {
@@ -92,7 +94,7 @@ impl CookieChecker {
         }
     }
 
-    /// Whether there is time to tell a stranger a cookie; it is then spent.
+    /// Returns whether the rate limit allows one more cookie reply, and if so counts it.
     pub(crate) fn take_reply_token(&mut self, now: Duration) -> bool {
         let told = self.spent_until.max(now.saturating_sub(REPLY_BURST)) + REPLY_INTERVAL;
         if told <= now {
@@ -101,7 +103,7 @@ impl CookieChecker {
         told <= now
     }
 
-    /// A cookie for who has none.
+    /// Creates the cookie reply to a message that lacks a valid `mac2`.
     pub(crate) fn create_reply(
         &mut self,
         message: &[u8],
@@ -126,7 +128,7 @@ impl CookieChecker {
     }
 }
 
-/// The cookie of an address and port.
+/// Computes the cookie for a source address and port.
 fn make_cookie(secret: &Secret, from: SocketAddr) -> [u8; MAC_BYTES] {
     let mut place = [0; 18];
     match from.ip() {
@@ -137,16 +139,16 @@ fn make_cookie(secret: &Secret, from: SocketAddr) -> [u8; MAC_BYTES] {
     mac(&**secret, &place)
 }
 
-/// Signs what goes to one peer.
+/// Adds the MACs to handshake messages for one peer, and stores that peer's cookie.
 pub(crate) struct CookieGenerator {
     keys: CookieKeys,
     last_mac1: Option<[u8; MAC_BYTES]>,
-    /// The cookie it gave us, and when.
+    /// The last cookie from the peer, and when it arrived.
     cookie: Option<([u8; MAC_BYTES], Duration)>,
 }
 
 impl CookieGenerator {
-    /// For this peer.
+    /// Creates a generator for messages to `peer`.
     pub(crate) fn new(peer: &PublicKey) -> Self {
         Self {
             keys: CookieKeys::of(peer),
@@ -155,7 +157,7 @@ impl CookieGenerator {
         }
     }
 
-    /// Writes both authenticators of a message that is complete but for them.
+    /// Writes `mac1` into an otherwise complete message, and `mac2` if there is a fresh cookie.
     pub(crate) fn add_macs(&mut self, message: &mut [u8], now: Duration) {
         let mac2_at = message.len() - MAC_BYTES;
         let mac1_at = mac2_at - MAC_BYTES;
@@ -169,7 +171,7 @@ impl CookieGenerator {
         }
     }
 
-    /// Takes the cookie out of a reply to the last message signed; one reply for each.
+    /// Stores the cookie from a reply to the last message sent. Only one reply is accepted for each message.
     pub(crate) fn consume_reply(&mut self, reply: &[u8], now: Duration) {
         let Some(mac1) = self.last_mac1 else { return };
         let nonce = array_at(reply, cookie::NONCE.start);

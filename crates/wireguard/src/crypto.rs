@@ -1,4 +1,4 @@
-//! The primitives of the protocol under the names the paper gives them (5.4). All are a library's.
+//! The protocol's cryptographic primitives, as the paper defines them (5.4). All come from libraries.
 
 use blake2::digest::consts::U16;
 use blake2::{Blake2s256, Blake2sMac, Digest};
@@ -12,9 +12,9 @@ use zeroize::Zeroizing;
 use crate::aead::{Key, TAG_BYTES, nonce};
 use crate::keys::{KEY_BYTES, Secret};
 
-/// Length of the short hashes that show who may be answered, bytes.
+/// The length of `mac1`, `mac2` and a cookie, in bytes.
 pub(crate) const MAC_BYTES: usize = 16;
-/// Length of the number a cookie is sealed with, bytes.
+/// The length of the XChaCha20 nonce in a cookie reply, in bytes.
 pub(crate) const XNONCE_BYTES: usize = 24;
 
 /// HASH: BLAKE2s (RFC 7693).
@@ -31,7 +31,7 @@ pub(crate) fn mac(key: &[u8], message: &[u8]) -> [u8; MAC_BYTES] {
     state.finalize().into_bytes().into()
 }
 
-/// Whether two are the same, told in the same time whatever they are.
+/// Compares two byte strings in constant time.
 pub(crate) fn constant_time_eq(one: &[u8], other: &[u8]) -> bool {
     one.ct_eq(other).into()
 }
@@ -56,12 +56,12 @@ pub(crate) fn kdf<const N: usize>(chain: &Secret, input: &[u8]) -> [Secret; N] {
     })
 }
 
-/// AEAD with a key that is used once: seals `text`, which has room for the authenticator behind it.
+/// AEAD with a single-use key: encrypts `text` in place. `text` must end with room for the tag.
 pub(crate) fn seal(key: &Secret, text: &mut [u8], aad: &[u8]) {
     Key::new(key).seal(nonce(0), text, aad);
 }
 
-/// The reverse; `None`: somebody else sealed it. What was sealed is then at the front.
+/// Reverses [`seal`], leaving the plaintext at the front of `text`. Returns `None` if authentication fails.
 pub(crate) fn open<'t>(key: &Secret, text: &'t mut [u8], aad: &[u8]) -> Option<&'t mut [u8]> {
     Key::new(key).open(nonce(0), text, aad)
 }
@@ -79,7 +79,7 @@ pub(crate) fn xaead_seal(
     sealed
 }
 
-/// The reverse.
+/// Reverses [`xaead_seal`]. Returns `None` if authentication fails.
 pub(crate) fn xaead_open(
     key: &[u8; KEY_BYTES],
     nonce: [u8; XNONCE_BYTES],

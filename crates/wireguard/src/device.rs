@@ -1,4 +1,4 @@
-//! The control half of an interface: its key, its peers, and what strangers may cost.
+//! The control half of a WireGuard interface: its private key, peers, handshakes, timers and rate limits.
 //!
 //! Call a `handle_*` method or [`apply`](Device::apply), then do what [`poll_output`](Device::poll_output) says until it
 //! says nothing, then wait until [`poll_timeout`](Device::poll_timeout) or the next input. Time must not go backwards.
@@ -29,24 +29,24 @@ use crate::shared_peer::{Endpoint, Event, SharedPeer};
 
 pub use crate::peer::PeerSnapshot;
 
-/// One interface.
+/// The state machine of one WireGuard interface.
 pub struct Device {
     /// Whether the interface is up. One that is down has no sessions, sends nothing and answers nobody.
     is_up: bool,
     peers: BTreeMap<PublicKey, Peer>,
-    /// When to look at whom.
+    /// The next timer deadline of each peer, earliest first.
     timers: BTreeSet<(Duration, PublicKey)>,
-    /// Whose each prefix is. Invariant: that peer lists it, and no other.
+    /// The owner of each prefix. Invariant: that peer lists the prefix, and no other peer does.
     allowed_ips: BTreeMap<Prefix, PublicKey>,
     cookie_checker: Option<CookieChecker>,
     limiter: RateLimiter,
-    /// Where peers were at the last [`Self::refresh_endpoint_ips`].
+    /// The peers' endpoint addresses as of the last [`Self::refresh_endpoint_ips`].
     endpoint_ips: Arc<BTreeSet<IpAddr>>,
     context: DeviceContext,
 }
 
 impl Device {
-    /// Without a key and peers. The seed has to be of a cryptographic generator.
+    /// Creates a device without a private key or peers. `seed` must come from a cryptographic random generator.
     pub fn new(seed: [u8; 32]) -> Self {
         Self {
             is_up: true,
@@ -66,29 +66,29 @@ impl Device {
         }
     }
 
-    /// Mixes something in that nobody can know who knew all there was so far: 32 bytes of the system's generator, now and
-    /// then.
+    /// Mixes fresh entropy into the random generator, so that its earlier state does not predict its output. Call it
+    /// regularly with 32 bytes from the system's generator.
     pub fn reseed(&mut self, entropy: &[u8; 32]) {
         let seed: [u8; 32] = self.context.rng.random();
         self.context.rng = StdRng::from_seed(hash(&[&seed, entropy]));
     }
 
-    /// What threads that carry packets look things up in.
+    /// Returns the tables in which data threads look up peers and sessions.
     pub fn table(&self) -> Arc<LookupTables> {
         Arc::clone(&self.context.table)
     }
 
-    /// What those threads know of a peer, for as long as it is one.
+    /// Returns the state of a peer that data threads share. It is valid until the peer is removed.
     pub fn shared_peer(&self, key: &PublicKey) -> Option<Arc<SharedPeer>> {
         Some(Arc::clone(&self.peers.get(key)?.shared))
     }
 
-    /// Its private key, for the process that goes on with it.
+    /// Returns the private key, for a handover to another process.
     pub fn private_key(&self) -> Option<&PrivateKey> {
         self.context.private_key.as_deref()
     }
 
-    /// What there is with each peer, likewise.
+    /// Returns a snapshot of each peer's sessions, for a handover to another process.
     pub fn peer_snapshots(&self) -> Vec<(PublicKey, PeerSnapshot)> {
         self.peers
             .iter()
@@ -96,25 +96,26 @@ impl Device {
             .collect()
     }
 
-    /// Goes on with one of those, if that is a peer. It must have had no handshake here.
+    /// Restores a peer from a snapshot, if the peer is configured. It must not have had a handshake on this device.
     pub fn resume(&mut self, key: PublicKey, snapshot: PeerSnapshot, now: Now) {
         self.with_peer(key, |peer, context| peer.resume(context, snapshot, now));
     }
 
-    /// Time since 1970 of the last handshake with a peer.
+    /// Returns the Unix time of the last completed handshake with a peer.
     pub fn last_handshake(&self, key: &PublicKey) -> Option<Duration> {
         self.peers.get(key)?.last_handshake
     }
 
-    /// Begins a handshake with a peer now, however young the last is: both ends have another pre-shared key. The session
-    /// goes on until it is done.
+    /// Starts a handshake now, however recent the last one is, because both ends have a new pre-shared key. The current
+    /// session stays in use until the handshake completes.
     pub fn initiate_handshake(&mut self, key: PublicKey, now: Now) {
         if self.is_up {
             self.with_peer(key, |peer, context| peer.force_handshake(context, now));
         }
     }
 
-    /// Looks where peers are, as far as is known. Who calls from there gets its cookie however many strangers want one.
+    /// Collects and returns the IP addresses of the peers' endpoints. Senders at these addresses are exempt from the
+    /// rate limit for cookie replies.
     pub fn refresh_endpoint_ips(&mut self) -> Arc<BTreeSet<IpAddr>> {
         let endpoints = self
             .peers
@@ -124,13 +125,13 @@ impl Device {
         Arc::clone(&self.endpoint_ips)
     }
 
-    /// What is to be done next.
+    /// Returns the next action for the caller to carry out.
     pub fn poll_output(&mut self) -> Option<Output> {
         self.context.outputs.pop_front()
     }
 
-    /// How many things it keeps beside its peers and their sessions: handshakes it began, times to look at somebody,
-    /// outputs, and addresses that cost it something. A peer at rest needs none of them.
+    /// Counts the entries held besides peers and sessions: pending handshakes, timers, outputs and rate-limited
+    /// addresses. An idle peer needs none.
     pub fn transient_entries(&self) -> usize {
         let DeviceContext {
             handshakes,
@@ -146,7 +147,7 @@ impl Device {
         first.map(|(at, _)| *at)
     }
 
-    /// The interface was set up or down.
+    /// Records that the interface went up or down. A change discards all sessions.
     pub fn set_up(&mut self, is_up: bool, now: Now) {
         if self.is_up == is_up {
             return;
@@ -155,7 +156,7 @@ impl Device {
         let all: Vec<PublicKey> = self.peers.keys().copied().collect();
         for key in all {
             self.with_peer(key, |peer, context| {
-                // Also what was asked for while it was down is forgotten.
+                // This also discards what was requested while the interface was down.
                 peer.zero_keys(context);
                 if is_up && peer.keepalive.is_some() {
                     peer.keep_alive(context, now);
@@ -164,7 +165,7 @@ impl Device {
         }
     }
 
-    /// Does what is due.
+    /// Runs the timers that have expired.
     pub fn handle_timeout(&mut self, now: Now) {
         if !self.is_up {
             return;
@@ -176,7 +177,7 @@ impl Device {
         }
     }
 
-    /// Hears of a thread that carries packets.
+    /// Handles an event from a data thread.
     pub fn handle_event(&mut self, event: Event, now: Now) {
         if !self.is_up {
             return;
@@ -192,7 +193,7 @@ impl Device {
         }
     }
 
-    /// Does something about a peer, if it is one, and then looks anew when it wants to be looked at.
+    /// Runs `act` on a peer, if it exists, and then reschedules the peer's timer.
     fn with_peer(&mut self, key: PublicKey, act: impl FnOnce(&mut Peer, &mut DeviceContext)) {
         let Some(peer) = self.peers.get_mut(&key) else {
             return;
@@ -206,7 +207,7 @@ impl Device {
             peer.shared.set_next_timer(due);
             peer.next_timer = due;
             self.timers.extend(due.map(|due| (due, key)));
-            // A thread that noted something between the two may have told nobody.
+            // A data thread may have started a timer between these two steps without sending an event.
             if peer
                 .next_deadline()
                 .is_none_or(|now| due.is_some_and(|due| due <= now))
@@ -216,7 +217,7 @@ impl Device {
         }
     }
 
-    /// A datagram came that carries no packet. `is_busy`: more of them come than can be served.
+    /// Handles a handshake or cookie message. `is_busy` means under load: more arrive than can be processed.
     pub fn handle_datagram(&mut self, from: Endpoint, datagram: &[u8], is_busy: bool, now: Now) {
         match message_type(datagram).filter(|_| self.is_up) {
             Some(MessageType::Initiation) if self.admits(from, datagram, is_busy, now) => {
@@ -230,7 +231,7 @@ impl Device {
                 }
             }
             Some(MessageType::Cookie) => {
-                // It says nothing about where the peer is. An answer of ours may have met it, too.
+                // A cookie reply does not update the endpoint. It may answer our initiation or our response.
                 let index = u32_at(datagram, 4);
                 let peer = self
                     .pending_peer(index)
@@ -243,12 +244,12 @@ impl Device {
         }
     }
 
-    /// The peer a handshake was begun with, by our number for it.
+    /// Returns the peer to which we sent the initiation with this sender index.
     fn pending_peer(&self, index: u32) -> Option<PublicKey> {
         self.context.handshakes.get(&index).copied()
     }
 
-    /// Whether a stranger may cost us a handshake.
+    /// Returns whether a handshake message passes the MAC checks and the rate limit. May queue a cookie reply.
     fn admits(&mut self, from: Endpoint, message: &[u8], is_busy: bool, now: Now) -> bool {
         let Some(checker) = &mut self.cookie_checker else {
             return false;
@@ -293,7 +294,7 @@ impl Device {
         });
     }
 
-    /// Changes what the operator wants changed. Port and mark are the caller's business.
+    /// Applies configuration changes. The caller must apply the listen port and the fwmark.
     pub fn apply(&mut self, settings: Settings, now: Now) {
         if let Some(identity) = settings.private_key {
             self.set_private_key(identity);
@@ -338,7 +339,7 @@ impl Device {
         }
     }
 
-    /// Gives a prefix to a peer, and so takes it from who had it.
+    /// Assigns a prefix to a peer, removing it from its previous owner.
     fn allow(&mut self, key: PublicKey, prefix: Prefix) {
         if let Some(&before) = self.allowed_ips.get(&prefix) {
             self.disallow(before, prefix);
@@ -409,9 +410,9 @@ impl Device {
         });
     }
 
-    /// All there is to say, as the configuration protocol says it, secrets included: for whoever may ask.
+    /// Returns the response to `get=1` in WireGuard's configuration protocol (UAPI). It includes the secret keys.
     pub fn to_uapi(&self, port: u16, mark: u32) -> Zeroizing<String> {
-        // Nothing that holds a key is left behind by growing.
+        // Reserve enough that the string never reallocates, which would leave a copy of the keys behind.
         let bytes = 256 + 512 * self.peers.len() + 64 * self.allowed_ips.len();
         let mut text = Zeroizing::new(String::with_capacity(bytes));
         if let Some(identity) = &self.context.private_key {

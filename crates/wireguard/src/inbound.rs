@@ -1,5 +1,5 @@
-//! What a thread does that receives datagrams: it finds the session, opens the message, and checks that the packet is
-//! from an address of that peer.
+//! The receive path of a data thread: finds a message's session, decrypts the message, and checks the packet's source
+//! address against the peer's allowed IPs (cryptokey routing).
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -15,23 +15,23 @@ use crate::packet::IpHeader;
 use crate::session::{ReceiveError, Session};
 use crate::shared_peer::{Endpoint, Event, EventSink, SharedPeer};
 
-/// A session as it receives, and whose it is.
+/// An entry of the receiver index table: a session and its peer.
 #[derive(Clone)]
 pub(crate) struct IndexEntry {
     pub(crate) session: Arc<Session>,
     pub(crate) peer: Arc<SharedPeer>,
 }
 
-/// What all threads look things up in.
+/// The tables that all data threads share: peers by allowed IP, and sessions by receiver index.
 #[derive(Default)]
 pub struct LookupTables {
     allowed_ips: RwLock<Arc<AllowedIps<Arc<SharedPeer>>>>,
-    /// By the number the other end writes.
+    /// The sessions, by the receiver index that the peer puts in its messages.
     by_index: RwLock<HashMap<u32, IndexEntry>>,
 }
 
 impl LookupTables {
-    /// Whose each address is, as of now.
+    /// Returns the current snapshot of the allowed IPs.
     pub fn allowed_ips(&self) -> Arc<AllowedIps<Arc<SharedPeer>>> {
         let routes = self
             .allowed_ips
@@ -55,7 +55,7 @@ impl LookupTables {
         by_index.get(&index).cloned()
     }
 
-    /// Whose session of this number is.
+    /// Returns the peer that has the session with this receiver index.
     pub(crate) fn peer(&self, index: u32) -> Option<PublicKey> {
         self.entry(index).map(|entry| entry.peer.public_key())
     }
@@ -78,14 +78,14 @@ impl LookupTables {
         drop(before);
     }
 
-    /// Sessions there are.
+    /// Returns the number of sessions.
     pub fn session_count(&self) -> usize {
         let by_index = self.by_index.read().unwrap_or_else(PoisonError::into_inner);
         by_index.len()
     }
 }
 
-/// What a thread remembers from one message to the next: nearly always all are of one session.
+/// A thread's receive state. It caches the last lookup, because consecutive messages nearly always share a session.
 #[derive(Default)]
 pub struct Inbound {
     current: Option<Current>,
@@ -96,18 +96,18 @@ struct Current {
     entry: IndexEntry,
     index: u32,
     from: Endpoint,
-    /// The last address found to be the peer's.
+    /// The last source address that passed the check against the allowed IPs.
     source: Option<IpAddr>,
     bytes: usize,
 }
 
 impl Inbound {
-    /// Begins a batch.
+    /// Starts a batch of messages, with the current allowed IPs.
     pub fn begin(&mut self, table: &LookupTables) {
         self.allowed_ips = table.allowed_ips();
     }
 
-    /// Opens a data message in place; where its packet is then. `None`: it was a keepalive.
+    /// Decrypts a data message in place. Returns the position of its packet, or `None` for a keepalive.
     #[inline]
     pub fn open(
         &mut self,
@@ -158,13 +158,13 @@ impl Inbound {
         Ok(Some(packet.start..packet.start + header.bytes))
     }
 
-    /// Whose session the last message named, if there is such a one.
+    /// Returns the peer of the last message's session, if that session exists.
     #[inline]
     pub fn peer(&self) -> Option<PublicKey> {
         Some(self.current.as_ref()?.entry.peer.public_key())
     }
 
-    /// Ends a batch: what was received is counted.
+    /// Ends a batch: counts the received bytes, and requests a handshake if the session is about to expire.
     pub fn flush(&mut self, now: Duration, sink: &mut impl EventSink) {
         let Some(current) = self.current.take().filter(|current| current.bytes > 0) else {
             return;
@@ -177,7 +177,7 @@ impl Inbound {
     }
 }
 
-/// The first authentic message of a batch says where the peer is, and that it has the keys.
+/// Handles the first authenticated message of a batch: updates the peer's endpoint and confirms the session.
 fn roam_and_confirm(
     table: &LookupTables,
     entry: &IndexEntry,
@@ -192,10 +192,10 @@ fn roam_and_confirm(
     if session.confirm() {
         peer.set_session(Some(Arc::clone(session)));
         if table.peer(session.local_index).is_none() {
-            // It was wiped just now.
+            // The control half has just removed the session.
             peer.set_session(None);
         }
-        // Whoever keeps the older ones hears of it; if not now, at the next handshake.
+        // The control half retires the older sessions on this event or, if it is lost, at the next handshake.
         sink(Event::Confirmed(peer.public_key()));
     }
 }

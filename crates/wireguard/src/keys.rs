@@ -1,4 +1,4 @@
-//! Keys of an interface and its peers (Curve25519, RFC 7748), and how they are written.
+//! The keys of an interface and its peers (Curve25519, RFC 7748), and their text encodings.
 
 use std::fmt;
 
@@ -8,10 +8,10 @@ use zeroize::Zeroizing;
 /// Length of every key, bytes.
 pub const KEY_BYTES: usize = 32;
 
-/// Bytes that are wiped when they are of no more use.
+/// Key material that is zeroed when dropped.
 pub(crate) type Secret = Zeroizing<[u8; KEY_BYTES]>;
 
-/// Who a peer is.
+/// A Curve25519 public key. The static one identifies a peer.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct PublicKey(pub [u8; KEY_BYTES]);
 
@@ -39,15 +39,15 @@ impl fmt::Debug for PublicKey {
     }
 }
 
-/// Who we are. Never printed; wiped when dropped.
+/// A Curve25519 private key. It is never printed, and is zeroed when dropped.
 pub struct PrivateKey {
-    /// Boxed: what is moved leaves a copy behind that nobody wipes.
+    /// Boxed, because moving a value leaves a copy that is never zeroed.
     secret: Box<StaticSecret>,
     public: PublicKey,
 }
 
 impl PrivateKey {
-    /// The key with these bytes, but for the bits that are the same in all keys.
+    /// Creates a key from these bytes, clamped as RFC 7748 requires.
     pub fn from_bytes(bytes: &[u8; KEY_BYTES]) -> Self {
         let mut bytes: Secret = Zeroizing::new(*bytes);
         bytes[0] &= 248;
@@ -57,17 +57,17 @@ impl PrivateKey {
         Self { secret, public }
     }
 
-    /// The other half.
+    /// Returns the matching public key.
     pub const fn public(&self) -> PublicKey {
         self.public
     }
 
-    /// The key itself, for whoever may ask for it.
+    /// Returns the secret bytes. The caller must not disclose them to anyone unauthorised.
     pub fn expose_bytes(&self) -> Zeroizing<[u8; KEY_BYTES]> {
         Zeroizing::new(self.secret.to_bytes())
     }
 
-    /// What only both know. `None`: the other key is one that leads to what everybody knows.
+    /// Computes the X25519 shared secret. Returns `None` if `other` is a low-order point, which gives a known result.
     pub(crate) fn diffie_hellman(&self, other: &PublicKey) -> Option<Secret> {
         let other = x25519_dalek::PublicKey::from(other.0);
         let shared = self.secret.diffie_hellman(&other);
@@ -77,11 +77,11 @@ impl PrivateKey {
     }
 }
 
-/// A key that two peers share beside their own; zero is none. Never printed; wiped when dropped.
+/// The optional symmetric key of two peers; all zeros means none. It is never printed, and is zeroed when dropped.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct PresharedKey(pub Box<Zeroizing<[u8; KEY_BYTES]>>);
 
-/// Reads a key as the configuration protocol writes it: 64 digits.
+/// Parses a key of 64 hexadecimal digits, as the configuration protocol writes it.
 pub fn from_hex(text: &str) -> Option<Zeroizing<[u8; KEY_BYTES]>> {
     let digits = text.as_bytes();
     if digits.len() != 2 * KEY_BYTES {
@@ -95,7 +95,7 @@ pub fn from_hex(text: &str) -> Option<Zeroizing<[u8; KEY_BYTES]>> {
     Some(key)
 }
 
-/// Writes a key so.
+/// Formats a key as 64 hexadecimal digits.
 pub fn to_hex(key: &[u8; KEY_BYTES]) -> Zeroizing<String> {
     let digit = |value: u8| char::from_digit(value.into(), 16).expect("four bits");
     let mut text = Zeroizing::new(String::with_capacity(2 * KEY_BYTES));

@@ -4,14 +4,14 @@
 //! ```text
 //!   control     Device ── peers, handshakes, timers, cookies ──► Output
 //!                 │ ▲
-//!       sessions, │ │ Event: somebody wants a handshake, a time has come nearer
+//!       sessions, │ │ Event: a handshake is needed, a timer has changed, a session is confirmed
 //!       routes    ▼ │
-//!   data        Table, Lane ── which peer, which key, where to ──► seal, open
+//!   data        LookupTables, SharedPeer ── peer, session, endpoint ──► encrypt, decrypt
 //! ```
 //!
-//! The control half is one value with one owner. The data half is what threads that carry packets share with it: they
-//! find a peer by the addresses of a packet or by the index in a datagram, and never wait for a handshake. Performs no
-//! I/O and reads no clock: time and chance come in as arguments.
+//! The control half is one value with one owner. The data half is the state that it shares with data threads, which
+//! carry the packets. They find a peer by a packet's address or a datagram's receiver index, and never wait for a
+//! handshake. The crate does no I/O and reads no clock: time and random seeds are arguments.
 
 #![forbid(unsafe_code)]
 

@@ -1,26 +1,27 @@
-//! How many handshakes one address may cost us while we are busy.
+//! Limits the rate of handshakes from each source address while under load (a token bucket, kept as one time per
+//! address).
 
 use std::collections::HashMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
-/// Handshakes one address may have at once.
+/// The number of handshakes that one address may send in a burst.
 const BURST: u32 = 5;
-/// After so long it may have one more.
+/// The time in which an address earns one more handshake.
 const PERIOD: Duration = Duration::from_millis(50);
-/// Addresses remembered; beyond that nobody new is let in. All of them have shown that they are theirs.
+/// The most addresses tracked; further ones are rejected. Each has proved with a cookie that it is not spoofed.
 const ADDRESSES_MAX: usize = 8192;
 
-/// Counts what each address costs.
+/// The handshake rate limiter.
 #[derive(Debug, Default)]
 pub(crate) struct RateLimiter {
-    /// Until when each has used up what it may have.
+    /// For each address, the time up to which its allowance is used up.
     spent: HashMap<IpAddr, Duration>,
     swept: Duration,
 }
 
 impl RateLimiter {
-    /// Whether this one may have one more. Neighbours of IPv6 count as one.
+    /// Returns whether `from` may have one more handshake, and counts it. An IPv6 /64 counts as one address.
     pub(crate) fn admits(&mut self, from: IpAddr, now: Duration) -> bool {
         if now > self.swept + PERIOD * BURST {
             self.swept = now;
@@ -42,7 +43,7 @@ impl RateLimiter {
         is_admitted
     }
 
-    /// How many addresses are remembered.
+    /// Returns the number of tracked addresses.
     pub(crate) fn addresses(&self) -> usize {
         self.spent.len()
     }

@@ -2,33 +2,33 @@
 
 use std::time::Duration;
 
-/// Messages of a session after which the end that sent them makes a new one.
+/// The number of messages after which the sender starts a new handshake.
 pub const REKEY_AFTER_MESSAGES: u64 = 1 << 60;
-/// Numbers of messages are below this, so that the replay window can slide to the end.
+/// The limit of message counters, low enough that the replay window can slide to the end.
 pub const REJECT_AFTER_MESSAGES: u64 = u64::MAX - (1 << 13);
-/// Age of a session after which its initiator makes a new one to send.
+/// The session age from which its initiator starts a new handshake when it sends.
 pub const REKEY_AFTER_TIME: Duration = Duration::from_secs(120);
-/// Age of a session at which it is of no more use.
+/// The session age from which it neither sends nor receives.
 pub const REJECT_AFTER_TIME: Duration = Duration::from_secs(180);
-/// How long a handshake is tried again.
+/// How long a handshake is retried.
 pub const REKEY_ATTEMPT_TIME: Duration = Duration::from_secs(90);
-/// How long an answer to a handshake may take, and the least time between two.
+/// How long to wait for a handshake response, and the minimum time between two initiations.
 pub const REKEY_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long who received something may be silent.
+/// How long after receiving a packet a keepalive is sent, if nothing else was.
 pub const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a cookie is good.
+/// How long a cookie is valid.
 pub(crate) const COOKIE_REFRESH_TIME: Duration = Duration::from_secs(120);
-/// How much earlier its holder stops using it: it was under way.
+/// How much earlier a cookie's holder stops using it, to allow for its time in transit.
 pub(crate) const COOKIE_LATENCY: Duration = Duration::from_secs(5);
-/// Age at which a session whose initiator only receives is made anew: there is still time to try.
+/// The session age from which an initiator that only receives starts a new handshake, in time for retries.
 pub(crate) const REKEY_WHEN_RECEIVING: Duration = Duration::from_secs(165);
 /// How long sent packets may stay without any answer before a new handshake is tried.
 pub(crate) const NEW_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(15);
-/// After so long without a new session all keys of a peer are wiped.
+/// The time without a new session after which a peer's session keys are zeroed.
 pub(crate) const WIPE_AFTER: Duration = Duration::from_secs(540);
-/// Tries of a handshake after the first.
+/// The maximum number of retransmissions of an initiation.
 pub(crate) const RETRIES_MAX: u32 = 18;
-/// Least time between two handshakes a peer may begin.
+/// The minimum time between two initiations that are accepted from one peer.
 pub(crate) const INITIATION_INTERVAL_MIN: Duration = Duration::from_millis(20);
 
 const _: () = assert!(

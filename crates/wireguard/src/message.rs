@@ -1,4 +1,4 @@
-//! The four messages on the wire (the paper, 5.4). Numbers have their lowest byte first.
+//! The wire format of the four message types (the paper, 5.4). Integers are little-endian.
 //!
 //! ```text
 //! initiation  1 000 | sender 4 | ephemeral 32 | static 32+16 | timestamp 12+16 | mac1 16 | mac2 16
@@ -9,31 +9,31 @@
 
 use std::ops::Range;
 
-/// Bytes of an initiation.
+/// The length of a handshake initiation, in bytes.
 pub const INITIATION_BYTES: usize = 148;
-/// Bytes of a response.
+/// The length of a handshake response, in bytes.
 pub const RESPONSE_BYTES: usize = 92;
-/// Bytes of a cookie reply.
+/// The length of a cookie reply, in bytes.
 pub const COOKIE_BYTES: usize = 64;
-/// Bytes in front of a packet.
+/// The length of a data message's header, in bytes.
 pub const DATA_HEADER_BYTES: usize = 16;
-/// Bytes of a data message without a packet: a keepalive.
+/// The length of a keepalive, which is a data message without a packet, in bytes.
 pub const KEEPALIVE_BYTES: usize = DATA_HEADER_BYTES + 16;
 
-/// What a datagram is.
+/// The type of a WireGuard message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MessageType {
-    /// Somebody begins a handshake.
+    /// The first message of a handshake.
     Initiation = 1,
-    /// Its answer.
+    /// The second message of a handshake.
     Response = 2,
-    /// Somebody is too busy for handshakes with strangers.
+    /// A cookie reply, which a receiver under load sends instead of processing a handshake message.
     Cookie = 3,
-    /// A packet or a keepalive.
+    /// A transport data message: a packet or a keepalive.
     Data = 4,
 }
 
-/// Where things stand in an initiation.
+/// The positions of the fields of an initiation.
 pub(crate) mod initiation {
     use super::Range;
     pub(crate) const EPHEMERAL: Range<usize> = 8..40;
@@ -41,14 +41,14 @@ pub(crate) mod initiation {
     pub(crate) const TIMESTAMP: Range<usize> = 88..116;
 }
 
-/// Where things stand in a response.
+/// The positions of the fields of a response.
 pub(crate) mod response {
     use super::Range;
     pub(crate) const EPHEMERAL: Range<usize> = 12..44;
     pub(crate) const EMPTY: Range<usize> = 44..60;
 }
 
-/// Where things stand in a cookie reply.
+/// The positions of the fields of a cookie reply.
 pub(crate) mod cookie {
     use super::Range;
     pub(crate) const NONCE: Range<usize> = 8..32;
@@ -68,13 +68,13 @@ pub fn message_type(datagram: &[u8]) -> Option<MessageType> {
     }
 }
 
-/// The number at a place that the message has.
+/// Reads a little-endian integer at offset `at`. Panics if the message is too short.
 #[inline]
 pub(crate) fn u32_at(message: &[u8], at: usize) -> u32 {
     u32::from_le_bytes(array_at(message, at))
 }
 
-/// The bytes at a place that the message has.
+/// Copies `N` bytes from offset `at`. Panics if the message is too short.
 #[inline]
 pub(crate) fn array_at<const N: usize>(message: &[u8], at: usize) -> [u8; N] {
     let bytes = message[at..].first_chunk();

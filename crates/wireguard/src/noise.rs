@@ -1,12 +1,12 @@
 //! The handshake: Noise IKpsk2 (the paper, 5.4.1 to 5.4.5; T. Perrin, "The Noise Protocol Framework", revision 34).
 //!
 //! ```text
-//!   initiator                                        responder
-//!     Pending ── initiation: ephemeral, who, when ──► Opened ── which peer? ──► Claim
-//!     keys    ◄── response: ephemeral, nothing ────── keys
+//!   initiator                                                     responder
+//!   SentInitiation ── initiation: ephemeral, static, timestamp ──► DecryptedInitiation ──► VerifiedInitiation
+//!   SessionKeys    ◄── response: ephemeral, empty ──────────────── SessionKeys
 //! ```
 //!
-//! Authenticators of datagrams are none of its business (`cookie`).
+//! The `cookie` module handles `mac1` and `mac2`.
 
 use rand::RngExt;
 use rand::rngs::StdRng;
@@ -28,7 +28,7 @@ pub(crate) struct SessionKeys {
     pub(crate) receive: Secret,
 }
 
-/// The state both ends keep in step: a key that takes in secrets, a hash of all that was said.
+/// Noise's symmetric state: the chaining key and the handshake hash, which both ends compute alike.
 #[derive(Clone)]
 struct SymmetricState {
     chain: Secret,
@@ -36,7 +36,7 @@ struct SymmetricState {
 }
 
 impl SymmetricState {
-    /// Of a handshake that this peer answers.
+    /// Returns the initial state of a handshake with this responder.
     fn new(responder: &PublicKey) -> Self {
         let chain = hash(&[CONSTRUCTION]);
         let begun = hash(&[&chain, IDENTIFIER]);
@@ -50,20 +50,20 @@ impl SymmetricState {
         self.hash = hash(&[&self.hash, bytes]);
     }
 
-    /// Takes in a secret, or a key that anybody may know.
+    /// Mixes a shared secret or an ephemeral public key into the chaining key.
     fn mix_key(&mut self, input: &[u8]) {
         let [chain] = kdf(&self.chain, input);
         self.chain = chain;
     }
 
-    /// The same; returns a key to seal with once.
+    /// Like `mix_key`, and returns a single-use encryption key.
     fn mix_for_key(&mut self, input: &[u8]) -> Secret {
         let [chain, key] = kdf(&self.chain, input);
         self.chain = chain;
         key
     }
 
-    /// The key two peers share beside their own.
+    /// Mixes in the pre-shared key (Noise's `MixKeyAndHash`), and returns a single-use encryption key.
     fn mix_preshared(&mut self, preshared: &PresharedKey) -> Secret {
         let [chain, heard, key] = kdf(&self.chain, &**preshared.0);
         self.chain = chain;
@@ -71,7 +71,7 @@ impl SymmetricState {
         key
     }
 
-    /// Seals what is at a place, its authenticator behind it.
+    /// Encrypts a field in place, followed by its tag (Noise's `EncryptAndHash`).
     fn seal(&mut self, key: &Secret, place: &mut [u8]) {
         seal(key, place, &self.hash);
         self.mix_hash(place);
@@ -87,19 +87,19 @@ impl SymmetricState {
         Some(opened)
     }
 
-    /// The keys of who began and of who answered.
+    /// Derives the sending keys of the initiator and of the responder.
     fn split(&self) -> [Secret; 2] {
         kdf(&self.chain, &[])
     }
 }
 
-/// A handshake we began.
+/// The initiator's state while it waits for the response.
 pub(crate) struct SentInitiation {
     state: SymmetricState,
     ephemeral: PrivateKey,
 }
 
-/// Begins one. `shared`: what our key and the peer's agree on.
+/// Creates a handshake initiation. The secret is the Diffie-Hellman result of the two static keys.
 pub(crate) fn create_initiation(
     us: &PrivateKey,
     (peer, static_static): (&PublicKey, &Secret),
@@ -128,7 +128,7 @@ pub(crate) fn create_initiation(
 }
 
 impl SentInitiation {
-    /// The keys, if this is the answer. Otherwise the right one may still come.
+    /// Returns the session keys if `message` is the valid response. Otherwise the valid one may still arrive.
     pub(crate) fn consume_response(
         &self,
         us: &PrivateKey,
@@ -148,26 +148,26 @@ impl SentInitiation {
     }
 }
 
-/// An initiation of somebody who knows our key, and says who it is.
+/// A received initiation whose static key is decrypted, but whose sender is not yet authenticated.
 pub(crate) struct DecryptedInitiation {
     state: SymmetricState,
     ephemeral: PublicKey,
-    /// Who it says it is.
+    /// The static public key that the sender claims.
     pub(crate) peer: PublicKey,
-    /// What it calls the handshake.
+    /// The sender's index for this handshake.
     sender: u32,
     timestamp: [u8; 28],
 }
 
-/// One of somebody who has proved it.
+/// A received initiation whose sender is authenticated.
 pub(crate) struct VerifiedInitiation {
     opened: DecryptedInitiation,
-    /// When it was made, by the peer's clock.
+    /// When the initiation was created, by the peer's clock.
     pub(crate) timestamp: Timestamp,
 }
 
 impl DecryptedInitiation {
-    /// Reads one; `None`: it is for somebody else.
+    /// Decrypts the static key in an initiation. Returns `None` if it was not encrypted for us.
     pub(crate) fn read(us: &PrivateKey, message: &[u8]) -> Option<Self> {
         let ephemeral = PublicKey(array_at(message, initiation::EPHEMERAL.start));
         let mut state = SymmetricState::new(&us.public());
@@ -184,7 +184,7 @@ impl DecryptedInitiation {
         })
     }
 
-    /// Whether it is who it says: `shared` is what our key and the peer's agree on.
+    /// Authenticates the sender by decrypting the timestamp, given the Diffie-Hellman result of the two static keys.
     pub(crate) fn verify(mut self, static_static: &Secret) -> Option<VerifiedInitiation> {
         let key = self.state.mix_for_key(&**static_static);
         let timestamp = self.state.open(&key, &self.timestamp)?;
@@ -196,12 +196,12 @@ impl DecryptedInitiation {
 }
 
 impl VerifiedInitiation {
-    /// What the peer calls the session.
+    /// Returns the peer's index for the session.
     pub(crate) const fn remote_index(&self) -> u32 {
         self.opened.sender
     }
 
-    /// Answers it; `sender` is what we call the session.
+    /// Creates the handshake response and the session keys. `sender` is our index for the session.
     pub(crate) fn create_response(
         self,
         preshared: &PresharedKey,

@@ -1,67 +1,67 @@
-//! What the control half of an interface says, and the time it is told.
+//! The outputs of a device, and the time that is passed to it.
 
 use std::time::Duration;
 
 use crate::keys::PublicKey;
 use crate::shared_peer::Endpoint;
 
-/// Both clocks.
+/// The current time on the monotonic clock and on the wall clock.
 #[derive(Debug, Clone, Copy)]
 pub struct Now {
-    /// Time since some moment, time spent suspended included.
+    /// Monotonic time, including time spent suspended.
     pub uptime: Duration,
-    /// Time since 1970; may jump.
+    /// Unix time, which may jump.
     pub unix: Duration,
 }
 
-/// What is to be done.
+/// An action that the device asks its caller to carry out.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Output {
     /// Send a datagram.
     Send {
-        /// Where to.
+        /// The destination.
         to: Endpoint,
-        /// What.
+        /// The UDP payload.
         message: Vec<u8>,
     },
-    /// Send a cookie to somebody who may not exist, unless it would take room that packets need.
+    /// Send a cookie reply to an address that may be spoofed, unless it would take buffer space that packets need.
     SendCookie {
-        /// Where to.
+        /// The destination.
         to: Endpoint,
-        /// What.
+        /// The UDP payload.
         message: Vec<u8>,
-        /// Whether a peer is known to be there.
+        /// Whether the destination is the address of a known peer.
         is_known: bool,
     },
-    /// Packets that wait for a session may go now.
+    /// Retry the packets that are queued for lack of a session.
     SendStaged,
-    /// An operator may want to know.
+    /// Log a notice for the operator.
     Notice(Notice),
 }
 
-/// What an operator may want to know.
+/// A condition that the operator may want to know about.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Notice {
-    /// Our clock.
+    /// This host's clock was set back by this much.
     #[error(
         "this host's clock was set back by {0:.0?}; peers reject handshakes with older timestamps"
     )]
     ClockSetBack(Duration),
-    /// Somebody else's, or a replay.
+    /// A peer's initiation has an old timestamp: its clock was set back, or the message is a replay.
     #[error(
         "peer {peer} sent a handshake that is {by:.0?} older than its previous one: its clock \
          was set back, or the handshake is a replay"
     )]
     OldHandshake {
-        /// Whose.
+        /// The peer that sent it.
         peer: PublicKey,
-        /// By how much.
+        /// How much older it is than the peer's previous initiation.
         by: Duration,
     },
-    /// Nobody answered.
+    /// The peer answered none of the retransmitted initiations.
     #[error("peer {0} is not responding; will retry when there is traffic to send")]
     GaveUp(PublicKey),
-    /// It is not known where a peer is.
+    /// A handshake is needed, but the peer's endpoint is unknown.
     #[error("peer {0} has no endpoint and has not initiated a handshake")]
     NoEndpoint(PublicKey),
 }

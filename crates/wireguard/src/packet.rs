@@ -1,4 +1,4 @@
-//! What has to be known of packets of IP: whose they are, how long, and what they say about congestion.
+//! Reads the addresses and length of an IP packet, and propagates ECN through the tunnel (RFC 6040).
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -11,19 +11,19 @@ const ECT_1: u8 = 1;
 /// "Congestion experienced".
 const CE: u8 = 3;
 
-/// The header of a packet.
+/// The fields of an IPv4 or IPv6 header that WireGuard needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct IpHeader {
-    /// Who sent it.
+    /// The source address.
     pub source: IpAddr,
-    /// Whom it is for.
+    /// The destination address.
     pub destination: IpAddr,
-    /// Its length, bytes; what is behind is padding.
+    /// The packet's total length in bytes. Anything after that is padding.
     pub bytes: usize,
 }
 
 impl IpHeader {
-    /// Reads it; `None`: neither IPv4 nor IPv6, or cut short.
+    /// Parses the header. Returns `None` if the packet is truncated, or neither IPv4 nor IPv6.
     #[inline]
     pub fn read(packet: &[u8]) -> Option<Self> {
         let be16 = |at: usize| usize::from(u16::from_be_bytes([packet[at], packet[at + 1]]));
@@ -53,7 +53,7 @@ impl IpHeader {
     }
 }
 
-/// What a packet says about congestion.
+/// Returns the ECN field of an IP packet.
 #[inline]
 pub fn ecn_bits(packet: &[u8]) -> u8 {
     match packet {
@@ -63,13 +63,14 @@ pub fn ecn_bits(packet: &[u8]) -> u8 {
     }
 }
 
-/// Carries what the way outside said into a packet (RFC 6040, 4.2). One that knows nothing of it stays as it is; as in
-/// the kernel's WireGuard it is not dropped, for there are ways that say so of everything.
+/// Copies a congestion mark from the outer header into the inner packet (RFC 6040, 4.2). A packet that is not
+/// ECN-capable stays unchanged. Unlike in the RFC, and as in the kernel's WireGuard, it is not dropped, because some
+/// paths mark every packet.
 #[inline]
 pub fn decapsulate_ecn(packet: &mut [u8], outside: u8) {
     let told = match (ecn_bits(packet), outside & ECN) {
         (ECT_0 | ECT_1, CE) => CE,
-        // Some ways tell of a little congestion so.
+        // Some networks signal mild congestion with ECT(1).
         (ECT_0, ECT_1) => ECT_1,
         _ => return,
     };

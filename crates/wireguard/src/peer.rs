@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!             something to send, or 15 s of silence, or an old session
-//!   at rest ───────────────────────────────────────────► asked ──┐ 5 s: again, 18 times
+//!   idle ──────────────────────────────────────────► initiated ──┐ 5 s: retransmit, up to 18 times
 //!      ▲                                                  │ ▲────┘
 //!      └── a response: current session ◄──────────────────┘
 //!      └── an initiation of the peer: next session, current as soon as the peer uses it
@@ -28,56 +28,58 @@ use crate::session::Session;
 use crate::shared_peer::{Endpoint, SharedPeer};
 use crate::timestamp::{Timestamp, Timestamps, earlier_by};
 
-/// Timers of handshakes end up to so much later than they might, so that two ends do not keep meeting (the paper, 6.1).
+/// The maximum random delay of handshake timers, which keeps two ends from initiating together again and again (the
+/// paper, 6.1).
 const JITTER_MILLIS_MAX: u64 = 333;
-/// Older sessions that are kept. One is enough, but when both ends renew at once each has two of its own.
+/// The number of previous sessions kept. One is usually enough, but when both ends rekey at once each has two of its
+/// own.
 const PREVIOUS_MAX: usize = 3;
 
-/// What came of the handshakes with one peer.
+/// The sessions and handshake history of one peer, for a handover to another process.
 pub struct PeerSnapshot {
-    /// Where it is.
+    /// The peer's endpoint, if known.
     pub endpoint: Option<Endpoint>,
-    /// The time in its last initiation: none may have an earlier one.
+    /// The TAI64N timestamp of the peer's last initiation. The next one must be later.
     pub last_timestamp: [u8; 12],
-    /// Time since 1970 of the last handshake.
+    /// The Unix time of the last completed handshake.
     pub last_handshake: Option<Duration>,
-    /// The oldest first. All but the last are confirmed.
+    /// The sessions, oldest first. All but the last are confirmed.
     pub sessions: Vec<Arc<Session>>,
 }
 
-/// One peer. Its secrets are boxed: what is moved leaves a copy behind that nobody wipes.
+/// The control state of one peer. Its secrets are boxed, because moving a value leaves a copy that is never zeroed.
 pub(crate) struct Peer {
     key: PublicKey,
     pub(crate) shared: Arc<SharedPeer>,
-    /// What our key and its key agree on; `None` while we have none.
+    /// The precomputed Diffie-Hellman result of the two static keys; `None` while the device has no private key.
     pub(crate) static_static: Option<Box<Secret>>,
     pub(crate) preshared: PresharedKey,
-    /// Its allowed addresses.
+    /// The peer's allowed IPs.
     pub(crate) prefixes: BTreeSet<Prefix>,
-    /// How often something has to be sent.
+    /// The persistent keepalive interval, if one is set.
     pub(crate) keepalive: Option<Duration>,
-    /// Since when that counts.
+    /// The earliest time from which that interval counts.
     keepalive_from: Duration,
-    /// When the device looks at it.
+    /// The peer's entry in the device's timer queue.
     pub(crate) next_timer: Option<Duration>,
     pub(crate) cookie_generator: CookieGenerator,
-    /// The handshake we began, by its number.
+    /// Our initiation that awaits a response, with its sender index.
     pending: Option<(u32, Box<SentInitiation>)>,
     initiation_sent_at: Option<Duration>,
     retries: u32,
     retry_at: Option<Duration>,
-    /// What the next timer that begins a handshake waits longer; drawn anew with each handshake.
+    /// The random delay of the next handshake timer, chosen again for each handshake.
     jitter: Duration,
     current: Option<Arc<Session>>,
-    /// What is still under way was sealed for these; the oldest first.
+    /// Older sessions, oldest first, kept to decrypt messages that are still in flight.
     previous: VecDeque<Arc<Session>>,
-    /// The peer may not know yet that it has it.
+    /// The session that we created as responder, until the peer confirms it by using it.
     next: Option<Arc<Session>>,
     wipe_at: Option<Duration>,
     last_timestamp: Timestamp,
     initiation_accepted_at: Option<Duration>,
     times: Timestamps,
-    /// Time since 1970 of the last handshake.
+    /// The Unix time of the last completed handshake.
     pub(crate) last_handshake: Option<Duration>,
 }
 
@@ -109,7 +111,7 @@ impl Peer {
         }
     }
 
-    /// All but a handshake that is under way.
+    /// Returns the state for a handover. A handshake in progress is left out.
     pub(crate) fn snapshot(&self) -> PeerSnapshot {
         let sessions = self.previous.iter().chain(&self.current).chain(&self.next);
         PeerSnapshot {
@@ -120,7 +122,7 @@ impl Peer {
         }
     }
 
-    /// Goes on with that of another process.
+    /// Restores the state that another process handed over.
     pub(crate) fn resume(&mut self, context: &DeviceContext, snapshot: PeerSnapshot, now: Now) {
         let PeerSnapshot {
             endpoint,
@@ -140,7 +142,7 @@ impl Peer {
         self.shared.set_session(self.current.clone());
     }
 
-    /// When something has to be done.
+    /// Returns when the peer's earliest timer expires.
     pub(crate) fn next_deadline(&self) -> Option<Duration> {
         let (keepalive, handshake) = self.shared.deadlines(self.jitter);
         let all = [
@@ -153,14 +155,14 @@ impl Peer {
         all.into_iter().flatten().min()
     }
 
-    /// When the way has been quiet for as long as it may.
+    /// Returns when the persistent keepalive is due.
     fn keepalive_due(&self) -> Option<Duration> {
         let last = self.shared.last_traffic().unwrap_or_default();
         self.keepalive
             .map(|every| last.max(self.keepalive_from) + every)
     }
 
-    /// Does what is due.
+    /// Runs the timers that have expired.
     pub(crate) fn handle_timeout(&mut self, context: &mut DeviceContext, now: Now) {
         let is_due = |at: Option<Duration>| at.is_some_and(|at| at <= now.uptime);
         self.promote_next(context, now);
@@ -172,7 +174,7 @@ impl Peer {
         }
         let (keepalive, handshake) = self.shared.deadlines(self.jitter);
         if is_due(handshake) {
-            // Perhaps we are not where we were.
+            // Our source address may have changed.
             self.shared.clear_source_address();
             self.shared.cancel_new_handshake();
             self.begin_handshake(context, now);
@@ -194,7 +196,8 @@ impl Peer {
         self.send_initiation(context, now);
     }
 
-    /// Begins a handshake, unless either end has begun one lately. If ours is still being tried, its tries count anew.
+    /// Starts a handshake, unless either end has started one recently. If ours is still being retried, resets its retry
+    /// count.
     pub(crate) fn begin_handshake(&mut self, context: &mut DeviceContext, now: Now) {
         self.promote_next(context, now);
         self.retries = 0;
@@ -208,7 +211,7 @@ impl Peer {
         }
     }
 
-    /// Begins one whatever went before.
+    /// Starts a handshake, however recent the last one is.
     pub(crate) fn force_handshake(&mut self, context: &mut DeviceContext, now: Now) {
         self.promote_next(context, now);
         (self.retries, self.initiation_sent_at) = (0, None);
@@ -261,7 +264,7 @@ impl Peer {
         context.outputs.push_back(Output::Send { to, message });
     }
 
-    /// Sends a message without a packet, or begins a handshake if there is no session to send it on.
+    /// Sends a keepalive, or starts a handshake if there is no session to send it on.
     pub(crate) fn keep_alive(&mut self, context: &mut DeviceContext, now: Now) {
         self.keepalive_from = now.uptime;
         self.shared.cancel_keepalive();
@@ -282,7 +285,7 @@ impl Peer {
         }
     }
 
-    /// The peer begins a session.
+    /// Responds to the peer's initiation, unless it is a replay or follows the last one too soon.
     pub(crate) fn handle_initiation(
         &mut self,
         context: &mut DeviceContext,
@@ -324,7 +327,7 @@ impl Peer {
         self.send(context, from, message.to_vec(), now);
     }
 
-    /// The peer answers a handshake of ours, or somebody says so.
+    /// Completes our handshake if `message` is the authentic response.
     pub(crate) fn handle_response(
         &mut self,
         context: &mut DeviceContext,
@@ -344,7 +347,7 @@ impl Peer {
         let session = Arc::new(session);
         self.publish(context, &session);
         let (next, current) = (self.next.take(), self.current.replace(Arc::clone(&session)));
-        // It is not to become the one to send on: the peer used it before it heard of this one.
+        // It must not become the sending session: the peer used it before it knew of the new one.
         if let Some(next) = &next {
             next.confirm();
         }
@@ -359,19 +362,19 @@ impl Peer {
         self.wipe_at = Some(now.uptime + WIPE_AFTER);
         self.last_handshake = Some(now.unix);
         if !self.send_staged(context) {
-            // Only now the peer may send.
+            // The responder may send only after it has received a message on the new session.
             self.keep_alive(context, now);
         }
     }
 
-    /// The peer has used its newest session.
+    /// Handles the peer's first use of the newest session.
     pub(crate) fn handle_confirmed(&mut self, context: &mut DeviceContext, now: Now) {
         self.promote_next(context, now);
         self.last_handshake = Some(now.unix);
         self.send_staged(context);
     }
 
-    /// Lets packets go that wait for a session; whether there are any.
+    /// Asks the caller to send the packets that wait for a session. Returns whether there are any.
     pub(crate) fn send_staged(&self, context: &mut DeviceContext) -> bool {
         let waits = self.shared.staged_packets.load(Relaxed) > 0;
         if waits {
@@ -380,10 +383,10 @@ impl Peer {
         waits
     }
 
-    /// Moves on to the next session if the peer uses it.
+    /// Makes the next session the current one if the peer has confirmed it.
     fn promote_next(&mut self, context: &mut DeviceContext, now: Now) {
         if let Some(next) = self.next.take_if(|next| next.is_confirmed()) {
-            // What we began ourselves is not needed any more.
+            // Our own initiation is no longer needed.
             self.drop_pending(context);
             self.retries = 0;
             self.retry_at = None;
@@ -392,7 +395,7 @@ impl Peer {
         }
     }
 
-    /// Keeps sessions for what the peer still sends on them, in the place of those that are too old or too many.
+    /// Keeps replaced sessions for receiving, and removes those that have expired or exceed the limit.
     fn keep_previous(
         &mut self,
         context: &DeviceContext,
@@ -422,7 +425,7 @@ impl Peer {
         }
     }
 
-    /// Forgets all keys made with it.
+    /// Discards the peer's sessions and pending handshake, and stops their timers.
     pub(crate) fn zero_keys(&mut self, context: &mut DeviceContext) {
         self.drop_pending(context);
         self.retry_at = None;
@@ -430,14 +433,14 @@ impl Peer {
         self.initiation_sent_at = None;
         self.shared.set_session(None);
         self.shared.clear_handshake_request();
-        // Nothing is due for what went before.
+        // Earlier traffic must not trigger a timer.
         self.shared.cancel_keepalive();
         self.shared.cancel_new_handshake();
         context.remove_sessions(self.next.take().into_iter().chain(self.current.take()));
         context.remove_sessions(std::mem::take(&mut self.previous));
     }
 
-    /// It is no peer any more.
+    /// Shuts down a removed peer: discards its sessions and its endpoint.
     pub(crate) fn close(mut self, context: &mut DeviceContext) {
         self.zero_keys(context);
         self.shared.set_endpoint(None);

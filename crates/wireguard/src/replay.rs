@@ -1,15 +1,15 @@
-//! Which numbers of a session have been received (the paper, 5.4.6; RFC 6479).
+//! Replay protection: a sliding window over a session's message counters (the paper, 5.4.6; RFC 6479).
 
 use crate::limits::REJECT_AFTER_MESSAGES;
 
-/// How far behind the highest number one may be.
+/// How far a counter may lag behind the highest one received.
 pub const WINDOW: u64 = 8192;
 /// Words of 64 numbers, twice what the window needs: a power of two, and room to clear ahead.
 const WORDS: usize = 256;
 
 const _: () = assert!(WORDS as u64 * 64 >= WINDOW + 64);
 
-/// The numbers received on one session.
+/// The counters received on one session.
 #[derive(Debug, Clone)]
 pub struct ReplayWindow {
     /// One more than the highest.
@@ -27,19 +27,19 @@ impl Default for ReplayWindow {
 }
 
 impl ReplayWindow {
-    /// One that has had all below this number.
+    /// Returns a window that rejects every counter below `next`.
     pub fn after(next: u64) -> Self {
         let mut words = [u64::MAX; WORDS];
         words[(next / 64) as usize % WORDS] = (1 << (next % 64)) - 1;
         Self { next, words }
     }
 
-    /// One more than the highest that it has had.
+    /// Returns the highest counter received, plus one.
     pub const fn next(&self) -> u64 {
         self.next
     }
 
-    /// Takes the number of an *authenticated* message. False: it came before, or is too old to tell.
+    /// Records the counter of an *authenticated* message. Returns `false` if it is a duplicate or too old.
     #[inline]
     pub fn accept(&mut self, number: u64) -> bool {
         if number >= REJECT_AFTER_MESSAGES || number + WINDOW < self.next {

@@ -1,4 +1,4 @@
-//! One session: the keys of both directions and the numbers used (the paper, 5.4.6).
+//! A transport session (wireguard-go's `Keypair`): the keys and message counters of both directions (the paper, 5.4.6).
 
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
@@ -17,58 +17,58 @@ use crate::replay::ReplayWindow;
 /// Packets are padded to a multiple of this, bytes.
 pub const PADDING_BYTES: usize = 16;
 
-/// What all threads that carry packets of a session share. Never printed.
+/// A session, shared by all data threads. It is never printed.
 ///
-/// Invariant: no number is handed out twice.
+/// Invariant: no sending counter is used twice.
 pub struct Session {
     seal: Key,
     open: Key,
-    /// What those two were made of, for a process that goes on with them.
+    /// The raw sending and receiving keys, for a handover to another process.
     keys: Box<[Secret; 2]>,
-    /// What we call it.
+    /// Our index for the session, which the peer sends as the receiver index.
     pub(crate) local_index: u32,
     remote_index: u32,
-    /// Who began it renews it.
+    /// Whether we initiated the handshake. Only the initiator rekeys because of age.
     pub(crate) is_initiator: bool,
     created_at: Duration,
     next: AtomicU64,
     replay: Mutex<ReplayWindow>,
-    /// Behind the highest number that said where the peer is.
+    /// One more than the highest counter that was allowed to update the peer's endpoint.
     roaming_counter: AtomicU64,
     /// Whether the other end is known to have the keys.
     is_confirmed: AtomicBool,
 }
 
-/// A session as another process goes on with it. Never printed.
+/// The state of a session, for a handover to another process. It is never printed.
 pub struct SessionSnapshot<'k> {
-    /// Of what is sent, and of what is received.
+    /// The sending key and the receiving key.
     pub keys: [&'k [u8; KEY_BYTES]; 2],
-    /// What we call it, and what the other end does.
+    /// The local index and the remote index.
     pub indices: (u32, u32),
-    /// Whether we began it, and whether the other end is known to have it.
+    /// Whether we are the initiator, and whether the peer is known to have the keys.
     pub flags: (bool, bool),
-    /// When it began, by a clock that both processes have.
+    /// When the session was created, on a clock that both processes share.
     pub created_at: Duration,
-    /// One more than the highest number sent, and received.
+    /// One more than the highest counter sent, and one more than the highest received.
     pub counters: (u64, u64),
 }
 
-/// Why a data message was not taken.
+/// Why a data message was dropped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ReceiveError {
-    /// Of no session we have, or one that is too old.
+    /// The receiver index is unknown, or its session has expired.
     #[error("no such session")]
     NoSession,
-    /// Sealed by somebody else.
+    /// Authentication failed.
     #[error("not authentic")]
     Forged,
-    /// It came before.
+    /// The counter is a duplicate, or older than the replay window.
     #[error("replayed")]
     Replayed,
-    /// No packet, or one cut short.
+    /// The payload is not an IP packet, or is truncated.
     #[error("no packet of IP")]
     NoPacket,
-    /// From an address that is not this peer's.
+    /// The packet's source address is not among the peer's allowed IPs.
     #[error("source address of another peer")]
     DisallowedSource,
 }
@@ -95,7 +95,7 @@ impl Session {
         }
     }
 
-    /// As it is now. Nothing may be sealed by it afterwards.
+    /// Returns the session's state for a handover. The session must not encrypt anything afterwards.
     pub fn hand_over(&self) -> SessionSnapshot<'_> {
         let replay = self.replay.lock().unwrap_or_else(PoisonError::into_inner);
         SessionSnapshot {
@@ -107,7 +107,7 @@ impl Session {
         }
     }
 
-    /// Goes on from there.
+    /// Recreates a session that another process handed over.
     pub fn resume(snapshot: &SessionSnapshot<'_>) -> Self {
         let [send, receive] = snapshot.keys.map(|key| Secret::new(*key));
         let ((is_initiator, is_confirmed), (sent, received)) = (snapshot.flags, snapshot.counters);
@@ -125,20 +125,20 @@ impl Session {
         }
     }
 
-    /// Length of the message for a packet of so many bytes that may not grow beyond `mtu_bytes`.
+    /// Returns the length of the data message for a packet. Padding never extends the packet beyond `mtu_bytes`.
     #[inline]
     pub fn message_bytes(packet_bytes: usize, mtu_bytes: usize) -> usize {
         let padded = packet_bytes.next_multiple_of(PADDING_BYTES);
         DATA_HEADER_BYTES + padded.min(mtu_bytes.max(packet_bytes)) + TAG_BYTES
     }
 
-    /// Whether it can be used at all.
+    /// Returns whether the session is within its limits of age and of sent messages.
     #[inline]
     pub fn is_alive(&self, now: Duration) -> bool {
         now < self.created_at + REJECT_AFTER_TIME && self.next.load(Relaxed) < REJECT_AFTER_MESSAGES
     }
 
-    /// Whether who sends on it should make a new one.
+    /// Returns whether a new handshake is due: after too many messages or, for the initiator, at the age `age_max`.
     #[inline]
     pub(crate) fn needs_rekey(&self, now: Duration, age_max: Duration) -> bool {
         let is_old = self.is_initiator && now >= self.created_at + age_max;
@@ -150,13 +150,13 @@ impl Session {
         self.needs_rekey(now, REKEY_AFTER_TIME)
     }
 
-    /// Completes a message whose packet is in its place behind [`DATA_HEADER_BYTES`] of room, its padding zero. False: no
-    /// number is left, and it must not be sent.
+    /// Writes the header and encrypts a message in place. The packet must follow [`DATA_HEADER_BYTES`] of room, and its
+    /// padding must be zero. Returns `false` if the counters are exhausted; the message must then not be sent.
     #[inline]
     pub fn seal(&self, message: &mut [u8]) -> bool {
         let number = self.next.fetch_add(1, Relaxed);
         if number >= REJECT_AFTER_MESSAGES {
-            // Others may take one meanwhile, but never so many that it wraps.
+            // Other threads may increment it meanwhile, but never so often that it wraps.
             self.next.store(REJECT_AFTER_MESSAGES, Relaxed);
             return false;
         }
@@ -168,13 +168,13 @@ impl Session {
         true
     }
 
-    /// A message without a packet.
+    /// Returns an encrypted keepalive, or `None` if the counters are exhausted.
     pub(crate) fn keepalive(&self) -> Option<Vec<u8>> {
         let mut message = vec![0; KEEPALIVE_BYTES];
         self.seal(&mut message).then_some(message)
     }
 
-    /// Opens a data message in place; where its packet is then, with its padding.
+    /// Decrypts a data message in place and checks for replay. Returns the position of the packet with its padding.
     #[inline]
     pub fn open(&self, message: &mut [u8]) -> Result<Range<usize>, ReceiveError> {
         let number = u64::from_le_bytes(array_at(message, 8));
@@ -191,13 +191,13 @@ impl Session {
         Ok(DATA_HEADER_BYTES..DATA_HEADER_BYTES + bytes)
     }
 
-    /// Whether this opened message says where the peer is: others that were sent later may have been opened before.
+    /// Returns whether a decrypted message has the highest counter so far. Only then may it update the peer's endpoint.
     pub(crate) fn is_newest(&self, message: &[u8]) -> bool {
         let number = u64::from_le_bytes(array_at(message, 8));
         self.roaming_counter.fetch_max(number + 1, Relaxed) <= number
     }
 
-    /// The other end has the keys; whether that is new.
+    /// Records that the peer has the keys. Returns `true` the first time.
     #[inline]
     pub(crate) fn confirm(&self) -> bool {
         !self.is_confirmed.load(Relaxed) && !self.is_confirmed.swap(true, Relaxed)
@@ -208,7 +208,7 @@ impl Session {
         self.is_confirmed.load(Relaxed)
     }
 
-    /// Leaves out all numbers below this one, for tests of their end. Never goes back.
+    /// Advances the sending counter to `number`, for tests of its limits. It never moves back.
     pub fn skip_to(&self, number: u64) {
         self.next
             .fetch_max(number.min(REJECT_AFTER_MESSAGES), Relaxed);

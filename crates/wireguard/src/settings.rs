@@ -1,5 +1,5 @@
-//! What an operator sets, in the words of the cross-platform configuration protocol of WireGuard: lines `key=value`,
-//! those of a peer after its `public_key`.
+//! Parses a `set` request of WireGuard's cross-platform configuration protocol (UAPI): `key=value` lines, with each
+//! peer's settings after its `public_key`.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -7,57 +7,57 @@ use std::time::Duration;
 use crate::allowed_ips::Prefix;
 use crate::keys::{PresharedKey, PrivateKey, PublicKey, from_hex};
 
-/// Changes of an interface; `None` is none.
+/// Changes to an interface's configuration. `None` leaves a setting unchanged.
 #[derive(Default)]
 pub struct Settings {
-    /// Its key; inner `None`: it has none any more.
+    /// The new private key; `Some(None)` removes it.
     pub private_key: Option<Option<PrivateKey>>,
-    /// Its port; 0 is any.
+    /// The UDP port; 0 picks a free one.
     pub listen_port: Option<u16>,
-    /// What its datagrams are marked with for routing; 0 is nothing.
+    /// The fwmark of outgoing datagrams; 0 means none.
     pub mark: Option<u32>,
-    /// Whether all peers go first.
+    /// Whether to remove all existing peers first.
     pub replace_peers: bool,
     /// Changes of peers, in order.
     pub peers: Vec<PeerSettings>,
 }
 
-/// Changes of a peer.
+/// Changes to one peer's configuration.
 pub struct PeerSettings {
-    /// Whose.
+    /// The peer's public key.
     pub key: PublicKey,
-    /// Whether it goes.
+    /// Whether to remove the peer.
     pub remove: bool,
-    /// Whether nothing is to happen if there is no such peer.
+    /// Whether to ignore these changes if the peer does not exist.
     pub update_only: bool,
-    /// The key it shares with us beside its own.
+    /// The new pre-shared key.
     pub preshared: Option<PresharedKey>,
-    /// Where it is.
+    /// The new endpoint.
     pub endpoint: Option<SocketAddr>,
-    /// How often something is to be sent; zero is not.
+    /// The persistent keepalive interval; zero turns it off.
     pub keepalive: Option<Duration>,
-    /// Whether its addresses go first.
+    /// Whether to remove the peer's existing allowed IPs first.
     pub replace_allowed_ips: bool,
-    /// Addresses it gets, or loses (`false`).
+    /// The allowed IPs to add (`true`) or remove (`false`).
     pub allowed_ips: Vec<(Prefix, bool)>,
 }
 
-/// A line cannot be done. Its value is not told: it may be a secret.
+/// Why a line is invalid, with its number. The value is left out, because it may be a secret.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SettingsError {
-    /// Not `key=value`.
+    /// The line is not `key=value`.
     #[error("line {0} is not key=value")]
     NoPair(usize),
-    /// Nobody knows the key, or it has to stand behind a peer.
+    /// The key is unknown, or is not allowed at this position.
     #[error("line {0}: no such setting here")]
     Unknown(usize),
-    /// It cannot have this value.
+    /// The value is invalid for this key.
     #[error("line {0}: wrong value for {1}")]
     Value(usize, String),
 }
 
 impl Settings {
-    /// Reads lines, all or none.
+    /// Parses a request. One invalid line rejects all of it.
     pub fn read(text: &str) -> Result<Self, SettingsError> {
         let mut settings = Self::default();
         for (at, line) in (1..).zip(text.lines()) {
@@ -69,14 +69,14 @@ impl Settings {
             match is_known {
                 Some(true) => {}
                 Some(false) => return Err(SettingsError::Value(at, key.to_owned())),
-                // Not told either: it may be a key that somebody wrote without a word in front.
+                // The name is left out too: it may be a secret key that was written without a name.
                 None => return Err(SettingsError::Unknown(at)),
             }
         }
         Ok(settings)
     }
 
-    /// Whether the value is right; `None`: there is no such key.
+    /// Returns whether the value is valid, or `None` if the key is unknown.
     fn set(&mut self, key: &str, value: &str) -> Option<bool> {
         Some(match key {
             "private_key" => {
@@ -101,7 +101,7 @@ impl Settings {
 }
 
 impl PeerSettings {
-    /// Of this peer, without a change.
+    /// Returns settings for this peer that change nothing.
     pub const fn of(key: PublicKey) -> Self {
         Self {
             key,
@@ -157,7 +157,7 @@ fn flag(place: &mut bool, value: &str) -> bool {
     *place
 }
 
-/// In tens or, behind `0x`, in sixteens.
+/// Parses a decimal number, or a hexadecimal one after `0x`.
 fn number(text: &str) -> Option<u32> {
     match text.strip_prefix("0x") {
         Some(digits) => u32::from_str_radix(digits, 16).ok(),

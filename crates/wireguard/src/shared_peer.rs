@@ -1,13 +1,12 @@
-//! What the two halves know of one peer: the session it is sent to by, where it is, and what was heard of each other.
+//! The state of one peer that the control half and the data threads share: the sending session, the endpoint, and the
+//! timers that depend on traffic.
 //!
-//! Five timers rule a peer (the paper, 6). Three of them depend on packets:
+//! Three of a peer's five timers (the paper, 6) depend on packets. The passive keepalive is sent 10 s after receiving a
+//! packet if nothing was sent since. A new handshake starts 15 s after sending a packet if nothing was received since.
+//! The persistent keepalive, if configured, is sent when there was no traffic in either direction for its interval.
 //!
-//! * who received a packet and sent nothing for 10 s sends a keepalive;
-//! * who sent a packet and received nothing for 15 s begins a new handshake;
-//! * who is asked to keep a way open sends a keepalive when nothing went either way for a while.
-//!
-//! Threads that carry packets note *since when* each condition holds. The control half looks when the earliest of them
-//! can be due, and is told only if one comes due before it would look.
+//! Data threads only record *since when* each condition holds. The control half wakes at the earliest deadline, and
+//! gets an event only if a new deadline is earlier than that.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed, Ordering::SeqCst};
@@ -18,31 +17,31 @@ use crate::keys::PublicKey;
 use crate::limits::{KEEPALIVE_TIMEOUT, NEW_HANDSHAKE_TIMEOUT, REKEY_TIMEOUT};
 use crate::session::Session;
 
-/// Where a peer is, and by which address of ours it was reached.
+/// A peer's UDP address, and the local address at which it reached us.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Endpoint {
-    /// Its address and port.
+    /// The peer's address and port.
     pub address: SocketAddr,
-    /// Ours, if it reached us by one.
+    /// The local address that the peer sent to, if known. Replies use it as their source.
     pub local: Option<IpAddr>,
 }
 
-/// What a thread that carries packets tells the control half.
+/// A notification from a data thread to the control half.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Event {
-    /// There is something to send, and no session, or an old one.
+    /// There is a packet to send and no session, or the session needs rekeying.
     HandshakeNeeded(PublicKey),
-    /// A timer of this peer is due earlier than was known.
+    /// A timer of this peer expires earlier than the control half has scheduled.
     TimerChanged(PublicKey),
-    /// It has shown that it has the keys of the newest session.
+    /// The peer has used the newest session, which confirms that it has the keys.
     Confirmed(PublicKey),
 }
 
-/// Takes an event; false: it is lost, and will be told again.
+/// A callback that delivers an event. It returns `false` if it dropped the event, which is then raised again.
 pub trait EventSink: FnMut(Event) -> bool {}
 impl<F: FnMut(Event) -> bool> EventSink for F {}
 
-/// A time that threads share, in milliseconds.
+/// An optional time that threads share, in milliseconds.
 #[derive(Debug)]
 struct AtomicTime(AtomicU64);
 
@@ -63,7 +62,7 @@ impl AtomicTime {
         self.0.store(millis.unwrap_or(Self::NEVER), SeqCst);
     }
 
-    /// Whether it was never before.
+    /// Sets the time if it is unset, and returns whether it did.
     fn begin(&self, now: Duration) -> bool {
         let is_new = self.0.load(Relaxed) == Self::NEVER;
         if is_new {
@@ -79,32 +78,32 @@ impl AtomicTime {
     }
 }
 
-/// One peer, as all threads see it.
+/// The state of one peer that all threads share.
 pub struct SharedPeer {
     public_key: PublicKey,
     sending: RwLock<Option<Arc<Session>>>,
     endpoint: RwLock<Option<Endpoint>>,
-    /// Since when it has had no packet for one of its own.
+    /// When the first packet arrived that we have sent nothing after. It starts the keepalive timer.
     unanswered_since: AtomicTime,
-    /// Since when it has not said anything though it was sent packets.
+    /// When the first packet was sent that we have received nothing after. It starts the new-handshake timer.
     silent_since: AtomicTime,
-    /// When anything last went either way.
+    /// When a message was last sent or received.
     last_traffic: AtomicTime,
-    /// When the control half will look.
+    /// When the control half will next run this peer's timers.
     next_timer: AtomicTime,
-    /// When a handshake was last asked for.
+    /// When a handshake was last requested.
     handshake_requested: AtomicTime,
     sent_bytes: AtomicU64,
     received_bytes: AtomicU64,
-    /// Packets that wait for a session; whoever holds them counts them.
+    /// The number of packets that are queued until there is a session. The threads that queue them update it.
     pub staged_packets: AtomicUsize,
 }
 
-/// How to send to a peer now.
+/// The session and endpoint with which to send to a peer now.
 pub struct SendPath {
-    /// What seals.
+    /// The session that encrypts the packets.
     pub session: Arc<Session>,
-    /// Where to.
+    /// The destination of the datagrams.
     pub endpoint: Endpoint,
 }
 
@@ -125,19 +124,20 @@ impl SharedPeer {
         }
     }
 
-    /// Who it is.
+    /// Returns the peer's static public key.
     pub const fn public_key(&self) -> PublicKey {
         self.public_key
     }
 
-    /// How to send a packet now. `None`: not yet, and a handshake is asked for.
+    /// Returns the session and endpoint for a packet, or `None` if either is missing. Requests a handshake if one is
+    /// needed.
     #[inline]
     pub fn send_path(&self, now: Duration, sink: &mut impl EventSink) -> Option<SendPath> {
         self.send_path_since(now, now, sink)
     }
 
-    /// The same for a packet that came at `since`. One that waits does not ask anew: only new ones keep a handshake going
-    /// (the paper, 6.4).
+    /// Like [`Self::send_path`], for a packet that was queued at `since`. A queued packet does not request another
+    /// handshake: only new packets prolong the attempts (the paper, 6.4).
     #[inline]
     pub fn send_path_since(
         &self,
@@ -156,8 +156,8 @@ impl SharedPeer {
         Some(SendPath { session, endpoint })
     }
 
-    /// Completes a message by the session there is, as [`Session::seal`] does; false without one. Whether it may still be
-    /// sent, and where to, [`Self::send_path`] says.
+    /// Encrypts a message with the current session, as [`Session::seal`] does. Returns `false` if there is none.
+    /// [`Self::send_path`] says whether the message may still be sent, and where to.
     #[inline]
     pub fn seal(&self, message: &mut [u8]) -> bool {
         let sending = self.sending.read().unwrap_or_else(PoisonError::into_inner);
@@ -166,7 +166,8 @@ impl SharedPeer {
             .is_some_and(|session| session.seal(message))
     }
 
-    /// Asks for a handshake for something that happened `at` some time, unless that was done about then or later.
+    /// Requests a handshake for something that happened `at` a time, unless the last request was less than
+    /// `REKEY_TIMEOUT` before that time, or after it.
     pub(crate) fn request_handshake(&self, at: Duration, sink: &mut impl EventSink) {
         let is_new = self
             .handshake_requested
@@ -177,7 +178,7 @@ impl SharedPeer {
         }
     }
 
-    /// Messages were sent, so many bytes; `is_data`: with packets.
+    /// Counts sent bytes and updates the timers. `is_data` means that the messages carried packets.
     #[inline]
     pub fn note_sent(&self, bytes: usize, is_data: bool, now: Duration, sink: &mut impl EventSink) {
         self.sent_bytes.fetch_add(bytes as u64, Relaxed);
@@ -191,15 +192,16 @@ impl SharedPeer {
         }
     }
 
-    /// Authentic messages of so many bytes were received. Each was [heard](Self::note_authenticated) before.
+    /// Counts received bytes. [`Self::note_authenticated`] must have been called for each message.
     #[inline]
     pub(crate) fn note_received(&self, bytes: usize, now: Duration) {
         self.received_bytes.fetch_add(bytes as u64, Relaxed);
         self.last_traffic.set(Some(now));
     }
 
-    /// An authentic message came; `is_data`: with a packet, which is not handed on yet, as its answer may be faster than we.
-    /// It writes only if something was sent since the last one.
+    /// Updates the timers for an authenticated message; `is_data` means that it carries a packet. Call it before
+    /// delivering the packet, whose reply could otherwise be sent first. It writes shared memory only if something was
+    /// sent since the last call.
     #[inline]
     pub(crate) fn note_authenticated(
         &self,
@@ -216,12 +218,12 @@ impl SharedPeer {
         }
     }
 
-    /// Something may be due at this time; whether somebody will look then.
+    /// Makes the control half wake by `due`. Returns `false` if the event for that was dropped.
     fn arm_timer(&self, due: Duration, sink: &mut impl EventSink) -> bool {
         if self.next_timer.get().is_some_and(|look| look <= due) {
             return true;
         }
-        // Before it is told: who hears it says when it looks.
+        // Set this before sending the event, because the control half overwrites it in response.
         self.next_timer.set(Some(due));
         let is_told = sink(Event::TimerChanged(self.public_key));
         if !is_told {
@@ -230,18 +232,18 @@ impl SharedPeer {
         is_told
     }
 
-    /// Whether a packet could be sent now.
+    /// Returns whether the peer has an endpoint and a usable session.
     pub fn can_send(&self, now: Duration) -> bool {
         self.endpoint().is_some() && self.session().is_some_and(|session| session.is_alive(now))
     }
 
-    /// Where it is.
+    /// Returns the peer's endpoint, if known.
     #[inline]
     pub fn endpoint(&self) -> Option<Endpoint> {
         *self.endpoint.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// It is there from now on.
+    /// Replaces the peer's endpoint.
     pub(crate) fn set_endpoint(&self, endpoint: Option<Endpoint>) {
         let mut place = self
             .endpoint
@@ -250,7 +252,7 @@ impl SharedPeer {
         *place = endpoint;
     }
 
-    /// It was reached by an address of ours that may be gone.
+    /// Forgets the local source address, which the host may no longer have.
     pub(crate) fn clear_source_address(&self) {
         let mut place = self
             .endpoint
@@ -273,22 +275,22 @@ impl SharedPeer {
         drop(before);
     }
 
-    /// A handshake may be asked for again at once.
+    /// Allows the next handshake request at once.
     pub(crate) fn clear_handshake_request(&self) {
         self.handshake_requested.end();
     }
 
-    /// What it is owed is paid, or will be by a handshake.
+    /// Stops the passive keepalive timer, because a keepalive or a handshake is being sent.
     pub(crate) fn cancel_keepalive(&self) {
         self.unanswered_since.end();
     }
 
-    /// What is known of its silence is of no more use: another handshake is under way.
+    /// Stops the new-handshake timer, because a handshake is under way.
     pub(crate) fn cancel_new_handshake(&self) {
         self.silent_since.end();
     }
 
-    /// When a keepalive is due, and when a handshake, which waits `jitter` longer.
+    /// Returns the deadlines of the passive keepalive and of the new handshake. `jitter` delays the latter.
     pub(crate) fn deadlines(&self, jitter: Duration) -> (Option<Duration>, Option<Duration>) {
         let keepalive = self
             .unanswered_since
@@ -301,7 +303,7 @@ impl SharedPeer {
         (keepalive, handshake)
     }
 
-    /// When anything last went either way.
+    /// Returns when a message was last sent or received.
     pub(crate) fn last_traffic(&self) -> Option<Duration> {
         self.last_traffic.get()
     }
@@ -310,7 +312,7 @@ impl SharedPeer {
         self.next_timer.set(look);
     }
 
-    /// Bytes sent and received, all that is around packets included.
+    /// Returns the bytes sent and received, including WireGuard's own overhead.
     pub(crate) fn transfer_bytes(&self) -> (u64, u64) {
         (
             self.sent_bytes.load(Relaxed),

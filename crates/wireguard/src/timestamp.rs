@@ -1,23 +1,23 @@
-//! Times in handshakes (TAI64N): only that each is later than the one before matters.
+//! TAI64N timestamps for handshake initiations. The protocol only requires that each is later than the one before.
 
 use std::time::Duration;
 
-/// A time of the second 1970 in TAI64.
+/// The Unix epoch in TAI64.
 const EPOCH: u64 = 0x4000_0000_0000_000a;
-/// Finer than this times are not told: they would show how fast we compute, nanoseconds.
+/// The resolution in nanoseconds. Finer timestamps would leak how long our computations take.
 const GRAIN: u32 = 1 << 24;
 
-/// Seconds and nanoseconds, highest byte first, so that bytes compare as times do.
+/// A TAI64N timestamp: big-endian seconds and nanoseconds, so that byte order is time order.
 pub(crate) type Timestamp = [u8; 12];
 
-/// Gives times, each later than all before.
+/// Generates strictly increasing timestamps.
 #[derive(Debug, Default)]
 pub(crate) struct Timestamps {
     last: Duration,
 }
 
 impl Timestamps {
-    /// The next one; `unix` is the time since 1970. Second: by how much the clock went back, if it did.
+    /// Returns the next timestamp for the Unix time `unix`, and by how much the clock went back, if it did.
     pub(crate) fn next(&mut self, unix: Duration) -> (Timestamp, Option<Duration>) {
         let grain = Duration::from_nanos(GRAIN.into());
         let coarse = Duration::new(unix.as_secs(), unix.subsec_nanos() & !(GRAIN - 1));
@@ -30,7 +30,7 @@ impl Timestamps {
     }
 }
 
-/// By how much one is earlier than another; `None` if it is not, or by less than a second.
+/// Returns by how many whole seconds `one` is earlier than `other`, or `None` if not by at least one.
 pub(crate) fn earlier_by(one: &Timestamp, other: &Timestamp) -> Option<Duration> {
     let secs = |stamp: &Timestamp| u64::from_be_bytes(crate::message::array_at(stamp, 0));
     let by = secs(other).checked_sub(secs(one))?;

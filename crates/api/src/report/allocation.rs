@@ -1,4 +1,4 @@
-//! The `IPAM` section of the report (docs/protocol/ipam.md 12). What Weft adds to the original's fields is
+//! The `IPAM` section of the report (docs/protocol/ipam.md 12). What Weft adds to Weave Net's fields is
 //! left out while there is nothing to say.
 
 use serde::{Deserialize, Serialize};
@@ -89,7 +89,7 @@ pub struct PendingClaim {
     pub cidr: ClaimedCidr,
 }
 
-/// An address and its prefix, as the original takes them apart.
+/// An address and its prefix, as Weave Net takes them apart.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct ClaimedCidr {

@@ -155,8 +155,8 @@ impl Ipam {
         });
     }
 
-    /// Some part of a range that is a donor's alone, so that nothing we hold back counts against us there. An original on the
-    /// way to it passes on no word of that.
+    /// Some part of a range that is a donor's alone, so that nothing we hold back counts against us there. A Weave Net
+    /// peer on the way to it passes on no word of that.
     fn part_owned_by(&mut self, donor: PeerName, range: Range) -> Option<Range> {
         debug!(%donor, "asking for a part of the donor's own");
         let owned = self.ring.owned_ranges(donor).into_iter();

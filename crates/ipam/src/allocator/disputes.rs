@@ -274,9 +274,9 @@ impl Disputes {
         }
     }
 
-    /// Opens the fence where its former owner says as well that the range is ours, and knows since when; returns whether
-    /// there was any. Whoever goes on not to know that refuses our ring, as an original may, and nobody tells it of gifts
-    /// either.
+    /// Opens the fence where its former owner says as well that the range is ours, and knows since when; returns
+    /// whether there was any. Whoever goes on not to know that refuses our ring, as a Weave Net peer may, and nobody
+    /// tells it of gifts either.
     pub(super) fn consent(&mut self, former: PeerName, ours: &Ring, theirs: &Ring) -> bool {
         let [all, known] = ours.agreed_by(theirs);
         let is_patient = self

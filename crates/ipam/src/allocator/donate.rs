@@ -58,7 +58,7 @@ impl Ipam {
         let mut is_answered = false;
         for &range in ranges {
             if self.has_enough(to, range) && !self.askers.is_held(to, range, now) {
-                // A denial would end claims of an original that others may grant; it asks somebody else anyway.
+                // A denial would end claims of a Weave Net peer that others may grant; it asks somebody else anyway.
                 is_answered |= was_questioned;
                 if !was_questioned {
                     self.question(to, range, now);

@@ -27,7 +27,8 @@ struct Objection {
     ranges: Vec<Range>,
     /// Whether its peer owned nothing by our ring.
     stands: bool,
-    /// Whether it is of the first generation, so perhaps an original's, which ends a link on which it is told our ring.
+    /// Whether it is of the first generation, so perhaps a Weave Net peer's, which ends a link on which it is told our
+    /// ring.
     may_be_seldom: bool,
     /// Rounds in a row in which it was made, and answered with our ring; for one that may be seldom, all since the first.
     rounds: u32,
@@ -89,8 +90,8 @@ impl Ipam {
         }
     }
 
-    /// Notes an objection that waits; returns whether it has been made for half a minute. Then its peer refuses our ring,
-    /// as an original may, and uses those ranges anyway.
+    /// Notes an objection that waits; returns whether it has been made for half a minute. Then its peer refuses our
+    /// ring, as a Weave Net peer may, and uses those ranges anyway.
     fn insists(&mut self, theirs: &Ring, ranges: &[Range]) -> bool {
         let former = theirs.us();
         let is_first = ranges.iter().all(|it| theirs.generation(it.start) == 0);

@@ -1,13 +1,12 @@
 //! Ranges of peers that are gone for good, taken back by vote (`--reclaim-after`).
 //!
-//! An owner the mesh has not reached for the time configured is a *victim*. The first by name of
-//! those in reach calls a ballot on who shall be its heir: one decree of Paxos per victim. A peer
-//! promises and accepts only if it, too, has missed the victim for that long, not counting time in which
-//! it was cut off itself, and makes that durable before it says so.
-//! A ballot counts when **every** peer in reach has answered yes, and they are more
-//! than half of those who owned something or had been in reach lately when the victim went. So two parts of a
-//! cluster that count the same peers never both decide, and nobody decides while a peer is in reach that does not vote, as no
-//! original does. The heir then does what `rmpeer` does.
+//! An owner the mesh has not reached for the time configured is a *victim*. The first by name of those in reach calls a
+//! ballot on who shall be its heir: one decree of Paxos per victim. A peer promises and accepts only if it, too, has
+//! missed the victim for that long, not counting time in which it was cut off itself, and makes that durable before it
+//! says so. A ballot counts when **every** peer in reach has answered yes, and they are more than half of those who
+//! owned something or had been in reach lately when the victim went. So two parts of a cluster that count the same
+//! peers never both decide, and nobody decides while a peer is in reach that does not vote, as no Weave Net peer does.
+//! The heir then does what `rmpeer` does.
 //!
 //! What no vote can know is what containers of a victim that is cut off, not dead, go on using.
 

@@ -273,7 +273,7 @@ fn votes_of_several_ballots_do_not_add_up() {
     assert_eq!(ballot(C, [D, E], &[D]).0, second);
     let (voted, seen_by_e) = ballot(B, [A, E], &[E]);
     assert_eq!(voted, first);
-    // Three of five now voted for the first value, and so the original takes it for chosen.
+    // Three of five now voted for the first value, and so Weave Net takes it for chosen.
     let votes = seen_by_e.gossip_state().values();
     assert_eq!(
         votes

@@ -1,13 +1,12 @@
 //! Merging the ring of another peer into ours (docs/protocol/ipam.md 2.2).
 //!
-//! Total: what others say never takes an address from us that is in use here. An entry that would
-//! is left out and reported as a [`Contest`]; everything else is taken. Only a ring that is none, or
-//! that belongs to another cluster, is an error, and then nothing is taken.
+//! Total: what others say never takes an address from us that is in use here. An entry that would is left out and
+//! reported as a [`Contest`]; everything else is taken. Only a ring that is none, or that belongs to another cluster,
+//! is an error, and then nothing is taken.
 //!
-//! Entries of one token are ordered: the higher version wins; of equal versions, which differ only
-//! after two peers took over the same range, the one with more addresses free, then the lower peer
-//! name. The original keeps its own entry where free counts are equal too, and would never settle: so the owner
-//! whose entry wins says it again in a new version.
+//! Entries of one token are ordered: the higher version wins; of equal versions, which differ only after two peers took
+//! over the same range, the one with more addresses free, then the lower peer name. Weave Net keeps its own entry where
+//! free counts are equal too, and would never settle: so the owner whose entry wins says it again in a new version.
 
 use std::borrow::Cow;
 use std::cmp::Reverse;
@@ -20,7 +19,7 @@ use wire::{PeerName, Range};
 
 use super::{ENTRIES_MAX, Entry, Ring, RingError, around, check, first_of_generation};
 
-/// By how much the version of an entry rises at least, as seen by its former owner, when an original takes it
+/// By how much the version of an entry rises at least, as seen by its former owner, when a Weave Net peer takes it
 /// over: a hundred, less what the owner changed in the meantime unheard.
 const TAKEOVER_STEP_MIN: u32 = 50;
 
@@ -67,7 +66,7 @@ pub struct Contest {
     pub is_lost: bool,
     /// Whether that is so because the range was taken over from us.
     pub is_taken_over: bool,
-    /// The whole matter, in the words of the original.
+    /// The whole matter, in the words of Weave Net.
     pub text: String,
 }
 
@@ -395,9 +394,9 @@ impl<'a, F: Fn(Range) -> bool> Walk<'a, F> {
         self.keep(theirs);
     }
 
-    /// Their entry of a token we have, as reporting no more than it has. If it is ours and said more, its teller has not
-    /// heard that our range was cut, and ours has to be the newer word: of two equal versions an original believes the
-    /// one with more free addresses, and then refuses the whole ring because there are too many.
+    /// Their entry of a token we have, as reporting no more than it has. If it is ours and said more, its teller has
+    /// not heard that our range was cut, and ours has to be the newer word: of two equal versions a Weave Net peer
+    /// believes the one with more free addresses, and then refuses the whole ring because there are too many.
     fn renewed(&self, mine: Entry, theirs: Entry) -> Entry {
         let clipped = self.clipped(theirs);
         let is_ours = [mine.peer, theirs.peer] == [self.ring.us; 2];

@@ -72,7 +72,7 @@ pub struct Cluster {
     pub deaf: BTreeSet<u8>,
     /// Whether everything else overtakes broadcasts, as on links with bytes that wait.
     pub are_broadcasts_slow: bool,
-    /// Whether originals relay between the peers, so that what Wefts alone say to one another is lost.
+    /// Whether Weave Net peers relay between the peers, so that what Weft peers alone say to one another is lost.
     pub has_weave_between: bool,
     /// Peers whose containers may share addresses with others: they were cut off and taken over.
     pub unfenced: BTreeSet<u8>,

@@ -29,7 +29,7 @@ fn the_old_ring_of_a_busy_peer_that_was_removed_undoes_nothing() {
     let mut c = Cluster::seeded(3, "10.32.0.0/24");
     c.gossip();
     c.isolate(1);
-    // More versions than an original adds when it takes over.
+    // More versions than a Weave Net peer adds when it takes over.
     for _ in 0..60 {
         c.allocate(1, "brief");
         let ident = "brief".into();
@@ -188,7 +188,7 @@ fn many_removals_in_a_moment_do_not_end_the_wait_for_who_owns_nothing() {
     assert_eq!(c.answer(1, early), Some(&Ok(Answer::Done)));
 }
 
-/// An original ends a link on which it is told a ring that it refuses, and calls again ever later.
+/// A Weave Net peer ends a link on which it is told a ring that it refuses, and calls again ever later.
 #[test]
 fn who_was_given_a_range_insists_on_it_also_if_it_is_seldom_heard() {
     let mut c = Cluster::seeded(4, "10.32.0.0/24");
@@ -395,7 +395,8 @@ fn rings_cross_and_the_witness_keeps_its_address(mut c: Cluster, [of_2, of_3]: &
     assert_eq!(c.held(3), []);
 }
 
-/// As an original does, which uses what its own ring gives it: and a second one that refuses ours would never agree.
+/// As a Weave Net peer does, which uses what its own ring gives it: and a second one that refuses ours would never
+/// agree.
 #[test]
 fn who_goes_on_saying_that_a_range_is_its_own_has_it_back_after_half_a_minute() {
     let (mut c, [_, of_3]) = takers_of_two_generations();
@@ -617,7 +618,7 @@ fn who_comes_into_reach_while_a_lost_disk_is_asked_about_is_asked_too() {
     );
 }
 
-/// As an original may, for good, that has a token in its own range.
+/// As a Weave Net peer may, for good, that has a token in its own range.
 #[test]
 fn an_owner_that_never_takes_our_ring_is_waited_for_half_a_minute() {
     let (mut c, told) = cut_off_without_disk();

@@ -1,4 +1,4 @@
-//! Finding the interface of ours in a namespace, whatever its container calls it.
+//! Finds the veth pair of a container's Weft interface, even if the container has renamed the interface.
 
 use std::os::fd::AsFd;
 
@@ -18,13 +18,13 @@ pub(crate) struct Pair {
     pub(crate) port: Link,
 }
 
-/// Whether a link of the host is its end of a container's interface that Weft or the original made.
+/// Returns whether a link is the host end of a container interface that Weft or Weave Net created.
 pub(crate) fn is_container_port(link: &Link) -> bool {
     link.kind == LinkKind::Veth && (link.label.is_some() || link.name.starts_with(VETH_PREFIX))
 }
 
-/// Our interface in a namespace that was made under that name, whatever the container calls it now. The
-/// other ends are looked for among the host's links, since a container may make any number of its own.
+/// Finds the Weft interface that was created in a namespace under the name `interface`, whatever its name is now. The
+/// search goes through the host's links, because a container may create any number of its own.
 pub(super) fn find(
     host: &mut Netlink,
     netns: &Netns,
@@ -39,7 +39,7 @@ pub(super) fn find(
     {
         return Ok(Some(pair));
     }
-    // Where no link leads there is none of ours.
+    // A namespace without an nsid is the far end of none of the host's links.
     if let Some(netns_id) = netns_id {
         for port in cached_links()? {
             let leads_there = is_container_port(&port) && port.peer_netns_id == Some(netns_id);
@@ -60,8 +60,8 @@ pub(super) fn find(
     }
 }
 
-/// Whether a host end belongs to the interface of that name, as far as it says so: the original's do not,
-/// but those it attached itself, not by its network plugin, are called `ethwe`.
+/// Returns whether a host end belongs to the interface of that name, or `None` if it does not say. Weave Net's have no
+/// tag, but those that it attached without its network plugin always lead to `ethwe`.
 fn is_meant(port: &Link, interface: &str) -> Option<bool> {
     match &port.label {
         Some(label) => Some(label.is_on(interface)),
@@ -70,7 +70,7 @@ fn is_meant(port: &Link, interface: &str) -> Option<bool> {
     }
 }
 
-/// The pair of an interface in the namespace that the host numbers so, if its other end is ours.
+/// Returns the pair of an interface in the namespace with this nsid, if its other end is one of our container ports.
 fn end_of(
     host: &mut Netlink,
     netns_id: Option<i32>,

@@ -1,7 +1,8 @@
-//! Shortcuts past the bridge, for the ports that carry most (docs/internals/datapath.md, "Shortcuts").
+//! The bridge bypass: frames of the busiest ports skip the bridge (docs/internals/datapath.md, "Shortcuts").
 //!
-//! The programs report samples of which ports are busy. A thread lends those a shortcut, second by second, as long as no
-//! [policy](super::policy) needs the bridge. Without that thread leases run out and links are closed, and the bridge does all.
+//! The eBPF programs report samples of the busy ports. Every second a thread renews a lease that lets those ports
+//! bypass the bridge, as long as the [check](super::bypass_check) finds nothing that must see bridged frames. Without
+//! that thread the leases expire, the BPF links close, and all frames cross the bridge.
 
 use std::collections::BTreeMap;
 use std::io::{self, PipeReader, PipeWriter};
@@ -18,27 +19,28 @@ use super::object::{FastdpError, Table, failed, take, with_program};
 use super::values::{number, uptime};
 use crate::netlink::Link;
 
-/// Ports with a shortcut, as many as the programs have room for. Each takes the kernel some milliseconds to end.
+/// The most ports that bypass the bridge, which is the size of the map. Detaching each takes the kernel some
+/// milliseconds.
 const BYPASSED_PORTS_MAX: usize = 32;
 /// Samples read in one round; no fewer than a page of 4 KiB holds.
 const SAMPLES_MAX: usize = 256;
-/// Between two looks at policies.
+/// The interval between two bypass checks.
 const ROUND: Timespec = Timespec {
     tv_sec: 1,
     tv_nsec: 0,
 };
-/// For how long one look is good.
+/// How long a port may bypass the bridge after one check.
 const LEASE: Duration = Duration::from_secs(2);
 /// Without a sample for so long a port is not busy.
 const IDLE: Duration = Duration::from_secs(60);
 
-/// The thread, which ends when this is dropped.
+/// The thread that manages the bridge bypass. It ends when this is dropped.
 pub(super) struct BridgeBypass {
     _life: PipeWriter,
 }
 
 impl BridgeBypass {
-    /// Starts it for the bridge that this VXLAN device is, or will be, a port of.
+    /// Starts the thread for the bridge that this VXLAN device is, or will be, a port of.
     pub(super) fn start(ebpf: &mut Ebpf, port: &Link) -> Result<Self, FastdpError> {
         let program = with_program(ebpf, "weft_shortcut", |program| {
             program.load()?;
@@ -65,10 +67,10 @@ struct BypassWorker {
     port: u32,
     program: OwnedFd,
     samples: RingBuf<MapData>,
-    /// By port, `struct lease`: until which millisecond, and the address of the bridge.
+    /// By port, `struct bypass_lease`: until which millisecond, and the address of the bridge.
     leases: Table<u32, [u64; 2]>,
     bypassed: BTreeMap<u32, BypassedPort>,
-    /// Why there were none, when that was logged last.
+    /// The last logged reason why the bridge bypass is off.
     logged_reason: Option<String>,
 }
 
@@ -105,7 +107,7 @@ impl BypassWorker {
         }
     }
 
-    /// One round.
+    /// Repeats the bypass check, adds busy ports, removes idle ones and renews the leases.
     fn update(&mut self) -> Result<(), BypassBlocker> {
         let (busy, now) = (self.busy_ports(), uptime());
         let mut policy = BypassCheck::run(self.port)?;
@@ -138,7 +140,7 @@ impl BypassWorker {
         Ok(())
     }
 
-    /// Since the last round, the busiest first.
+    /// Returns the ports that were sampled since the last round, the busiest first.
     fn busy_ports(&mut self) -> Vec<u32> {
         let next = || Some(u32::from_ne_bytes(*self.samples.next()?.first_chunk()?));
         let mut counts = BTreeMap::<u32, usize>::new();

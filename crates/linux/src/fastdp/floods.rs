@@ -1,4 +1,5 @@
-//! The tables of who gets a copy of what each peer floods: `floods` points into `copies`.
+//! The BPF maps for flooding by head-end replication. For each origin, `floods` points to a list of next hops in
+//! `copies`.
 
 use std::collections::BTreeMap;
 
@@ -9,15 +10,15 @@ use wire::PeerName;
 use super::object::{FastdpError, Table, failed, take};
 use super::values::{FloodRemainder, KernelNextHop, number};
 
-/// Places among the copies that are in use at a time. As many others are where the next lists are written.
+/// The size of each half of `copies`. One half is in use while the next lists are written to the other.
 const HALF: u32 = 4096;
-/// No place among them.
+/// An index that matches no entry of `copies`.
 const NOBODY: u32 = u32::MAX;
 
-/// `struct flood`: first place, how many, the one that is skipped, and what the daemon is given.
+/// `struct flood`: the first index, the count, the index to skip, and the [`FloodRemainder`].
 type Flood = [u32; 4];
 
-/// Both tables, and what is in them.
+/// Both maps, and their current content.
 pub(super) struct Floods {
     floods: Table<u64, Flood>,
     copies: Array<MapData, KernelNextHop>,
@@ -35,7 +36,7 @@ impl Floods {
         })
     }
 
-    /// Floods under way still read the half in use, so other lists go into the other.
+    /// Writes the flood lists. Floods in progress still read the half in use, so changed lists go into the other half.
     pub(super) fn write(
         &mut self,
         floods: &BTreeMap<PeerName, (Vec<KernelNextHop>, FloodRemainder)>,
@@ -57,8 +58,8 @@ impl Floods {
     }
 }
 
-/// All lists one behind the other, and where each origin finds its own. At a hub each has all neighbours but the one it comes by, so
-/// they share the longest. Equal lists are shared too.
+/// Concatenates the lists, and returns the position of each origin's. At a hub each list has all neighbours except the
+/// one that the frame came from, so they share the longest list. Equal lists are shared too.
 fn lay_out<'a>(
     floods: &'a BTreeMap<PeerName, (Vec<KernelNextHop>, FloodRemainder)>,
 ) -> (Vec<KernelNextHop>, BTreeMap<u64, Flood>) {

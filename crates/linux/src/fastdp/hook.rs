@@ -1,7 +1,7 @@
-//! Where a program runs: one direction of an interface, in front of the programs of others.
+//! Attaches an eBPF program to the ingress or egress of an interface, ahead of other programs.
 //!
-//! It is the interface that holds it, by TCX since Linux 6.6 and by a `clsact` discipline before. So it outlives a killed
-//! daemon and goes with the interface, without a link that would have to be pinned in a file system.
+//! The interface itself holds the program, by TCX since Linux 6.6 and by a `clsact` qdisc before that. So the program
+//! outlives a killed daemon and ends with the interface, without a BPF link that would have to be pinned.
 
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
@@ -21,14 +21,14 @@ const TCX_EGRESS: u32 = 47;
 const REPLACE: u32 = 1 << 2;
 const BEFORE: u32 = 1 << 3;
 
-/// Our place among the filters of a discipline: the first, under a handle that nobody else would choose ("weft").
+/// Our filter's position in a qdisc: the first priority, with a handle that nobody else would choose ("weft").
 const FIRST: NlOptions = NlOptions {
     priority: 1,
     handle: TcHandle::new(0x7765, 0x6674),
     classid: None,
 };
 
-/// The place of one program.
+/// The attachment point of one program.
 pub(super) struct Hook {
     /// Name of the program.
     pub(super) program: &'static str,
@@ -38,7 +38,7 @@ pub(super) struct Hook {
 }
 
 impl Hook {
-    /// Finds out how this kernel attaches.
+    /// Describes an attachment point, and detects whether the kernel has TCX.
     pub(super) fn new(program: &'static str, interface: &Link, direction: TcAttachType) -> Self {
         Self {
             program,
@@ -48,7 +48,7 @@ impl Hook {
         }
     }
 
-    /// Has the program run here. Whether it did not before.
+    /// Attaches the program. Returns `false` if it was already attached.
     pub(super) fn attach(&self, program: &mut SchedClassifier) -> Result<bool, ProgramError> {
         if self.has_tcx {
             return match self.attach_by_tcx(program.fd()?.as_fd(), None) {
@@ -57,7 +57,7 @@ impl Hook {
             };
         }
         let name = &self.interface.name;
-        // It may be there; if it cannot be made, the program says why.
+        // The qdisc may exist already. If it cannot be created, attaching reports the error.
         let _ = qdisc_add_clsact(name);
         match program.attach_with_options(name, self.direction, TcAttachOptions::Netlink(FIRST)) {
             Err(ProgramError::TcError(TcError::NetlinkError(error)))
@@ -72,7 +72,7 @@ impl Hook {
         }
     }
 
-    /// Puts the program into the place of the one of its name that a killed daemon left: no frame meets neither.
+    /// Atomically replaces the previous daemon's program of the same name.
     pub(super) fn replace(&self, program: &mut SchedClassifier) -> Result<(), ProgramError> {
         let name = &self.interface.name;
         if self.has_tcx {
@@ -95,7 +95,7 @@ impl Hook {
         Ok(())
     }
 
-    /// `aya` attaches to TCX by links alone.
+    /// Calls `bpf(2)` directly, because `aya` attaches to TCX only through BPF links.
     fn attach_by_tcx(
         &self,
         program: BorrowedFd<'_>,
@@ -115,7 +115,8 @@ impl Hook {
     }
 }
 
-/// Has a program see what comes in by an interface, after those of others, until the link is closed. Since Linux 6.6.
+/// Attaches a program to an interface's ingress, after other programs, until the returned link is closed. Needs Linux
+/// 6.6.
 pub(super) fn link_to_ingress(program: BorrowedFd<'_>, interface: u32) -> io::Result<OwnedFd> {
     // `union bpf_attr`: prog_fd, target_ifindex, attach_type, flags, relative_fd.
     let link = call(
@@ -142,7 +143,7 @@ fn call(command: libc::c_int, words: [u32; 5]) -> io::Result<libc::c_int> {
     result.ok_or_else(io::Error::last_os_error)
 }
 
-/// A filter's link is a few numbers, and dropping it would remove the filter.
+/// Leaks a filter's link, which is only a few numbers, because dropping it would remove the filter.
 const fn leave_to_interface(link: SchedClassifierLink) {
     std::mem::forget(link);
 }

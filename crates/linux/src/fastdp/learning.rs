@@ -1,4 +1,5 @@
-//! What the programs find out by themselves: where machines are, who has an address, which neighbours get frames.
+//! Reads what the eBPF programs learn: the peer behind each MAC address (MAC learning), IP-to-MAC bindings for proxy
+//! ARP and neighbour discovery, and the peers that traffic goes to.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::fd::{AsFd, BorrowedFd};
@@ -17,13 +18,13 @@ use super::values::{peer, six_bytes, uptime};
 const EXPIRY: Duration = Duration::from_secs(600);
 /// Records taken from a ring at once; about as many as one holds.
 const RECORDS_MAX: usize = 1024;
-/// Room for a frame in `struct answer`, bytes.
+/// The room for the request frame in `struct proxy_reply`, in bytes.
 const QUESTION_BYTES: usize = 88;
 
-/// `struct place`: the peer, the millisecond when the machine was seen, and what matters to the programs alone.
+/// `struct mac_entry`: the peer, the millisecond when the address was last seen, and words that only the programs use.
 pub(super) type MacEntry = [u64; 8];
 
-/// The table of where Ethernet addresses are; cheap to clone.
+/// The BPF map from learned MAC addresses to peers. Clones share the map.
 #[derive(Clone)]
 pub struct MacMap(Arc<Mutex<HashMap<MapData, u64, MacEntry>>>);
 
@@ -37,12 +38,12 @@ impl MacMap {
     pub(super) fn add(&self, places: BTreeMap<u64, MacEntry>) {
         let mut map = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         for (mac, place) in places {
-            // Else it is learned again.
+            // If this fails, the address is learned again.
             let _ = map.insert(mac, place, 0);
         }
     }
 
-    /// Each address, where it was last seen, and how long ago. Those that the programs no longer go by are removed.
+    /// Returns each MAC address with its peer and the time since it was last seen. Removes expired entries.
     pub fn all(&self) -> Vec<(MacAddr, PeerName, Duration)> {
         let mut map = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let (now, mut known) = (uptime(), Vec::new());
@@ -51,7 +52,7 @@ impl MacMap {
             if age < EXPIRY {
                 known.push((MacAddr(six_bytes(mac)), peer(at), age));
             } else {
-                // Else it makes room when that is needed.
+                // If this fails, the LRU map evicts the entry when it needs room.
                 let _ = map.remove(&mac);
             }
         }
@@ -59,7 +60,7 @@ impl MacMap {
     }
 }
 
-/// They change under our hands, and an iteration may begin anew for that.
+/// Reads all entries. Concurrent changes can restart the iteration, so it is limited to the map's capacity.
 pub(super) fn all_entries(map: &HashMap<MapData, u64, MacEntry>) -> BTreeMap<u64, MacEntry> {
     let entries = map.map().info().map_or(0, |info| info.max_entries());
     map.iter()
@@ -68,37 +69,38 @@ pub(super) fn all_entries(map: &HashMap<MapData, u64, MacEntry>) -> BTreeMap<u64
         .collect()
 }
 
-/// A machine was seen at another peer for the first time (`struct arrival`).
+/// The event that a MAC address was seen behind another peer for the first time, or has moved (`struct learned_mac`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LearnedMac {
-    /// Its address.
+    /// The MAC address.
     pub mac: MacAddr,
-    /// Where.
+    /// The peer behind which it is now.
     pub peer: PeerName,
-    /// Where it was before.
+    /// The peer behind which it was before, if it has moved.
     pub was_at: Option<PeerName>,
 }
 
-/// An ARP request or a neighbour solicitation was answered on this host (`struct answer`).
+/// The event that the programs answered an ARP request or a neighbour solicitation locally (`struct proxy_reply`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ProxyReply {
-    /// What was asked for, as IPv6 has it.
+    /// The requested IP address, in IPv6 form.
     pub target: [u8; 16],
-    /// Who was said to have it.
+    /// The MAC address in the reply.
     pub mac: MacAddr,
-    /// When, by the clock of the programs.
+    /// The time of the reply, in milliseconds of the monotonic clock.
     pub time_millis: u64,
-    /// The frame that asked, and zeros behind it.
+    /// The request frame, padded with zeros.
     pub request: [u8; QUESTION_BYTES],
 }
 
-/// What the programs tell, through rings. What finds its ring full is not told, and a question is then not answered.
+/// The ring buffers through which the eBPF programs report events. An event is lost if its ring is full; a request is
+/// then not answered by proxy.
 pub struct BpfEvents {
     learned_macs: RingBuf<MapData>,
     busy_neighbours: RingBuf<MapData>,
     destinations: RingBuf<MapData>,
     proxy_replies: RingBuf<MapData>,
-    /// `struct binding`: the MAC, the millisecond when it said so, flags.
+    /// `struct binding`: the MAC address, the millisecond when it last claimed the IP address, and flags.
     bindings: HashMap<MapData, [u8; 16], [u64; 3]>,
 }
 
@@ -116,7 +118,7 @@ impl BpfEvents {
         })
     }
 
-    /// One of these is readable while there are any.
+    /// Returns the descriptors to poll. One of them is readable while any event is waiting.
     pub fn descriptors(&self) -> [BorrowedFd<'_>; 4] {
         [
             &self.learned_macs,
@@ -127,7 +129,7 @@ impl BpfEvents {
         .map(AsFd::as_fd)
     }
 
-    /// Machines that are new or have moved since the last call.
+    /// Returns the MAC addresses that are new or have moved since the last call.
     pub fn learned_macs(&mut self) -> impl Iterator<Item = LearnedMac> {
         records(&mut self.learned_macs).map(|record: [u8; 24]| LearnedMac {
             mac: MacAddr(six_bytes(word(&record, 0))),
@@ -136,7 +138,8 @@ impl BpfEvents {
         })
     }
 
-    /// Neighbours that frames went to, floods aside; each is named twice a second for as long as that goes on.
+    /// Returns the neighbours that frames other than floods were sent to. Each is reported twice a second while that
+    /// lasts.
     pub fn busy_neighbours(&mut self) -> BTreeSet<PeerName> {
         records(&mut self.busy_neighbours)
             .map(u64::from_ne_bytes)
@@ -151,7 +154,7 @@ impl BpfEvents {
             .map(peer)
     }
 
-    /// Answers given since the last call.
+    /// Returns the proxy replies sent since the last call.
     pub fn proxy_replies(&mut self) -> impl Iterator<Item = ProxyReply> {
         records(&mut self.proxy_replies).map(|record: [u8; 32 + QUESTION_BYTES]| ProxyReply {
             target: std::array::from_fn(|at| record[at]),
@@ -161,7 +164,7 @@ impl BpfEvents {
         })
     }
 
-    /// Who has said since an answer that it has the address.
+    /// Returns the MAC address that has claimed a proxy reply's IP address since that reply, if any has.
     pub fn owner_since(&self, answer: &ProxyReply) -> Option<MacAddr> {
         let [mac, stated_millis, _] = self.bindings.get(&answer.target, 0).ok()?;
         (stated_millis >= answer.time_millis).then(|| MacAddr(six_bytes(mac)))
@@ -172,7 +175,7 @@ fn records<const N: usize>(ring: &mut RingBuf<MapData>) -> impl Iterator<Item = 
     std::iter::from_fn(|| ring.next()?.first_chunk().copied()).take(RECORDS_MAX)
 }
 
-/// The number at such a place of a record, counted in numbers.
+/// Returns the 64-bit word at index `at` of a record.
 fn word(record: &[u8], at: usize) -> u64 {
     u64::from_ne_bytes(record.as_chunks().0[at])
 }

@@ -1,4 +1,5 @@
-//! What a killed daemon left running in the kernel, found by its programs: nobody else holds their tables.
+//! Reads the forwarding state that a previous daemon left in the kernel. Its BPF maps are found through its programs,
+//! because nothing else holds them after it was killed.
 
 use std::collections::BTreeMap;
 
@@ -10,15 +11,15 @@ use super::learning::{MacEntry, all_entries};
 use super::neighbours::Neighbours;
 use super::values::{KernelNextHop, NO_SHORT_ID, ReversePath, Settings, Tables, ip_of, peer};
 
-/// What a killed daemon left running.
+/// The forwarding tables and learned MAC addresses of a previous daemon.
 pub(super) struct Leftover {
     pub(super) tables: Tables,
     pub(super) macs: BTreeMap<u64, MacEntry>,
 }
 
 impl Leftover {
-    /// Of the daemon that had our name, this device and this UDP port, if its tables are like ours. Not those about
-    /// floods: the next daemon's first table would replace them at once.
+    /// Finds the state of the daemon that had our peer name, device and UDP port, if its maps are compatible. Flood
+    /// lists are not read, because the next daemon's first table replaces them at once.
     pub(super) fn find(ours: &Settings, us: PeerName) -> Option<Self> {
         let programs = loaded_programs().filter_map(Result::ok);
         let mut inward = programs.filter(|program| program.name_as_str() == Some("weft_inward"));
@@ -34,7 +35,7 @@ impl Leftover {
         })
     }
 
-    /// Forgets all neighbours at other addresses.
+    /// Forgets all neighbours whose addresses are outside `range`.
     pub(super) fn confine_to(&mut self, range: Cidr) {
         self.tables.neighbours.retain(|ip, _| range.contains(*ip));
         for hop in self.tables.next_hops.values_mut() {
@@ -109,7 +110,7 @@ fn next_hops(tables: &Tables) -> BTreeMap<PeerName, PeerName> {
     tables.next_hops.iter().filter_map(next_hop).collect()
 }
 
-/// The one of these maps that is called so.
+/// Opens the map that has this name among the given ids.
 fn map_of(maps: &[u32], name: &str, kind: fn(MapData) -> Map) -> Option<Map> {
     let infos = maps.iter().filter_map(|id| MapInfo::from_id(*id).ok());
     let mut infos = infos.filter(|info| info.name_as_str() == Some(name));

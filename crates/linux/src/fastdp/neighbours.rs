@@ -1,4 +1,4 @@
-//! The table of those whose packets are taken, in which each processor counts for itself what goes to and comes from them.
+//! The BPF map of the neighbours whose VXLAN packets are accepted, with per-CPU traffic counters for each.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -24,33 +24,33 @@ const COUNTERS: [&str; 10] = [
 
 /// An address, as a tunnel key has it.
 type Address = [u32; 4];
-/// `struct neighbour`: the peer, the counters, [`HEARD`], and a time of the programs' own.
+/// `struct neighbour`: the peer, the counters, [`HEARD`], and a timestamp that only the programs use.
 type Entry = [u64; HEARD + 2];
-/// Where it says when a frame came last: milliseconds of [`uptime`], 0 for never.
+/// The index of the time of the last received frame, in milliseconds of [`uptime`]; 0 means never.
 const HEARD: usize = 1 + COUNTERS.len();
 
-/// An entry comes out of a small reserve that a worker of the kernel refills, and nothing tells when it has: after some
-/// hundred in a row it may be empty. It is given so many pauses of this length for each; ten were the most seen.
+/// Entries come from a small reserve that a kernel worker refills without notice, and a few hundred inserts in a row
+/// can empty it. An insert is retried after up to this many pauses; ten were the most seen.
 const ROOM_PAUSES: u32 = 200;
 const ROOM_PAUSE: Duration = Duration::from_millis(1);
 
-/// What the programs know of the frames of one neighbour, heartbeats aside.
+/// The eBPF programs' traffic statistics for one neighbour, without heartbeats.
 #[derive(Debug, Default)]
 pub struct NeighbourStats {
-    /// What went there and came from there, and what of that was dropped: by a name for each.
+    /// The counters of sent, received and dropped traffic, by name.
     pub counters: BTreeMap<&'static str, u64>,
-    /// How long ago the last one came.
+    /// The time since the last frame was received, if one ever was.
     pub since_last_frame: Option<Duration>,
 }
 
-/// The table, and who is in it.
+/// The map, and a copy of its keys with their peers.
 pub(super) struct Neighbours {
     map: PerCpuHashMap<MapData, Address, Entry>,
     peers: BTreeMap<Address, u64>,
 }
 
 impl Neighbours {
-    /// Reads who is in it.
+    /// Opens the map and reads its neighbours.
     pub(super) fn of(map: Map) -> Result<Self, MapError> {
         let map = PerCpuHashMap::<_, Address, Entry>::try_from(map)?;
         let entries = map.iter().filter_map(Result::ok);
@@ -63,7 +63,7 @@ impl Neighbours {
         &self.peers
     }
 
-    /// Has it contain these. Of those who stay the counts stay.
+    /// Makes the map contain exactly these neighbours. Those that stay keep their counters.
     pub(super) fn write(&mut self, mut next: BTreeMap<Address, u64>) -> Result<(), MapError> {
         for (address, _) in self
             .peers
@@ -94,7 +94,7 @@ impl Neighbours {
         Ok(())
     }
 
-    /// What was counted for one; nothing if it is not there.
+    /// Sums a neighbour's counters over all CPUs. The result is empty for an unknown neighbour.
     pub(super) fn stats(&self, address: &Address) -> NeighbourStats {
         let Ok(each) = self.map.get(address, 0) else {
             return NeighbourStats::default();

@@ -1,4 +1,4 @@
-//! The tables and programs of the loaded object, by their names, and what can go wrong with them.
+//! Access by name to the maps and programs of the loaded eBPF object, and the errors of the fast datapath.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use aya::{Ebpf, EbpfError, Pod};
 use crate::ipsec::IpsecError;
 use crate::netlink::LinkError;
 
-/// Why there is no fast datapath here.
+/// Why the fast datapath could not be started or updated.
 #[derive(Debug, thiserror::Error)]
 pub enum FastdpError {
     /// Another program has the UDP port.
@@ -17,40 +17,40 @@ pub enum FastdpError {
         "UDP port {0} is in use; stop the process that uses it, then stop and launch Weft again"
     )]
     PortTaken(u16),
-    /// A daemon runs whose programs ours cannot take the place of.
+    /// The running daemon's programs are incompatible, so ours cannot replace them.
     #[error("the loaded eBPF programs are from a different build")]
     Incompatible,
-    /// The kernel has no VXLAN.
+    /// A link operation failed, for example because the kernel has no VXLAN.
     #[error(transparent)]
     Link(#[from] LinkError),
-    /// The kernel does not seal.
+    /// IPsec could not be set up.
     #[error(transparent)]
     Ipsec(#[from] IpsecError),
-    /// The kernel does not take the programs.
+    /// The kernel rejected the eBPF object.
     #[error("eBPF: {0}")]
     Load(#[from] Box<EbpfError>),
-    /// It does not run them.
+    /// A program could not be loaded or attached.
     #[error("eBPF program {name}: {source}")]
     Program {
-        /// Which.
+        /// The program's name.
         name: &'static str,
-        /// Why not.
+        /// The cause.
         source: Box<ProgramError>,
     },
-    /// The system has no more threads or descriptors for us.
+    /// The thread of the bridge bypass could not start, for lack of threads or descriptors.
     #[error("updating the bridge bypass: {0}")]
     Shortcuts(#[from] std::io::Error),
-    /// A table is full or gone.
+    /// A BPF map is full or gone.
     #[error("BPF map {name}: {source}")]
     Table {
-        /// Which.
+        /// The map's name.
         name: &'static str,
-        /// Why not.
+        /// The cause.
         source: Box<MapError>,
     },
 }
 
-/// A table by keys, and what was written to it last.
+/// A BPF hash map, with a copy of what was last written to it.
 pub(super) struct Table<K, V> {
     name: &'static str,
     map: HashMap<MapData, K, V>,
@@ -67,9 +67,9 @@ impl<K: Pod + Ord, V: Pod + PartialEq> Table<K, V> {
         })
     }
 
-    /// Writes what is another than last time; where room is short, all that fits.
+    /// Writes the differences from the last content. If the map fills up, it still writes all that fits.
     pub(super) fn write(&mut self, next: BTreeMap<K, V>) -> Result<(), FastdpError> {
-        // First what is gone: it makes room.
+        // Remove entries first, to make room.
         let gone = self.written.keys().filter(|key| !next.contains_key(key));
         for key in gone.copied().collect::<Vec<K>>() {
             match self.map.remove(&key) {
@@ -101,7 +101,7 @@ pub(super) fn take(ebpf: &mut Ebpf, name: &str) -> Map {
     ebpf.take_map(name).expect("the programs have this table")
 }
 
-/// Does something with the program of this name.
+/// Runs `work` on the program with this name.
 pub(super) fn with_program<'e, T>(
     ebpf: &'e mut Ebpf,
     name: &'static str,

@@ -1,4 +1,4 @@
-//! What the programs forward by, as their tables have it (`bpf/values.h`, `bpf/fastdp.c`).
+//! The values of the BPF maps, laid out as the eBPF programs declare them (`bpf/values.h`, `bpf/fastdp.c`).
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -14,7 +14,8 @@ const HAS_NO_CHECKSUM: u32 = 2;
 const MUST_NOT_BE_FRAGMENTED: u32 = 4;
 pub(super) const NO_SHORT_ID: u16 = u16::MAX;
 
-/// How frames for a peer leave (`struct way`).
+/// How the eBPF programs forward frames for one peer: by VXLAN, through the daemon, or not at all
+/// (`struct kernel_next_hop`).
 #[repr(C)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct KernelNextHop {
@@ -26,17 +27,18 @@ pub struct KernelNextHop {
 }
 
 impl KernelNextHop {
-    /// Of a peer that cannot be reached.
+    /// Returns the entry for a peer that has no route.
     pub const fn unreachable(short_id: Option<u16>) -> Self {
         Self::by(0, short_id)
     }
 
-    /// Of one that the daemon sends to.
+    /// Returns the entry for a peer whose frames the daemon's threads send.
     pub const fn by_daemon(short_id: Option<u16>) -> Self {
         Self::by(1, short_id)
     }
 
-    /// Of one that VXLAN packets to this address reach, with UDP checksums or without, and that knows us by another.
+    /// Returns the entry for a peer that is reached by VXLAN packets to `to`, from the source address `from` if given,
+    /// with or without UDP checksums.
     pub fn by_vxlan(short_id: u16, to: IpAddr, from: Option<IpAddr>, has_checksums: bool) -> Self {
         let (mut how, address) = key_of(to);
         if !has_checksums {
@@ -51,12 +53,12 @@ impl KernelNextHop {
         }
     }
 
-    /// Where its packets go, if by VXLAN.
+    /// Returns the destination of the VXLAN packets, if the entry uses VXLAN.
     pub fn vxlan_address(&self) -> Option<IpAddr> {
         (self.by == 2).then(|| ip_of(self.address))
     }
 
-    /// Whether the peer cannot be reached.
+    /// Returns whether the peer has no route.
     pub const fn is_unreachable(&self) -> bool {
         self.by == 0
     }
@@ -81,7 +83,7 @@ impl KernelNextHop {
     }
 }
 
-/// Flags and address, as a tunnel key has them.
+/// Returns the flags and address words of a `bpf_tunnel_key` for this destination.
 pub(super) fn key_of(to: IpAddr) -> (u32, [u32; 4]) {
     match to {
         IpAddr::V4(ip) => (MUST_NOT_BE_FRAGMENTED, [ip.to_bits(), 0, 0, 0]),
@@ -94,7 +96,7 @@ pub(super) fn key_of(to: IpAddr) -> (u32, [u32; 4]) {
     }
 }
 
-/// The address of a key. None of IPv6 has zeros alone behind its first four bytes.
+/// Decodes the address of a tunnel key. No neighbour's IPv6 address has only zeros after its first four bytes.
 pub(super) fn ip_of(address: [u32; 4]) -> IpAddr {
     if let [ip, 0, 0, 0] = address {
         return Ipv4Addr::from_bits(ip).into();
@@ -106,31 +108,31 @@ pub(super) fn ip_of(address: [u32; 4]) -> IpAddr {
     Ipv6Addr::from(bytes).into()
 }
 
-/// What the daemon has to do about a flood.
+/// The copies of a flooded frame that the eBPF programs leave for the daemon to send.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FloodRemainder {
-    /// Nothing.
+    /// The programs send all copies.
     Nothing = 0,
-    /// Copies to the neighbours that it carries.
+    /// The daemon sends the copies for the neighbours whose tunnels it handles.
     Some = 2,
-    /// All copies.
+    /// The daemon sends all copies.
     All = 3,
 }
 
-/// Everything the programs forward by.
+/// The complete forwarding state of the eBPF programs.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Tables {
-    /// Our own name.
+    /// This host's peer name.
     pub us: PeerName,
-    /// How each peer is reached; ourselves for our short id.
+    /// The next hop for each peer. This host has an entry too, for its short id.
     pub next_hops: BTreeMap<PeerName, KernelNextHop>,
-    /// Who has each short id.
+    /// The owner of each short id.
     pub short_ids: BTreeMap<u16, PeerName>,
-    /// Who gets copies of what a peer floods.
+    /// By origin, the next hops that get a copy of a flooded frame, and the copies left to the daemon.
     pub floods: BTreeMap<PeerName, (Vec<KernelNextHop>, FloodRemainder)>,
-    /// By origin, the neighbour whose frames are passed on.
+    /// By origin, the only neighbour whose frames are relayed (reverse-path forwarding).
     pub parents: BTreeMap<PeerName, PeerName>,
-    /// From where packets are taken.
+    /// The addresses from which VXLAN packets are accepted, with their peers.
     pub neighbours: BTreeMap<IpAddr, PeerName>,
 }
 
@@ -146,7 +148,7 @@ pub(super) struct Settings {
     pub(super) tap: u32,
     pub(super) short_id: u16,
     pub(super) answers: u16,
-    /// Of the device.
+    /// The UDP port of the VXLAN device.
     pub(super) udp_port: u32,
     /// The inode of the network namespace.
     pub(super) namespace: u64,
@@ -159,12 +161,12 @@ unsafe impl Pod for Settings {}
 
 const _: () = assert!(size_of::<KernelNextHop>() == 40 && size_of::<Settings>() == 32);
 
-/// The time, as the programs have it.
+/// Returns the time on the clock that the programs use, `CLOCK_MONOTONIC`.
 pub(super) fn uptime() -> Duration {
     Duration::try_from(clock_gettime(ClockId::Monotonic)).unwrap_or_default()
 }
 
-/// Six bytes as the programs have them: the first in memory.
+/// Packs a MAC address or peer name into a word as the programs do, with the first byte first in memory.
 pub(super) fn number(bytes: [u8; 6]) -> u64 {
     let [a, b, c, d, e, f] = bytes;
     u64::from_le_bytes([a, b, c, d, e, f, 0, 0])

@@ -1,4 +1,4 @@
-//! Addresses of links.
+//! Lists, adds and removes the IP addresses of links (`rtnetlink(7)`).
 
 use std::net::IpAddr;
 
@@ -17,7 +17,7 @@ impl Netlink {
         self.dump(&query, "list addresses", |reply| address_of(&reply))
     }
 
-    /// The addresses of the link with this index, in the same form.
+    /// Like [`all_addresses`](Self::all_addresses), for the link with this index.
     pub(crate) fn addresses_at(&mut self, index: u32) -> Result<Vec<(u32, Cidr)>, LinkError> {
         let mut query = AddressMessage::default();
         query.header.index = index;
@@ -40,7 +40,7 @@ impl Netlink {
             .collect())
     }
 
-    /// Like [`addresses`](Self::addresses), for a link in the namespace that has this number here.
+    /// Like [`addresses`](Self::addresses), for a link in the namespace with this nsid.
     pub(super) fn addresses_in(
         &mut self,
         netns_id: i32,
@@ -56,8 +56,8 @@ impl Netlink {
         })
     }
 
-    /// The IPv6 link-local addresses that the kernel gave a link by itself: made of the hardware address, or marked as made
-    /// of a secret.
+    /// Returns the IPv6 link-local addresses that the kernel generated for a link: from its MAC address (EUI-64), or as
+    /// stable privacy addresses.
     pub(crate) fn generated_addresses(&mut self, link: &Link) -> Result<Vec<Cidr>, LinkError> {
         let query = RouteNetlinkMessage::GetAddress(AddressMessage::default());
         let of_mac = link.mac.map(generated_address);

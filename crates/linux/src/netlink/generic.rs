@@ -1,4 +1,4 @@
-//! Generic netlink: families by name, and messages that are attributes behind a command (`linux/genetlink.h`).
+//! Generic netlink (`linux/genetlink.h`): resolves families by name, and encodes and decodes commands with attributes.
 
 use std::io;
 
@@ -8,7 +8,7 @@ use zeroize::Zeroizing;
 
 use super::raw::{exchange, head, record};
 
-/// Who knows the number of each family, what to ask it, and its attributes.
+/// The controller family, which resolves family names, with its command and attributes.
 const CONTROLLER: u16 = 16;
 const GET_FAMILY: u8 = 3;
 const FAMILY_ID: u16 = 1;
@@ -37,7 +37,7 @@ pub(super) fn text(kind: u16, text: &str) -> Bytes {
     attribute(kind, &[text.as_bytes(), &[0]].concat())
 }
 
-/// Sends a command of a family, and shows the attributes of each answer.
+/// Sends a command to a family, and passes the attributes of each reply to `each`.
 pub(super) fn ask(
     (family, command): (u16, u8),
     flags: u16,
@@ -66,7 +66,7 @@ pub(super) fn joined(first: &[u8], all: &[Bytes]) -> Bytes {
     Zeroizing::new(parts.collect::<Vec<_>>().concat())
 }
 
-/// Kind and value of each, as far as they are whole.
+/// Iterates over the type and value of each attribute, up to the first truncated one.
 pub(super) fn attributes(mut rest: &[u8]) -> impl Iterator<Item = (u16, &[u8])> {
     std::iter::from_fn(move || {
         let &[a, b, c, d] = rest.first_chunk()?;

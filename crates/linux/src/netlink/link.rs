@@ -16,7 +16,7 @@ use wire::ethernet::MacAddr;
 
 use super::{LinkError, Netlink, check_name};
 
-/// What a veth pair should be; the peer is born in its final namespace under its final name.
+/// The configuration of a new veth pair. The peer is created in its final namespace, under its final name.
 #[derive(Clone, Copy, Debug)]
 pub struct VethConfig<'a> {
     /// Name of the end in this namespace.
@@ -40,7 +40,7 @@ pub enum LinkProperty<'a> {
     Mtu(u32),
     /// Hardware address.
     Mac(MacAddr),
-    /// Port of the bridge with this index; `None` frees it.
+    /// Makes it a port of the bridge with this index; `None` removes it from its bridge.
     Master(Option<u32>),
     /// New name.
     Name(&'a str),
@@ -48,7 +48,7 @@ pub enum LinkProperty<'a> {
     Netns(BorrowedFd<'a>),
     /// Segmentation-offload limit in bytes.
     GsoMax(u32),
-    /// Whose interface it leads to.
+    /// The ifalias tag, which names the owner of the container interface.
     IfaliasTag(&'a IfaliasTag),
 }
 
@@ -98,7 +98,7 @@ impl Netlink {
         Ok(Some((peer, self.addresses_in(netns_id, index)?)))
     }
 
-    /// The link of that name, which has to exist.
+    /// Returns the link of that name. Fails if there is none.
     pub fn require_link(&mut self, name: &str) -> Result<Link, LinkError> {
         self.link(name)?
             .ok_or_else(|| LinkError::NotFound(name.to_owned()))
@@ -132,7 +132,7 @@ impl Netlink {
         )
     }
 
-    /// Makes a VXLAN device, down: whoever sends by it says for each packet where it goes, and it takes those to this port.
+    /// Creates a VXLAN device on this UDP port, down, in external mode: each packet's metadata gives its destination.
     pub fn create_vxlan(&mut self, name: &str, udp_port: u16) -> Result<(), LinkError> {
         check_name(name)?;
         let mut message = LinkMessage::default();
@@ -152,7 +152,7 @@ impl Netlink {
         self.act(message, CREATE, "create VXLAN device", name)
     }
 
-    /// Makes an interface of the kernel's WireGuard, down.
+    /// Creates a kernel WireGuard interface, down.
     pub fn create_wireguard(&mut self, name: &str) -> Result<(), LinkError> {
         check_name(name)?;
         let mut message = LinkMessage::default();
@@ -294,7 +294,7 @@ impl Netlink {
         self.act(RouteNetlinkMessage::SetLink(message), 0, what, &port.name)
     }
 
-    /// The number this namespace has for another one, if some link leads there.
+    /// Returns this namespace's id (nsid) for another namespace. One is assigned when a link leads there.
     pub fn netns_id(&mut self, netns: BorrowedFd<'_>) -> Result<Option<i32>, LinkError> {
         let fd = u32::try_from(netns.as_raw_fd()).expect("open descriptors are not negative");
         let mut message = NsidMessage::default();
@@ -329,7 +329,7 @@ impl Netlink {
         }
     }
 
-    /// Whether a namespace lives that this one numbers so.
+    /// Returns whether a namespace with this nsid exists.
     pub fn has_netns(&mut self, id: i32) -> Result<bool, LinkError> {
         let mut message = NsidMessage::default();
         message.attributes.push(NsidAttribute::Id(id));

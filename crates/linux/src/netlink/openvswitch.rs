@@ -1,4 +1,4 @@
-//! Datapaths of Open vSwitch, as far as those of the original are to be removed and put back (`linux/openvswitch.h`).
+//! Deletes and recreates Open vSwitch datapaths, for migration from and to Weave Net (`linux/openvswitch.h`).
 
 use std::io;
 
@@ -14,15 +14,15 @@ const DELETE: u8 = 2;
 const NAME: u16 = 1;
 const UPCALL_PORT: u16 = 2;
 const USER_FEATURES: u16 = 5;
-/// Messages need not be aligned; a port may have several listeners. Who asks for less later is taken for outdated.
+/// `OVS_DP_F_UNALIGNED` and `OVS_DP_F_VPORT_PIDS`. The kernel treats a later client that asks for less as outdated.
 const FEATURES: u32 = 3;
 
-/// Whether this kernel has any.
+/// Returns whether the kernel supports Open vSwitch.
 pub(crate) fn is_supported() -> bool {
     family("ovs_datapath").is_ok()
 }
 
-/// Makes one without flows, to which nobody listens yet.
+/// Creates a datapath without flows or a listener for upcalls.
 pub(crate) fn create(name: &str) -> io::Result<()> {
     let all = [
         header(0),
@@ -33,7 +33,7 @@ pub(crate) fn create(name: &str) -> io::Result<()> {
     ask((family("ovs_datapath")?, NEW), NLM_F_ACK, &all, |_| {})
 }
 
-/// Removes the one with this interface, its flows and its tunnels; its other ports become free.
+/// Deletes the datapath that has this interface, with its flows and tunnels. Its other ports are released.
 pub(crate) fn delete(index: u32) -> io::Result<()> {
     ask(
         (family("ovs_datapath")?, DELETE),

@@ -37,7 +37,7 @@ pub struct PacketLog {
 }
 
 impl PacketLog {
-    /// Listens to a group, for so many bytes of each packet. Fails if another program listens to it.
+    /// Binds to an NFLOG group, for the first `packet_bytes` of each packet. Fails if another program is bound to it.
     pub fn open(group: u16, packet_bytes: u32) -> io::Result<Self> {
         let socket = Socket::new(NETLINK_NETFILTER)?;
         // From now on nobody but the kernel can send to it.

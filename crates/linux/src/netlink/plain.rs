@@ -1,4 +1,4 @@
-//! Whether bridges and their ports do anything to frames but forward them.
+//! Checks whether bridges and their ports only forward frames, without filtering, shaping or capturing them.
 
 use std::collections::BTreeSet;
 
@@ -32,7 +32,7 @@ impl Netlink {
                 return Ok(None);
             }
         }
-        // A bridge listens to its ports.
+        // Being a bridge port raises a link's promiscuity by one.
         let is_unheard = |link: &Link| listeners <= u32::from(link.master.is_some());
         Ok(link_of(reply)
             .filter(|link| link.up && link.forwarding != Some(false) && is_unheard(link)))

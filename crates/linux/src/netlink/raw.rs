@@ -1,4 +1,4 @@
-//! Netlink messages that are written by hand because they hold keys, others' too, and have to be wiped.
+//! Hand-encoded netlink messages in buffers that are zeroed, because they hold keys, including other programs' keys.
 
 use std::io;
 
@@ -9,7 +9,7 @@ use zeroize::Zeroizing;
 
 use super::socket::{HEADER_LEN, RECEIVED_BYTES_MAX, REPLY_TIMEOUT, split_message};
 
-/// A struct of so many bytes with these fields at their offsets, and zeros elsewhere.
+/// Encodes a C struct of `bytes` bytes, with these fields at their offsets and zeros elsewhere.
 pub(super) fn record(bytes: usize, fields: &[(usize, &[u8])]) -> Zeroizing<Vec<u8>> {
     let mut record = Zeroizing::new(vec![0; bytes]);
     for (at, field) in fields {
@@ -18,12 +18,12 @@ pub(super) fn record(bytes: usize, fields: &[(usize, &[u8])]) -> Zeroizing<Vec<u
     record
 }
 
-/// What stands in front of an attribute of so many bytes.
+/// Encodes the header of an attribute whose value has `bytes` bytes.
 pub(super) fn head(kind: u16, bytes: u16) -> Vec<u8> {
     [bytes + 4, kind].map(u16::to_ne_bytes).concat()
 }
 
-/// Sends one request on a socket of its own, and shows the body of each answer.
+/// Sends one request on a new socket, and passes the body of each reply to `each`.
 pub(super) fn exchange(
     (protocol, kind): (isize, u16),
     flags: u16,

@@ -1,4 +1,4 @@
-//! Routes of the main table.
+//! Lists, looks up, adds and removes routes of the main table (`rtnetlink(7)`).
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
@@ -12,7 +12,7 @@ use wire::Cidr;
 
 use super::{Link, LinkError, Netlink};
 
-/// Behind all usual routes; by it ours are known.
+/// The metric of Weft's unreachable routes. It ranks them after all usual routes, and identifies them.
 const UNREACHABLE_METRIC: u32 = u32::from_be_bytes(*b"weft");
 
 /// A unicast route.
@@ -24,7 +24,7 @@ pub struct Route {
     pub gateway: Option<IpAddr>,
     /// Index of the interface it leaves by.
     pub out_index: Option<u32>,
-    /// Whether an IPv6 router announced it, and nobody here configured it.
+    /// Whether it comes from an IPv6 router advertisement instead of local configuration.
     pub is_announced: bool,
 }
 
@@ -136,7 +136,8 @@ impl Netlink {
         }
     }
 
-    /// Makes a network unreachable whenever no other route to just that network is there; `false` if it is so.
+    /// Adds an unreachable route that applies whenever the network has no other route of the same length. Returns
+    /// `false` if it exists.
     pub(crate) fn add_unreachable_route(&mut self, destination: Cidr) -> Result<bool, LinkError> {
         let message = RouteNetlinkMessage::NewRoute(unreachable_route(destination));
         let name = format!("unreachable route {destination}");
@@ -147,7 +148,7 @@ impl Netlink {
         }
     }
 
-    /// The networks that any daemon of ours did that for.
+    /// Returns the destinations of the unreachable routes that any Weft daemon has added.
     pub(crate) fn unreachable_routes(&mut self) -> Result<Vec<Cidr>, LinkError> {
         self.main_table(AddressFamily::Inet, RouteType::Unreachable, |reply| {
             let RouteNetlinkMessage::NewRoute(message) = &reply else {
@@ -161,7 +162,7 @@ impl Netlink {
         })
     }
 
-    /// Takes it back.
+    /// Removes an unreachable route that Weft added.
     pub(crate) fn delete_unreachable_route(&mut self, destination: Cidr) -> Result<(), LinkError> {
         let name = format!("unreachable route {destination}");
         self.act(
@@ -172,12 +173,13 @@ impl Netlink {
         )
     }
 
-    /// The index of the interface that packets to an address leave by; `None` if there is no way.
+    /// Returns the index of the outgoing interface for an address, or `None` if there is no route.
     pub fn egress_to(&mut self, ip: IpAddr) -> Result<Option<u32>, LinkError> {
         self.egress_of(lookup(ip), ip)
     }
 
-    /// The same for a TCP connection, which routing rules can send another way by its source address and its ports.
+    /// Like [`egress_to`](Self::egress_to) for a TCP connection, which policy routing may divert by its source or
+    /// ports.
     pub fn egress_between(
         &mut self,
         source: Option<SocketAddr>,
@@ -224,7 +226,7 @@ impl Netlink {
     }
 }
 
-/// Returns whether a notification is unreadable, or adds a route to such a destination.
+/// Returns whether a notification is unreadable, or adds a route whose destination satisfies `is_meant`.
 pub(super) fn may_add(notification: &[u8], is_meant: impl Fn(Cidr) -> bool) -> bool {
     let Ok(NetlinkPayload::InnerMessage(message)) =
         NetlinkMessage::deserialize(notification).map(|message| message.payload)

@@ -1,4 +1,4 @@
-//! The netlink socket: requests, answers, and why one failed.
+//! The routing netlink socket: sends requests, reads replies and dumps, and reports errors.
 
 use std::io;
 use std::time::Duration;
@@ -257,7 +257,7 @@ pub fn check_name(name: &str) -> Result<(), LinkError> {
 
 /// The number of ports that a Linux bridge can have.
 pub const PORTS_MAX: usize = 1023;
-/// The kernel answers at once; only a broken one keeps us longer.
+/// The kernel replies at once, so this only limits the wait for a broken one.
 pub(super) const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Lists come in parts of at most 32 KiB; one link with all the names it may have takes up to 64 KiB.
 pub(super) const RECEIVED_BYTES_MAX: usize = 128 << 10;

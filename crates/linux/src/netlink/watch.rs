@@ -1,4 +1,4 @@
-//! Notice that something changed, so that the caller looks again.
+//! Subscriptions to netlink notifications, which tell the caller when to read the kernel's state again.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -15,35 +15,35 @@ use super::LinkError;
 use super::generic::find;
 use super::socket::{HEADER_LEN, split_message};
 
-/// A subscription to changes of one kind, in the namespace of the thread that opened it and in those that
-/// a link leads to from there.
+/// A subscription to one kind of change, in the namespace of the thread that opened it and in those that its links lead
+/// to.
 ///
-/// It says where something changed, not what: reading the present state afterwards cannot miss an
-/// event, and many changes at once cost one look. Open it before the first look. The exception is what
-/// leaves no trace in that state: a link that was down for a moment.
+/// It reports where something changed, not what. Reading the state afterwards cannot miss an event, and many changes
+/// cost one read. Open it before the first read. The one exception is a link that was briefly down, which leaves no
+/// trace in the state and is therefore reported.
 #[derive(Debug)]
 pub struct Watch {
     socket: Socket,
     is_of_firewall: bool,
 }
 
-/// Where something changed.
+/// A summary of netlink notifications: where something has changed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Notifications {
-    /// In the namespace of the subscription, apart from the tables of network policy.
+    /// Whether something changed in the subscription's own namespace, apart from the tables of network policy.
     pub in_own_netns: bool,
     /// The transactions that changed those tables, each by the low bits of its generation.
     pub policy_transactions: BTreeSet<u16>,
-    /// In others, by the number this one has for them.
+    /// The nsids of the other namespaces in which something changed.
     pub other_netns_ids: BTreeSet<i32>,
-    /// There was more than the kernel keeps: it may have been anywhere.
+    /// Whether notifications were lost, so that anything may have changed.
     pub overflowed: bool,
-    /// Links here that were set down, by index. They may be up again.
+    /// The indexes of the links in this namespace that were set down. They may be up again.
     pub set_down: BTreeSet<u32>,
 }
 
 impl Notifications {
-    /// Whether there are none.
+    /// Returns whether nothing has changed.
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
     }
@@ -119,7 +119,8 @@ impl Watch {
         Ok(watch)
     }
 
-    /// Returns whether a route to such a destination was added to the main table, or notifications were lost.
+    /// Returns whether a route whose destination satisfies `is_meant` was added to the main table, or notifications
+    /// were lost.
     pub(crate) fn may_have_new_route(&self, is_meant: impl Fn(Cidr) -> bool) -> bool {
         let (mut found, mut message) = (false, Vec::with_capacity(4096));
         for _ in 0..MAX_READ * 16 {
@@ -142,10 +143,10 @@ impl Watch {
     fn open(protocol: isize, groups: u32) -> Result<Self, LinkError> {
         let mut socket = Socket::new(protocol).map_err(LinkError::Socket)?;
         if let Err(error) = socket.set_listen_all_namespaces(true) {
-            // Containers are then looked into when it is time, and not before.
+            // Changes inside containers are then found only by the periodic scan.
             tracing::debug!(%error, "changes in other namespaces are not told");
         }
-        // A hundred containers that start at once are told of in more words than the usual buffer holds.
+        // A hundred containers that start at once overflow the default buffer.
         if let Err(error) = set_socket_recv_buffer_size_force(&socket, BUFFER_BYTES) {
             tracing::debug!(%error, "buffer for changes not enlarged");
         }
@@ -165,7 +166,7 @@ impl Watch {
         Self::wait_for_any([self], at_most).map(|[changes]| changes)
     }
 
-    /// Waits until one of these has something to tell or the time is up.
+    /// Waits until any of the subscriptions has a notification, or the time is up.
     pub fn wait_for_any<const N: usize>(
         watches: [&Self; N],
         at_most: Duration,
@@ -189,7 +190,7 @@ impl Watch {
         Ok(changes)
     }
 
-    /// All that was told so far.
+    /// Reads the pending notifications without blocking.
     pub fn drain(&self) -> io::Result<Notifications> {
         let mut changes = Notifications::default();
         let mut buffer = vec![
@@ -272,9 +273,9 @@ fn link_set_down(head: &[u8; HEAD_BYTES]) -> Option<u32> {
     (kind == libc::RTM_NEWLINK && is_set_down).then_some(index)
 }
 
-/// What is read of a notice, bytes.
+/// The number of bytes that are read of each link notification.
 const HEAD_BYTES: usize = 32;
-/// Room for changes that nobody has read yet, bytes.
+/// The size of the receive buffer, in bytes.
 const BUFFER_BYTES: usize = 4 << 20;
 /// The same for the largest ruleset of network policy. The kernel uses only what it needs.
 const RULESET_BUFFER_BYTES: usize = 64 << 20;

@@ -1,4 +1,4 @@
-//! The settings of a kernel's WireGuard interface, by generic netlink (`linux/wireguard.h`).
+//! Reads and changes the configuration of a kernel WireGuard interface by generic netlink (`linux/wireguard.h`).
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -38,48 +38,49 @@ const PEERS_MAX: usize = 128;
 const INET: u16 = libc::AF_INET as u16;
 const INET6: u16 = libc::AF_INET6 as u16;
 
-/// The static key of an interface.
+/// The static private key of an interface.
 pub type PrivateKey = Box<Zeroizing<[u8; 32]>>;
 
-/// What becomes of one peer; `None` leaves something as it is.
+/// Changes to one WireGuard peer. `None` leaves a setting unchanged.
 #[derive(Default)]
 pub struct PeerUpdate<'k> {
-    /// Its static key.
+    /// The peer's public key.
     pub key: [u8; 32],
-    /// Whether it goes.
+    /// Whether to remove the peer.
     pub is_removed: bool,
     /// Its pre-shared key.
     pub preshared: Option<&'k [u8; 32]>,
-    /// Where to call it.
+    /// The peer's endpoint.
     pub endpoint: Option<SocketAddr>,
-    /// The only address that is allowed to it, if any is. While that is set none is, and packets are lost.
+    /// Replaces the allowed IPs by this one address, or by none. During the replacement none is allowed, and packets
+    /// are lost.
     pub address: Option<Option<Ipv4Addr>>,
 }
 
-/// What the kernel says of one peer.
+/// The state of one WireGuard peer, as the kernel reports it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PeerStatus {
-    /// Its static key.
+    /// The peer's public key.
     pub key: [u8; 32],
-    /// Where it was heard from last.
+    /// The peer's current endpoint.
     pub endpoint: Option<SocketAddr>,
-    /// Time since 1970 of the last handshake.
+    /// The Unix time of the last handshake.
     pub last_handshake: Option<Duration>,
-    /// The first address that is allowed to it.
+    /// The peer's first allowed IP.
     pub address: Option<Ipv4Addr>,
 }
 
-/// The kernel's WireGuard, by its number among the families.
+/// The id of WireGuard's generic netlink family.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Family(u16);
 
 impl Family {
-    /// Finds it; the kernel loads the module for that.
+    /// Resolves the family, which makes the kernel load the module.
     pub(crate) fn find() -> io::Result<Self> {
         family("wireguard").map(Self)
     }
 
-    /// Gives an interface its key and port. The same again change nothing.
+    /// Sets an interface's private key and listen port. Setting the same values again changes nothing.
     pub(crate) fn set_key_and_port(self, index: u32, key: &[u8; 32], port: u16) -> io::Result<()> {
         let all = [
             attribute(INDEX, &index.to_ne_bytes()),
@@ -89,7 +90,7 @@ impl Family {
         ask((self.0, SET_DEVICE), NLM_F_ACK, &all, |_| {})
     }
 
-    /// Its key, if it has one and listens on this port.
+    /// Returns an interface's private key, if it has one and listens on `port`.
     pub(crate) fn private_key_if_on_port(
         self,
         index: u32,
@@ -107,7 +108,7 @@ impl Family {
         Ok(found)
     }
 
-    /// Changes its peers, in order.
+    /// Applies changes to an interface's peers, in order.
     pub(crate) fn change(self, index: u32, changes: &[PeerUpdate<'_>]) -> io::Result<()> {
         changes.chunks(PEERS_MAX).try_for_each(|some| {
             let peers: Vec<Bytes> = some.iter().map(PeerUpdate::encode).collect();
@@ -116,7 +117,7 @@ impl Family {
         })
     }
 
-    /// Its peers.
+    /// Lists an interface's peers.
     pub(crate) fn peers(self, index: u32) -> io::Result<Vec<PeerStatus>> {
         let mut all = Vec::new();
         let which = [attribute(INDEX, &index.to_ne_bytes())];
@@ -154,7 +155,7 @@ impl PeerUpdate<'_> {
 }
 
 impl PeerStatus {
-    /// `None` for the rest of one whose addresses did not fit the message before.
+    /// Returns `None` for the continuation of a peer whose allowed IPs did not fit the previous message.
     fn decode(peer: &[u8]) -> Option<Self> {
         let (secs, nanos) = find(peer, LAST_HANDSHAKE)?.split_first_chunk()?;
         let nanos = u64::from_ne_bytes(*nanos.first_chunk()?);

@@ -1,7 +1,6 @@
-//! Security associations and policies of IPsec, of the one kind that Weft has: ESP in transport mode over IPv4.
+//! IPsec security associations and policies by XFRM netlink, for the one mode that Weft uses: ESP transport over IPv4.
 //!
-//! Layouts: `linux/xfrm.h`. What is ours
-//! is known by its request id, which also binds a policy to our associations.
+//! Layouts: `linux/xfrm.h`. Weft recognises its own by their request id, which also binds a policy to its associations.
 
 use std::io;
 use std::net::Ipv4Addr;
@@ -35,10 +34,10 @@ const TEMPLATE: u16 = 5;
 const AEAD: u16 = 18;
 const MARK: u16 = 21;
 const REPLAY_STATE: u16 = 23;
-/// Value and mask of the original's policies (docs/protocol/fastdp.md 4.4).
+/// The mark and mask of Weave Net's policies (docs/protocol/fastdp.md 4.4).
 const WEAVE_MARK: u32 = 0x2_0000;
 
-/// One direction between two hosts.
+/// An IPsec security association (SA), which protects one direction between two hosts.
 pub struct Association<'k> {
     /// The sender.
     pub from: Ipv4Addr,
@@ -57,7 +56,7 @@ pub(crate) enum Direction {
     Out = 1,
 }
 
-/// An association or a policy, as the message that removes it.
+/// A handle of an association or policy in the kernel, kept as the netlink message that deletes it.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Object {
     kind: u16,
@@ -65,7 +64,7 @@ pub(crate) struct Object {
 }
 
 impl Object {
-    /// Of a `struct xfrm_usersa_info`, if it is ours.
+    /// Returns the handle for a `struct xfrm_usersa_info`, if it is Weft's.
     fn association(state: &[u8]) -> Option<Self> {
         (state.get(208..212)? == REQUEST_ID).then(|| Self {
             kind: DELETE_ASSOCIATION,
@@ -73,7 +72,7 @@ impl Object {
         })
     }
 
-    /// Of a `struct xfrm_userpolicy_info` with its template behind it, if it is ours.
+    /// Returns the handle for a `struct xfrm_userpolicy_info` and its template, if it is Weft's.
     fn policy(policy: &[u8]) -> Option<Self> {
         let template = policy.get(168..)?.strip_prefix(&head(TEMPLATE, 64)[..])?;
         (template.get(44..48)? == REQUEST_ID).then(|| Self {
@@ -94,7 +93,7 @@ impl Object {
 }
 
 impl Association<'_> {
-    /// Gives it to the kernel (docs/protocol/fastdp.md 4.4).
+    /// Installs the association in the kernel (docs/protocol/fastdp.md 4.4).
     pub(crate) fn add(&self) -> io::Result<Object> {
         let state = self.state();
         let key_bits = 8 * self.key.len() as u32;
@@ -126,7 +125,7 @@ impl Association<'_> {
         Ok(Object::association(&state).expect("it is ours"))
     }
 
-    /// What it and [its policy](Self::add_policy) are known by, once the kernel has them.
+    /// Returns the handles that the association and [its policy](Self::add_policy) have once they are installed.
     pub(crate) fn objects(&self, direction: Direction, udp_port: u16) -> [Object; 2] {
         let policy = Object::policy(&self.policy(direction, udp_port));
         [Object::association(&self.state()), policy].map(|object| object.expect("it is ours"))
@@ -148,7 +147,7 @@ impl Association<'_> {
         state.to_vec()
     }
 
-    /// Adds the policy that datagrams to this port, to or from the other host, pass by this association or not at all.
+    /// Installs the policy that requires this association for datagrams to this port, to or from the other host.
     pub(crate) fn add_policy(&self, direction: Direction, udp_port: u16) -> io::Result<Object> {
         let body = self.policy(direction, udp_port);
         exchange(NEW_POLICY, NLM_F_ACK, &body, |_| {})?;
@@ -200,7 +199,7 @@ impl Association<'_> {
     }
 }
 
-/// All that is ours in the network namespace of the calling thread.
+/// Lists Weft's associations and policies in the network namespace of the calling thread.
 pub(crate) fn objects() -> io::Result<Vec<Object>> {
     let mut all = Vec::new();
     exchange(GET_ASSOCIATION, NLM_F_DUMP, &[], |state| {
@@ -212,8 +211,8 @@ pub(crate) fn objects() -> io::Result<Vec<Object>> {
     Ok(all)
 }
 
-/// What the original has made there, associations first. Its policies are known by their mark, and its associations by being
-/// of its kind between two hosts that such a policy is for.
+/// Lists Weave Net's associations, and then its policies. The policies are recognised by their mark, and the
+/// associations by having Weave Net's form and joining two hosts that such a policy covers.
 pub(crate) fn weave_objects() -> io::Result<Vec<Object>> {
     let (mut policies, mut pairs, mut all) = (Vec::new(), Vec::new(), Vec::new());
     let mark = [WEAVE_MARK; 2].map(u32::to_ne_bytes).concat();

@@ -1,4 +1,4 @@
-//! Every namespace of this machine that somebody holds open by a process or a name.
+//! Lists the network namespaces that have a process in them or a name in `/run/netns`.
 
 use std::collections::BTreeMap;
 use std::fs;

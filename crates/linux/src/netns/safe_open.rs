@@ -1,10 +1,9 @@
-//! Opening what a user's path leads to, if it is the handle of a namespace, and nothing else.
+//! Safely opens a path from a user, only if it leads to a namespace handle.
 //!
-//! Opening a FIFO waits for a writer, opening a device may do something, and a path may lead through
-//! a file system whose server is gone. So the end of the path is taken hold of without opening it
-//! (`O_PATH`), judged by its file system, and opened by that hold, which nobody can exchange. What
-//! might wait is done on a thread of its own that is left behind when it does not come back in time;
-//! the usual path, one of `ip netns`, is known to the kernel and needs none.
+//! Opening a FIFO blocks, opening a device can have side effects, and a path may cross a file system whose server is
+//! gone. So the path is first resolved with `O_PATH` and its file system is checked; the file is then opened through
+//! that descriptor, which nobody can swap. Steps that may block run on a thread that is abandoned after a timeout. The
+//! usual path, one of `ip netns`, is in the kernel's cache and needs no thread.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -21,14 +20,14 @@ use rustix::fs::{
 
 use super::NetnsError;
 
-/// How long a path may take.
+/// How long opening a path may take.
 const TIMEOUT: Duration = Duration::from_secs(2);
-/// Threads that may be left behind.
+/// The most threads that may be abandoned at a time.
 const SILENT_MAX: usize = 64;
 /// File system of namespace handles, `NSFS_MAGIC` in `<linux/magic.h>`.
 const NSFS: u64 = 0x6e73_6673;
 
-/// Paths whose threads were left behind: asking for them again would only wait again.
+/// The paths whose threads are still blocked. Trying them again would only block again.
 static SILENT: Mutex<BTreeSet<PathBuf>> = Mutex::new(BTreeSet::new());
 
 /// Opens the namespace handle at a path; the user knows it as `label`.
@@ -43,7 +42,7 @@ pub(super) fn open(path: &Path, label: &str) -> Result<File, NetnsError> {
     }
 }
 
-/// Opens a handle that is found without asking any file system; `None` says nothing.
+/// Opens a handle whose path is in the kernel's cache. `None` is inconclusive.
 fn open_known(path: &Path) -> Option<File> {
     let flags = OFlags::PATH | OFlags::CLOEXEC;
     let hold = openat2(CWD, path, flags, Mode::empty(), ResolveFlags::CACHED).ok()?;
@@ -73,7 +72,7 @@ fn open_held(hold: &OwnedFd) -> io::Result<File> {
     File::open(format!("/proc/self/fd/{}", hold.as_raw_fd()))
 }
 
-/// Does `work` with a path on a thread of its own, for so long at most.
+/// Runs `work` on a thread of its own, and gives up after the timeout.
 fn in_time<T: Send + 'static>(
     path: &Path,
     timeout: Duration,
@@ -91,7 +90,7 @@ fn in_time<T: Send + 'static>(
     std::thread::Builder::new()
         .name("netns-path".to_owned())
         .spawn(move || {
-            // Who asked may have gone on.
+            // The caller may have given up.
             let _ = sender.send(work(&owned));
             silent().remove(&owned);
         })?;
@@ -99,8 +98,7 @@ fn in_time<T: Send + 'static>(
         return done;
     }
     let mut silent = silent();
-    // The answer may have come this very moment; then the thread has yet to strike the path out or
-    // has done so.
+    // The result may have arrived just now; the thread then removes the path from the set, or already has.
     answer.try_recv().unwrap_or_else(|_| {
         silent.insert(path.to_owned());
         Err(no_answer())

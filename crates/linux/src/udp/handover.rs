@@ -1,4 +1,4 @@
-//! The sockets of a port on their way to another process, with all that waits in them.
+//! Hands the sockets of a UDP port to another process, with the datagrams that are queued in them.
 
 use std::sync::atomic::AtomicU8;
 
@@ -6,7 +6,7 @@ use super::{UdpSocketGroup, unwatched};
 use crate::fd_message::{FdMessage, FdMessageReader};
 
 impl UdpSocketGroup {
-    /// Puts it into a parcel.
+    /// Adds the sockets to a handover message.
     pub fn hand_over<'d>(&'d self, message: &mut FdMessage<'d>) {
         message
             .record
@@ -19,7 +19,7 @@ impl UdpSocketGroup {
             .for_each(|socket| message.push_fd(socket));
     }
 
-    /// Takes it out.
+    /// Takes the sockets from a handover message.
     pub fn resume(reader: &mut FdMessageReader<'_>) -> Option<Self> {
         let (local, takes_batches) = reader.record.take()?;
         let threads = reader
@@ -29,7 +29,7 @@ impl UdpSocketGroup {
         let df = (0..threads).map(|_| reader.pop_fd());
         let df: Vec<_> = df.collect::<Option<_>>()?;
         Some(Self {
-            // Nothing waits in it, so each process has its own.
+            // It receives nothing, so each process opens its own.
             unwatched: unwatched(&df[0], local),
             df,
             non_df: reader.pop_fd()?,

@@ -208,7 +208,7 @@ fn values_no_interface_can_have_are_refused_by_name() {
         "{error}"
     );
     assert_eq!(links(&host), Vec::<String>::new());
-    // Not locally administered, and still a name peers of the original use.
+    // Not locally administered, and still a name peers of Weave Net use.
     let low = MacAddr([0, 0, 0, 0, 0, 1]);
     host.run(|| {
         ensure_bridge(&BridgeConfig {

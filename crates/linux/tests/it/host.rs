@@ -240,7 +240,7 @@ fn reset_leaves_nothing_behind() {
         .unwrap();
     host.run(|| nft::apply(&rules(&[("10.2.1.5/24", true)]), None))
         .unwrap();
-    // What the original leaves.
+    // What Weave Net leaves.
     host.sh("ip link add vethwe-bridge type veth peer name vethwe-pcap");
     host.sh("ip link add datapath type bridge");
     let has_iptables = host.succeeds("iptables -S");

@@ -1,4 +1,4 @@
-//! The programs of the fast datapath against what originals sent, and with more neighbours than a lab has hosts.
+//! The programs of the fast datapath against what Weave Net peers sent, and with more neighbours than a lab has hosts.
 #![allow(unreachable_pub, reason = "a benchmark shares the rig")]
 
 mod flows;

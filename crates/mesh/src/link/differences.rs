@@ -1,6 +1,6 @@
-//! What the two ends of a link remember in order to send the address ring as differences ([`wire::diff`]).
+//! Delta-encodes IPAM ring messages against the previous one on the same link ([`wire::diff`]).
 //!
-//! An end that cannot use a difference asks for a new start. A large ring that arrives in the ordinary form shows that the
+//! An end that cannot use a difference asks for a reset. A large ring that arrives in the ordinary form shows that the
 //! other end was replaced by release 0.1.0 in a handover, so that end gets no differences until it sends one or asks.
 
 use std::time::{Duration, Instant};
@@ -15,7 +15,7 @@ const MESSAGE_BYTES_MIN: usize = 1024;
 const EXPANSION_MAX: usize = 32 << 20;
 const PERIOD: Duration = Duration::from_secs(5);
 
-/// The state of one link.
+/// The state of one link for sending IPAM ring messages as diffs: the last message in each direction.
 #[derive(Default)]
 pub(crate) struct RingDiffState {
     sent: Vec<u8>,
@@ -26,25 +26,25 @@ pub(crate) struct RingDiffState {
     has_restarted: bool,
 }
 
-/// What a payload of the channel meant.
+/// The result of receiving a diff.
 pub(crate) enum DiffOutcome {
-    /// This message.
+    /// The diff expanded to this message.
     Message(Vec<u8>),
-    /// The other end must be asked for a new start.
+    /// The diff cannot be applied, so the other end must be asked for a reset.
     Unusable,
-    /// The other end has asked for that, and may have missed the state of this channel.
+    /// The other end has asked for a reset, and may have missed the state of this channel.
     Missed(&'static str),
-    /// It has asked again within one period, and waits for the next message.
+    /// The other end has asked for another reset within one period, and has to wait for the next message.
     Nothing,
 }
 
-/// Returns whether a message of this channel and size travels as a difference.
+/// Returns whether a message of this channel and size is sent as a diff.
 pub(crate) fn applies(channel: &str, bytes: usize) -> bool {
     channel == RING && (MESSAGE_BYTES_MIN..=MESSAGE_BYTES_MAX).contains(&bytes)
 }
 
 impl RingDiffState {
-    /// Returns what to send in place of a message.
+    /// Returns the diff to send in place of a message, or `None` while diffs are suspended.
     pub(crate) fn encode(&mut self, message: &[u8]) -> Option<Vec<u8>> {
         (!self.is_suspended).then(|| {
             diff::encode(
@@ -54,17 +54,18 @@ impl RingDiffState {
         })
     }
 
-    /// Frees the memory of a link that carries no gossip.
+    /// Drops the stored messages, to free the memory of a link that carries no gossip.
     pub(crate) fn forget_bases(&mut self) {
         (self.sent, self.received) = (Vec::new(), Vec::new());
     }
 
-    /// Stops sending differences. Returns whether that is a change.
+    /// Stops sending diffs. Returns whether they were being sent.
     pub(crate) fn suspend(&mut self) -> bool {
         self.sent = Vec::new();
         !std::mem::replace(&mut self.is_suspended, true)
     }
 
+    /// Applies a received diff. An empty payload is a request for a reset.
     pub(crate) fn receive(&mut self, payload: &[u8], now: Instant) -> DiffOutcome {
         self.is_suspended = false;
         if self.period_end.is_none_or(|end| end <= now) {

@@ -1,18 +1,18 @@
-//! The introduction of two peers, as a state machine over bytes (docs/protocol/mesh.md 3.1 to 3.4).
+//! The link handshake, as a state machine over bytes (docs/protocol/mesh.md 3.1 to 3.4).
 //!
 //! ```text
 //!           ┌─ version 3 ─► Agreement ────────────────┐
 //!           │                                         ▼      features
-//! Header ───┼─ version 2 ─► Flag ── 00, or 01 key ─► Features ─────────► Introduced
+//! Header ───┼─ version 2 ─► Flag ── 00, or 01 key ─► Features ─────────► Ready
 //!           └─ version 1 ─────────────────────────────▲
 //! ```
 //! Version 1 sends the features in clear, so with a password a stage `Proof` follows: the first
-//! message must open, and is a heartbeat of ours.
+//! message must decrypt. Ours is a heartbeat.
 //!
-//! Whatever is sealed in versions 1 and 2 lets its receiver test guesses of the password at leisure. So there a Weft seals
-//! nothing, whoever has dialled, before something of the other end's has opened; originals do not wait. Then it answers
-//! at once, whatever it thinks of that: who knows the password shall know whom it reached. Two Wefts speak version 3, and if
-//! somebody has talked them out of that, both wait in vain (docs/protocol/extensions.md).
+//! In versions 1 and 2, any encrypted message lets its receiver guess the password offline. So a Weft peer, whichever
+//! end dialled, encrypts nothing until it has decrypted a message of the other end; Weave Net does not wait. It then
+//! answers at once, even if it will reject the link, so that a peer with the password learns whom it reached. Two Weft
+//! peers use version 3. If an attacker downgrades them, both wait until they time out (docs/protocol/extensions.md).
 
 mod agreement;
 
@@ -35,16 +35,17 @@ use crate::failure::{PROBABLY_WRONG_PASSPHRASE, WRONG_PASSPHRASE};
 use crate::peers::{NICKNAME_BYTES_MAX, truncated};
 use agreement::{KeyAgreement, KeyAgreementError};
 
-/// The capability word of those who offer version 3. Unlike their header it is sealed.
+/// The capability of peers that offer version 3. Unlike the header it is encrypted, so it reveals a downgrade.
 pub(crate) const VERSION_3: &str = "link-3";
 
-/// What one end brings to an introduction.
+/// Our inputs to a handshake.
 pub(crate) struct HandshakeParams {
+    /// The protocol versions that we offer.
     pub(crate) versions: VersionRange,
-    /// As sent in version 2; version 1 leaves some out.
+    /// Our features, as version 2 sends them. Version 1 omits some.
     pub(crate) features: Features,
     pub(crate) password: Option<Credentials>,
-    /// Private key of this link; fresh for each.
+    /// The ephemeral private key of this link.
     pub(crate) key_seed: Zeroizing<[u8; 32]>,
     pub(crate) outbound: bool,
 }
@@ -62,22 +63,22 @@ impl HandshakeParams {
     }
 }
 
-/// Why an introduction failed.
+/// Why a handshake failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum HandshakeFailure {
-    /// One of the original's reasons.
+    /// An error that Weave Net reports too.
     #[error(transparent)]
     Handshake(#[from] HandshakeError),
-    /// The frame around the features.
+    /// The frame that carries the features is malformed or does not decrypt.
     #[error(transparent)]
     Session(#[from] SessionError),
-    /// Their key would make the session key everybody's.
+    /// The peer's public key is weak, and would make the session key predictable.
     #[error(transparent)]
     WeakKey(#[from] nacl::WeakKeyError),
-    /// The reserved name.
+    /// The peer uses the reserved all-zero name.
     #[error("peer has the reserved name {0}")]
     ReservedName(wire::PeerName),
-    /// Both ends say under seal that they offered more.
+    /// Version 2 was negotiated, although the encrypted features show that both ends offered version 3.
     #[error(
         "both peers support protocol version 3, but the handshake was downgraded to version 2 in transit"
     )]
@@ -88,19 +89,19 @@ impl From<KeyAgreementError> for HandshakeFailure {
     fn from(why: KeyAgreementError) -> Self {
         match why {
             KeyAgreementError::WeakKey(error) => error.into(),
-            // Users know these words for another passphrase.
+            // Users know this error text as the sign of a wrong passphrase.
             KeyAgreementError::Unconfirmed => SessionError::Undecryptable.into(),
         }
     }
 }
 
 impl HandshakeFailure {
-    /// Whether the first thing that the other end sealed does not open.
+    /// Returns whether the peer's first encrypted message failed to decrypt.
     pub(crate) const fn is_wrong_passphrase(&self) -> bool {
         matches!(self, Self::Session(SessionError::Undecryptable))
     }
 
-    /// What the operator can do about it.
+    /// Returns advice for the operator, if there is any.
     pub(crate) fn remedy(&self) -> Option<&'static str> {
         if self.is_wrong_passphrase() {
             return Some(WRONG_PASSPHRASE);
@@ -120,24 +121,24 @@ impl HandshakeFailure {
     }
 }
 
-/// What both ends know of each other afterwards.
+/// The result of a completed handshake.
 pub(crate) struct HandshakeOutcome {
     pub(crate) version: u8,
-    /// Theirs.
+    /// The features that the remote peer announced.
     pub(crate) features: Features,
-    /// Ours.
+    /// The features that we announced.
     pub(crate) our_features: Features,
-    /// Carries on with what was received behind the features.
+    /// The session, which holds any bytes that arrived after the features.
     pub(crate) session: Session,
-    /// What tunnels are keyed by; before version 3 the session is too.
+    /// The key for the tunnels. Before version 3 the session uses it too.
     pub(crate) key: Option<Arc<SessionKey>>,
 }
 
-/// An introduction under way.
+/// A link handshake in progress.
 pub(crate) struct Handshake {
     params: HandshakeParams,
     stage: Stage,
-    /// Bytes of the stages before there is a session.
+    /// The bytes received before there is a session.
     received: Vec<u8>,
     /// What is to be sent.
     output: Vec<u8>,
@@ -148,7 +149,7 @@ enum Stage {
     Flag,
     Agreement {
         agreement: KeyAgreement,
-        /// The dialler's and the acceptor's.
+        /// The protocol headers of the dialler and the acceptor.
         headers: Vec<u8>,
     },
     Features {
@@ -161,7 +162,7 @@ enum Stage {
 }
 
 impl Handshake {
-    /// An introduction with our header to be sent.
+    /// Starts a handshake, with our protocol header queued for sending.
     pub(crate) fn new(params: HandshakeParams) -> Self {
         let output = encode_header(params.versions.min, params.versions.max).to_vec();
         Self {
@@ -172,7 +173,7 @@ impl Handshake {
         }
     }
 
-    /// What to send now.
+    /// Removes and returns the bytes to send.
     pub(crate) fn take_output(&mut self) -> Vec<u8> {
         std::mem::take(&mut self.output)
     }
@@ -182,12 +183,12 @@ impl Handshake {
         self.params.password.as_ref().map(|it| Arc::clone(&it.id))
     }
 
-    /// Our connection id on this link.
+    /// Returns our connection id on this link.
     pub(crate) fn conn_id(&self) -> u64 {
         self.params.features.conn_id
     }
 
-    /// Bytes received that wait for more.
+    /// Returns the number of received bytes that are not yet a complete message.
     pub(crate) fn buffered_bytes(&self) -> usize {
         match &self.stage {
             Stage::Features { session, .. } => session.buffered_bytes(),
@@ -198,12 +199,12 @@ impl Handshake {
         }
     }
 
-    /// Whether the other end's header is still missing.
+    /// Returns whether the other end's header is still missing.
     pub(crate) fn awaits_header(&self) -> bool {
         matches!(self.stage, Stage::Header)
     }
 
-    /// Whether an original would have sealed something by now, and we wait for that.
+    /// Returns whether we wait for the first encrypted message, which Weave Net would have sent by now.
     pub(crate) const fn awaits_proof(&self) -> bool {
         let is_due = match &self.stage {
             Stage::Features { version, .. } => *version == 2,
@@ -213,7 +214,7 @@ impl Handshake {
         is_due && self.waits_for_proof()
     }
 
-    /// The reason to log when the link ended with `error`.
+    /// Returns the text to log if the link ends with `error` at this stage of the handshake.
     pub(crate) fn close_error_text(&self, error: &str) -> String {
         if matches!(&self.stage, Stage::Agreement { agreement, .. } if agreement.has_confirmed()) {
             return format!("{error} during authentication: {PROBABLY_WRONG_PASSPHRASE}");
@@ -233,8 +234,8 @@ impl Handshake {
         header_cut_short(&self.received, error).to_string()
     }
 
-    /// Takes bytes from the link. `Some` when the introduction is complete. After an error the link
-    /// must end.
+    /// Processes bytes from the link. Returns `Some` when the handshake is complete. After an error the link must be
+    /// closed.
     pub(crate) fn push(
         &mut self,
         bytes: &[u8],
@@ -367,8 +368,8 @@ impl Handshake {
         Ok(())
     }
 
-    /// Whether in versions 1 and 2 the other end has to show that it knows the password before we seal anything. Who plays
-    /// an original, as only tests do, does not wait.
+    /// Returns whether, in versions 1 and 2, the other end must prove that it knows the password before we encrypt
+    /// anything. Tests that imitate Weave Net do not wait.
     const fn waits_for_proof(&self) -> bool {
         self.params.password.is_some() && self.params.features.weft.is_some()
     }
@@ -410,8 +411,8 @@ impl Handshake {
             },
             None => match session.next_message()?.map(Cow::into_owned) {
                 Some(message) => {
-                    // Frames can be made that open under many keys, each of another password, but none
-                    // that makes sense under two. So nonsense is no proof.
+                    // A frame can be crafted to decrypt under the keys of many passwords, but not to be valid under
+                    // two. So only valid features count as proof.
                     let features = Features::decode_v2(&message)?;
                     if version == 2 {
                         self.answer_v2(&features, &mut session)?;
@@ -483,7 +484,7 @@ impl Handshake {
         Ok(())
     }
 
-    /// Whether the other end has shown that it knows the password.
+    /// Returns the outcome once the other end has proved that it knows the password.
     fn read_proof(&mut self) -> Result<Option<HandshakeOutcome>, HandshakeFailure> {
         let stage = std::mem::replace(&mut self.stage, Stage::Over);
         let Stage::Proof(mut outcome) = stage else {
@@ -516,8 +517,8 @@ impl Handshake {
     }
 }
 
-/// Whether a peer would begin with this message. One that was made to open under many keys is nonsense under each, and
-/// long, so that a heartbeat has to be nothing else.
+/// Returns whether a peer would send this message first. A frame crafted to decrypt under many keys is long and invalid
+/// under each, so a heartbeat must have no trailing bytes.
 fn is_valid_first_message(message: &[u8]) -> bool {
     match Message::decode(message) {
         Ok(Message::Heartbeat) => message.len() == 1,
@@ -530,7 +531,7 @@ fn is_valid_first_message(message: &[u8]) -> bool {
     }
 }
 
-/// Nobody may make us buffer a whole message's worth before being introduced.
+/// Limits what a peer can make us buffer during the handshake to less than a full-size message.
 fn check_buffered(session: &Session) -> Result<(), HandshakeFailure> {
     let waiting = session.buffered_bytes();
     if waiting > FEATURES_BYTES_MAX {

@@ -1,19 +1,21 @@
-//! What each end wants of a link. The greater wish decides, so neither end can take a link away from the other.
+//! Tracks what each end needs a link for. The stronger interest decides, so neither end can take a link away from the
+//! other.
 
 use std::time::Instant;
 
 use wire::handshake::Features;
 use wire::reach::{Interest, LinkPreference, SPARSE};
 
-/// The wishes for one link, and what came of them.
+/// Both ends' preferences for one link, and whether the link is therefore listed in the topology.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Listing {
-    /// What we last told the other end.
+    /// The preference that we last sent to the other end.
     pub(crate) ours: LinkPreference,
+    /// The preference that the other end last sent.
     pub(crate) theirs: LinkPreference,
     /// Whether our entry lists the link, which then carries gossip, floods and the frames of others.
     pub(crate) is_listed: bool,
-    /// Since when neither end wants it.
+    /// Since when neither end has needed the link.
     pub(crate) unwanted_since: Option<Instant>,
 }
 
@@ -44,6 +46,7 @@ impl Listing {
         Self::new(preference(ours), preference(theirs))
     }
 
+    /// Returns the stronger of the two ends' interests in the link.
     pub(crate) fn interest(&self) -> Interest {
         self.ours.interest.max(self.theirs.interest)
     }

@@ -1,7 +1,7 @@
-//! Gossip that waits for a link to accept it (docs/protocol/mesh.md 7.4, coalescing).
+//! Queues the gossip that waits for a link to drain (docs/protocol/mesh.md 7.4, coalescing).
 //!
-//! Whatever arrives while the link is busy merges into what waits already, so a slow link costs a
-//! bounded amount of memory and gets fewer, newer messages.
+//! Gossip that arrives while the link is busy is merged into what already waits. A slow link therefore costs bounded
+//! memory, and gets fewer, newer messages.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -10,21 +10,21 @@ use wire::PeerName;
 
 use crate::peers::ChangedEntries;
 
-/// Most bytes of payloads waiting on one link; the largest frame fits.
+/// The most payload bytes that may wait on one link. The largest frame fits.
 pub(crate) const BYTES_MAX: usize = 16 << 20;
 /// Most payloads of one channel waiting on one link.
 const PAYLOADS_MAX: usize = 64;
-/// Most different items waiting on one link.
+/// The most topics that may wait on one link.
 pub(crate) const ITEMS_MAX: usize = 8192;
-/// What a name or a payload costs besides its bytes.
+/// The accounted size of a name, and of a payload beyond its bytes.
 const OVERHEAD_BYTES: usize = 48;
 
-/// What an item is about. Neighbour gossip orders before broadcasts and is sent first.
+/// The key by which queued gossip is coalesced. Neighbour gossip sorts before broadcasts and is sent first.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Topic {
     /// Neighbour gossip of a channel.
     Neighbour(Arc<str>),
-    /// A broadcast of a channel and its originator.
+    /// A broadcast on a channel, with the peer that originated it.
     Broadcast(Arc<str>, PeerName),
 }
 
@@ -36,16 +36,16 @@ impl Topic {
     }
 }
 
-/// What is to be said.
+/// The content of queued gossip.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Item {
     /// The complete state of the channel at the time it is sent.
     State,
-    /// Topology: what the table says about these at the time it is sent.
+    /// The whole topology entries of these peers, as they are at the time of sending.
     Entries(BTreeSet<PeerName>),
-    /// Topology for those who understand deltas: what became of these at the time it is sent.
+    /// The deltas of these topology entries, computed at the time of sending.
     EntryDeltas(ChangedEntries),
-    /// These messages.
+    /// Encoded payloads, oldest first.
     Payloads(VecDeque<Arc<[u8]>>),
 }
 
@@ -79,7 +79,7 @@ impl Item {
     }
 }
 
-/// What waits on one link.
+/// The gossip that waits to be sent on one link.
 #[derive(Debug, Default)]
 pub(crate) struct Outbox {
     items: BTreeMap<Topic, Item>,
@@ -88,8 +88,8 @@ pub(crate) struct Outbox {
 }
 
 impl Outbox {
-    /// Adds an item. `has_state` says whether the channel can be asked for its state: then what
-    /// becomes too much turns into that, else the oldest payloads are lost. Whether all was kept.
+    /// Adds an item, and returns whether nothing was dropped. On overflow, a channel that can be asked for its complete
+    /// state (`has_state`) sends that instead. Any other loses its oldest payloads.
     pub(crate) fn add(&mut self, topic: Topic, item: Item, has_state: bool) -> bool {
         if !self.items.contains_key(&topic) && self.items.len() >= ITEMS_MAX {
             return false;
@@ -127,12 +127,12 @@ impl Outbox {
         too_many || self.bytes + item.weight() > BYTES_MAX
     }
 
-    /// Items that wait, and their weight in bytes.
+    /// Returns the number of queued items and their size in bytes.
     pub(crate) fn footprint(&self) -> (usize, usize) {
         (self.items.len(), self.bytes)
     }
 
-    /// Everything that waits, in the order it is to be sent.
+    /// Removes and returns all queued items in sending order.
     pub(crate) fn take(&mut self) -> BTreeMap<Topic, Item> {
         self.bytes = 0;
         std::mem::take(&mut self.items)

@@ -1,4 +1,4 @@
-//! What follows the introduction on a link: messages in frames, sealed when we have a password
+//! Frames the messages of a link after the key exchange, and encrypts them if there is a password
 //! (docs/protocol/mesh.md 3.3 and 4).
 
 use std::borrow::Cow;
@@ -22,12 +22,12 @@ pub(crate) enum SessionError {
     /// The version 1 stream is malformed.
     #[error(transparent)]
     Stream(#[from] GobError),
-    /// The frame does not open: other passphrase, or tampered with.
+    /// The frame does not decrypt: the passphrases differ, or it was tampered with.
     #[error("Unable to decrypt TCP msg")]
     Undecryptable,
 }
 
-/// Both directions of a link from the first message on.
+/// The framing and encryption state of both directions of a link.
 pub(crate) struct Session {
     reader: Reader,
     keys: Option<Keys>,
@@ -49,7 +49,7 @@ struct Keys {
 }
 
 impl Session {
-    /// A session in clear.
+    /// Creates an unencrypted session.
     pub(crate) fn new(version: u8) -> Self {
         let reader = match version {
             1 => Reader::V1(StreamReader::new()),
@@ -62,7 +62,7 @@ impl Session {
         }
     }
 
-    /// Seals what is sent and opens what is received from now on.
+    /// Turns on encryption for all further messages in both directions.
     pub(crate) fn encrypt(&mut self, key: &SessionKey, outbound: bool) {
         assert!(self.keys.is_none(), "a session gets its key once");
         let direction = |outbound: bool| {
@@ -83,7 +83,8 @@ impl Session {
         });
     }
 
-    /// Key, counters and the beginning of the next message. `None` in version 1, whose stream has types to remember.
+    /// Serialises the key, the counters and any partial message for a handover. Returns `None` in version 1, whose gob
+    /// stream has type state.
     pub(crate) fn hand_over(&self) -> Option<Writer> {
         let (Reader::V2(reader), None) = (&self.reader, &self.put_back) else {
             return None;
@@ -97,7 +98,7 @@ impl Session {
         Some(out)
     }
 
-    /// Goes on from there.
+    /// Restores a session from what [`Self::hand_over`] wrote.
     pub(crate) fn resume(mut from: handover::Reader<'_>, outbound: bool) -> Option<Self> {
         let mut session = Self::new(2);
         session.push(from.bytes()?);
@@ -109,7 +110,7 @@ impl Session {
         Some(session)
     }
 
-    /// Whether messages are sealed.
+    /// Returns whether messages are encrypted.
     pub(crate) const fn is_encrypted(&self) -> bool {
         self.keys.is_some()
     }
@@ -122,7 +123,7 @@ impl Session {
         }
     }
 
-    /// Bytes that wait for the rest of their message.
+    /// Returns the number of buffered bytes that wait for the rest of their message.
     pub(crate) fn buffered_bytes(&self) -> usize {
         match &self.reader {
             Reader::V1(reader) => reader.buffered_bytes(),
@@ -130,7 +131,7 @@ impl Session {
         }
     }
 
-    /// The stream of a version 1 link, from which the features are taken as a bare value.
+    /// Returns the stream of a version 1 link, from which the features are taken as a bare value.
     pub(crate) fn v1_stream(&mut self) -> Option<&mut StreamReader> {
         match &mut self.reader {
             Reader::V1(reader) => Some(reader),
@@ -138,7 +139,7 @@ impl Session {
         }
     }
 
-    /// The next message, opened; `None` until more bytes come. After an error the link must end.
+    /// Returns the next message, decrypted, or `None` until more bytes arrive. After an error the link must be closed.
     pub(crate) fn next_message(&mut self) -> Result<Option<Cow<'_, [u8]>>, SessionError> {
         if let Some(message) = self.put_back.take() {
             return Ok(Some(Cow::Owned(message)));
@@ -168,12 +169,12 @@ impl Session {
         }
     }
 
-    /// Makes a message just taken the next one again.
+    /// Puts a message back, so that `next_message` returns it again.
     pub(crate) fn put_back(&mut self, message: Vec<u8>) {
         self.put_back = Some(message);
     }
 
-    /// A message as it goes on the link. Messages must be written in the order they were sealed.
+    /// Frames a message, and encrypts it if the session has a key. Frames must be written in the order of these calls.
     pub(crate) fn seal(&mut self, message: &[u8]) -> Result<Vec<u8>, FrameError> {
         let overhead = if self.keys.is_some() { TAG_BYTES } else { 0 };
         let prefix = frame_prefix(overhead + message.len())?;

@@ -56,7 +56,7 @@ impl Links<'_> {
         }
         let link = self.table.ready(id);
         let ends = (self.config.name, link.remote());
-        // A handshake from the holder's own address may be the last words of its predecessor, delayed by a partition.
+        // A handshake from the holder's own address may come from its predecessor, delayed by a partition.
         let claimant = self.claimant(id);
         let age =
             Age::announced(&link.features).filter(|_| claimant.address != check.holder.address);
@@ -196,7 +196,8 @@ impl Links<'_> {
         Some((id, LinkProgress::Messages))
     }
 
-    /// Looks at each message first. Returns whether it is left for the rest of the mesh.
+    /// Handles the messages about peer names, and drops those of denied links. Returns whether the message still needs
+    /// normal processing.
     pub(super) fn filter_message(
         &mut self,
         id: LinkId,
@@ -350,7 +351,7 @@ impl Links<'_> {
         }
     }
 
-    /// A link introduced itself with our name, and it is not us.
+    /// Handles a link whose handshake shows another daemon with our peer name.
     pub(super) fn handle_duplicate_peer(&mut self, id: LinkId, now: Instant) {
         let (link, other) = (self.table.ready(id), self.claimant(id));
         // Both ends compare the ages of the handshake, so they reach the same result.
@@ -362,7 +363,7 @@ impl Links<'_> {
         }
     }
 
-    /// Looks at what the topology said about our name since last time.
+    /// Checks whether the topology has shown another live daemon with our peer name since the last call.
     pub(super) fn check_newer_own_entry(&mut self, now: Instant) {
         if let Some(newer_entry) = self.topology.peers.take_newer_own_entry()
             && self.claim.copy() != Some(newer_entry.uid)
@@ -383,7 +384,7 @@ impl Links<'_> {
             .duplicates
             .record(DuplicatePeer { name, evidence }, now)
         {
-            // Those who cannot tell us apart shall hear what we are.
+            // Announce our entry to the peers that cannot tell the two apart.
             self.topology.announce_soon(now);
         }
     }

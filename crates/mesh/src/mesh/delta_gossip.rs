@@ -1,9 +1,10 @@
-//! Topology among peers that understand deltas (`wire::delta`): who is told what, and when.
+//! Spreads the topology among peers that understand deltas (`wire::delta`), by flooding and by anti-entropy with
+//! digests.
 //!
-//! A peer tells each change of its own entry to all its neighbours, as the difference to what it told
-//! them last. So whoever hears of a change passes it on only to those that the changed peer is not
-//! connected to. What got lost is found by comparing digests: over each new connection, now and then
-//! after changes, and whenever complete state would be gossiped. Originals get what they always got.
+//! A peer sends each change of its own entry to all its neighbours, as the difference from what it sent last. So a
+//! receiver relays a change only to peers that the changed peer is not connected to. Lost updates are found by
+//! comparing digests: on each new connection, shortly after changes, and whenever complete state would be gossiped.
+//! Weave Net peers still get whole entries.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -17,7 +18,7 @@ use crate::gossip::TOPOLOGY;
 use crate::link::outbox::{Item, Topic};
 use crate::peers::{ChangedEntries, DeltaResult, EntryVersion};
 
-/// The gossip channel of these messages.
+/// The gossip channel of topology deltas and digests.
 pub(super) const DELTA_CHANNEL: &str = "weft-topology";
 /// Least time between two rounds of passing news on; what comes meanwhile goes together.
 const SPREAD_INTERVAL: Duration = Duration::from_millis(50);
@@ -32,10 +33,10 @@ const WAITING_MAX: usize = 2048;
 /// Bytes of one message we aim to stay below.
 const MESSAGE_BYTES_AIM: usize = 1 << 20;
 
-/// News to be passed on.
+/// The topology deltas that wait to be relayed, and the timers for that.
 #[derive(Default)]
 pub(super) struct DeltaQueue {
-    /// Who got the digest of all entries in this round of gossip, and of which revision of the table.
+    /// The links that were sent the digest of all entries in this round of gossip, each with the table's revision then.
     pub(super) offered: BTreeMap<LinkId, u64>,
     /// The entries, what they were before, and which neighbour told us.
     fresh: Vec<(ChangedEntries, Option<PeerName>)>,
@@ -53,7 +54,7 @@ pub(super) struct DeltaQueue {
 }
 
 impl DeltaQueue {
-    /// When there is something to do.
+    /// Returns when deltas are next relayed or digests compared.
     pub(super) fn due(&self) -> Option<Instant> {
         let round = self.next.filter(|_| !self.fresh.is_empty());
         [round, self.compare].into_iter().flatten().min()
@@ -61,8 +62,7 @@ impl DeltaQueue {
 }
 
 impl Gossip<'_> {
-    /// A new connection: both ends tell what they are connected to, if that may be news, and the end
-    /// that dialled asks whether both know the same.
+    /// Starts a new connection: sends our own entry if the peer may lack it, and on the dialling end a digest.
     pub(super) fn greet(&mut self, id: LinkId, is_news: bool) {
         if is_news {
             self.queue_changes(
@@ -75,7 +75,7 @@ impl Gossip<'_> {
         }
     }
 
-    /// Tells all neighbours that understand deltas what became of our own entry.
+    /// Sends the delta of our own entry to all neighbours that understand deltas.
     pub(super) fn announce_change(&mut self) {
         let changes = self.own_change();
         self.state.deltas.announced = self.topology.peers.own().version;
@@ -87,7 +87,7 @@ impl Gossip<'_> {
         }
     }
 
-    /// What became of our own entry since it was announced.
+    /// Returns our own entry's change since the last announcement.
     pub(super) fn own_change(&self) -> ChangedEntries {
         let base = EntryVersion {
             uid: self.topology.peers.own().uid,
@@ -96,7 +96,7 @@ impl Gossip<'_> {
         ChangedEntries::from([(self.us, base)])
     }
 
-    /// A message of the channel, from a neighbour that may send it.
+    /// Handles a message on [`DELTA_CHANNEL`] from a neighbour that may send it.
     pub(super) fn receive_deltas(
         &mut self,
         id: LinkId,
@@ -185,7 +185,7 @@ impl Gossip<'_> {
         }
     }
 
-    /// Passes news on: at once, or together with what comes soon after the last round.
+    /// Relays changed entries: at once, or batched if the last round was very recent.
     pub(super) fn pass_on(
         &mut self,
         changes: ChangedEntries,
@@ -200,7 +200,7 @@ impl Gossip<'_> {
         }
     }
 
-    /// Does what is due.
+    /// Relays the waiting deltas and compares digests, if either is due.
     pub(super) fn tend_deltas(&mut self, now: Instant) {
         if self.state.deltas.next.is_some_and(|next| next <= now)
             && !self.state.deltas.fresh.is_empty()
@@ -222,7 +222,7 @@ impl Gossip<'_> {
         }
     }
 
-    /// Lets a neighbour look whether it knows the same, about both of us too.
+    /// Sends a neighbour the digest of all entries, including its own and ours.
     pub(super) fn send_digest_of_all(&mut self, id: LinkId) {
         let digest = self.topology.peers.digest_of_all();
         let revision = self.topology.peers.revision();
@@ -230,9 +230,10 @@ impl Gossip<'_> {
         self.send_delta_message(id, &TopologyMessage::Digest(digest));
     }
 
-    /// A neighbour has told its versions. If that is because the digest of these very entries is not its
-    /// own, it may hold a twin. Other differences do not rule that out, and may never end while it does:
-    /// a forged entry keeps ghosts alive there that we forget each time we have asked for them.
+    /// Sends checksums to a neighbour that listed its versions because our digest of these same entries differed from
+    /// its own. It may hold a twin: an entry with the same version and other content. Other differences do not rule
+    /// that out, and may last as long as the twin does: a forged entry keeps nonexistent peers alive there, which we
+    /// drop each time we have fetched them.
     fn send_checks(&mut self, id: LinkId, scope: Scope) {
         if self.state.deltas.offered.remove(&id) == Some(self.topology.peers.revision()) {
             self.send_delta_message(
@@ -242,7 +243,7 @@ impl Gossip<'_> {
         }
     }
 
-    /// Lets a neighbour look whether it knows the same.
+    /// Sends a neighbour the digest of the versions of all other peers' entries.
     pub(super) fn send_digest(&mut self, id: LinkId) {
         let digest = self
             .topology
@@ -308,7 +309,7 @@ impl Gossip<'_> {
                     }) {
                         continue;
                     }
-                    // What others say of the neighbour itself it may have to correct.
+                    // A neighbour may have to correct what others say about it.
                     if neighbour == *name || !self.hears_from(neighbour, *name) {
                         merge(&mut changes, *name, *base);
                     }
@@ -324,7 +325,7 @@ impl Gossip<'_> {
         }
     }
 
-    /// Whether a neighbour of ours hears of a peer's present version without our help.
+    /// Returns whether a neighbour of ours hears of a peer's present version without our help.
     fn hears_from(&self, neighbour: PeerName, name: PeerName) -> bool {
         let entry = self.topology.peers.get(name);
         neighbour == name
@@ -341,7 +342,7 @@ impl Gossip<'_> {
         );
     }
 
-    /// Tells one neighbour what it lacks.
+    /// Sends one neighbour the deltas of these entries.
     pub(super) fn send_changes(&mut self, id: LinkId, topic: &Topic, mut changes: ChangedEntries) {
         self.topology.take_unreachable(&mut changes);
         let revision = self.topology.peers.revision();

@@ -1,4 +1,4 @@
-//! TCP connections the shell was asked for, and whom to ask for next.
+//! Tracks the dials that the shell is carrying out, and times them out.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
@@ -19,11 +19,11 @@ use crate::{DirectPeer, MeshOutput};
 /// How long the shell may take over a dial. Longer than the shell's own patience, whose error says
 /// more; this one is for a shell that never answers.
 const DIAL_DEADLINE: Duration = Duration::from_secs(40);
-/// After how long a dial gives way to a target that waits for room. An address that is dead answers nothing for as long
-/// as one waits; one that lives mostly answers within a round trip, and is tried again if not.
+/// After this time a dial is cancelled if another target waits for its slot. A dead address never answers. A live one
+/// mostly answers within a round trip, and is retried if not.
 const GIVES_WAY_AFTER: Duration = Duration::from_secs(2);
 
-/// The connection maker and what it has under way.
+/// The dial scheduler, and the dials in progress.
 pub(super) struct Dials {
     pub(super) scheduler: DialScheduler,
     /// Handshakes that ended because the other end has another passphrase, whoever dialled.
@@ -36,10 +36,10 @@ pub(super) struct Dials {
     /// Number of the next link we dial.
     next: u64,
     pending: BTreeMap<LinkId, Dial>,
-    /// Links that were accepted by somebody who has not said its header yet, and since when. The kernel of a frozen daemon
-    /// accepts too, so they give way as dials do.
+    /// Outbound links whose other end has not sent its header yet, and since when. The kernel of a frozen daemon
+    /// accepts connections too, so these are cancelled like dials.
     awaiting_header: BTreeMap<LinkId, Instant>,
-    /// Whether the maker must look again.
+    /// Whether the scheduler must rescan its targets.
     is_stale: bool,
 }
 
@@ -66,17 +66,17 @@ impl Dials {
         }
     }
 
-    /// Something the maker decides by changed.
+    /// Makes the scheduler rescan its targets, because one of its inputs has changed.
     pub(super) fn request_scan(&mut self) {
         self.is_stale = true;
     }
 
-    /// Whether the maker must look again since this was last asked.
+    /// Returns whether a rescan was requested since the last call.
     pub(super) fn take_stale(&mut self) -> bool {
         std::mem::take(&mut self.is_stale)
     }
 
-    /// When the first dial is given up.
+    /// Returns when the next dial times out or must yield its slot.
     pub(super) fn deadline(&self) -> Option<Instant> {
         let oldest = self.unanswered().map(|(since, _)| since).min()?;
         let crowded_at = self.scheduler.blocked_due_times().min();
@@ -87,7 +87,7 @@ impl Dials {
             .min()
     }
 
-    /// Since when each dial, and each link that is mute, waits for a word.
+    /// Returns since when each dial, and each link without a header, has waited for a response.
     fn unanswered(&self) -> impl Iterator<Item = (Instant, LinkId)> {
         let pending = self.pending.iter().map(|(link, dial)| (dial.since, *link));
         pending.chain(
@@ -97,12 +97,12 @@ impl Dials {
         )
     }
 
-    /// A link stands, and the header of its other end is awaited.
+    /// Records that an outbound link is open and waits for the other end's header.
     pub(super) fn await_header(&mut self, link: LinkId, now: Instant) {
         self.awaiting_header.insert(link, now);
     }
 
-    /// It came, or the link ended.
+    /// Records that a link's header has arrived, or that the link has closed.
     pub(super) fn stop_awaiting(&mut self, link: LinkId) {
         self.awaiting_header.remove(&link);
     }
@@ -116,7 +116,7 @@ impl Dials {
         self.dial(attempt, false, now, outputs);
     }
 
-    /// Continues an attempt whose primary passphrase was refused. The maker hears only how that ends.
+    /// Continues an attempt whose primary passphrase was refused. The scheduler hears only how that ends.
     pub(super) fn retry_with_secondary(
         &mut self,
         attempt: Attempt,
@@ -133,12 +133,12 @@ impl Dials {
             .is_some_and(|dial| dial.with_secondary)
     }
 
-    /// Numbers a dial to an address from an introduction. The caller asks the shell for it.
+    /// Assigns a link id to a dial to an address from an introduction. The caller asks the shell for the dial.
     pub(super) fn expect(&mut self, attempt: Attempt, now: Instant) -> LinkId {
         self.add(attempt, false, now)
     }
 
-    /// Returns how many such dials are under way.
+    /// Returns how many dials to addresses from introductions are in progress.
     pub(super) fn introduction_dial_count(&self) -> usize {
         let pending = self.pending.values();
         pending
@@ -171,17 +171,17 @@ impl Dials {
         link
     }
 
-    /// There is such a link already: no dial gets its number.
+    /// Makes sure that no dial gets the id of this existing link.
     pub(super) fn reserve_id(&mut self, link: LinkId) {
         self.next = self.next.max(link.next());
     }
 
-    /// The shell answered: what was dialled, if anything.
+    /// Removes and returns the attempt of a dial that the shell has completed.
     pub(super) fn take(&mut self, link: LinkId) -> Option<Attempt> {
         self.pending.remove(&link).map(|dial| dial.attempt)
     }
 
-    /// A dial failed.
+    /// Records that a dial has failed.
     pub(super) fn fail(&mut self, link: LinkId, error: &str, now: Instant, rng: &mut StdRng) {
         match self.take(link) {
             Some(Attempt { address, expected }) if expected.is_from_introduction() => {
@@ -192,7 +192,7 @@ impl Dials {
         }
     }
 
-    /// An attempt came to nothing.
+    /// Records and logs a failed attempt.
     pub(super) fn note_failure(
         &mut self,
         address: SocketAddr,
@@ -206,8 +206,8 @@ impl Dials {
         info!(%conn, error, "error during connection attempt");
     }
 
-    /// Gives up dials the shell never answered, and the oldest ones while other targets wait. Returns the mute links among
-    /// them, which the caller ends.
+    /// Cancels dials that the shell never answered, and the oldest ones while other targets wait. Returns those that
+    /// are links without a header, which the caller closes.
     pub(super) fn give_up(
         &mut self,
         now: Instant,
@@ -220,7 +220,7 @@ impl Dials {
             .filter(|at| *at <= now)
             .count();
         let mut oldest: Vec<(Instant, LinkId)> = self.unanswered().collect();
-        // Who accepted may live and be busy.
+        // A host that accepted may be alive but busy.
         oldest.sort_by_key(|(since, link)| (self.awaiting_header.contains_key(link), *since));
         let mut gives_way = |since: Instant| {
             let gives_way = crowd > 0 && since + GIVES_WAY_AFTER <= now;
@@ -234,8 +234,8 @@ impl Dials {
         mute
     }
 
-    /// The operator names these peers. Whoever is there by now would not be asked by what is under way for long: the
-    /// kernel repeats itself ever more rarely. The caller has them dialled at once.
+    /// Cancels old dials to peers that the operator has just named, because the kernel's SYN retransmissions back off
+    /// and would be slow to find a host that is up now. The caller redials at once.
     pub(super) fn cancel_old_dials(
         &mut self,
         peers: &[DirectPeer],
@@ -251,7 +251,7 @@ impl Dials {
         self.end(old, no_answer, now, rng, outputs);
     }
 
-    /// Somebody answers at an address: dials to others of the same peer end, or there would be two connections to it.
+    /// Cancels the dials to a peer's other addresses once one has accepted, to avoid two connections to it.
     pub(super) fn answered(
         &mut self,
         address: SocketAddr,

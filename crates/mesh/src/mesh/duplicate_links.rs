@@ -1,9 +1,9 @@
-//! Which of two links to one peer survives (docs/protocol/mesh.md 6).
+//! Decides which of two links to the same peer survives (docs/protocol/mesh.md 6).
 //!
-//! The original keeps the smaller connection UID, so that both ends decide alike. That alone lets a
-//! link whose other end is gone keep a returning peer out until its read deadline, a minute later.
-//! So we look first whether the old link can still be alive; both rules agree whenever it is. One that is silent since its
-//! overlay's path ceased to work is taken for dead: a host that lost the address it came from cannot even refuse it.
+//! Weave Net keeps the smaller connection UID, so that both ends decide alike. With that rule alone, a dead link can
+//! keep a returning peer out until its read timeout, a minute later. So Weft first checks whether the old link can
+//! still be alive; if it is, both rules agree. A link that has been silent since its tunnel stopped working counts as
+//! dead, because a host that has lost its address cannot even reset the link.
 
 use std::collections::VecDeque;
 use std::time::Instant;
@@ -12,15 +12,15 @@ use wire::PeerName;
 
 use crate::link::{Link, ReadyLink};
 
-/// Most incarnations remembered.
+/// The most superseded incarnations that are remembered.
 pub(super) const SUPERSEDED_MAX: usize = 256;
 
-/// Who survives.
+/// Which of two links to the same peer is kept.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Survivor {
     /// The link that was there.
     Old,
-    /// The link that was just introduced.
+    /// The link that has just completed its handshake.
     New,
     /// Equal connection UIDs: nobody.
     Neither,
@@ -50,14 +50,14 @@ impl Superseded {
         self.latest_first.contains(&(name, uid))
     }
 
-    /// Judges two introduced links to the same name, `old` being our connection to it. One that anybody on the way may
-    /// have given this name never ends another.
+    /// Chooses between two ready links to the same peer name, of which `old` is our connection. A link whose name an
+    /// on-path attacker could have changed never displaces another.
     pub(super) fn judge(&mut self, old: &Link, new: &ReadyLink, now: Instant) -> Survivor {
         if !new.is_name_authentic() {
             return Survivor::Old;
         }
         let is_silent = old.seems_dead(now);
-        let old = old.ready().expect("our connections are introduced");
+        let old = old.ready().expect("our connections are ready");
         if !old.is_name_authentic() {
             return Survivor::New;
         }
@@ -75,7 +75,7 @@ impl Superseded {
         survivor
     }
 
-    /// How many are remembered.
+    /// Returns the number of remembered incarnations.
     pub(super) fn len(&self) -> usize {
         self.latest_first.len()
     }

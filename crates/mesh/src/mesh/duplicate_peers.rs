@@ -1,15 +1,14 @@
-//! Another live machine with our name: a copied disk, or one `--name` given twice.
+//! Detects another live machine with our peer name: a copied disk, or one `--name` given twice.
 //!
-//! Between current Weft peers, `admission` decides which of the two keeps the name, and only the other records a clone
-//! here. With Weave Net or an older Weft on the way nothing is decided, and both record one.
+//! Between current Weft peers, `admission` decides which of the two keeps the name, and only the other records a
+//! duplicate here. With Weave Net or an older Weft on the path nothing is decided, and both record one.
 //!
-//! A link that introduces itself with our name and is not us is proof. So is an entry of our name in
-//! the topology, but only one that goes on growing: what an earlier incarnation of ours left behind
-//! is outrun once, perhaps once more where it lay longest, and then no more. Whoever answers each of
-//! our versions with a greater one is alive.
+//! A handshake with our name and another UID is proof. So is a topology entry with our name, but only if its version
+//! keeps growing. An entry left by an earlier incarnation of ours is superseded once, or perhaps twice if a stale copy
+//! survived somewhere. Only a live daemon answers each of our versions with a greater one.
 //!
-//! Neighbours of both help: a link that is refused because its peer is connected already, as another
-//! incarnation, is told who that is before it ends, so that both hear of each other.
+//! Common neighbours help. If a link is rejected because another incarnation of its peer is connected, it is sent that
+//! incarnation's entry before it closes, so that each learns of the other.
 
 use std::time::{Duration, Instant};
 
@@ -18,22 +17,20 @@ use wire::{DuplicatePeer, PeerName};
 
 use crate::peers::NewerOwnEntry;
 
-/// How often an entry must have outgrown ours before we believe that somebody is behind it.
+/// How often another entry must have overtaken ours before it counts as a live daemon's.
 const GROWTHS: u32 = 3;
-/// What comes sooner after the last growth counts as the same one: copies of one entry on several
-/// ways.
+/// Increases within this time count as one, because copies of an entry arrive over several paths.
 const GROWTH_GAP: Duration = Duration::from_millis(500);
 /// Growths further apart do not belong together.
 const GROWTH_WINDOW: Duration = Duration::from_secs(300);
-/// After so long without a sign a clone is gone. Namesakes we know the address of are dialled more
-/// often than that.
+/// A duplicate is forgotten after this time without evidence. One with a known address is dialled more often than that.
 const GONE_AFTER: Duration = Duration::from_secs(150);
 /// The same while we have no connection, by which we could hear of it: attempts are rare by then.
 const GONE_AFTER_ALONE: Duration = Duration::from_secs(900);
-/// How long we go on dialling as usual after we learned of a clone, so that it learns of us.
+/// How long dialling continues as usual after a duplicate is found, so that it learns of us too.
 const NOTICE_PERIOD: Duration = Duration::from_secs(60);
 
-/// What is known about others with our name.
+/// The evidence of another host with our peer name.
 #[derive(Debug, Default)]
 pub(super) struct DuplicateDetector {
     suspect: Option<Suspect>,
@@ -62,14 +59,14 @@ impl DuplicateDetector {
         self.found.as_ref().map(|found| &found.duplicate_peer)
     }
 
-    /// Whether both have had the time to hear of each other, so that displacing each other at peers
-    /// between them is of no more use.
+    /// Returns whether both hosts have had time to learn of each other, so that displacing each other at common peers
+    /// serves no purpose any more.
     pub(super) fn is_past_notice(&self, now: Instant) -> bool {
         let found = self.found.as_ref();
         found.is_some_and(|found| now.saturating_duration_since(found.since) > NOTICE_PERIOD)
     }
 
-    /// There is a sign of somebody else with our name. Whether it is the first.
+    /// Records evidence of another host with our name. Returns whether it is the first.
     pub(super) fn record(&mut self, duplicate: DuplicatePeer, now: Instant) -> bool {
         let earlier = self.found.as_ref().map(|found| found.since);
         if earlier.is_none() {
@@ -84,13 +81,14 @@ impl DuplicateDetector {
         earlier.is_none()
     }
 
-    /// There was no sign of anybody for long.
+    /// Forgets the duplicate.
     pub(super) fn forget(&mut self, name: PeerName) {
         info!(%name, "no other machine has our peer name any more");
         *self = Self::default();
     }
 
-    /// Somebody outgrew our entry. Whether that was once too often.
+    /// Records that another incarnation's entry overtook ours. Returns whether that has happened often enough to prove
+    /// a duplicate.
     pub(super) fn observe(&mut self, newer_entry: NewerOwnEntry, now: Instant) -> bool {
         let fresh = Suspect {
             entry: newer_entry,
@@ -119,7 +117,7 @@ impl DuplicateDetector {
         known.growths >= GROWTHS && known.grown_at == now
     }
 
-    /// When the last sign is too old.
+    /// Returns when the last evidence expires.
     pub(super) fn due(&self, is_alone: bool) -> Option<Instant> {
         let wait = if is_alone {
             GONE_AFTER_ALONE

@@ -1,5 +1,4 @@
-//! What the mesh keeps, counted, and how much it may be: nothing a stranger or a peer does goes
-//! beyond.
+//! Counts the memory that the mesh holds, and defines the limits that no remote host can make it exceed.
 
 use std::time::Instant;
 
@@ -49,7 +48,7 @@ impl Links<'_> {
 }
 
 impl Mesh {
-    /// Counts what is kept.
+    /// Returns the size of each bounded collection.
     pub fn footprint(&self) -> Footprint {
         let peers = &self.topology.peers;
         let mut footprint = Footprint {
@@ -72,15 +71,15 @@ impl Mesh {
         footprint
     }
 
-    /// The most each count may be. Held entries of connected peers come on top of the tables, up to
-    /// one for each link.
+    /// Returns the limit of each count. Entries of connected peers may exceed the table limits, by up to one for each
+    /// link.
     pub fn footprint_limits(&self) -> Footprint {
         let connections = match self.config.conn_limit {
             0 => usize::MAX,
             limit if self.topology.peers.own().is_member() => limit + UNLISTED_MAX,
             limit => limit,
         };
-        // An outbound link is an attempt until its introduction is over.
+        // An outbound link is an attempt until its handshake is over.
         let attempts = self.config.attempts_max + URGENT_MAX + DIALS_BURST as usize;
         let handshakes = INBOUND_HANDSHAKES_MAX + attempts;
         let peers = PEERS_MAX.saturating_add(connections);

@@ -1,4 +1,4 @@
-//! Gossip: what messages bring, what we spread, and to whom (docs/protocol/mesh.md 4.4 and 7).
+//! Receives, relays and sends gossip: to neighbours, as unicasts and as broadcasts (docs/protocol/mesh.md 4.4 and 7).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -26,14 +26,14 @@ use crate::peers::{CacheLookup, ChangedEntries, EncodeCache, GossipSource, Merge
 pub(super) struct GossipState {
     pub(super) channels: Channels,
     encode_cache: EncodeCache,
-    /// News for those who understand deltas.
+    /// The topology deltas that wait to be sent.
     pub(super) deltas: DeltaQueue,
     /// When every channel's complete state goes to some neighbours.
     next_round: Instant,
 }
 
 impl GossipState {
-    /// Gossip that has nothing to say yet.
+    /// Creates the initial gossip state.
     pub(super) fn new(now: Instant) -> Self {
         Self {
             channels: Channels::default(),
@@ -43,19 +43,19 @@ impl GossipState {
         }
     }
 
-    /// When complete state is gossiped next.
+    /// Returns when complete state is gossiped next.
     pub(super) fn round_due(&self) -> Instant {
         self.next_round
     }
 
-    /// When topology news are passed on or compared next.
+    /// Returns when topology deltas are next sent or digests compared.
     pub(super) fn deltas_due(&self) -> Option<Instant> {
         self.deltas.due()
     }
 }
 
-/// Gossip at work: sees the topology, and links as far as it sends on them. It neither makes nor ends
-/// one.
+/// A view of the mesh that handles gossip. It uses the topology and sends on links, but neither opens nor closes a
+/// link.
 pub(super) struct Gossip<'a> {
     pub(super) us: PeerName,
     pub(super) state: &'a mut GossipState,
@@ -65,23 +65,23 @@ pub(super) struct Gossip<'a> {
     pub(super) outputs: &'a mut Outputs,
 }
 
-/// What came by a link is malformed: it has to end.
+/// A received message is malformed, so its link must be closed.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Malformed {
     /// A gossip envelope or a topology payload.
     #[error(transparent)]
     Gob(#[from] GobError),
-    /// Topology news.
+    /// A topology delta message.
     #[error("topology update: {0}")]
     Delta(#[from] CompactError),
 }
 
-/// What to gossip on a channel.
+/// The content to gossip on a channel.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum GossipContent {
     /// The channel's complete state, asked for by `ChannelStateWanted` when the link can take it.
     State,
-    /// These bytes. Should too many wait for a slow link they become `State`.
+    /// An encoded payload. If too many wait for a slow link, they are replaced by `State`.
     Payload(Vec<u8>),
 }
 
@@ -109,7 +109,7 @@ impl From<GossipContent> for Item {
 }
 
 impl Gossip<'_> {
-    /// The state of a channel, from its owner, for everybody who is to get it.
+    /// Sends the state that a channel's owner has supplied to all links that wait for it.
     pub(super) fn provide_state(&mut self, channel: &str, state: Option<&[u8]>) {
         let wanted = self.state.channels.take_state_requests(channel);
         if let Some(state) = state {
@@ -135,7 +135,7 @@ impl Gossip<'_> {
         self.relay_unicast(channel, destination, &message.encode())
     }
 
-    /// A link became a connection. Both ends tell everything if it may be news.
+    /// Synchronises a new connection. If the peer may lack our state (`is_news`), sends that of every channel.
     pub(super) fn sync_new_link(&mut self, id: LinkId, is_news: bool) {
         let understands_news = self.links.understands_deltas(id);
         if is_news {
@@ -150,8 +150,8 @@ impl Gossip<'_> {
         }
     }
 
-    /// Tells the other end of a link that is refused what we know of its name, which another
-    /// incarnation told. Nothing if that name is ours.
+    /// Sends a rejected link the entry that another incarnation of its peer has published. Sends nothing if the name is
+    /// ours.
     pub(super) fn send_remote_entry(&mut self, id: LinkId) {
         let name = self.links.ready(id).remote();
         if name != self.us {
@@ -165,8 +165,8 @@ impl Gossip<'_> {
         self.send_item(id, Topic::Neighbour(TOPOLOGY.into()), Item::State);
     }
 
-    /// Tag 4, from a link that is parting. Whoever is connected to us by the name of its other end
-    /// hears what came; usually nobody is told his own news.
+    /// Handles neighbour gossip (tag 4) from a rejected link. The entry is also sent to our connection with the same
+    /// peer name, although a peer is normally not sent its own entry.
     pub(super) fn receive_last(
         &mut self,
         id: LinkId,
@@ -195,7 +195,7 @@ impl Gossip<'_> {
         Ok(())
     }
 
-    /// Tag 4.
+    /// Handles neighbour gossip (tag 4).
     pub(super) fn receive_neighbour(
         &mut self,
         id: LinkId,
@@ -248,14 +248,15 @@ impl Gossip<'_> {
             self.pass_on(improved, Some(neighbour), now);
         }
         if !merged.outdated.is_empty() && !self.links.understands_deltas(id) {
-            // Chance may leave it out for minutes, and what it goes on saying would win in the end.
+            // Random gossip may miss this neighbour for minutes, and the old version that it repeats would eventually
+            // win.
             let outdated = Item::Entries(merged.outdated);
             self.queue(id, Topic::Neighbour(TOPOLOGY.into()), outdated);
         }
         Ok(())
     }
 
-    /// Tag 5; `raw` is the message as it came, to be relayed unchanged.
+    /// Handles a unicast (tag 5). `raw` is the encoded message, which is relayed unchanged.
     pub(super) fn receive_unicast(
         &mut self,
         id: LinkId,
@@ -275,7 +276,7 @@ impl Gossip<'_> {
         }
     }
 
-    /// Tag 6.
+    /// Handles a broadcast (tag 6).
     pub(super) fn receive_broadcast(
         &mut self,
         id: LinkId,
@@ -339,7 +340,7 @@ impl Gossip<'_> {
         Ok((merged, changes))
     }
 
-    /// Who the other end of a link says it is.
+    /// Returns the peer name and incarnation that a link announced.
     pub(super) fn source_of(&self, id: LinkId) -> GossipSource {
         let features = &self.links.ready(id).features;
         GossipSource {
@@ -378,16 +379,16 @@ impl Gossip<'_> {
         Ok(())
     }
 
-    /// Whether too much waits in the shell for a link, or it is gone.
+    /// Returns whether too much waits in the shell for a link, or it is gone.
     pub(super) fn is_congested(&self, id: LinkId) -> bool {
         let link = self.links.get(id);
         link.is_none_or(|link| link.unflushed_bytes > CONGESTED_BYTES)
     }
 
-    /// Every channel's complete state to some neighbours.
+    /// Runs an anti-entropy round: sends every channel's complete state to some neighbours.
     pub(super) fn gossip_full_state(&mut self, now: Instant) {
         self.state.next_round = now + GOSSIP_INTERVAL;
-        // Who goes on saying what we did not believe shall be heard again.
+        // A repeated payload that we rejected must be evaluated again.
         self.topology.merge_cache.clear();
         self.state.deltas.offered.clear();
         let next_hops = self.topology.gossip_unicast().clone();
@@ -407,8 +408,8 @@ impl Gossip<'_> {
         self.repeat_conflict_winners(now);
     }
 
-    /// Entries that won against a greater version, to all who cannot ask by a digest. They believe only what
-    /// is said without a pause, and chance leaves a neighbour out of several rounds in a row.
+    /// Sends the entries that won against a greater version to all neighbours that compare no digests. They accept only
+    /// what is repeated without a pause, and random gossip can miss a neighbour for several rounds.
     fn repeat_conflict_winners(&mut self, now: Instant) {
         let names = self.topology.peers.conflicts().overruled(now);
         if names.is_empty() {
@@ -423,7 +424,7 @@ impl Gossip<'_> {
         }
     }
 
-    /// Our own entry, and those of peers connected since last time, to some neighbours.
+    /// Sends our own entry, and those of newly connected peers, to some neighbours.
     pub(super) fn announce(&mut self) {
         let names = self.topology.take_announced();
         for (_, link) in self.chosen_links() {
@@ -435,7 +436,7 @@ impl Gossip<'_> {
         self.announce_change();
     }
 
-    /// Our own entry to the other end of one connection, which carries traffic once both of us say so.
+    /// Sends our own entry over one connection, which carries traffic once both ends list it as established.
     pub(super) fn send_own_entry(&mut self, id: LinkId) {
         if self.links.understands_deltas(id) {
             let changes = self.own_change();
@@ -452,8 +453,8 @@ impl Gossip<'_> {
             .collect()
     }
 
-    /// A random choice of neighbours (docs/protocol/mesh.md 7.5). In a sparse mesh it has all Weft peers, because
-    /// each of them has few others to hear from.
+    /// Returns a random choice of neighbours (docs/protocol/mesh.md 7.5). In a sparse mesh it has all Weft peers,
+    /// because each of them has few others to hear from.
     fn chosen_neighbours(&mut self, except: Option<PeerName>) -> Vec<PeerName> {
         const OTHERS_MAX: usize = 8;
         if self.topology.is_sparse {
@@ -475,14 +476,14 @@ impl Gossip<'_> {
         choose_neighbours(self.topology.gossip_unicast(), except, self.rng)
     }
 
-    /// The same, with the links to them.
+    /// Returns a random subset of neighbours, with the links to them.
     pub(super) fn chosen_links(&mut self) -> Vec<(PeerName, LinkId)> {
         let chosen = self.chosen_neighbours(None).into_iter();
         let links = chosen.filter_map(|name| Some((name, self.links.connection_to(name)?)));
         links.collect()
     }
 
-    /// To a random choice of neighbours.
+    /// Queues gossip for a random subset of neighbours.
     pub(super) fn queue_subset(
         &mut self,
         channel: &Arc<str>,
@@ -496,7 +497,7 @@ impl Gossip<'_> {
         }
     }
 
-    /// Along the broadcast tree of `origin`.
+    /// Queues gossip along the broadcast tree of `origin`.
     pub(super) fn queue_broadcast(&mut self, channel: &Arc<str>, origin: PeerName, item: &Item) {
         for neighbour in self.topology.gossip_broadcast(origin) {
             if let Some(link) = self.links.connection_to(neighbour) {

@@ -1,6 +1,7 @@
-//! Going on in another process as the same incarnation, with the same links, so that no peer notices (docs/internals/upgrade.md).
+//! Hands the mesh over to another process, which continues as the same incarnation with the same links, so that no peer
+//! notices (docs/internals/upgrade.md).
 //!
-//! Gossip that waits is not handed over: the successor tells each neighbour all it knows, as on a new link.
+//! Queued gossip is not handed over. The successor sends each neighbour its whole state, as on a new link.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -28,12 +29,12 @@ use crate::{Connection, MeshConfig};
 const OPTIONAL: [&str; 3] = ["quiet", wire::reach::CAPABILITY, "tcp-tunnel"];
 
 impl Mesh {
-    /// The links of our connections.
+    /// Returns the links of our connections.
     pub fn connections(&self) -> Vec<LinkId> {
         self.table.connections().map(|(_, link)| link).collect()
     }
 
-    /// The topology, with our own entry.
+    /// Writes the topology, including our own entry, for a handover.
     pub fn hand_over(&self, out: &mut Writer) {
         let peers = &self.topology.peers;
         let names: Vec<_> = peers.names().collect();
@@ -44,8 +45,8 @@ impl Mesh {
         out.bytes(&topology::encode(&entries));
     }
 
-    /// Takes that over, before anything else happens. Then come the [links](Self::resume_link), then
-    /// [`Self::finish_resuming`] with the version of our entry that this returns.
+    /// Restores the topology from a handover, and returns the next version of our entry. Call it first, then
+    /// [`Self::resume_link`] for each link, then [`Self::finish_resuming`] with that version.
     pub fn resume(&mut self, from: &mut Reader<'_>) -> Option<u64> {
         let (all, us) = (topology::decode(from.bytes()?).ok()?, self.config.name);
         let own = all.iter().find(|entry| entry.name == us)?;
@@ -58,7 +59,7 @@ impl Mesh {
         own.version.checked_add(1)
     }
 
-    /// All of a connection's link, unless it cannot go on elsewhere.
+    /// Serialises a connection's link for a handover. Returns `None` if another process cannot continue it.
     pub fn hand_over_link(&self, id: LinkId) -> Option<Writer> {
         let link = self.table.get(id)?;
         let ready = link.ready().filter(|ready| ready.is_connection)?;
@@ -93,8 +94,8 @@ impl Mesh {
         Some(out)
     }
 
-    /// Goes on with such a link; the connection has no key. `None`, and nothing has changed, if its ends agreed on something
-    /// that we do not announce.
+    /// Restores a link from a handover. The returned connection has no data key. Returns `None`, and changes nothing,
+    /// if the link uses a feature that we do not announce.
     pub fn resume_link(
         &mut self,
         id: LinkId,
@@ -183,13 +184,14 @@ impl Mesh {
         }
     }
 
-    /// What the table does not tell of a sparse mesh. It comes last in the record, because release 0.1.0 does not have it.
+    /// Writes the sparse mode and the lost neighbours for a handover. They follow the rest of the record, because
+    /// release 0.1.0 does not have them.
     pub fn hand_over_sparse(&self, out: &mut Writer, now: Instant) {
         out.put(&self.topology.is_sparse)
             .put(&self.dials.sparse.healing.lost(now));
     }
 
-    /// Takes that over, if it is there.
+    /// Restores what [`Self::hand_over_sparse`] wrote, if the record has it.
     pub fn resume_sparse(&mut self, from: &mut Reader<'_>, now: Instant) {
         if from.take() == Some(true) && self.config.may_be_sparse() {
             self.topology.peers.become_member();
@@ -208,7 +210,8 @@ impl Mesh {
         }
     }
 
-    /// Our claim to our name, and the machine that we have left it to. It follows the state of a sparse mesh in the record.
+    /// Writes our claim to our peer name, and the machine that we have yielded it to, for a handover. It follows the
+    /// sparse state in the record.
     pub fn hand_over_name_claim(&self, out: &mut Writer, now: Instant) {
         let age = self.claim.age(now);
         let other = self.duplicate_peer().filter(|_| self.claim.was_refused());
@@ -221,7 +224,8 @@ impl Mesh {
             .put(&(met, heard));
     }
 
-    /// Takes that over. Releases up to 0.2.0 do not write it, so their successor counts as accepted if it has a connection.
+    /// Restores the claim to our peer name. Releases up to 0.2.0 do not write it, so their successor counts as accepted
+    /// if it has a connection.
     pub fn resume_name_claim(&mut self, from: &mut Reader<'_>, now: Instant) {
         let age = from.take::<(u8, u64)>();
         match age.and_then(|(standing, millis)| Some((Standing::from_byte(standing)?, millis))) {
@@ -242,8 +246,8 @@ impl Mesh {
             .record(DuplicatePeer { name, evidence }, now);
     }
 
-    /// All links are there: routes are as they were, and neighbours hear of us. Returns the links that have ended because
-    /// their passphrase is gone.
+    /// Completes a handover after all links are restored: recalculates routes and announces our entry. Returns the
+    /// links that were closed because their passphrase is gone.
     pub fn finish_resuming(&mut self, version: u64, now: Instant) -> Vec<LinkId> {
         let peers = &mut self.topology.peers;
         peers.bump_version(version.max(peers.own().version));
@@ -262,8 +266,8 @@ impl Mesh {
     }
 }
 
-/// What the other end announced, less what we do not: a successor that can do more must not use it on this link. Overlays
-/// are in our order, by which messages number them.
+/// Returns what the other end announced, less what we do not: a successor that can do more must not use it on this
+/// link. Overlays are in our order, by which messages number them.
 fn in_common(theirs: &Features, ours: &MeshConfig) -> Features {
     // What follows a colon is each end's own.
     let stem = |word: &String| word.split(':').next().map(str::to_owned);

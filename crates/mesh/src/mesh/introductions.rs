@@ -1,5 +1,6 @@
-//! Introductions: two peers without a connection exchange their addresses through a common neighbour, and dial each
-//! other there. If one is behind NAT, they also try a TCP simultaneous open (docs/internals/mesh.md).
+//! Introductions are the rendezvous for NAT traversal. Two peers without a connection exchange their addresses through
+//! a common neighbour, and dial each other there. If one is behind NAT, they also try TCP hole punching by simultaneous
+//! open (docs/internals/mesh.md).
 //!
 //! ```text
 //!   A ── offer ──► introducer ── introduction ──► B   dials A's addresses, and punches as the acceptor
@@ -69,7 +70,7 @@ impl Links<'_> {
         }
     }
 
-    /// Tells the Wefts whose links come from a release without introductions that we have them now.
+    /// Tells the Weft peers whose links come from a release without introductions that we have them now.
     pub(super) fn greet_after_upgrade(&mut self) {
         let links: Vec<LinkId> = self.table.connections().map(|(_, id)| id).collect();
         for id in links {
@@ -89,7 +90,7 @@ impl Links<'_> {
         }
     }
 
-    /// A message of the channel `weft-reach` arrived.
+    /// Handles a message on the channel `weft-reach`.
     pub(super) fn receive_reach(&mut self, id: LinkId, payload: &[u8], now: Instant) {
         let message = Message::decode(payload);
         if message == Ok(Message::Hello) {
@@ -168,7 +169,7 @@ impl Links<'_> {
         candidates.choose(self.rng).map(|(_, id)| *id)
     }
 
-    /// Our offer, in which the address of our link to the introducer comes first.
+    /// Returns our offer, in which the address of our link to the introducer comes first.
     fn offer_by(&mut self, introducer: LinkId, is_reply: bool, is_retry: bool) -> Offer {
         let local = self.table.get(introducer).map(|link| link.local.ip());
         let mut addresses = self.dials.searches.addresses.clone();

@@ -1,7 +1,8 @@
-//! What a peer at its connection limit does with one more Weft that dials it.
+//! Enforces the connection limit, and decides what happens to a Weft peer that dials a full host.
 //!
 //! A peer that is in the network already is told why it is turned away. A newcomer also gets the topology, and a moment
-//! to dial others. If it comes back and is still outside, all others are full too, and a redundant connection makes room.
+//! to dial others. If it comes back and is still outside, all others are full too, and a redundant connection makes
+//! room.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
@@ -16,7 +17,7 @@ use crate::failure::{Cause, FULL_HERE};
 use crate::sparse::UNLISTED_MAX;
 
 impl Links<'_> {
-    /// Whether our peer entry has room for one more connection; the error text if not.
+    /// Returns an error text if the connection limit allows no further listed connection.
     pub(super) fn check_limit(&self) -> Result<(), String> {
         let limit = self.config.conn_limit;
         if limit != 0
@@ -28,8 +29,9 @@ impl Links<'_> {
         Ok(())
     }
 
-    /// The same for a new connection, which in a sparse mesh begins unlisted. A few may exceed the limit of those, so that a
-    /// peer whose direct links are all in use can still repair its part of the backbone.
+    /// Like [`Self::check_limit`], but for a new connection, which in a sparse mesh begins unlisted. A few may exceed
+    /// the limit on unlisted links, so that a peer whose direct links are all in use can still repair its part of the
+    /// backbone.
     pub(super) fn check_room(&self) -> Result<(), String> {
         const RESERVE: usize = 16;
         let limit = self.config.conn_limit;
@@ -94,7 +96,7 @@ impl Links<'_> {
         self.send_reach(id, &Message::Full(limit));
     }
 
-    /// The other end of a link is about to close it for this limit.
+    /// Records that the other end is about to close a link because of its connection limit.
     pub(super) fn note_full(&mut self, id: LinkId, limit: u32) {
         if let Some(ready) = self.table.get_mut(id).and_then(|link| link.ready_mut()) {
             ready.reached_limit = Some(limit);
@@ -159,7 +161,7 @@ impl Links<'_> {
     }
 }
 
-/// The error for one more unlisted link than there may be.
+/// Returns the error for one more unlisted link than there may be.
 pub(super) fn no_direct_room() -> String {
     format!("{FULL_HERE} ({UNLISTED_MAX} direct connections)")
 }

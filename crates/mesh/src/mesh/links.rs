@@ -1,4 +1,4 @@
-//! Links from TCP connection to member of our peer entry, and back (docs/protocol/mesh.md 3.5 and 6).
+//! The life cycle of links: handshake, admission as a connection, and closing (docs/protocol/mesh.md 3.5 and 6).
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -30,17 +30,16 @@ use crate::link::{
 use crate::peers::{Adjacency, PEERS_MAX, peer_label};
 use crate::{Connection, MeshConfig, MeshOutput};
 
-/// Most accepted links whose introduction is under way; the oldest makes room for the newest.
+/// The limit on inbound handshakes in progress. The oldest is closed for a new one.
 pub(super) const INBOUND_HANDSHAKES_MAX: usize = 256;
-/// Most links that are refused and being told why.
+/// The limit on rejected links that stay open to be told why.
 pub(super) const REJECTIONS_MAX: usize = 16;
-/// How long a link that is refused stays to read what it is told: longer than its other end waits
-/// before it announces what became of it.
+/// How long a rejected link stays open: longer than its other end waits before it announces its changed entry.
 const REJECTION_LINGER: Duration = Duration::from_secs(2);
 /// Format version of the `Weft` feature we send.
 const WEFT_FEATURE_VERSION: u32 = 1;
 
-/// The life of links: sees everything but gossip, which hears of it by what its methods return.
+/// A view of the mesh that opens and closes links. Gossip learns of changes from its methods' return values.
 pub(super) struct Links<'a> {
     pub(super) config: &'a MeshConfig,
     pub(super) topology: &'a mut Topology,
@@ -54,19 +53,19 @@ pub(super) struct Links<'a> {
     pub(super) outputs: &'a mut Outputs,
 }
 
-/// What bytes made of a link.
+/// The state of a link after it has processed bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum LinkProgress {
-    /// Its introduction goes on, or it ended.
+    /// The handshake or name check continues, or the link has closed.
     Pending,
-    /// It was introduced before, or carries no gossip: there may be messages.
+    /// The link was already ready, or carries no gossip. It may have messages.
     Messages,
     /// It became our connection to a peer.
     Joined {
         /// Whether what we know may be news to that peer.
         is_news: bool,
     },
-    /// It is refused, and stays a moment to be told who has its name.
+    /// The link is rejected, and stays briefly to be told who has its name.
     Rejected,
     /// It is refused at the connection limit, and stays a moment to be told of the other peers.
     RejectedAtLimit,
@@ -76,7 +75,7 @@ pub(super) enum LinkProgress {
 struct Refused {
     reason: CloseReason,
     error: String,
-    /// Whether its name is that of another live machine: it stays a moment to learn so.
+    /// Whether another live machine has its name. The link then stays briefly to learn that.
     is_duplicate: bool,
 }
 
@@ -91,7 +90,7 @@ impl From<String> for Refused {
 }
 
 impl Links<'_> {
-    /// The shell accepted a TCP connection.
+    /// Starts the handshake on a TCP connection that the shell has accepted.
     pub(super) fn accept(
         &mut self,
         id: LinkId,
@@ -119,7 +118,7 @@ impl Links<'_> {
         info!(%conn, "connection accepted");
     }
 
-    /// A dial succeeded.
+    /// Starts the handshake on a link whose dial has succeeded.
     pub(super) fn connected(
         &mut self,
         id: LinkId,
@@ -142,7 +141,7 @@ impl Links<'_> {
         self.start(id, addresses, attempt.expected, params, now);
     }
 
-    /// A link ended: end of file (`EOF`) or an error.
+    /// Removes a link that ended with end of file (`EOF`) or an error.
     pub(super) fn closed(&mut self, id: LinkId, error: &str, reason: CloseReason, now: Instant) {
         let Some(link) = self.table.get(id) else {
             return;
@@ -195,7 +194,7 @@ impl Links<'_> {
         self.forget(id, &error, reason, now);
     }
 
-    /// The overlay says whether the path of a connection works; whether that changes our entry.
+    /// Records whether a connection's tunnel works. Returns whether that changes our entry.
     pub(super) fn set_established(&mut self, id: LinkId, established: bool, now: Instant) -> bool {
         let remote = self.table.remote(id);
         let remote = remote.filter(|remote| self.table.connection_to(*remote) == Some(id));
@@ -240,7 +239,7 @@ impl Links<'_> {
         self.table.send_heartbeats(now, self.outputs);
     }
 
-    /// Ends attempts that nobody answers, for the sake of targets that wait.
+    /// Cancels unanswered attempts, to free their slots for waiting targets.
     pub(super) fn make_room(&mut self, now: Instant) {
         let mute = self.dials.give_up(now, self.rng, self.outputs);
         self.time_out(mute, now);
@@ -261,7 +260,7 @@ impl Links<'_> {
         }
     }
 
-    /// Asks the shell for the connections the maker wants.
+    /// Asks the shell for the connections the scheduler wants.
     pub(super) fn dial(&mut self, now: Instant) {
         self.dials.scheduler.restriction = self.restriction();
         for attempt in self
@@ -280,7 +279,7 @@ impl Links<'_> {
         }
     }
 
-    /// Bytes arrived on a link, cut anywhere.
+    /// Processes bytes from a link. They need not end at a message boundary.
     pub(super) fn push(&mut self, id: LinkId, bytes: &[u8], now: Instant) -> LinkProgress {
         let Some(link) = self.table.get_mut(id) else {
             return LinkProgress::Pending;
@@ -375,7 +374,7 @@ impl Links<'_> {
         self.table.send(id, header, self.outputs);
     }
 
-    /// What we say about ourselves on a new link.
+    /// Returns our handshake parameters for a new link.
     fn params(
         &mut self,
         id: LinkId,
@@ -415,7 +414,7 @@ impl Links<'_> {
         }
     }
 
-    /// Everything between the introduction and the first message (docs/protocol/mesh.md 3.5).
+    /// Runs the checks between the handshake and the first message (docs/protocol/mesh.md 3.5).
     fn finish_handshake(
         &mut self,
         id: LinkId,
@@ -480,7 +479,7 @@ impl Links<'_> {
         }
     }
 
-    /// Ends a link; that of a clone or of a newcomer at the connection limit in a moment.
+    /// Closes a link: at once, or after a delay for a duplicate peer or a newcomer at the connection limit.
     fn refuse(&mut self, id: LinkId, refused: Refused, now: Instant) -> LinkProgress {
         let Refused {
             reason,
@@ -495,8 +494,7 @@ impl Links<'_> {
             self.end(id, &error, reason, now);
             return LinkProgress::Pending;
         }
-        // It ends a little later, so that the other end reads why: our entry of its name, which
-        // another incarnation of it told.
+        // The delay lets the other end read the reason: the entry of another incarnation with its name.
         if !self.end_soon(id, error, reason, now) {
             return LinkProgress::Pending;
         }
@@ -577,7 +575,7 @@ impl Links<'_> {
         })
     }
 
-    /// Makes an introduced link one of our connections, unless it is one too many.
+    /// Makes a ready link one of our connections, unless it is a duplicate or exceeds the limit.
     fn add_connection(&mut self, id: LinkId, now: Instant) -> Result<(), Refused> {
         self.check_overlays(id)?;
         let name = self.table.ready(id).remote();
@@ -595,7 +593,7 @@ impl Links<'_> {
         Ok(())
     }
 
-    /// Makes an introduced link our connection to a peer that we have none to. Returns what the overlay is told.
+    /// Makes a ready link our connection to a peer that has none. Returns its description for the overlay.
     pub(super) fn join(&mut self, id: LinkId, now: Instant) -> Connection {
         let name = self.table.ready(id).remote();
         let link = self.table.get(id).expect("the caller has just used it");
@@ -630,7 +628,7 @@ impl Links<'_> {
                 Ok(())
             }
             Survivor::Old => {
-                // If it is dead in truth, this makes the other end's kernel say so.
+                // If the old link is dead, this provokes a TCP reset.
                 table.send_message(old, &Message::Heartbeat, self.outputs);
                 let uids = [old, new].map(|id| table.ready(id).features.uid);
                 Err(Refused {
@@ -680,7 +678,7 @@ impl Links<'_> {
         in_common.then_some(()).ok_or_else(error)
     }
 
-    /// What the overlay is told, once.
+    /// Returns what the overlay is told, once.
     fn describe(&mut self, id: LinkId) -> Connection {
         let ready = self.table.get_mut(id).and_then(Link::ready_mut);
         let key = ready.and_then(|ready| ready.key.take());
@@ -712,7 +710,7 @@ impl Links<'_> {
         self.outputs.push(MeshOutput::Close { link: id });
     }
 
-    /// A link is gone: so is what we built on it.
+    /// Removes a closed link, and the state that depends on it.
     fn forget(&mut self, id: LinkId, error: &str, reason: CloseReason, now: Instant) {
         let link = self.drop_link(id, error, reason, now);
         self.dials.request_scan();
@@ -723,7 +721,7 @@ impl Links<'_> {
         let topology = &mut *self.topology;
         if !ready.is_connection {
             topology.peers.release(remote);
-            // Its introduction may have left an entry nobody needs.
+            // Its handshake may have left an entry nobody needs.
             if topology.peers.len() > PEERS_MAX {
                 topology.collect(now, self.rng, self.outputs);
             }
@@ -795,7 +793,7 @@ impl Links<'_> {
     }
 }
 
-/// The capability words of our introductions, in order.
+/// Returns the capabilities that our handshakes announce, sorted.
 pub(super) fn announced_words(config: &MeshConfig) -> Vec<String> {
     let mut words = config.weft_capabilities.clone();
     words.extend([DELTA, wire::reach::CAPABILITY].map(str::to_owned));

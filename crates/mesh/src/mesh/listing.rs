@@ -27,7 +27,7 @@ use crate::sparse::{Connected, NetworkState, UNLISTED_MAX};
 const LINGER: Duration = Duration::from_secs(10);
 /// The most addresses at which one peer is dialled.
 const ADDRESSES_MAX: usize = 4;
-/// Why such a link ends.
+/// The error text for closing a link that neither end needs.
 pub(super) const UNUSED: &str = "neither host needs it any more";
 
 impl Links<'_> {
@@ -144,7 +144,7 @@ impl Links<'_> {
         self.config.may_be_sparse() && !self.dials.sparse.dials_all(self.topology.peers.len())
     }
 
-    /// Returns what the connection maker may dial.
+    /// Returns what the dial scheduler may dial.
     pub(super) fn restriction(&self) -> DialRestriction {
         let (sparse, peers) = (&self.dials.sparse, &self.topology.peers);
         let missing = sparse
@@ -302,7 +302,7 @@ impl Links<'_> {
         self.topology.announce_soon(now);
     }
 
-    /// The other end says what it wants of a link.
+    /// Records the other end's preference for a link.
     pub(super) fn receive_preference(
         &mut self,
         id: LinkId,

@@ -44,7 +44,7 @@ enum Pause {
 /// A check of whether the daemon that we know under the name of a new link still runs.
 #[derive(Debug)]
 pub(super) struct Check {
-    /// That daemon.
+    /// The daemon that we know under that name.
     pub(super) holder: Claimant,
     /// Our connection to it, and how many messages had arrived on it.
     pub(super) connection: Option<(LinkId, u64)>,

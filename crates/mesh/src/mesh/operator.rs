@@ -1,4 +1,4 @@
-//! What the operator asks for and sees, and what the node reads.
+//! The operator's commands, and the accessors that the node and the status use.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -23,13 +23,13 @@ impl Mesh {
         self.direct_peers_touched(changed, now);
     }
 
-    /// Direct peers have these addresses now. Those nobody wants any more are left out.
+    /// Updates the resolved addresses of direct peers. Ignores peers that have been forgotten.
     pub fn update_addresses(&mut self, peers: Vec<DirectPeer>, now: Instant) {
         self.dials.scheduler.update_addresses(peers);
         self.direct_peers_touched(false, now);
     }
 
-    /// Removes direct peers by the text they were given as. Connections stay. Returns what no direct peer was given as.
+    /// Removes direct peers by the text that they were given as. Connections stay. Returns the texts that matched none.
     pub fn forget(&mut self, peers: &[String], now: Instant) -> Vec<String> {
         let unknown = self.dials.scheduler.forget(peers);
         self.direct_peers_touched(unknown.len() < peers.len(), now);
@@ -45,47 +45,49 @@ impl Mesh {
         self.settle(now);
     }
 
-    /// Another live machine with our name, unless we know that we had the name first.
+    /// Returns another live machine with our peer name, unless we know that we had the name first.
     pub fn duplicate_peer(&self) -> Option<&DuplicatePeer> {
         self.duplicates.duplicate_peer()
     }
 
-    /// Whether a machine with our name has recently been refused because we had the name first.
+    /// Returns whether a machine with our name has recently been refused because we had the name first.
     pub fn has_refused_copy(&self) -> bool {
         self.claim.copy().is_some()
     }
 
-    /// Whether this daemon has just reached its first peer, which may still say that our name is taken.
+    /// Returns whether this daemon has just reached its first peer, which may still say that our name is taken.
     pub fn awaits_admission(&self) -> bool {
         self.claim.paused_until().is_some()
     }
 
-    /// Our own name.
+    /// Returns our own name.
     pub fn name(&self) -> PeerName {
         self.config.name
     }
 
-    /// Whether this peer keeps links only to its neighbours in the backbone and to the peers that it has traffic with.
+    /// Returns whether this peer keeps links only to its neighbours in the backbone and to the peers that it has
+    /// traffic with.
     pub fn is_sparse(&self) -> bool {
         self.topology.is_sparse
     }
 
-    /// Our process incarnation.
+    /// Returns our UID, the random number that identifies this run of the daemon (its incarnation).
     pub fn uid(&self) -> u64 {
         self.topology.peers.own().uid
     }
 
-    /// All peers known, ourselves included, ascending.
+    /// Returns the names of all known peers, including ours, in ascending order.
     pub fn peers(&self) -> impl Iterator<Item = PeerName> + '_ {
         self.topology.peers.names()
     }
 
-    /// Every short id in use and its owner (docs/protocol/mesh.md 9).
+    /// Returns every short id in use and its owner (docs/protocol/mesh.md 9).
     pub fn short_ids(&self) -> BTreeMap<u16, PeerName> {
         self.topology.peers.short_id_owners()
     }
 
-    /// Everybody gossip can reach over the topology as it is, ourselves included, ascending: name, incarnation and nickname.
+    /// Returns the name, incarnation and nickname of every peer that gossip can reach now, including this one, sorted
+    /// by name.
     pub fn reachable_peers(&mut self) -> impl Iterator<Item = (PeerName, u64, &str)> {
         let graph = self.topology.peers.graph();
         let all = self
@@ -97,12 +99,13 @@ impl Mesh {
             .map(|((name, peer), _)| (name, peer.uid, peer.nickname.as_str()))
     }
 
-    /// How many addresses the user asked for that are dialled or would be again (docs/protocol/ipam.md 4).
+    /// Returns the number of direct peers that are dialled or would be redialled (docs/protocol/ipam.md 4).
     pub fn active_targets(&self) -> usize {
         self.dials.scheduler.active_direct_count()
     }
 
-    /// The neighbours with which comparisons are narrowed down by buckets ([`wire::digest`]).
+    /// Returns the neighbours that support bucketed digests, which narrow down where two tables differ
+    /// ([`wire::digest`]).
     pub fn bucket_neighbours(&self) -> BTreeSet<PeerName> {
         self.table
             .listed()
@@ -111,7 +114,7 @@ impl Mesh {
             .collect()
     }
 
-    /// The neighbours that have announced a capability.
+    /// Returns the neighbours that have announced a capability.
     pub fn neighbours_with(&self, capability: &str) -> BTreeSet<PeerName> {
         self.table
             .listed()
@@ -120,7 +123,7 @@ impl Mesh {
             .collect()
     }
 
-    /// The nickname of a peer, if it is known.
+    /// Returns the nickname of a peer, if it is known.
     pub fn nickname(&self, peer: PeerName) -> Option<&str> {
         self.topology
             .peers
@@ -128,29 +131,30 @@ impl Mesh {
             .map(|peer| peer.nickname.as_str())
     }
 
-    /// Destination to next hop over established symmetric connections; ourselves map to the unknown
-    /// name (docs/protocol/mesh.md 12.1). As of the last `RoutesChanged`.
+    /// Returns the next hop to each destination, over connections that both ends call established, as of the last
+    /// `RoutesChanged`. Our own name maps to the unknown name (docs/protocol/mesh.md 12.1).
     pub fn unicast_established(&self) -> &BTreeMap<PeerName, PeerName> {
         self.topology.established().unicast()
     }
 
-    /// The neighbours that get a copy of what `origin` broadcasts (docs/protocol/mesh.md 12.2). As of the last
+    /// Returns the neighbours that get a copy of what `origin` broadcasts (docs/protocol/mesh.md 12.2). As of the last
     /// `RoutesChanged`.
     pub fn broadcast_established(&self, origin: PeerName) -> Vec<PeerName> {
         self.topology.established().broadcast(origin)
     }
 
-    /// The neighbour from which the frames of `origin` are expected. As of the last `RoutesChanged`.
+    /// Returns the neighbour from which the frames of `origin` must arrive (reverse-path forwarding), as of the last
+    /// `RoutesChanged`.
     pub fn parent_established(&self, origin: PeerName) -> Option<PeerName> {
         self.topology.established().parent(origin)
     }
 
-    /// The process incarnation of a peer, if it is known; 0 if only its name is.
+    /// Returns the incarnation (UID) of a known peer, or 0 if only its name is known.
     pub fn incarnation(&self, peer: PeerName) -> Option<u64> {
         self.topology.peers.get(peer).map(|peer| peer.uid)
     }
 
-    /// Whether a peer lists a connection to another one as established; `None` if it lists none.
+    /// Returns whether a peer lists a connection to another one as established; `None` if it lists none.
     pub fn lists_established(&self, peer: PeerName, remote: PeerName) -> Option<bool> {
         let adjacencies = &self.topology.peers.get(peer)?.adjacencies;
         adjacencies.get(&remote).map(|found| found.established)
@@ -161,20 +165,20 @@ impl Mesh {
         self.topology.peers.get(peer)?.short_id
     }
 
-    /// The peer that owns a short id.
+    /// Returns the peer that owns a short id.
     pub fn short_id_owner(&self, short_id: u16) -> Option<PeerName> {
         self.topology.peers.short_id_owner(short_id)
     }
 
-    /// A copy of everything status and report print.
+    /// Returns everything that the status and the report show about the mesh.
     pub fn status(&self, now: Instant) -> MeshStatus {
         let unicast = self.unicast_established();
         let copies = |origin| self.broadcast_established(origin);
         self.snapshot().status(unicast, copies, now)
     }
 
-    /// What a status is made of, by whoever wants one. Entries of peers are shared, so it costs
-    /// little even if there are thousands.
+    /// Returns a snapshot from which a reader can build the status. Peer entries are shared, so it is cheap even with
+    /// thousands of peers.
     pub fn snapshot(&self) -> MeshSnapshot {
         let config = &self.config;
         let connections = self.table.connections();
@@ -213,7 +217,7 @@ impl Mesh {
         }
     }
 
-    /// Counts for metrics.
+    /// Returns counts for metrics, and peer addresses for the firewall.
     pub fn counts(&self) -> MeshCounts {
         let connections = self.table.connections();
         let met = self.met_addresses();
@@ -246,7 +250,7 @@ impl Mesh {
         }
     }
 
-    /// Where peers listen that we are connected to, and those the operator gave.
+    /// Returns where peers listen that we are connected to, and those the operator gave.
     fn met_addresses(&self) -> BTreeSet<SocketAddr> {
         let connected = self.table.connections().filter_map(|(_, id)| {
             let remote = self.table.get(id)?.remote;

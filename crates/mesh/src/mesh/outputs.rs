@@ -1,4 +1,4 @@
-//! What the mesh wants done, in the order in which it came up.
+//! The ordered queue of the mesh's outputs.
 
 use std::collections::VecDeque;
 
@@ -20,7 +20,7 @@ impl Outputs {
         self.queue.push_back(output);
     }
 
-    /// Bytes for a link, together with those right before them.
+    /// Queues bytes for a link, and joins them to the previous output if that sends to the same link.
     pub(super) fn push_bytes(&mut self, link: LinkId, bytes: Vec<u8>) {
         if let Some(MeshOutput::Send {
             link: last,

@@ -1,8 +1,8 @@
-//! Tells every peer how far a change of the passphrase has got (docs/protocol/extensions.md).
+//! Tells every peer how far a passphrase rotation has got (docs/protocol/extensions.md).
 //!
-//! Each peer gives its passphrases random labels. Neighbours [compare](comparison) their passphrases, and for equal ones
-//! both take the lower label. Each peer's labels are flooded in a [`Report`]. While no peer has a secondary passphrase,
-//! nothing is sent.
+//! Each peer gives its passphrases random labels. Neighbours [compare](comparison) their passphrases, and for equal
+//! ones both take the lower label. Each peer's labels are flooded in a [`Report`]. While no peer has a secondary
+//! passphrase, nothing is sent.
 
 mod comparison;
 
@@ -34,7 +34,7 @@ const REPORTS_MAX: usize = 2 * PEERS_MAX;
 /// A peer's name and incarnation.
 type Key = (PeerName, u64);
 
-/// What is kept from one input to the next.
+/// The state of passphrase rotation that persists between inputs.
 pub(super) struct RotationState {
     /// Our report, once anybody has needed it. It is among the `reports` too.
     own: Option<Report>,
@@ -110,7 +110,7 @@ impl RotationState {
     }
 }
 
-/// The change at work. It neither makes nor ends links.
+/// A view of the mesh that runs passphrase rotation. It neither opens nor closes links.
 pub(super) struct Rotation<'a> {
     pub(super) config: &'a MeshConfig,
     pub(super) state: &'a mut RotationState,
@@ -121,7 +121,7 @@ pub(super) struct Rotation<'a> {
 }
 
 impl Rotation<'_> {
-    /// After a handover, the neighbours must send again what the previous process knew.
+    /// Asks the neighbours to resend their reports after a handover.
     pub(super) fn resume(&mut self, now: Instant) {
         for link in self.able_links() {
             self.send(link, &Message::Hello);
@@ -129,7 +129,7 @@ impl Rotation<'_> {
         self.state.note_links(now);
     }
 
-    /// The passphrases have changed, so the labels and comparisons are void.
+    /// Discards the labels and comparisons, because our passphrases have changed.
     pub(super) fn start_epoch(&mut self, now: Instant) {
         let version = self.state.own.take().map(|own| own.version);
         self.state.former_version = self.state.former_version.max(version);
@@ -214,7 +214,7 @@ impl Rotation<'_> {
         has_room(self.state)
     }
 
-    /// Does all that is due.
+    /// Updates our report, and sends the reports and comparison steps that are due.
     pub(super) fn tend(&mut self, now: Instant) {
         self.state.due = None;
         let able = self.able_links();

@@ -58,7 +58,7 @@ impl Gossip<'_> {
         None
     }
 
-    /// Asks the other end to make its next difference from nothing.
+    /// Asks the other end to make its next diff against an empty base.
     pub(super) fn restart_differences(&mut self, id: LinkId) {
         if self.differences(id).is_some() && !self.is_congested(id) {
             self.send_difference(id, Vec::new());

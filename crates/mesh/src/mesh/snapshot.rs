@@ -1,6 +1,6 @@
-//! What a status is made of: parts of the mesh, shared with it as far as they are large.
+//! A snapshot of the mesh for the status. It shares the large parts with the mesh.
 //!
-//! The mesh makes one in a moment; the copying and the formatting are left to whoever reads it.
+//! Taking one is cheap; the reader does the copying and the formatting.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -23,20 +23,25 @@ pub struct MeshSnapshot {
     pub(crate) name: PeerName,
     pub(crate) protocol_versions: (u8, u8),
     pub(crate) encryption: bool,
+    /// Whether the process that handed over to this one had another primary passphrase.
     pub(crate) is_primary_replaced: bool,
+    /// If there is a secondary passphrase, whether it was the primary before.
     pub(crate) is_swapped: Option<bool>,
+    /// The peers' reports on a passphrase rotation.
     pub(crate) reports: Arc<crate::rotation_progress::Reports>,
     pub(crate) discovery: bool,
-    /// In a sparse mesh, why no direct path to most peers is sought.
+    /// In a sparse mesh, the relay reason of the peers to which no direct path is sought.
     pub(crate) default_relay_reason: Option<RelayReason>,
-    /// Ascending by name, ourselves included.
+    /// All peer entries, including ours, sorted by name.
     pub(crate) peers: Vec<(PeerName, Arc<Peer>)>,
     pub(crate) connections: Vec<SharedConnection>,
-    /// In all states.
+    /// The dial targets in all states.
     pub(crate) targets: Vec<(SocketAddr, Target)>,
     pub(crate) direct_peers: Vec<String>,
+    /// The addresses of each direct peer.
     pub(crate) resolved: BTreeMap<String, Vec<SocketAddr>>,
     pub(crate) rejections: Rejections,
+    /// The direct peers whose names have not resolved.
     pub(crate) unresolved: Vec<String>,
     pub(crate) termination_count: u64,
     pub(crate) trusted_subnets: Vec<Cidr>,
@@ -47,7 +52,7 @@ pub struct MeshSnapshot {
 #[derive(Debug, Clone)]
 pub(crate) struct SharedConnection {
     pub(crate) link: LinkId,
-    /// Of the other end.
+    /// The features that the remote peer announced.
     pub(crate) features: Arc<Features>,
     pub(crate) remote_address: SocketAddr,
     pub(crate) established: bool,
@@ -56,9 +61,9 @@ pub(crate) struct SharedConnection {
 }
 
 impl MeshSnapshot {
-    /// The status as of this snapshot, times to come counted from `now`. Routes over established
-    /// symmetric connections come from whoever keeps them: destination to next hop, ourselves
-    /// included, and the neighbours that get a copy of what an origin broadcasts.
+    /// Builds the full status, with waiting times counted from `now`. The caller supplies the routes over established
+    /// symmetric connections: `unicast` has the next hop to each destination, including this peer, and `copies` returns
+    /// the neighbours that get an origin's broadcasts.
     pub fn status(
         &self,
         unicast: &BTreeMap<PeerName, PeerName>,
@@ -74,7 +79,7 @@ impl MeshSnapshot {
         }
     }
 
-    /// The status without peers and routes, which are large: what this peer is, and whom it talks to.
+    /// Builds the status without the peer table and the routes, which are large.
     pub fn own_status(&self, now: Instant) -> MeshStatus {
         let own = self.own();
         let connections = self.connections.iter();
@@ -187,7 +192,7 @@ impl SharedConnection {
     }
 }
 
-/// An entry as users may see it: peers choose their texts.
+/// Returns an entry as users may see it: peers choose their texts.
 fn shown_peer((name, peer): &(PeerName, Arc<Peer>)) -> PeerSummary {
     let mut shown = peer.to_summary(*name);
     shown.nickname = printable(&shown.nickname);

@@ -1,8 +1,8 @@
-//! Finding out that we were away.
+//! Probes links to detect that this host was suspended.
 //!
-//! A machine that slept, or was restored from a snapshot, is not told so, and believes in links that their other ends have
-//! given up or have gone on with. TCP shows that only to who writes. What happened to one link happened to all, so among any number
-//! of them one heartbeat a second will do, on each in turn, and on all at once when one turns out stale.
+//! A machine that slept or was restored from a snapshot is not notified. It keeps links that their other ends have
+//! closed or have continued past, and TCP reveals that only on a write. All links are affected together, so one
+//! heartbeat a second on each link in turn is enough. When one link turns out stale, all are probed at once.
 
 use std::time::{Duration, Instant};
 
@@ -12,12 +12,12 @@ use wire::{LinkId, PeerName};
 use super::outputs::Outputs;
 use super::table::LinkTable;
 
-/// From one call to the next.
+/// The interval between two probes.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// Least time between two calls of all: each of them may turn out stale.
+/// The shortest interval between two probes of all links, each of which may turn out stale.
 const ALL_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Who is called next, and when.
+/// Which connection is probed next, and when.
 #[derive(Default)]
 pub(super) struct StaleLinkProbe {
     due: Option<Instant>,
@@ -26,18 +26,18 @@ pub(super) struct StaleLinkProbe {
 }
 
 impl StaleLinkProbe {
-    /// When the next one is called.
+    /// Returns when the next probe is due.
     pub(super) const fn due(&self) -> Option<Instant> {
         self.due
     }
 
-    /// Goes on for as long as there are connections.
+    /// Keeps the timer running while there are connections.
     pub(super) fn follow(&mut self, table: &LinkTable, now: Instant) {
         let due = self.due.unwrap_or(now + INTERVAL);
         self.due = (table.connection_count() > 0).then_some(due);
     }
 
-    /// Calls whose turn it is.
+    /// Sends a heartbeat on the next connection in turn.
     pub(super) fn probe_next(
         &mut self,
         table: &mut LinkTable,
@@ -51,7 +51,7 @@ impl StaleLinkProbe {
         }
     }
 
-    /// Calls everybody, unless that was just done.
+    /// Sends a heartbeat on every connection, unless that was just done.
     pub(super) fn probe_all(&mut self, table: &mut LinkTable, now: Instant, outputs: &mut Outputs) {
         if self.all_probed_at.is_some_and(|at| now < at + ALL_INTERVAL) {
             return;
@@ -64,7 +64,7 @@ impl StaleLinkProbe {
     }
 }
 
-/// What is still being written asks just as well.
+/// Sends a heartbeat, unless unwritten bytes already probe the link.
 fn probe(id: LinkId, table: &mut LinkTable, outputs: &mut Outputs) {
     if table.get(id).is_some_and(|link| link.unflushed_bytes == 0) {
         table.send_message(id, &Message::Heartbeat, outputs);

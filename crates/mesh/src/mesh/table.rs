@@ -1,5 +1,5 @@
-//! The links that stand, and which of them are the connections of our peer entry. Knows how to send
-//! on a link and what may be sent; who is told what is decided elsewhere.
+//! The table of open links and connections. It sends on a link and knows what each may receive; other modules decide
+//! what to send to whom.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -19,7 +19,7 @@ use crate::{ExtendedChannel, MeshOutput};
 /// Links by number, and connections by the peer at their other end.
 #[derive(Default)]
 pub(super) struct LinkTable {
-    /// TCP connections that stand.
+    /// The open TCP connections.
     links: BTreeMap<LinkId, Link>,
     /// Our connections. Invariant: the listed ones have the same names as the adjacencies of our entry.
     connections: BTreeMap<PeerName, LinkId>,
@@ -27,7 +27,7 @@ pub(super) struct LinkTable {
     due: Option<Instant>,
     /// Links something was queued for since outboxes were last looked at.
     queued: BTreeSet<LinkId>,
-    /// Channels that Wefts speak differently.
+    /// The channels that have a separate form for Weft peers.
     extended_channels: Vec<ExtendedChannel>,
 }
 
@@ -54,29 +54,29 @@ impl LinkTable {
         self.links.iter().map(|(id, link)| (*id, link))
     }
 
-    /// What is known of a link whose handshake is complete.
+    /// Returns the state of a link whose handshake is complete. Panics for any other.
     pub(super) fn ready(&self, id: LinkId) -> &ReadyLink {
         let ready = self.find_ready(id);
         ready.expect("only called for links whose handshake is complete")
     }
 
-    /// The same, to be changed.
+    /// Like [`Self::ready`], but mutable.
     pub(super) fn ready_mut(&mut self, id: LinkId) -> &mut ReadyLink {
         let ready = self.links.get_mut(&id).and_then(Link::ready_mut);
         ready.expect("only called for links whose handshake is complete")
     }
 
-    /// The same, if there is such a link.
+    /// Like [`Self::ready`], but returns `None` instead of panicking.
     pub(super) fn find_ready(&self, id: LinkId) -> Option<&ReadyLink> {
         self.links.get(&id).and_then(Link::ready)
     }
 
-    /// The other end of a link, once it is known.
+    /// Returns the other end of a link, once it is known.
     pub(super) fn remote(&self, id: LinkId) -> Option<PeerName> {
         self.find_ready(id).map(ReadyLink::remote)
     }
 
-    /// How log lines name a link; empty for one that ended.
+    /// Returns how log lines name a link; empty for one that ended.
     pub(super) fn label(&self, id: LinkId) -> String {
         self.links.get(&id).map(Link::label).unwrap_or_default()
     }
@@ -87,40 +87,40 @@ impl LinkTable {
         self.ready_mut(id).is_connection = true;
     }
 
-    /// There is no more connection to a peer.
+    /// Removes the connection to a peer, and returns its link.
     pub(super) fn leave(&mut self, name: PeerName) -> Option<LinkId> {
         self.connections.remove(&name)
     }
 
-    /// Our connection to a peer.
+    /// Returns our connection to a peer.
     pub(super) fn connection_to(&self, name: PeerName) -> Option<LinkId> {
         self.connections.get(&name).copied()
     }
 
-    /// All our connections, ascending by peer.
+    /// Returns all our connections, ascending by peer.
     pub(super) fn connections(&self) -> impl Iterator<Item = (PeerName, LinkId)> + '_ {
         self.connections.iter().map(|(name, id)| (*name, *id))
     }
 
-    /// The connections that our entry lists, and that carry gossip.
+    /// Returns the connections that our entry lists, and that carry gossip.
     pub(super) fn listed(&self) -> impl Iterator<Item = (PeerName, LinkId)> + '_ {
         self.connections()
             .filter(|(_, id)| self.ready(*id).listing.is_listed)
     }
 
-    /// How many more connections there may be that are not listed.
+    /// Returns how many more connections there may be that are not listed.
     pub(super) fn unlisted_room(&self) -> usize {
         UNLISTED_MAX.saturating_sub(self.connections.len() - self.listed().count())
     }
 
-    /// The peers of the connections that both ends have called established to each other, listed or not.
+    /// Returns the peers of the connections that both ends have called established to each other, listed or not.
     pub(super) fn confirmed(&self) -> impl Iterator<Item = PeerName> + '_ {
         let all = self.connections.values().map(|id| self.ready(*id));
         all.filter(|it| it.is_established && it.listing.theirs.is_established)
             .map(ReadyLink::remote)
     }
 
-    /// The connection that follows the one to a peer, the first one following the last.
+    /// Returns the connection after the one to `name`, wrapping around at the end.
     pub(super) fn connection_after(&self, name: Option<PeerName>) -> Option<(PeerName, LinkId)> {
         let from = name.map_or(Bound::Unbounded, Bound::Excluded);
         let later = self.connections.range((from, Bound::Unbounded));
@@ -132,15 +132,15 @@ impl LinkTable {
         self.connections.len()
     }
 
-    /// Who a link leads to that is refused already. Only what it says about the topology still
-    /// counts, and nothing if it has our name.
+    /// Returns the peer of a rejected link that is still open. Only its topology gossip counts, and nothing does if it
+    /// has our name.
     pub(super) fn rejected_peer(&self, id: LinkId) -> Option<PeerName> {
         let link = self.links.get(&id)?;
         link.rejection.as_ref()?;
         link.ready().map(ReadyLink::remote)
     }
 
-    /// Whether the other end of a link understands topology news.
+    /// Returns whether the other end of a link understands topology deltas.
     pub(super) fn understands_deltas(&self, id: LinkId) -> bool {
         self.understands(id, DELTA)
     }
@@ -150,8 +150,8 @@ impl LinkTable {
         ready.is_some_and(|ready| ready.understands(word))
     }
 
-    /// Whether the other end of a link may get gossip of a channel: originals never see ours, and of a
-    /// channel with a dialect each gets the form it understands best.
+    /// Returns whether a link may receive a channel's gossip. Weave Net never gets Weft's channels, and each peer gets
+    /// the best form of an extended channel that it supports.
     pub(super) fn may_receive(&self, id: LinkId, channel: &str) -> bool {
         for extended in &self.extended_channels {
             if channel == extended.weft_name {
@@ -165,28 +165,28 @@ impl LinkTable {
         !crate::link::is_weft_channel(channel) || ready.is_some_and(|ready| ready.between_wefts)
     }
 
-    /// Has a channel spoken differently among Wefts.
+    /// Registers an extended channel.
     pub(super) fn add_extended_channel(&mut self, extended: ExtendedChannel) {
         self.extended_channels.push(extended);
     }
 
-    /// When a link misses its deadline or needs a heartbeat; not too late, maybe too early.
+    /// Returns when a link next times out or needs a heartbeat. It may be early, but is never late.
     pub(super) fn due(&self) -> Option<Instant> {
         self.due
     }
 
-    /// A deadline moved to an earlier time.
+    /// Records that a deadline has moved to an earlier time.
     pub(super) fn due_at(&mut self, at: Instant) {
         self.due = self.due.into_iter().chain([at]).min();
     }
 
-    /// Links that have missed their deadline.
+    /// Returns the links that have missed their deadline.
     pub(super) fn overdue(&self, now: Instant) -> Vec<LinkId> {
         let overdue = self.links.iter().filter(|(_, link)| link.deadline <= now);
         overdue.map(|(id, _)| *id).collect()
     }
 
-    /// Sends the heartbeats that are due, and looks when the next ones are.
+    /// Sends the heartbeats that are due, and recomputes the next deadline.
     pub(super) fn send_heartbeats(&mut self, now: Instant, outputs: &mut Outputs) {
         let mut due = Vec::new();
         for (id, link) in &mut self.links {
@@ -203,7 +203,7 @@ impl LinkTable {
         self.due = self.links.values().map(Link::due).min();
     }
 
-    /// The shell has written everything for a link. Whether there is such a link.
+    /// Records that the shell has written all bytes of a link. Returns whether the link exists.
     pub(super) fn flushed(&mut self, id: LinkId) -> bool {
         let Some(link) = self.links.get_mut(&id) else {
             return false;
@@ -228,12 +228,12 @@ impl LinkTable {
         self.queued.insert(id);
     }
 
-    /// Links something was queued for since this was last asked.
+    /// Returns the links that had gossip queued since the last call.
     pub(super) fn take_queued(&mut self) -> BTreeSet<LinkId> {
         std::mem::take(&mut self.queued)
     }
 
-    /// What waits for a link, if the shell has written everything before.
+    /// Removes and returns a link's queued gossip, if the shell has written all earlier bytes.
     pub(super) fn take_waiting(&mut self, id: LinkId) -> BTreeMap<Topic, Item> {
         let link = self.links.get_mut(&id);
         let link = link.filter(|link| link.unflushed_bytes == 0);
@@ -286,7 +286,7 @@ impl LinkTable {
         }
     }
 
-    /// A control message for the overlay of a connection.
+    /// Passes a control message to the overlay of a connection.
     pub(super) fn receive_control(
         &mut self,
         id: LinkId,

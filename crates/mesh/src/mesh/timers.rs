@@ -1,4 +1,4 @@
-//! What waits for its time, and when that is.
+//! Collects the deadlines of all parts of the mesh.
 
 use std::time::Instant;
 
@@ -23,16 +23,16 @@ pub(super) struct Timers<'a> {
     pub(super) rotation: &'a RotationState,
 }
 
-/// What can be due.
+/// The timers of the mesh.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum TimerKind {
     /// Links that were silent too long, and heartbeats.
     Links,
-    /// The link whose turn it is to show that it is not stale.
+    /// The next probe for a stale link.
     StaleProbe,
     /// Dials nobody answered.
     Dials,
-    /// A clone there was no sign of.
+    /// The expiry of a duplicate peer.
     DuplicatePeer,
     /// Checks of peer names.
     NameClaim,
@@ -46,7 +46,7 @@ pub(super) enum TimerKind {
     ShortId,
     /// What changed in our own entry.
     Announcement,
-    /// Topology news for those who understand them.
+    /// Topology deltas and digest comparisons.
     Deltas,
     /// Complete state of all channels.
     Gossip,
@@ -59,7 +59,7 @@ pub(super) enum TimerKind {
 }
 
 impl TimerKind {
-    /// All of them, in the order in which they are done.
+    /// All timers, in the order in which they run.
     pub(super) const ALL: [Self; 15] = [
         Self::Links,
         Self::StaleProbe,
@@ -78,7 +78,7 @@ impl TimerKind {
         Self::Rotation,
     ];
 
-    /// What the shell's log says it woke up for.
+    /// Returns what the shell's log says it woke up for.
     fn reason(self) -> &'static str {
         match self {
             Self::Links => "heartbeat or deadline of a link",
@@ -101,14 +101,14 @@ impl TimerKind {
 }
 
 impl Timers<'_> {
-    /// When the next duty is due, and what it is.
+    /// Returns when the next timer is due, and its name.
     pub(super) fn next(&self) -> Option<(Instant, &'static str)> {
         let all = TimerKind::ALL.into_iter();
         let all = all.filter_map(|timer| Some((self.at(timer)?, timer.reason())));
         all.min_by_key(|(at, _)| *at)
     }
 
-    /// Whether the time of a duty has come.
+    /// Returns whether a timer is due.
     pub(super) fn is_due(&self, timer: TimerKind, now: Instant) -> bool {
         self.at(timer).is_some_and(|at| at <= now)
     }

@@ -1,4 +1,5 @@
-//! The table of peers with what follows from it: routes, announcements of ours, and who is forgotten.
+//! Owns the peer table, and schedules what depends on it: route calculation, announcements of our entry, and garbage
+//! collection of peers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -31,7 +32,7 @@ const SPARSE_ROUTES_INTERVAL: Duration = Duration::from_millis(500);
 /// How long after its first connection a peer waits for the whole table before it claims a short id anyway.
 const CLAIM_DELAY_MAX: Duration = Duration::from_secs(3);
 
-/// What we know of the mesh, and what is to be done about it when.
+/// The peer table, the routes derived from it, and their timers.
 pub(super) struct Topology {
     pub(super) peers: PeerTable,
     pub(super) merge_cache: MergeCache,
@@ -53,12 +54,12 @@ pub(super) struct Topology {
     announced: BTreeSet<PeerName>,
     /// Whether another peer may have our short id without our knowing.
     pub(super) is_short_id_unchecked: bool,
-    /// Whether we have claimed it, and not yet told the neighbours.
+    /// Whether we have claimed our short id, and not yet told the neighbours.
     pub(super) has_new_claim: bool,
     due: Due,
 }
 
-/// What is to happen when; `None` means nothing is pending.
+/// The deadlines of the topology's timers. `None` means that nothing is pending.
 #[derive(Default)]
 pub(super) struct Due {
     pub(super) announcement: Option<Instant>,
@@ -68,7 +69,7 @@ pub(super) struct Due {
 }
 
 impl Topology {
-    /// A topology of what the table says.
+    /// Creates the topology from a peer table.
     pub(super) fn new(mut peers: PeerTable, rng: &mut StdRng) -> Self {
         Self {
             established: Routes::calculate(peers.graph()),
@@ -87,12 +88,12 @@ impl Topology {
         }
     }
 
-    /// When something is to be done.
+    /// Returns the deadlines of the pending work.
     pub(super) fn due(&self) -> &Due {
         &self.due
     }
 
-    /// Something that routes are made of changed.
+    /// Schedules a route calculation, because the topology has changed.
     pub(super) fn request_routes(&mut self, now: Instant) {
         self.gossip_unicast = None;
         self.member_unicast = None;
@@ -107,8 +108,8 @@ impl Topology {
         }
     }
 
-    /// A connection of ours that both ends call established is used at once, not when others have said
-    /// what they have to say: whoever sees it is established expects it to carry the next packet.
+    /// Recalculates routes at once if both ends call a connection of ours established, without waiting for more
+    /// updates. A user who sees it established expects it to carry the next packet.
     pub(super) fn use_directly(&mut self, neighbour: PeerName, now: Instant) {
         let us = self.peers.us();
         let says = |peer: PeerName, other: PeerName| {
@@ -137,12 +138,12 @@ impl Topology {
         outputs.push(MeshOutput::RoutesChanged);
     }
 
-    /// Routes of the data plane, as of when they were last calculated.
+    /// Returns the routes of the data plane, as last calculated.
     pub(super) fn established(&self) -> &Routes {
         &self.established
     }
 
-    /// Whether data can reach a peer, whatever the data plane was told last.
+    /// Returns whether data can reach a peer, whatever the data plane was told last.
     pub(super) fn has_established_route(&mut self, name: PeerName) -> bool {
         if self.due.routes.is_none() {
             return self.established.unicast().contains_key(&name);
@@ -150,8 +151,7 @@ impl Topology {
         has_established_route(&self.peers.graph(), name)
     }
 
-    /// The next hops gossip takes, over the topology as it is. The original waits for its pending
-    /// calculation instead.
+    /// Returns the next hops for gossip over the current topology. Weave Net waits for its pending calculation instead.
     pub(super) fn gossip_unicast(&mut self) -> &BTreeMap<PeerName, PeerName> {
         self.gossip_unicast.get_or_insert_with(|| {
             let graph = self.peers.graph();
@@ -175,7 +175,7 @@ impl Topology {
         hops.get(&to).copied()
     }
 
-    /// The neighbours that get a copy of the gossip that `origin` broadcasts, likewise.
+    /// Returns the neighbours that get a copy of the gossip that `origin` broadcasts, over the current topology.
     pub(super) fn gossip_broadcast(&mut self, origin: PeerName) -> Vec<PeerName> {
         gossip_broadcast(&self.peers.graph(), origin)
     }
@@ -198,7 +198,7 @@ impl Topology {
         link.understands(wire::reach::CAPABILITY) && self.peers.is_member(link.remote())
     }
 
-    /// Our own entry changed: tell others soon.
+    /// Schedules an announcement of our own changed entry.
     pub(super) fn announce_soon(&mut self, now: Instant) {
         let delay = if self.is_sparse {
             SPARSE_ANNOUNCE_DELAY
@@ -208,12 +208,12 @@ impl Topology {
         self.due.announcement.get_or_insert(now + delay);
     }
 
-    /// A peer's entry goes with the next announcement.
+    /// Adds a peer's entry to the next announcement.
     pub(super) fn announce_with_us(&mut self, name: PeerName) {
         self.announced.insert(name);
     }
 
-    /// Who is to be announced, ourselves included.
+    /// Removes and returns the peers to announce, including this one.
     pub(super) fn take_announced(&mut self) -> BTreeSet<PeerName> {
         self.due.announcement = None;
         let mut names = std::mem::take(&mut self.announced);
@@ -221,12 +221,12 @@ impl Topology {
         names
     }
 
-    /// Peers may have become unreachable: look soon.
+    /// Schedules the garbage collection of unreachable peers.
     pub(super) fn collect_soon(&mut self, now: Instant) {
         self.due.collection.get_or_insert(now + COLLECT_DELAY);
     }
 
-    /// Forgets peers that cannot be reached, at the time asked for.
+    /// Runs the scheduled garbage collection of unreachable peers.
     pub(super) fn collect_as_due(&mut self, now: Instant, rng: &mut StdRng, outputs: &mut Outputs) {
         self.due.collection = None;
         self.collect(now, rng, outputs);

@@ -1,20 +1,20 @@
-//! The address text of a connection, kept small: a large mesh has tens of thousands of them.
+//! Stores the address text of a connection compactly, because a large mesh has tens of thousands of them.
 
 use std::net::{SocketAddr, SocketAddrV4};
 
 use wire::canonical;
 
-/// What a peer says about the address at the other end of a connection.
+/// The remote address of a connection, as a topology entry gives it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum RemoteAddress {
-    /// An address that is written exactly like this.
+    /// An IPv4 address and port whose text is in canonical form.
     V4(SocketAddrV4),
     /// Any other text.
     Text(Box<str>),
 }
 
 impl RemoteAddress {
-    /// From text, which is kept as it is.
+    /// Stores an address text so that it can be reproduced exactly.
     pub(crate) fn new(text: &str) -> Self {
         match text.parse::<SocketAddrV4>() {
             Ok(address) if is_canonical_port(text) => Self::V4(address),
@@ -22,7 +22,7 @@ impl RemoteAddress {
         }
     }
 
-    /// The text, to be passed on unchanged.
+    /// Returns the text, to be passed on unchanged.
     pub(crate) fn text(&self) -> String {
         match self {
             Self::V4(address) => address.to_string(),
@@ -30,7 +30,7 @@ impl RemoteAddress {
         }
     }
 
-    /// The address, if it is one.
+    /// Returns the socket address, if the text is a valid one.
     pub(crate) fn parsed(&self) -> Option<SocketAddr> {
         match self {
             Self::V4(address) => Some((*address).into()),
@@ -39,8 +39,8 @@ impl RemoteAddress {
     }
 }
 
-/// Whether the port of a valid address is written without zeros in front. Only there the standard
-/// library takes more than one text for an address of IPv4.
+/// Returns whether the port of a valid address is written without zeros in front. Only there the standard library takes
+/// more than one text for an address of IPv4.
 fn is_canonical_port(text: &str) -> bool {
     let port = text.rsplit(':').next().unwrap_or_default();
     port == "0" || !port.starts_with('0')

@@ -1,20 +1,18 @@
-//! How entries heal that somebody forged (docs/protocol/mesh.md 8.3 knows no such thing).
+//! Repairs forged topology entries. This is Weft's addition to docs/protocol/mesh.md 8.3.
 //!
-//! The rule of the protocol is that the greater version of an entry wins. Whoever claims version
-//! 2^64-1 for another peer would pin that entry for ever. Four rules of ours undo this without any
-//! other peer noticing:
+//! In the protocol the greater version of an entry wins, so a peer that claims version 2^64-1 for another would pin
+//! that entry for ever. Four local rules undo this, with no change on the wire:
 //!
-//! - A version nobody reaches by counting changes loses against any that can be reached.
-//! - What a neighbour says about itself wins over what others say about it, once it has said so for
-//!   longer than honest news can overtake each other.
-//! - What one neighbour goes on saying for long, without a pause, although we hold a greater version
-//!   wins: who is honest and behind takes ours when we answer. Against a version too great for its peer
-//!   to go past, everybody's words count together. The entry that lost is not taken again
-//!   for a while, so that those who still hold it cannot bring it back before they have let go of it too;
-//!   so long neighbours that compare no digests are told in every round what won: at most what complete
-//!   state is, however many entries were forged.
-//! - Of *twins*, entries of one version that say different things, the one wins that the next hop
-//!   towards their peer holds. So the truth spreads from the peer outwards, hop by hop.
+//! - A version that cannot be reached by counting changes loses against any that can.
+//! - A neighbour's own entry wins over what others say about it, once it has repeated it for longer than honest updates
+//!   can be reordered.
+//! - A lower version that one neighbour repeats for long without a pause wins, because an honest neighbour that is
+//!   behind would have taken ours from our reply. Against a version too great for its owner to exceed, all neighbours
+//!   count together. The losing entry is refused for a while, so that peers that still hold it cannot bring it back
+//!   before they drop it too. During that time, neighbours that compare no digests are sent the winner in every round.
+//!   That costs at most the complete state, however many entries were forged.
+//! - Of *twins*, entries with the same version and different content, the one held by the next hop towards their owner
+//!   wins. So the true entry spreads outwards from its owner, hop by hop.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hasher};
@@ -24,25 +22,25 @@ use wire::PeerName;
 
 use super::entry::Peer;
 
-/// Versions from here on cannot be reached by counting: a million changes per second for eight years.
+/// The first version that cannot be reached by counting: it would take a million changes per second for eight years.
 pub(crate) const PLAUSIBLE_VERSIONS: u64 = 1 << 48;
-/// We go past forged versions of our own entry by far only below this, so that there is room above.
+/// Our entry jumps far past a forged version only if that is below this limit, so that plausible versions remain.
 pub(crate) const BUMP_VERSION_LIMIT: u64 = 1 << 47;
-/// A lead somebody may have forged that we go past even so.
+/// How far our entry may still jump above that limit.
 const SMALL_LEAD: u64 = 1 << 20;
 /// How long a neighbour has to contradict what we hold about it.
 const OWNER_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long anybody else has to.
 const NEIGHBOUR_TIMEOUT: Duration = Duration::from_secs(90);
-/// After what silence hearsay counts as taken back: it lasts over one missed round of gossip, not two.
+/// After this silence a neighbour's contradiction expires. It survives one missed round of gossip, but not two.
 const NEIGHBOUR_EXPIRY: Duration = Duration::from_secs(75);
 /// How long an entry that lost is refused: longer than all others need to let go of it.
 const REFUSED_FOR: Duration = Duration::from_secs(900);
 
-/// What decides between two entries of one peer; the greater wins.
+/// Returns the sort key that decides between two entries of one peer. The greater key wins.
 pub(crate) fn precedence(version: u64, uid: u64) -> (u8, u64, u64) {
     let rank = match version {
-        // Placeholders, and entries made from an introduction.
+        // Placeholders, and entries made from a handshake.
         0 => 0,
         PLAUSIBLE_VERSIONS.. => 1,
         _ => 2,
@@ -50,42 +48,43 @@ pub(crate) fn precedence(version: u64, uid: u64) -> (u8, u64, u64) {
     (rank, version, uid)
 }
 
-/// Whether our entry may go past a version somebody forged.
+/// Returns whether our entry's version may be raised past a possibly forged one.
 pub(crate) fn can_bump_past(own: u64, forged: u64) -> bool {
     let is_near = forged <= own.saturating_add(SMALL_LEAD);
     forged < BUMP_VERSION_LIMIT || is_near && forged < PLAUSIBLE_VERSIONS - SMALL_LEAD
 }
 
-/// Who tells us about the topology.
+/// The neighbour that sent a topology update.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct GossipSource {
-    /// The neighbour.
+    /// The neighbour's peer name.
     pub(crate) name: PeerName,
-    /// Its incarnation, as it introduced itself.
+    /// The neighbour's incarnation, from its handshake.
     pub(crate) uid: u64,
 }
 
-/// Whose word contradicts an entry.
+/// Who contradicts a stored entry by sending a lower version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum ConflictSource {
-    /// The peer's own.
+    /// The peer that the entry describes.
     Owner,
-    /// That of one other neighbour.
+    /// One other neighbour.
     Neighbour,
-    /// Those of all others, against a version of [`BUMP_VERSION_LIMIT`] or more: only a lie leads there.
+    /// All other neighbours together, against a version of [`BUMP_VERSION_LIMIT`] or more, which only forgery reaches.
     AllNeighbours,
 }
 
-/// Entries that are contradicted, and those that lost. At most a few per entry of the table.
+/// Tracks the topology entries that neighbours contradict, and those that were overruled. It holds at most a few
+/// records for each entry.
 #[derive(Debug, Default)]
 pub(crate) struct EntryConflicts {
     contradictions: BTreeMap<(PeerName, ConflictSource), Contradiction>,
     refused: BTreeMap<PeerName, Refused>,
-    /// By peer, as of the last round of gossip.
+    /// The next hop to each peer, as of the last round of gossip.
     next_hops: BTreeMap<PeerName, PeerName>,
 }
 
-/// One neighbour says less of an entry than we hold, again and again.
+/// A neighbour keeps sending a lower version of an entry than ours.
 #[derive(Debug, Clone, Copy)]
 struct Contradiction {
     by: PeerName,
@@ -102,18 +101,18 @@ struct Refused {
 }
 
 impl EntryConflicts {
-    /// Notes by which neighbour each peer is reached.
+    /// Stores the next hop to each peer.
     pub(crate) fn set_next_hops(&mut self, next_hops: BTreeMap<PeerName, PeerName>) {
         self.next_hops = next_hops;
     }
 
-    /// Whether a neighbour was the next hop towards another peer.
+    /// Returns whether a neighbour was the next hop towards another peer.
     pub(crate) fn is_next_hop(&self, source: GossipSource, name: PeerName) -> bool {
         source.name != name && self.next_hops.get(&name) == Some(&source.name)
     }
 
-    /// A neighbour says less than we hold. Whether that has been said for so long that it wins. Of
-    /// hearsay only who began is counted, until it falls silent.
+    /// Records that a neighbour sent a lower version than ours. Returns whether that has lasted long enough to win. For
+    /// `Neighbour`, only the first one to contradict counts, until it stops.
     pub(crate) fn contradict(
         &mut self,
         name: PeerName,
@@ -143,7 +142,7 @@ impl EntryConflicts {
         now.saturating_duration_since(running.since) >= patience
     }
 
-    /// An entry was replaced, so nothing contradicts it yet.
+    /// Forgets the contradictions of an entry that has been replaced.
     pub(crate) fn clear_contradictions(&mut self, name: PeerName) {
         for conflict_source in [
             ConflictSource::Owner,
@@ -154,7 +153,7 @@ impl EntryConflicts {
         }
     }
 
-    /// An entry lost against a contradiction of a smaller version.
+    /// Records that an entry lost to the lower version `winner`, so that it is refused for a while.
     pub(crate) fn refuse(&mut self, name: PeerName, entry: &Peer, winner: u64, now: Instant) {
         let (digest, until) = (digest(entry), now + REFUSED_FOR);
         let is_out_of_reach = entry.version >= BUMP_VERSION_LIMIT
@@ -176,7 +175,7 @@ impl EntryConflicts {
         self.refused.insert(name, refused);
     }
 
-    /// Whether an entry is one that lost lately.
+    /// Returns whether an entry is refused because it was recently overruled.
     pub(crate) fn refuses(&self, name: PeerName, entry: &Peer, now: Instant) -> bool {
         let refused = self
             .refused
@@ -188,19 +187,19 @@ impl EntryConflicts {
         })
     }
 
-    /// The peers of which an entry lost lately. Others may hold it still.
+    /// Returns the peers whose entry was recently overruled. Other peers may still hold it.
     pub(crate) fn overruled(&self, now: Instant) -> BTreeSet<PeerName> {
         let lately = self.refused.iter().filter(|(_, it)| now < it.until);
         lately.map(|(name, _)| *name).collect()
     }
 
-    /// A peer is gone.
+    /// Forgets all conflicts of a removed peer.
     pub(crate) fn forget(&mut self, name: PeerName) {
         self.clear_contradictions(name);
         self.refused.remove(&name);
     }
 
-    /// How much is remembered.
+    /// Returns the number of stored contradictions and refusals.
     pub(crate) fn len(&self) -> usize {
         self.contradictions.len() + self.refused.len()
     }

@@ -1,5 +1,5 @@
-//! Saying only what changed of an entry: those who know an earlier version are told the difference.
-//! Not part of what originals understand; the messages are in `wire::delta`.
+//! Computes and applies deltas of one topology entry, for peers that know an earlier version. Weave Net does not
+//! understand deltas. The messages are in `wire::delta`.
 
 use wire::PeerName;
 use wire::delta::{EntryContent, EntryNews};
@@ -13,7 +13,7 @@ use super::history::EntryVersion;
 use super::shortid::SHORT_IDS;
 
 impl Peer {
-    /// Which version this is.
+    /// Returns the entry's incarnation and version.
     pub(crate) fn entry_version(&self) -> EntryVersion {
         EntryVersion {
             uid: self.uid,
@@ -21,7 +21,7 @@ impl Peer {
         }
     }
 
-    /// Notes what became different since the entry this one replaces, unless that was done.
+    /// Records in the history how this entry differs from the one that it replaces, unless that is already recorded.
     pub(crate) fn record_changes(&mut self, old: Option<&Self>) {
         if self.history.is_dated() {
             return;
@@ -59,16 +59,16 @@ impl Peer {
     /// Removes one connection, as of the present version.
     pub(crate) fn remove_adjacency(&mut self, remote: PeerName) {
         self.adjacencies.remove(&remote);
-        // Somebody may have it whom we told nothing yet, even if we never had.
+        // Record the removal even if we never had the connection: a peer that we have sent nothing yet may have it.
         self.history.remove(remote, self.version);
     }
 
-    /// What somebody who knows a version has to be told, if anything.
+    /// Returns the delta or whole entry that a peer with version `base` needs, or `None` if it needs nothing.
     pub(super) fn delta_since(&self, name: PeerName, base: EntryVersion) -> Option<EntryNews> {
         if self.version == 0 || base == self.entry_version() {
             return None;
         }
-        // Nothing was made from a version out of all reason, and it is not ahead of ours either.
+        // An implausible version is no base for a delta, and does not count as ahead of ours.
         let can_differ = base.uid == self.uid && (1..PLAUSIBLE_VERSIONS).contains(&base.version);
         let content = if can_differ && self.history.knows(base.version) {
             if base.version > self.version {
@@ -100,7 +100,7 @@ impl Peer {
         }
     }
 
-    /// A hash over the nickname and all connections, the same in every process.
+    /// Returns a hash over the nickname and all connections, the same in every process.
     pub(crate) fn checksum(&self) -> u32 {
         let all = self.adjacencies.iter();
         let start = mix_bytes(self.nickname.as_bytes());
@@ -118,17 +118,17 @@ impl Peer {
         mix(sum) as u32
     }
 
-    /// Whether an entry of the same version, with this check and short id, says nothing else.
+    /// Returns whether this entry matches the checksum and short id of another with the same version.
     pub(super) fn agrees(&self, check: u32, short_id: Option<u16>) -> bool {
         self.checksum() == check && (short_id.is_none() || short_id == self.short_id)
     }
 
-    /// A hash over all that twins may differ in.
+    /// Returns a hash over everything in which two entries of the same version can differ.
     pub(super) fn hash_content(&self) -> u64 {
         u64::from(self.checksum()) << 16 | u64::from(self.short_id.unwrap_or(SHORT_IDS))
     }
 
-    /// A change of nothing, by whose check the holder of a twin knows that it is one.
+    /// Returns an empty delta. Its checksum reveals to the receiver whether it holds other content under this version.
     pub(super) fn unchanged(&self, name: PeerName) -> EntryNews {
         let content = EntryContent::Change {
             base: self.version,
@@ -139,7 +139,7 @@ impl Peer {
         self.news(name, content)
     }
 
-    /// The entry as it is after a change, without what it does not tell.
+    /// Returns a copy of the entry with a delta's version, short id and connection changes applied.
     pub(super) fn changed(
         &self,
         news: &EntryNews,

@@ -16,23 +16,24 @@ pub(crate) const NICKNAME_BYTES_MAX: usize = 255;
 /// Longest address text kept, bytes: an IPv6 address with zone and port.
 pub(crate) const ADDRESS_BYTES_MAX: usize = 64;
 
-/// A member of the backbone counts its versions in these steps. Unlike a new field, that mark passes unchanged through
-/// Weave Net and release 0.1.0, and it comes and goes with an upgrade or downgrade that keeps the incarnation.
+/// A member of the backbone counts its versions in steps of this size, which marks it as a member. Unlike a new field,
+/// that mark passes unchanged through Weave Net and release 0.1.0, and it comes and goes with an upgrade or downgrade
+/// that keeps the incarnation.
 pub(super) const MEMBER_STEP: u64 = 1 << 16;
 
-/// One peer as far as we know it.
+/// The topology entry of one peer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Peer {
     pub(crate) nickname: String,
-    /// Process incarnation; 0 for a placeholder.
+    /// The peer's incarnation, a random number for each run of its daemon. It is 0 in a placeholder.
     pub(crate) uid: u64,
     /// Change counter of this entry.
     pub(crate) version: u64,
     pub(crate) short_id: Option<u16>,
-    /// By the other end's name.
+    /// The peer's connections, by the name of the remote peer.
     pub(crate) adjacencies: BTreeMap<PeerName, Adjacency>,
     pub(super) history: History,
-    /// Revision of the table that brought the present version.
+    /// The revision of the table at which this version was stored.
     pub(crate) revision: u64,
     /// [`Self::hash_content`], once it is in the table; not kept of our own entry.
     pub(super) content_hash: u64,
@@ -44,14 +45,14 @@ pub(crate) struct Peer {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Adjacency {
     pub(crate) remote_address: RemoteAddress,
-    /// The version of the peer's entry that brought it.
+    /// The version of the peer's entry in which this connection last changed.
     pub(crate) changed_at: u64,
     pub(crate) outbound: bool,
     pub(crate) established: bool,
 }
 
 impl Adjacency {
-    /// A connection of our own.
+    /// Creates the adjacency for a new connection of ours, which is not yet established.
     pub(crate) fn new(remote: SocketAddr, outbound: bool) -> Self {
         Self {
             remote_address: RemoteAddress::new(&remote.to_string()),
@@ -84,7 +85,7 @@ impl Adjacency {
         (is_host && port != 0).then(|| SocketAddr::new(ip, port))
     }
 
-    /// Whether another one says the same, whenever it was said.
+    /// Returns whether two adjacencies are equal apart from `changed_at`.
     pub(crate) fn matches(&self, other: &Self) -> bool {
         (self.outbound, self.established) == (other.outbound, other.established)
             && self.remote_address == other.remote_address
@@ -101,7 +102,7 @@ impl Adjacency {
 }
 
 impl Peer {
-    /// An entry from what gossip says, cut to sensible sizes.
+    /// Creates an entry from its gossiped form, and truncates overlong texts.
     pub(crate) fn from_summary(summary: &PeerSummary) -> Self {
         let known = summary
             .connections
@@ -136,22 +137,22 @@ impl Peer {
         }
     }
 
-    /// Whether the peer itself tells all its neighbours that understand deltas of this version.
+    /// Returns whether the peer itself sends this version to all its neighbours that understand deltas.
     pub(crate) fn is_announced_by_owner(&self) -> bool {
         self.history.told
     }
 
-    /// Whether the peer takes part in the backbone.
+    /// Returns whether the peer takes part in the backbone.
     pub(crate) fn is_member(&self) -> bool {
         self.version > 0 && self.version.is_multiple_of(MEMBER_STEP)
     }
 
-    /// Whether a listed connection of ours leads to it.
+    /// Returns whether a listed connection of ours leads to the peer, which keeps its entry from being collected.
     pub(crate) fn is_held(&self) -> bool {
         self.references > 0
     }
 
-    /// Whether an entry from gossip lists the same connections in the same states.
+    /// Returns whether an entry from gossip lists the same connections in the same states.
     pub(crate) fn matches(&self, summary: &PeerSummary) -> bool {
         let theirs: BTreeSet<_> = summary
             .connections
@@ -163,7 +164,7 @@ impl Peer {
             .eq(theirs)
     }
 
-    /// Whether an entry from gossip is this one.
+    /// Returns whether a gossiped entry equals this one in every field.
     pub(crate) fn equals_summary(&self, summary: &PeerSummary) -> bool {
         let is_there = |told: &ConnectionSummary| {
             self.adjacencies.get(&told.remote).is_some_and(|ours| {
@@ -178,7 +179,7 @@ impl Peer {
             && summary.connections.iter().all(is_there)
     }
 
-    /// The connections that fulfil a condition, in the form that travels.
+    /// Returns the connections that match a predicate, in wire form.
     pub(crate) fn connections(
         &self,
         wanted: impl Fn(&Adjacency) -> bool,
@@ -189,7 +190,7 @@ impl Peer {
             .collect()
     }
 
-    /// The form that travels.
+    /// Returns the entry in wire form.
     pub(crate) fn to_summary(&self, name: PeerName) -> PeerSummary {
         PeerSummary {
             name,
@@ -202,12 +203,12 @@ impl Peer {
     }
 }
 
-/// The short id a peer claims, if it has the twelve bits it must have.
+/// Returns the short id that a peer claims, if it fits in twelve bits.
 pub(crate) fn usable_short_id(summary: &PeerSummary) -> Option<u16> {
     summary.short_id.filter(|id| *id < SHORT_IDS)
 }
 
-/// `name(nickname)`. What a foreign nickname could do to a terminal does not reach our logs.
+/// Returns `name(nickname)`, with the untrusted nickname made safe for logs and terminals.
 pub(crate) fn peer_label(name: PeerName, nickname: &str) -> String {
     format!("{name}({})", printable(nickname))
 }

@@ -1,4 +1,4 @@
-//! Neighbours that understand deltas compare what they hold, and tell each other the difference
+//! Anti-entropy for the topology: compares digests and version lists with a neighbour, and applies its deltas
 //! (`wire::delta`).
 
 use std::time::Instant;
@@ -13,20 +13,19 @@ use super::entry::Peer;
 use super::history::{ChangedEntries, EntryVersion};
 use super::table::PeerTable;
 
-/// What news brought.
+/// The result of applying a neighbour's deltas or version list.
 #[derive(Debug, Default)]
 pub(crate) struct DeltaResult {
-    /// Entries we knew an older version of, or none.
+    /// The entries that were added or updated, each with its previous version.
     pub(crate) improved: ChangedEntries,
-    /// Entries of which we know too little to make use of the difference.
+    /// The entries to request from the neighbour, each with the version that we have.
     pub(crate) wanted: Vec<KnownEntry>,
-    /// Whether we outran an entry left over from an earlier run of ours.
+    /// Whether we raised our own version past an entry left by an earlier run of this peer.
     pub(crate) bumped_own: bool,
 }
 
 impl PeerTable {
-    /// A hash over the versions of all entries but our own and a neighbour's, which tell each other
-    /// of theirs anyway.
+    /// Returns a hash over the versions of all entries except ours and the neighbour's, which the two exchange anyway.
     pub(crate) fn digest_for(&self, neighbour: PeerName) -> u64 {
         let others = self
             .entries(Scope::ALL)
@@ -34,13 +33,13 @@ impl PeerTable {
         digest(others.map(|(name, peer)| (name, peer.uid ^ mix(peer.version))))
     }
 
-    /// A hash over the versions and contents of all entries. Now and then both ends compare this one,
-    /// so that each learns what the other was told about it, true or not.
+    /// Returns a hash over the versions and contents of all entries. Neighbours compare it periodically, so that each
+    /// learns what the other holds about it, even if forged.
     pub(crate) fn digest_of_all(&self) -> u64 {
         digest(self.rows())
     }
 
-    /// The rows of that digest.
+    /// Returns the name and hash of each entry, from which [`Self::digest_of_all`] is computed.
     pub(crate) fn rows(&self) -> impl Iterator<Item = Row> {
         self.entries(Scope::ALL).map(|(name, peer)| {
             let content = if name == self.us() {
@@ -52,19 +51,20 @@ impl PeerTable {
         })
     }
 
-    /// The entries in a scope, without placeholders.
+    /// Returns the entries in a scope, without placeholders.
     fn entries(&self, scope: Scope) -> impl Iterator<Item = (PeerName, &Peer)> {
         self.iter()
             .filter(move |(name, peer)| scope.contains(*name) && peer.version > 0)
     }
 
-    /// The checks of all entries, for a neighbour whose digest differs although its versions do not.
+    /// Returns the checksums of the entries in a scope, as empty deltas, for a neighbour whose digest differs although
+    /// its versions do not.
     pub(crate) fn checksums(&self, scope: Scope) -> Vec<EntryNews> {
         let entries = self.entries(scope);
         entries.map(|(name, peer)| peer.unchanged(name)).collect()
     }
 
-    /// Which version of each entry we have. Entries nobody told us about are left out.
+    /// Returns the version of each entry in a scope, without placeholders.
     pub(crate) fn known_entries(&self, scope: Scope) -> Vec<KnownEntry> {
         let entries = self.entries(scope);
         let known = entries.map(|(name, peer)| KnownEntry {
@@ -75,13 +75,13 @@ impl PeerTable {
         known.collect()
     }
 
-    /// Which versions of some entries we have.
+    /// Returns the versions that we have of the named entries.
     pub(crate) fn entry_versions(&self, names: impl Iterator<Item = PeerName>) -> ChangedEntries {
         let known = names.filter_map(|name| Some((name, self.get(name)?.entry_version())));
         known.collect()
     }
 
-    /// What those who know these versions have to be told.
+    /// Returns the deltas that bring a peer from these versions up to date.
     pub(crate) fn deltas_since(&self, changes: &ChangedEntries) -> Vec<EntryNews> {
         let news = changes
             .iter()
@@ -89,8 +89,8 @@ impl PeerTable {
         news.collect()
     }
 
-    /// Compares what a neighbour has with what we have: what it lacks, and what we lack. `complete`
-    /// is the scope in which it has no other entries.
+    /// Compares a neighbour's version list with the table. Returns what the neighbour lacks, and what we lack.
+    /// `complete` is the scope in which the list is exhaustive.
     pub(crate) fn compare(
         &mut self,
         source: GossipSource,
@@ -143,7 +143,7 @@ impl PeerTable {
         (lacking, applied)
     }
 
-    /// Takes over what a neighbour tells.
+    /// Applies the deltas and whole entries that a neighbour sent.
     pub(crate) fn apply(
         &mut self,
         source: GossipSource,
@@ -200,13 +200,13 @@ impl PeerTable {
     }
 }
 
-/// What can be done with a change of an entry.
+/// Whether a received delta can be applied.
 enum DeltaVerdict {
-    /// We know as much.
+    /// We already have this version or a later one.
     Useless,
-    /// We do not know what it was made from: this has to be asked for.
+    /// We lack its base version, and must send this request.
     Unusable(KnownEntry),
-    /// The entry after it.
+    /// The delta applies, and gives this entry.
     Usable(Peer),
 }
 

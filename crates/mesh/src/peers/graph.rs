@@ -7,7 +7,7 @@ use wire::PeerName;
 
 use super::entry::Peer;
 
-/// For each peer, the indexes of its neighbours in ascending order.
+/// For each peer, the indexes of its neighbours in ascending order (compressed sparse rows).
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct AdjacencyLists {
     ends: Vec<usize>,
@@ -15,6 +15,7 @@ pub(crate) struct AdjacencyLists {
 }
 
 impl AdjacencyLists {
+    /// Appends the neighbours of the next peer.
     pub(crate) fn push(&mut self, row: impl Iterator<Item = usize>) {
         self.neighbours.extend(row.map(|index| index as u32));
         self.ends.push(self.neighbours.len());
@@ -37,7 +38,7 @@ impl AdjacencyLists {
         self.search_from_all(vec![from], visit);
     }
 
-    /// The same from several peers at once.
+    /// Like [`Self::search`], but from several peers at once.
     pub(crate) fn search_from_all(
         &self,
         mut level: Vec<usize>,
@@ -98,10 +99,11 @@ impl AdjacencyLists {
 /// The topology at one revision of the table.
 #[derive(Debug, Default)]
 pub(crate) struct Graph {
-    /// Ascending, so that an index orders like a name.
+    /// The peer names in ascending order, so that indexes sort like names.
     pub(crate) names: Vec<PeerName>,
+    /// The index of this peer.
     pub(crate) us: usize,
-    /// Whom each peer lists, in any state.
+    /// The neighbours that each peer lists, established or not.
     pub(crate) listed: AdjacencyLists,
     /// Whom each peer lists as established, whatever the other end says.
     established: AdjacencyLists,
@@ -118,7 +120,7 @@ impl Graph {
         self.names.binary_search(&name).ok()
     }
 
-    /// The links that both ends list as established.
+    /// Returns the links that both ends list as established.
     pub(crate) fn working(&self) -> &AdjacencyLists {
         self.working.get_or_init(|| self.established.symmetric())
     }

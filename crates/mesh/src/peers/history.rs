@@ -1,13 +1,13 @@
-//! What an entry was before, and how changes are named.
+//! The change history of a topology entry, from which deltas are computed.
 
 use std::collections::BTreeMap;
 
 use wire::PeerName;
 
-/// Most connections gone that are remembered per entry; who knows an older version gets it whole.
+/// The most removed connections that an entry remembers. A peer with an older version gets the whole entry.
 const REMOVED_MAX: usize = 64;
 
-/// What an entry was before.
+/// The recent changes of one entry.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct History {
     /// The oldest version since which every change is known; 0 in entries fresh from gossip.
@@ -22,29 +22,29 @@ pub(super) struct History {
 }
 
 impl History {
-    /// Whether it is noted what became different since the entry before.
+    /// Returns whether the difference from the previous entry has been recorded.
     pub(super) fn is_dated(&self) -> bool {
         self.floor != 0
     }
 
-    /// Begins with a version, and what is different from one version before that.
+    /// Starts the history at `version`. The difference from the earlier version `also` is known too.
     pub(super) fn begin(&mut self, version: u64, also: u64) {
         self.floor = version;
         self.also = also;
     }
 
-    /// Whether every change since a version is known.
+    /// Returns whether every change since a version is known.
     pub(super) fn knows(&self, version: u64) -> bool {
         version >= self.floor || version == self.also
     }
 
-    /// Connections gone since a version.
+    /// Returns the connections that were removed after a version.
     pub(super) fn removed_since(&self, version: u64) -> Vec<PeerName> {
         let removed = self.removed.iter().filter(|(_, at)| **at > version);
         removed.map(|(name, _)| *name).collect()
     }
 
-    /// A connection is there again.
+    /// Records that a removed connection exists again.
     pub(super) fn restore(&mut self, remote: PeerName) {
         self.removed.remove(&remote);
     }
@@ -56,7 +56,7 @@ impl History {
         self.removed.clear();
     }
 
-    /// A connection is gone as of a version.
+    /// Records that a connection was removed in a version.
     pub(super) fn remove(&mut self, remote: PeerName, version: u64) {
         self.removed.insert(remote, version);
         if self.removed.len() > REMOVED_MAX {
@@ -70,7 +70,8 @@ impl History {
     }
 }
 
-/// An earlier version of an entry; of incarnation 0 if there was none worth mentioning.
+/// The incarnation and version of a topology entry, as the base of a delta. Incarnation 0 means that there is no usable
+/// base.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct EntryVersion {
     pub(crate) uid: u64,
@@ -78,7 +79,8 @@ pub(crate) struct EntryVersion {
 }
 
 impl EntryVersion {
-    /// The base from which both differences can be told.
+    /// Returns a base whose delta serves the holders of both versions: the older one, or none if the incarnations
+    /// differ.
     pub(crate) fn common_base(self, other: Self) -> Self {
         if self.uid != other.uid {
             return Self::default();
@@ -90,5 +92,5 @@ impl EntryVersion {
     }
 }
 
-/// Names of entries that changed, and what they were before.
+/// The peers whose entries have changed, each with its version before the change.
 pub(crate) type ChangedEntries = BTreeMap<PeerName, EntryVersion>;

@@ -1,5 +1,5 @@
-//! Merging what others say about the topology (docs/protocol/mesh.md 8.3). Never fails: what makes no sense
-//! is left out, and no link is closed for it.
+//! Merges gossiped entries into the peer table (docs/protocol/mesh.md 8.3). Merging never fails: invalid entries are
+//! skipped, and no link is closed for them.
 
 use std::collections::BTreeSet;
 use std::time::Instant;
@@ -14,18 +14,20 @@ use super::conflicts::{
 use super::entry::{Peer, usable_short_id};
 use super::table::{NewerOwnEntry, PeerTable};
 
-/// What a payload changed.
+/// The result of merging a topology payload.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct MergeResult {
-    /// Everybody the payload described: what a broadcast passes on.
+    /// All peers that the payload described. A broadcast relays their entries.
     pub(crate) received: BTreeSet<PeerName>,
-    /// Those it told us something new about: what gossip passes on.
+    /// The peers whose entries were added or updated. Neighbour gossip relays these.
     pub(crate) improved: BTreeSet<PeerName>,
-    /// Others of whom it said less than we hold: whoever sent it may not have heard the rest.
+    /// The peers, other than the sender, for which the payload had an older version than ours. The sender may have
+    /// missed updates.
     pub(crate) outdated: BTreeSet<PeerName>,
-    /// Whether we outran an entry left over from an earlier run of ours.
+    /// Whether we raised our own version past an entry left by an earlier run of this peer.
     pub(crate) bumped_own: bool,
-    /// Neighbours of whom we hold something else after it: they may say the same of themselves.
+    /// Our neighbours whose stored entry differs from the payload. The same payload must be merged again if one of them
+    /// sends it.
     pub(crate) contested: Vec<PeerName>,
 }
 
@@ -68,8 +70,8 @@ impl PeerTable {
         merged
     }
 
-    /// Whether an entry is to replace what we hold: because it is younger, or because what we hold
-    /// has been contradicted for too long.
+    /// Returns whether an entry replaces the stored one: because it is newer, or because the stored one has been
+    /// contradicted for too long.
     fn is_news(&mut self, source: GossipSource, summary: &PeerSummary, now: Instant) -> bool {
         let name = summary.name;
         let is_upstream = self.is_upstream(source, name);
@@ -99,13 +101,13 @@ impl PeerTable {
         true
     }
 
-    /// Whether a neighbour is nearer to a peer than we are, so that its twin wins.
+    /// Returns whether a neighbour is nearer to a peer than we are, so that its twin wins.
     pub(super) fn is_upstream(&mut self, source: GossipSource, name: PeerName) -> bool {
         self.conflicts().is_next_hop(source, name) && !self.get(name).is_some_and(Peer::is_held)
     }
 
-    /// Whether an entry a neighbour claims to have has contradicted ours for so long that it shall
-    /// be heard.
+    /// Records it if a neighbour's version is lower than the stored one. Returns whether that contradiction has lasted
+    /// long enough to win.
     pub(crate) fn is_overruled_by(
         &mut self,
         source: GossipSource,
@@ -122,14 +124,14 @@ impl PeerTable {
             (true, _) => ConflictSource::Owner,
             (false, false) if known.version >= BUMP_VERSION_LIMIT => ConflictSource::AllNeighbours,
             (false, false) => ConflictSource::Neighbour,
-            // Of a neighbour we shall hear from itself.
+            // A neighbour sends us its own entry.
             (false, true) => return false,
         };
         let conflicts = self.conflicts();
         is_less && is_real && conflicts.contradict(entry.name, source.name, conflict_source, now)
     }
 
-    /// Goes past a version of our own entry that somebody has and we never had.
+    /// Raises our entry's version past one that a neighbour holds and we never published. Returns whether it did.
     pub(crate) fn bump_version_past_seen(&mut self, entry: &KnownEntry) -> bool {
         let own = self.own();
         let is_known = (entry.version, entry.uid) == (own.version, own.uid);
@@ -141,14 +143,15 @@ impl PeerTable {
         true
     }
 
-    /// What outran us is not always ours.
+    /// Records a newer entry with our name if it is from another incarnation.
     fn note_other(&mut self, uid: u64, version: u64) {
         if uid != self.own().uid {
             self.note_newer_own_entry(NewerOwnEntry { uid, version });
         }
     }
 
-    /// Replaces an entry by a younger one made from it, unless that one lost lately.
+    /// Stores the entry that results from a delta, unless it was recently overruled or there is no room. Returns
+    /// whether it did.
     pub(crate) fn apply_delta(
         &mut self,
         source: GossipSource,
@@ -165,9 +168,9 @@ impl PeerTable {
         true
     }
 
-    /// Goes past what an earlier incarnation of ours left behind, or somebody forged. A version out
-    /// of all reason is not followed: it loses against ours everywhere but at originals, which
-    /// nothing can help against the greatest of all.
+    /// Raises our version past an entry that is forged or left by an earlier incarnation. An implausible version is not
+    /// followed. It loses against ours everywhere except at Weave Net peers, where nothing can beat the greatest
+    /// version.
     fn bump_version_past_entry(&mut self, summary: &PeerSummary) -> bool {
         let own = self.own();
         let is_ours = summary.uid == own.uid;
@@ -181,8 +184,8 @@ impl PeerTable {
         true
     }
 
-    /// Makes the version of our entry the next one. What was before is not told any more: nobody
-    /// knows what others hold under that version.
+    /// Sets our entry's version to the next one above `version`. Clears its history, because others may hold unknown
+    /// content under earlier versions.
     pub(crate) fn bump_version(&mut self, version: u64) {
         let version = self.version_after(version);
         let own = self.change_own();
@@ -191,8 +194,8 @@ impl PeerTable {
     }
 }
 
-/// Whether an entry replaces the known one: greater version, then greater incarnation, or the short
-/// id the known one lacks.
+/// Returns whether an entry replaces the known one: greater version, then greater incarnation, or the short id the
+/// known one lacks.
 fn supersedes(new: &PeerSummary, known: &Peer) -> bool {
     let (new_age, known_age) = (
         precedence(new.version, new.uid),

@@ -1,5 +1,4 @@
-//! Payloads of topology gossip: those merged lately, those encoded lately, and how many peers go into
-//! one.
+//! Caches of recently merged and encoded topology payloads, and the splitting of entries into payloads of bounded size.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::hash::{DefaultHasher, Hasher};
@@ -15,23 +14,23 @@ const MESSAGE_BYTES_AIM: usize = 4 << 20;
 /// Generous bound of what one peer takes besides its texts: gob overhead and numbers.
 const PEER_BYTES: usize = 64;
 
-/// Payloads merged lately. A flood brings the same one from many neighbours; merging it again would
-/// change nothing, unless it comes from somebody whose own word it is about itself.
+/// The hashes of recently merged payloads. A flood brings the same payload from many neighbours, and merging it again
+/// changes nothing, unless it has the sender's own entry.
 #[derive(Debug)]
 pub(crate) struct MergeCache {
-    /// Makes the hashes unpredictable: nobody can make us take a new payload for an old one.
+    /// Keys the hash, so that an attacker cannot make a new payload collide with an old one.
     secret: u64,
     payloads: VecDeque<MergedPayload>,
 }
 
-/// What a payload may change.
+/// Whether a payload needs to be merged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum CacheLookup {
-    /// Anything.
+    /// The payload is not in the cache.
     New,
-    /// What we hold of the neighbour who sent it: others sent it before.
+    /// Other neighbours have sent the payload before, so it can change only the sender's own entry.
     SenderEntryOnly,
-    /// Nothing.
+    /// The payload is already merged, and can change nothing.
     None,
 }
 
@@ -48,7 +47,7 @@ impl MergeCache {
     /// How many contested neighbours of each; others have to wait until it is forgotten.
     const CONTESTED_MAX: usize = 64;
 
-    /// A memory without payloads.
+    /// Creates an empty cache. `secret` keys its hash.
     pub(crate) fn new(secret: u64) -> Self {
         Self {
             secret,
@@ -56,7 +55,7 @@ impl MergeCache {
         }
     }
 
-    /// What a payload from a neighbour may change. It counts as merged from now on.
+    /// Returns whether a neighbour's payload needs to be merged, and records it as merged.
     pub(crate) fn look_up(&mut self, payload: &[u8], source: PeerName) -> CacheLookup {
         let hash = self.hash(payload);
         let Some(known) = self.payloads.iter_mut().find(|known| known.hash == hash) else {
@@ -72,8 +71,7 @@ impl MergeCache {
         CacheLookup::SenderEntryOnly
     }
 
-    /// Notes about whom the payload that was new last says something else than we hold, except the
-    /// neighbour who sent it.
+    /// Stores, for the newest payload, the neighbours other than its sender whose entries differ from it.
     pub(crate) fn set_contested(&mut self, mut contested: Vec<PeerName>) {
         contested.truncate(Self::CONTESTED_MAX);
         if let Some(newest) = self.payloads.front_mut() {
@@ -88,13 +86,13 @@ impl MergeCache {
         hasher.finish()
     }
 
-    /// Entries were dropped: what was merged before may be news again.
+    /// Empties the cache. Call it when entries were removed, because old payloads may then be new again.
     pub(crate) fn clear(&mut self) {
         self.payloads.clear();
     }
 }
 
-/// The last topology payloads encoded. What goes to several neighbours is encoded once.
+/// Caches the last encoded topology payloads, so that sending to several neighbours encodes once.
 #[derive(Debug, Default)]
 pub(crate) struct EncodeCache {
     revision: u64,
@@ -103,7 +101,7 @@ pub(crate) struct EncodeCache {
 }
 
 impl EncodeCache {
-    /// The named entries, as they are now, as payloads of bounded size.
+    /// Returns the named entries, as they are now, as payloads of bounded size.
     pub(crate) fn encode(
         &mut self,
         peers: &PeerTable,
@@ -120,7 +118,7 @@ impl EncodeCache {
 }
 
 impl PeerTable {
-    /// The named entries as messages of bounded size. At least one, possibly empty.
+    /// Encodes the named entries as payloads of bounded size. Returns at least one, which may have no entries.
     pub(crate) fn encode_topology(&self, names: &BTreeSet<PeerName>) -> Vec<Vec<u8>> {
         let mut messages = Vec::new();
         let mut batch = Vec::new();

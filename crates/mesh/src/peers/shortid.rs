@@ -22,7 +22,7 @@ pub(crate) struct ShortIds {
 }
 
 impl ShortIds {
-    /// A peer claims an id.
+    /// Records that a peer claims an id.
     pub(crate) fn add(&mut self, id: u16, peer: PeerName) {
         debug_assert!(id < SHORT_IDS, "ids are checked when they arrive");
         self.set_tentative(peer, None);
@@ -32,7 +32,7 @@ impl ShortIds {
         self.changed |= claimants.first().copied() != owner;
     }
 
-    /// A peer no longer claims an id.
+    /// Removes a peer's claim to an id.
     pub(crate) fn remove(&mut self, id: u16, peer: PeerName) {
         let Some(claimants) = self.claimants.get_mut(&id) else {
             return;
@@ -51,12 +51,12 @@ impl ShortIds {
         self.tentative.extend(id.map(|id| (peer, id)));
     }
 
-    /// Returns that id.
+    /// Returns the id that a peer intends to claim.
     pub(crate) fn tentative(&self, peer: PeerName) -> Option<u16> {
         self.tentative.get(&peer).copied()
     }
 
-    /// Every id in use and the peer that owns it.
+    /// Returns every id in use and the peer that owns it.
     pub(crate) fn owners(&self) -> BTreeMap<u16, PeerName> {
         let owner = |(id, claimants): (&u16, &BTreeSet<PeerName>)| Some((*id, *claimants.first()?));
         let mut owners: BTreeMap<_, _> = self.claimants.iter().filter_map(owner).collect();
@@ -66,7 +66,7 @@ impl ShortIds {
         owners
     }
 
-    /// The peer that owns an id.
+    /// Returns the peer that owns an id.
     pub(crate) fn owner(&self, id: u16) -> Option<PeerName> {
         let tentative = || {
             self.tentative
@@ -81,12 +81,12 @@ impl ShortIds {
             .copied()
     }
 
-    /// Whether an id got another owner, its first or none since this was last asked.
+    /// Returns whether any id has gained, changed or lost its owner since the last call.
     pub(crate) fn take_changed(&mut self) -> bool {
         std::mem::take(&mut self.changed)
     }
 
-    /// A free id chosen at random; `None` if all are taken.
+    /// Returns a free id chosen at random; `None` if all are taken.
     pub(crate) fn choose_free(&self, rng: &mut impl Rng) -> Option<u16> {
         for _ in 0..RANDOM_TRIES {
             let id = rng.random_range(0..SHORT_IDS);

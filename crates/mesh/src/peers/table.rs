@@ -1,6 +1,6 @@
-//! The table of peers: who exists, who is linked to whom as they say it, and which entries are kept.
+//! The peer table: the topology entry of every known peer, with size limits and garbage collection.
 //!
-//! Our own entry is one of them; it changes only by what we do.
+//! Our own entry is one of them, and only local events change it.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -16,21 +16,22 @@ use super::entry::{Adjacency, MEMBER_STEP, NICKNAME_BYTES_MAX, Peer, peer_label,
 use super::graph::Graph;
 use super::shortid::{SHORT_IDS, ShortIds};
 
-/// Most entries gossip may bring us to; there are no more short ids than that. Peers connected to us
-/// are always admitted.
+/// The most entries that gossip can create, which is the number of short ids. Peers connected to us are always
+/// admitted.
 pub(crate) const PEERS_MAX: usize = 4096;
 /// Most adjacencies of all peers together: a full mesh of 362 peers.
 pub(crate) const ADJACENCIES_MAX: usize = 131_072;
-/// An entry of our name that another incarnation tells, greater than ours.
+/// A gossiped entry with our peer name, another incarnation and a version at least as great as ours. It may indicate a
+/// duplicate peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct NewerOwnEntry {
-    /// Its incarnation.
+    /// The incarnation in that entry.
     pub(crate) uid: u64,
-    /// Its version.
+    /// The version of that entry.
     pub(crate) version: u64,
 }
 
-/// All peers known, ourselves included.
+/// The topology entries of all known peers, including this one.
 #[derive(Debug)]
 pub(crate) struct PeerTable {
     us: PeerName,
@@ -51,7 +52,7 @@ pub(crate) struct PeerTable {
 }
 
 impl PeerTable {
-    /// A table with ourselves alone, at version 0.
+    /// Creates a table with only our own entry, at version 0.
     pub(crate) fn new(us: PeerName, nickname: &str, uid: u64, short_id: u16) -> Self {
         assert!(!us.is_unknown(), "our name must not be the reserved one");
         let mut own = Peer {
@@ -77,17 +78,17 @@ impl PeerTable {
         }
     }
 
-    /// Our own name.
+    /// Returns our own name.
     pub(crate) fn us(&self) -> PeerName {
         self.us
     }
 
-    /// Our own entry.
+    /// Returns our own entry.
     pub(crate) fn own(&self) -> &Peer {
         self.peers.get(&self.us).expect("we are in our own table")
     }
 
-    /// Somebody else tells an entry of our name that was greater than ours.
+    /// Records that another incarnation has published a newer entry with our name. The greatest version is kept.
     pub(crate) fn note_newer_own_entry(&mut self, newer_entry: NewerOwnEntry) {
         if self
             .newer_own_entry
@@ -97,17 +98,17 @@ impl PeerTable {
         }
     }
 
-    /// What was noted since last asked.
+    /// Removes and returns what [`Self::note_newer_own_entry`] recorded.
     pub(crate) fn take_newer_own_entry(&mut self) -> Option<NewerOwnEntry> {
         self.newer_own_entry.take()
     }
 
-    /// Changes whenever an entry does.
+    /// Returns a counter that increases whenever an entry changes.
     pub(crate) fn revision(&self) -> u64 {
         self.revision
     }
 
-    /// Our own entry, to be changed: counts as a new version.
+    /// Raises the version of our own entry, and returns the entry for modification.
     pub(crate) fn change_own(&mut self) -> &mut Peer {
         let version = self.version_after(self.own().version);
         self.revision += 1;
@@ -132,7 +133,7 @@ impl PeerTable {
         is_new
     }
 
-    /// Whether a peer takes part in the backbone.
+    /// Returns whether a peer takes part in the backbone.
     pub(crate) fn is_member(&self, name: PeerName) -> bool {
         self.get(name).is_some_and(Peer::is_member)
     }
@@ -155,17 +156,17 @@ impl PeerTable {
         links.filter_map(move |(name, link)| Some((link.listen_address(port)?, *name)))
     }
 
-    /// The entry of a peer.
+    /// Returns the entry of a peer.
     pub(crate) fn get(&self, name: PeerName) -> Option<&Peer> {
         self.peers.get(&name).map(|peer| &**peer)
     }
 
-    /// All entries, ascending by name.
+    /// Returns all entries, ascending by name.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (PeerName, &Peer)> {
         self.peers.iter().map(|(name, peer)| (*name, &**peer))
     }
 
-    /// All entries as they are, ascending by name.
+    /// Returns all entries as they are, ascending by name.
     pub(crate) fn snapshot(&self) -> Vec<(PeerName, Arc<Peer>)> {
         let entries = self.peers.iter();
         entries
@@ -173,43 +174,43 @@ impl PeerTable {
             .collect()
     }
 
-    /// How many entries there are.
+    /// Returns how many entries there are.
     pub(crate) fn len(&self) -> usize {
         self.peers.len()
     }
 
-    /// All names, ascending.
+    /// Returns all names, ascending.
     pub(crate) fn names(&self) -> impl Iterator<Item = PeerName> + '_ {
         self.peers.keys().copied()
     }
 
-    /// Short ids and their owners.
+    /// Returns the claims on short ids.
     pub(crate) fn short_ids(&mut self) -> &mut ShortIds {
         &mut self.short_ids
     }
 
-    /// What is doubtful about the entries.
+    /// Returns the record of contradicted and overruled entries.
     pub(crate) fn conflicts(&mut self) -> &mut EntryConflicts {
         &mut self.conflicts
     }
 
-    /// Every short id in use and its owner.
+    /// Returns every short id in use and its owner.
     pub(crate) fn short_id_owners(&self) -> BTreeMap<u16, PeerName> {
         self.short_ids.owners()
     }
 
-    /// The owner of a short id.
+    /// Returns the owner of a short id.
     pub(crate) fn short_id_owner(&self, id: u16) -> Option<PeerName> {
         self.short_ids.owner(id)
     }
 
-    /// `name(nickname)`, as log lines and error texts name a peer.
+    /// Returns `name(nickname)`, the label of a peer in log lines and errors.
     pub(crate) fn label(&self, name: PeerName) -> String {
         peer_label(name, self.get(name).map_or("", |peer| &peer.nickname))
     }
 
-    /// Holds a peer's entry for the life of a connection, made from the introduction if there is
-    /// none (docs/protocol/mesh.md 3.5 step 2).
+    /// Protects a peer's entry from garbage collection for the life of a connection. Creates it from the handshake's
+    /// features if there is none (docs/protocol/mesh.md 3.5 step 2).
     pub(crate) fn hold(&mut self, features: &Features) {
         // A Weft peer claims its id by its entry, once it has seen that the id is free.
         let short_id = features.short_id.filter(|id| *id < SHORT_IDS);
@@ -231,7 +232,7 @@ impl PeerTable {
         }
     }
 
-    /// Ends a hold.
+    /// Undoes one [`Self::hold`].
     pub(crate) fn release(&mut self, name: PeerName) {
         let entry = self.peers.get_mut(&name);
         let entry = Arc::make_mut(entry.expect("a held entry is not collected"));
@@ -265,7 +266,7 @@ impl PeerTable {
         self.peers.insert(name, Arc::new(entry));
     }
 
-    /// Notes whether a peer itself tells all its neighbours of the present version.
+    /// Records whether a peer itself sends its present version to all its neighbours.
     pub(crate) fn set_announced_by_owner(&mut self, name: PeerName, told: bool) {
         let entry = self.peers.get_mut(&name);
         if let Some(entry) = entry.filter(|entry| entry.history.told != told) {
@@ -273,7 +274,7 @@ impl PeerTable {
         }
     }
 
-    /// Takes over what gossip says about a peer, if there is room. Whether it was taken.
+    /// Stores a gossiped entry if the size limits allow it. Returns whether it did.
     pub(crate) fn accept(&mut self, name: PeerName, entry: Peer) -> bool {
         let old = self.peers.get(&name);
         if old.is_none() && self.peers.len() >= PEERS_MAX {
@@ -334,7 +335,7 @@ impl PeerTable {
         self.change_own().short_id = Some(id);
     }
 
-    /// Takes another short id if a lower-named peer claims ours. Whether our entry changed.
+    /// Chooses another short id if a peer with a lower name claims ours. Returns whether our entry changed.
     pub(crate) fn contest_short_id(&mut self, rng: &mut impl Rng) -> bool {
         let Some(ours) = self.own().short_id else {
             return false;
@@ -381,17 +382,17 @@ impl PeerTable {
         Arc::clone(&self.graph)
     }
 
-    /// Adjacencies of all peers together.
+    /// Returns the number of adjacencies in all entries.
     pub(crate) fn adjacency_count(&self) -> usize {
         self.adjacency_count + self.own().adjacencies.len()
     }
 
-    /// How many doubts about entries are remembered.
+    /// Returns the number of stored entry conflicts.
     pub(crate) fn conflict_count(&self) -> usize {
         self.conflicts.len()
     }
 
-    /// The named entries in the form that travels. Names without an entry are left out.
+    /// Returns the named entries in wire form, and skips names without an entry.
     pub(crate) fn summaries<'a>(
         &self,
         names: impl IntoIterator<Item = &'a PeerName>,
@@ -402,7 +403,7 @@ impl PeerTable {
         entries.map(|(name, peer)| peer.to_summary(name)).collect()
     }
 
-    /// Whether the counts and claims agree with the entries.
+    /// Panics unless the counts and claims agree with the entries.
     #[cfg(test)]
     pub(crate) fn assert_consistent(&self) {
         let others = self.peers.iter().filter(|(name, _)| **name != self.us);

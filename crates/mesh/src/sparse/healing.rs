@@ -1,7 +1,8 @@
-//! Finds the peers that a sparse mesh has lost, without a thousand hosts dialling the same address.
+//! Repairs partitions of a sparse mesh, without a thousand hosts dialling the same address.
 //!
-//! Each part of a split network closes its own circles, and forgets the rest. The ways back are the neighbours that went
-//! silent, and the addresses that the operator named. A named address is spared while its peer is reached anyway.
+//! Each side of a partition closes its own hash rings, and forgets the other peers. It can find them again through the
+//! neighbours that went silent, and the addresses that the operator named. A named address is skipped while its peer is
+//! reachable anyway.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
@@ -35,14 +36,14 @@ const FIRST_STEP: usize = 8;
 const STEP_INTERVAL: Duration = Duration::from_millis(250);
 const TABLE_WAIT: Duration = Duration::from_secs(3);
 
-/// What is remembered between reviews.
+/// The lost neighbours and named addresses that are dialled to rejoin a partitioned network.
 #[derive(Debug, Default)]
 pub(crate) struct PartitionRepair {
     /// The neighbours that went silent, with their addresses and since when. The next to be dialled is first.
     lost: VecDeque<(PeerName, SocketAddr, Instant)>,
     /// The peer at each named address of a short list, as far as it is known.
     owners: BTreeMap<SocketAddr, PeerName>,
-    /// The named addresses that are not dialled.
+    /// The addresses that the operator named but that are not dialled for now.
     pub(crate) skipped: BTreeSet<SocketAddr>,
     thinned_at: Option<Instant>,
     /// How many addresses of a long list have been released, and when the next are.
@@ -52,14 +53,16 @@ pub(crate) struct PartitionRepair {
     next_round: Option<Instant>,
 }
 
-/// The network as a review finds it.
+/// The inputs to [`PartitionRepair::review`].
 pub(crate) struct NetworkState<'a> {
     pub(crate) peers: &'a PeerTable,
     /// The peers that frames can reach, with their next hops.
     pub(crate) routes: &'a BTreeMap<PeerName, PeerName>,
+    /// The addresses that the operator gave.
     pub(crate) named: BTreeSet<SocketAddr>,
     /// The peers at the addresses of our outbound connections.
     pub(crate) outbound_peers: BTreeMap<SocketAddr, PeerName>,
+    /// Our own TCP port.
     pub(crate) port: u16,
     pub(crate) is_sparse: bool,
 }
@@ -69,7 +72,7 @@ impl PartitionRepair {
         self.next_round.into_iter().chain(self.next_step).min()
     }
 
-    /// The lost peers, each with its address and how long ago it was lost.
+    /// Returns the lost peers, each with its address and how long ago it was lost.
     pub(crate) fn lost(&self, now: Instant) -> Vec<((PeerName, SocketAddr), Duration)> {
         self.lost
             .iter()
@@ -77,7 +80,8 @@ impl PartitionRepair {
             .collect()
     }
 
-    /// Remembers a peer that was cut off. One that closed its link is not, because it may have left for another network.
+    /// Remembers a peer that was cut off. Not for one that closed its link, because it may have left for another
+    /// network.
     pub(crate) fn note_lost(&mut self, peer: PeerName, address: SocketAddr, now: Instant) {
         self.lost.retain(|(lost, ..)| *lost != peer);
         self.lost.truncate(LOST_MAX - 1);
@@ -91,7 +95,7 @@ impl PartitionRepair {
             .any(|(address, owner)| *owner == peer && !self.skipped.contains(address))
     }
 
-    /// Decides which named addresses are spared. Returns the addresses to dial once.
+    /// Decides which named addresses are skipped. Returns the addresses to dial once.
     pub(crate) fn review(
         &mut self,
         at: &NetworkState<'_>,

@@ -1,4 +1,4 @@
-//! A recorded conversation of two original peers, fed to a mesh in the place of either.
+//! A recorded conversation of two Weave Net peers, fed to a mesh in the place of either.
 
 use crate::net::{PORT, base, secs, seed};
 use mesh::{DirectPeer, Mesh, MeshConfig, MeshOutput};

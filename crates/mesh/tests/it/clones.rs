@@ -45,7 +45,7 @@ fn assert_kept_out(net: &mut Net, copy: usize, seconds: u64) {
 
 #[test]
 fn a_copy_stays_outside_whomever_it_meets_and_whoever_dials() {
-    // The original itself, its neighbour, and peers that know it only through others.
+    // The copied host itself, its neighbour, and peers that know it only through others.
     for met in 0..4 {
         for is_dialled in [false, true] {
             let mut net = chain(4, false);
@@ -93,7 +93,7 @@ fn a_copy_stays_outside_when_either_host_is_reloaded_or_restarted() {
     net.restart(n, copy(), 100);
     net.connect(n, 1);
     assert_kept_out(&mut net, n, 100);
-    // The original reboots, which takes three minutes.
+    // The copied host reboots, which takes three minutes.
     net.unreachable.insert(0);
     net.restart(0, config(0), 101);
     net.run(secs(180));

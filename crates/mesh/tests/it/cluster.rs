@@ -7,7 +7,7 @@ use mesh::status::TargetState;
 use mesh::{DirectPeer, MeshConfig};
 use wire::{Cidr, PeerName};
 
-/// A Weft, or an original of this version.
+/// A Weft peer, or a Weave Net peer with this protocol version.
 fn speaking(version: u8, config: MeshConfig) -> MeshConfig {
     if version == 3 {
         config

@@ -34,7 +34,7 @@ fn wefts_and_originals_agree_in_any_order_along_a_line_that_breaks_and_mends() {
         net.assert_agreement();
         let link = net.meshes[3].status(net.now).connections[0].link;
         net.cut(3, link);
-        // Originals that dropped whoever was out of reach hear of them with the periodic gossip.
+        // Weave Net peers that dropped whoever was out of reach hear of them with the periodic gossip.
         net.run(secs(95));
         net.assert_agreement();
     }
@@ -125,7 +125,7 @@ impl Talk {
         self.now = end;
     }
 
-    /// The payloads received on a channel since the introduction.
+    /// The payloads received on a channel since the handshake.
     fn heard(&self, wanted: &str) -> Vec<Vec<u8>> {
         let mut frames = Vec::new();
         let mut rest = &self.received[HEADER_BYTES + 1..];

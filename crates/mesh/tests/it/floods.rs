@@ -90,7 +90,7 @@ fn ten_thousand_connection_attempts_leave_a_bounded_amount_and_a_working_peer() 
     assert_eq!((footprint.links, footprint.inbound_handshakes), (1, 0));
 }
 
-/// Introductions under more names than the table has room for, where anybody may introduce itself.
+/// Handshakes under more names than the table has room for, where anybody may connect.
 #[test]
 fn thousands_of_names_leave_nothing_behind() {
     let mut net = Net::new(vec![net::config(0)]);

@@ -273,7 +273,7 @@ fn channels_nobody_owns_cost_a_bounded_amount_of_memory() {
     assert!(net.sent_bytes[0] - before < 40 << 20);
 }
 
-/// Peer 0 is next to one that understands the dialect, one that does not, and an original.
+/// Peer 0 has three neighbours: one that understands the extended channel, one that does not, and a Weave Net peer.
 #[test]
 fn of_a_channel_with_a_dialect_each_neighbour_gets_the_form_it_understands() {
     const DIALECT: ExtendedChannel = ExtendedChannel {

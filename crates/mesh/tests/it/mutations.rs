@@ -175,7 +175,7 @@ impl MeshSettings {
 }
 
 impl Recording {
-    /// Two meshes introduce each other, establish, gossip on two channels and unicast.
+    /// Two meshes complete a handshake, establish, gossip on two channels and unicast.
     fn make(settings: MeshSettings, dials: bool) -> Self {
         let now = base();
         let mut ours = End::start(settings.config(usize::from(dials)), dials, now);
@@ -365,7 +365,7 @@ fn frames_left_out_repeated_or_swapped_end_an_encrypted_link() {
     }
 }
 
-/// F39: the key stripped from the introduction, in both versions and both roles.
+/// F39: the key stripped from the handshake, in both versions and both roles.
 #[test]
 fn a_stripped_public_key_ends_the_introduction_of_whoever_has_a_password() {
     let _guard = tracing::subscriber::set_default(Reasons);

@@ -61,7 +61,7 @@ pub(crate) fn encrypted(n: usize) -> MeshConfig {
     }
 }
 
-/// The same as an original that speaks no later version than this one.
+/// Makes a configuration imitate a Weave Net peer that speaks no later version than this one.
 pub(crate) fn weave_peer(max_protocol_version: u8, config: MeshConfig) -> MeshConfig {
     MeshConfig {
         max_protocol_version,
@@ -594,14 +594,14 @@ impl Stranger {
         );
     }
 
-    /// Connects to a mesh and is introduced.
+    /// Connects to a mesh and completes the handshake.
     pub(crate) fn handshake(net: &mut Net, n: usize, features: &Features) -> Self {
         let link = net.accept_stranger(n, "10.9.9.9:50000");
         net.inject(n, link, &Self::handshake_bytes(features));
         Self { n, link }
     }
 
-    /// The bytes of an introduction.
+    /// The bytes of a handshake.
     pub(crate) fn handshake_bytes(features: &Features) -> Vec<u8> {
         let mut bytes = encode_header(1, 2).to_vec();
         bytes.push(FLAG_PLAIN);

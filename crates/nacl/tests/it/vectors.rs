@@ -1,4 +1,4 @@
-//! Keys, link messages and datagrams of the original, sealed and opened.
+//! Keys, link messages and datagrams of Weave Net, sealed and opened.
 
 use nacl::{DirectionKey, EspKey, KeyPair, OpenError, SessionKey, TAG_BYTES, WeakKeyError};
 use proptest::prelude::*;
@@ -69,8 +69,8 @@ fn check_agreement(input: &Json, ends: [&str; 2], expected: &Json) {
     }
 }
 
-/// F28, F32, F36: X25519, box precomputation, SHA-256 with the passphrase, as recorded from the
-/// original. So it takes a private key, whoever has the passphrase and everything that was sent.
+/// F28, F32, F36: X25519, box precomputation, SHA-256 with the passphrase, as recorded from Weave Net. So it takes a
+/// private key, whoever has the passphrase and everything that was sent.
 #[test]
 fn both_ends_compute_the_originals_session_key() {
     for vector in load("testdata/tcp_crypto.json", "session-key") {
@@ -212,7 +212,7 @@ fn check_datagram(id: &Json, key: &SessionKey, outbound: bool, packet: &[u8], ex
     assert_eq!(datagram, packet, "{id}");
 }
 
-/// F28: XSalsa20-Poly1305 as recorded from the original.
+/// F28: XSalsa20-Poly1305 as recorded from Weave Net.
 #[test]
 fn every_captured_datagram_opens_and_seals() {
     for vector in load("testdata/pcap_encrypted.json", "sleeve-encrypted-decode") {
@@ -307,7 +307,7 @@ fn keys_and_announcements_of_ipsec_are_the_originals() {
     }
 }
 
-/// The kernel does this for us: here it shows that keys and sizes are those of what originals sent.
+/// The kernel does this for us: here it shows that keys and sizes are those of what Weave Net peers sent.
 #[test]
 fn packets_of_ipsec_open_with_a_key_that_we_derive_and_are_as_long_as_we_reckon() {
     use ring::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};

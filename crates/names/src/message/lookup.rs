@@ -1,4 +1,4 @@
-//! The side of who asks: a question, and what its reply says.
+//! A minimal DNS client: builds a query, and reads its response.
 
 use std::net::Ipv4Addr;
 
@@ -9,43 +9,43 @@ use domain::rdata::A;
 use super::{DATAGRAM_BYTES_MAX, is_response_to, wire_name};
 use crate::Hostname;
 
-/// A question for the addresses of a name.
+/// A query for the A records of a name.
 #[derive(Clone, Debug)]
 pub struct Lookup {
     message: Vec<u8>,
 }
 
-/// Why there are no addresses.
+/// Why a lookup returned no addresses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LookupError {
-    /// The message replies to something else, or cannot be read.
+    /// The message is not the response to this query, or is malformed.
     #[error("invalid DNS response")]
     Unrelated,
-    /// The reply is the beginning of one that has to be asked for on a stream.
+    /// The response is truncated, so the query must be repeated over TCP.
     #[error("truncated DNS response")]
     Truncated,
-    /// Nobody has the name.
+    /// The name does not exist (NXDOMAIN).
     #[error("no such name")]
     NoSuchName,
-    /// The server could not or would not say.
+    /// The server returned any other error.
     #[error("the DNS server failed to resolve the name")]
     Failed,
 }
 
 impl Lookup {
-    /// Asks for a name. The number is what tells its reply from others.
+    /// Builds the query for a name. `number` is its DNS message ID.
     pub fn new(name: &Hostname, number: u16) -> Self {
         let mut message = question(name, Rtype::A);
         message[..2].copy_from_slice(&number.to_be_bytes());
         Self { message }
     }
 
-    /// What to send.
+    /// Returns the encoded query.
     pub fn message(&self) -> &[u8] {
         &self.message
     }
 
-    /// The addresses in a reply, in its order.
+    /// Returns the addresses in a response, in the order in which it has them.
     pub fn addresses(&self, reply: &[u8]) -> Result<Vec<Ipv4Addr>, LookupError> {
         if reply.get(..2) != self.message.get(..2) || !is_response_to(reply, &self.message) {
             return Err(LookupError::Unrelated);
@@ -63,7 +63,7 @@ impl Lookup {
     }
 }
 
-/// A question for a text record of this name, with zero for its number.
+/// Builds a TXT query for a name, with message ID 0.
 pub(crate) fn txt_query(name: &str) -> Vec<u8> {
     let name = Hostname::parse(name).expect("our own names are names");
     question(&name, Rtype::TXT)

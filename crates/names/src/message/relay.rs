@@ -1,4 +1,4 @@
-//! Replies of other resolvers: what they are worth, and how they are passed on.
+//! Classifies the responses of upstream resolvers, and adapts them for our clients.
 
 use domain::base::Message;
 use domain::base::header::{Header, HeaderCounts};
@@ -13,32 +13,32 @@ const OWN_OPT: [u8; OPT_BYTES] = {
     [0, 0, 41, high, low, 0, 0, 0, 0, 0, 0]
 };
 
-/// What a reply of another resolver is worth.
+/// How an upstream resolver's response is treated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ResponseKind {
-    /// An answer, also that there is no such name.
+    /// A final response, which may be NXDOMAIN.
     Answer,
-    /// The beginning of one that was too large.
+    /// A truncated response (the TC bit is set).
     Truncated,
-    /// It cannot or will not say; another one may.
+    /// SERVFAIL, REFUSED, NOTIMP or an unreadable message. Another resolver may do better.
     Refusal,
 }
 
-/// Whether a message replies to this question. Its number was looked at already.
+/// Returns whether a message is the response to this query. The caller checks the message ID.
 pub(crate) fn is_response_to(reply: &[u8], question: &[u8]) -> bool {
     let read = Message::from_slice;
     let (Ok(reply), Ok(question)) = (read(reply), read(question)) else {
         return false;
     };
     let is_same = reply.question() == question.question();
-    // Some say "no" to what they could not read without repeating it.
+    // Some servers omit the question section from the error for a query that they could not parse.
     let code = reply.header().rcode();
     let is_no = is_refusal(code) || code == Rcode::FORMERR;
     let is_bare = reply.header_counts().qdcount() == 0 && is_no;
     reply.header().qr() && (is_same || is_bare)
 }
 
-/// What a reply is worth.
+/// Classifies an upstream response.
 pub(crate) fn classify(reply: &[u8]) -> ResponseKind {
     let header = Message::from_slice(reply).map(|reply| reply.header());
     match header {
@@ -53,8 +53,8 @@ fn is_refusal(code: Rcode) -> bool {
     matches!(code, Rcode::SERVFAIL | Rcode::REFUSED | Rcode::NOTIMP)
 }
 
-/// The reply of another resolver for an asker of ours: as it is, or its first records and the remark that
-/// it is cut, if it is too large. What records point to stands in front of them, so a beginning is sound.
+/// Returns an upstream response with the client's message ID. If it exceeds `limit`, only its first records are kept
+/// and the TC bit is set. Compression pointers only point backwards, so such a prefix is valid.
 pub(crate) fn relay(reply: &[u8], id: [u8; 2], limit: usize) -> Vec<u8> {
     let mut relayed = if reply.len() <= limit {
         reply.to_vec()

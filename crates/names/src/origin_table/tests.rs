@@ -124,7 +124,7 @@ fn a_deletion_ages_from_when_it_was_first_heard_and_is_not_revived_by_being_hear
     table.merge(key("web."), dead(1), life - 1);
     assert_eq!(table.expire_tombstones(life), None);
     assert!(table.get(&key("web.")).unwrap().is_expired);
-    // An original tells it for another while; it stays what it is and keeps older news out.
+    // A Weave Net peer tells it for another while; it stays what it is and keeps older news out.
     let mut now = life;
     for _ in 0..100 {
         now += silence / 2;

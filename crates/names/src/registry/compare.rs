@@ -1,17 +1,17 @@
-//! The channel between Wefts ([`wire::names`]): changes are broadcast, and what got lost is found by
-//! comparing.
+//! The names channel between Weft peers ([`wire::names`]). Changes are broadcast, and lost ones are repaired by
+//! anti-entropy: neighbours compare a digest of everything, then one for each origin, then one for each entry.
 //!
 //! ```text
 //! one                                  the other
 //!  digest ───────────────────────────►  differs: who leads?
-//!  shelves ◄──────────────────────────  it has fewer neighbours, so it does
+//!  origins ◄──────────────────────────  it has fewer neighbours, so it does
 //!  entries it lacks, what we have ───►
 //!         ◄── what it wants, entries we lack
 //!  entries ──────────────────────────►
 //! ```
 //!
-//! Whoever has fewer neighbours leads, as it is likelier to be the one that was away; and a peer leads one
-//! comparison at a time. So a peer that comes back to a hundred neighbours hears what it missed once.
+//! The peer with fewer neighbours leads, because it is more likely to be the one that was away. A peer leads only one
+//! comparison at a time, so one that returns to a hundred neighbours receives what it missed only once.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -32,23 +32,23 @@ use crate::origin_table::OriginTable;
 const SILENCE_MAX: Duration = Duration::from_secs(2);
 /// How long after a comparison others that differed are asked whether they still do.
 const ASK_AGAIN_AFTER: Duration = Duration::from_millis(500);
-/// How long after news others are shown our digest: what comes together is shown once.
+/// The delay between a change and sending our digest, so that one digest covers several changes.
 const SHOW_AFTER: Duration = Duration::from_millis(50);
 /// The same in a large network. A broadcast is much cheaper there than a comparison on every link, and must come first.
 const SHOW_AFTER_BROADCASTS: Duration = Duration::from_secs(2);
 /// Most neighbours remembered that differ.
 const DIFFERING_MAX: usize = 1024;
 
-/// Entries as a payload of [`WEFT_CHANNEL`](crate::WEFT_CHANNEL).
+/// Encodes entries as a payload of [`WEFT_CHANNEL`](crate::WEFT_CHANNEL).
 pub fn encode_for_weft(entries: Vec<Entry>) -> Vec<u8> {
     NamesMessage::Entries(entries).encode()
 }
 
-/// How far we are with whom.
+/// The state of table comparisons with neighbours.
 #[derive(Debug, Default)]
 pub(super) struct AntiEntropy {
     with: Option<Partner>,
-    /// Neighbours that know something else, as of when they last said so.
+    /// The neighbours whose last digest differed from ours.
     differing: BTreeSet<PeerName>,
     ask_at: Option<Instant>,
     show_at: Option<Instant>,
@@ -67,7 +67,7 @@ struct Partner {
 }
 
 impl AntiEntropy {
-    /// When there is something to do.
+    /// Returns when the next comparison timer is due.
     pub(super) fn due(&self) -> Option<Instant> {
         let given_up = self.with.as_ref().map(|partner| partner.until);
         let all = [given_up, self.ask_at, self.show_at];
@@ -76,7 +76,7 @@ impl AntiEntropy {
 }
 
 impl Registry {
-    /// Gossip of [`WEFT_CHANNEL`](crate::WEFT_CHANNEL). Hostile bytes change nothing.
+    /// Handles gossip on [`WEFT_CHANNEL`](crate::WEFT_CHANNEL). A malformed payload changes nothing.
     pub fn handle_weft_gossip(&mut self, delivery: Delivery, payload: &[u8], now: Instant) {
         let from = delivery.sender();
         let news = match NamesMessage::decode(payload) {
@@ -86,7 +86,7 @@ impl Registry {
         match (delivery, news) {
             (Delivery::Broadcast(origin), NamesMessage::Entries(entries)) => {
                 let heard = self.merge_entries(entries, EntrySource::Origin(origin), now);
-                // It registered anew what others still know as deleted: it insists once it hears so.
+                // The origin has registered again what others still hold as deleted. Once told, it raises the version.
                 let better =
                     heard.of(|worth| matches!(worth, Freshness::Outdated | Freshness::LongDeleted));
                 self.tell_entries(origin, &better);
@@ -124,12 +124,12 @@ impl Registry {
         self.finish(now);
     }
 
-    /// The state of [`WEFT_CHANNEL`](crate::WEFT_CHANNEL): a digest.
+    /// Returns the state of [`WEFT_CHANNEL`](crate::WEFT_CHANNEL), which is an encoded digest of all live names.
     pub fn weft_state(&self, now: Instant) -> Vec<u8> {
         NamesMessage::Digest(self.digest(false, now)).encode()
     }
 
-    /// Others may know less than we do by now.
+    /// Schedules sending our digest, because neighbours may now lack something that we have.
     pub(super) fn schedule_digest(&mut self, now: Instant) {
         if self.mesh.weft_neighbours > 0 {
             let delay = if self.mesh.is_sparse {
@@ -141,7 +141,7 @@ impl Registry {
         }
     }
 
-    /// Does what is due.
+    /// Sends the digests that are due, and abandons a comparison that has timed out.
     pub(super) fn tend_comparing(&mut self, now: Instant) {
         let is_due = |at: Option<Instant>| at.is_some_and(|at| at <= now);
         if is_due(self.comparing.show_at) {
@@ -171,7 +171,7 @@ impl Registry {
         }
     }
 
-    /// A hash of the live names of each peer.
+    /// Returns a hash of the live names of each peer.
     fn rows(&self) -> impl Iterator<Item = Row> {
         let full = self.seen().filter(|(_, table)| table.live_count() > 0);
         full.map(|(name, table)| (name, table.hash()))
@@ -241,7 +241,7 @@ impl Registry {
         );
     }
 
-    /// Somebody leads a comparison and says what it knows.
+    /// Answers the per-origin digests of a neighbour that leads a comparison.
     fn answer(
         &mut self,
         from: PeerName,
@@ -265,7 +265,7 @@ impl Registry {
                 None => lacking.extend(live_entries(name, table)),
             }
         }
-        // Of whom it knows and we do not, we may hear soon.
+        // We may soon reach the origins that only the neighbour reaches now.
         for of in known.iter().filter(|of| !seen.contains(&of.origin)) {
             let held = self.tables.get(&of.origin);
             match held.map(|held| &held.table) {
@@ -334,7 +334,7 @@ impl Registry {
         }
     }
 
-    /// The live entries that bear these marks.
+    /// Returns the live entries with these digests.
     fn marked(&self, origin: PeerName, marks: &BTreeSet<u64>) -> Vec<Entry> {
         let held = self.tables.get(&origin).into_iter();
         let live = held.flat_map(|held| held.table.live());
@@ -358,7 +358,7 @@ impl Registry {
     }
 }
 
-/// What somebody says of each shelf, however often it names one: to look at one takes time.
+/// Groups entry digests by origin, so that a repeated origin does not cost another scan of its table.
 fn by_origin(tables: Vec<EntryDigests>) -> BTreeMap<PeerName, BTreeSet<u64>> {
     let mut all: BTreeMap<PeerName, BTreeSet<u64>> = BTreeMap::new();
     for EntryDigests {

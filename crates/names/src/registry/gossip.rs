@@ -1,4 +1,4 @@
-//! What peers tell each other of names, whatever the form; and the channel originals speak
+//! Merges the name entries that peers send on either channel, and implements Weave Net's channel
 //! (docs/protocol/dns.md 3).
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,53 +14,53 @@ use crate::clock::WINDOW_SECS;
 use crate::origin_table::{EntryKey, EntryState, MergeOutcome, Revision};
 use crate::{NamesOutput, origin_table};
 
-/// Entries of one message, at most: it stays far below what a frame takes.
+/// The most entries in one message, which keeps it far below the frame limit.
 pub(super) const BATCH: usize = 4096;
-/// Greatest version that is believed. Nobody gets there by counting.
+/// The greatest version that is accepted. It cannot be reached by counting.
 pub(super) const VERSION_MAX: u64 = 1 << 40;
-/// Greatest version that is believed of our own entries: what we say next has to be believed by others.
+/// The greatest version that is accepted for our own entries, so that others still accept our correction.
 const OWN_VERSION_MAX: u64 = VERSION_MAX / 2;
-/// Most bytes of entries in the state for originals. What does not fit has its turn next time.
+/// The most bytes of entries in one state for Weave Net. The rest is sent next time.
 const STATE_BYTES_MAX: usize = 8 << 20;
 /// What an entry takes there besides its texts, at most.
 const ENTRY_BYTES: usize = 48;
 
-/// Who tells us of entries. Of a peer that was gone some know no names but those it has told since it is
-/// back: itself, and originals, which forget at once. A Weft may still hold what was before.
+/// Who sent some entries. For a peer that was unreachable, that peer and Weave Net, which forgets at once, have only
+/// the names from after its return. A Weft neighbour may still hold earlier ones.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum EntrySource {
     /// The peer that broadcast them.
     Origin(PeerName),
-    /// An original next to us.
+    /// A Weave Net neighbour.
     Weave,
-    /// A Weft next to us.
+    /// A Weft neighbour.
     Weft,
 }
 
-/// What an entry somebody told was to us. It is kept as we have it now.
+/// How a received entry compared with ours.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Freshness {
-    /// News.
+    /// It is newer than ours.
     Newer,
-    /// Nothing new.
+    /// It is the same as ours.
     Same,
-    /// Less than we know.
+    /// It is older than ours.
     Outdated,
-    /// Alive, though it was deleted so long ago that we tell nobody any more.
+    /// It is older than a tombstone of ours that has expired, and is no longer gossiped.
     LongDeleted,
 }
 
-/// What somebody told, without what makes no sense.
+/// The valid entries of a message after merging: each in its winning state, with how the received one compared.
 #[derive(Debug, Default)]
 pub(super) struct MergedEntries(Vec<(Freshness, Entry)>);
 
 impl MergedEntries {
-    /// All of it.
+    /// Returns all entries.
     pub(super) fn all(self) -> Vec<Entry> {
         self.0.into_iter().map(|(_, entry)| entry).collect()
     }
 
-    /// What was worth this.
+    /// Returns the entries whose freshness matches.
     pub(super) fn of(&self, is_meant: impl Fn(Freshness) -> bool) -> Vec<Entry> {
         let meant = self.0.iter().filter(|(worth, _)| is_meant(*worth));
         meant.map(|(_, entry)| entry.clone()).collect()
@@ -68,7 +68,7 @@ impl MergedEntries {
 }
 
 impl Registry {
-    /// Gossip of [`CHANNEL`](crate::CHANNEL). Hostile bytes change nothing.
+    /// Handles gossip on [`CHANNEL`](crate::CHANNEL). A malformed payload changes nothing.
     pub fn handle_gossip(&mut self, delivery: Delivery, payload: &[u8], now: Instant) {
         let sender = delivery.sender();
         let gossip = match nameserver::decode(payload) {
@@ -80,28 +80,28 @@ impl Registry {
                 self.clock.observe_weave_clock(from, gossip.timestamp, now);
                 let heard = self.merge_entries(gossip.entries, EntrySource::Weave, now);
                 self.pass_on(heard.of(|worth| worth == Freshness::Newer), Some(from), now);
-                // Nobody else may be left to say so.
+                // No other peer may still have the tombstone.
                 self.spread(&heard.of(|worth| worth == Freshness::LongDeleted), None);
             }
             Delivery::Broadcast(origin) => {
                 let heard = self.merge_entries(gossip.entries, EntrySource::Origin(origin), now);
                 self.relay(origin, heard.all());
             }
-            // Originals do not listen to these either.
+            // Weave Net ignores unicasts on this channel too.
             Delivery::Unicast(_) => {}
         }
         self.finish(now);
     }
 
-    /// Originals are to get the state of [`CHANNEL`](crate::CHANNEL): it comes out as
-    /// [`NamesOutput::EntryState`], at once if we know how to date it.
+    /// Requests the state of [`CHANNEL`](crate::CHANNEL) for Weave Net neighbours. It is output as
+    /// [`NamesOutput::WeaveState`] as soon as we know which timestamp they accept.
     pub fn handle_state_wanted(&mut self, now: Instant) {
         self.deferred.state = true;
         self.finish(now);
     }
 
-    /// Entries as a payload of [`CHANNEL`](crate::CHANNEL), dated so that originals accept it. `None` while
-    /// we do not know how to: they are told later.
+    /// Encodes entries as a payload of [`CHANNEL`](crate::CHANNEL), with a timestamp that Weave Net accepts. Returns
+    /// `None` while we do not know such a timestamp; the entries are then sent later.
     pub fn encode_for_weave(&mut self, mut entries: Vec<Entry>, now: Instant) -> Option<Vec<u8>> {
         if !self.may_send_to_weave() {
             self.deferred.news = true;
@@ -114,16 +114,15 @@ impl Registry {
         Some(nameserver::encode(common, entries))
     }
 
-    /// Whether originals will accept what we say, as far as we know: one that is told a wrong time ends the
-    /// link. When everybody contradicts our clock we wait until one of them has told us its own, but not for
-    /// ever.
+    /// Returns whether Weave Net will probably accept our timestamp. It closes the link if not. If all neighbours
+    /// disagree with our clock, we wait a limited time for a Weave Net neighbour to send its own.
     fn may_send_to_weave(&self) -> bool {
         let is_trusted = !self.clock.disagrees_with_all() || self.due.long_clock_wait.is_none();
         let is_sure = self.due.clock_wait.is_none() && is_trusted;
         self.clock.knows_weave_time() || is_sure
     }
 
-    /// Tells originals what was held back, if we may.
+    /// Sends Weave Net the gossip that was deferred, if our timestamp is now acceptable.
     pub(super) fn send_deferred(&mut self, now: Instant) {
         if !self.may_send_to_weave() {
             return;
@@ -141,7 +140,7 @@ impl Registry {
         }
     }
 
-    /// The table as originals are told it: as much of it as fits, beginning where the last one ended.
+    /// Returns the table as Weave Net peers are told it: as much of it as fits, beginning where the last one ended.
     fn told_entries(&mut self, now: Instant) -> Vec<Entry> {
         let (tables, zero) = (self.seen(), self.common_zero(now));
         let told = tables.flat_map(|(name, table)| entries_for_weave(name, table, zero));
@@ -163,7 +162,7 @@ impl Registry {
         told
     }
 
-    /// All know by now who came, so nobody takes its names for those of a peer that is gone.
+    /// Gossips the names of recently arrived peers again. By now all peers know of them, and so keep their names.
     pub(super) fn remind(&mut self, now: Instant) {
         let later = self
             .due
@@ -199,12 +198,12 @@ impl Registry {
         }
     }
 
-    /// What the time was to originals when the registry began.
+    /// Returns when the registry started, in Weave Net's time.
     fn common_zero(&self, now: Instant) -> i64 {
         self.clock.weave_time(now) - i64::from(self.secs(now))
     }
 
-    /// Merges what somebody tells.
+    /// Merges received entries, and skips invalid ones.
     pub(super) fn merge_entries(
         &mut self,
         entries: Vec<Entry>,
@@ -305,8 +304,8 @@ impl Registry {
         })
     }
 
-    /// Somebody tells us of an entry of ours. Whether it lives is for us to say: what an earlier run of
-    /// ours registered, or deleted, is put right by a greater version, which is told to all.
+    /// Merges a received entry with our own origin. Only we decide whether it is live, so what an earlier run
+    /// registered or deleted is corrected by broadcasting a greater version.
     fn merge_own(&mut self, key: &EntryKey, told: Revision, now: Instant) -> Option<MergeOutcome> {
         if self.mesh.has_duplicate_peer {
             // It may be theirs, and the two of us would contradict each other for ever.
@@ -319,7 +318,7 @@ impl Registry {
         let own = self.tables[&self.us].table.get(key).copied();
         let deleted_now = self.clock.unix(now).max(1);
         let insisted = match own {
-            // We told nobody any more, and somebody had not heard.
+            // Our tombstone has expired, but a peer had missed it.
             Some(own) if own.is_expired && told.is_live() => Some(deleted_now),
             Some(own) if told > own.revision && told.is_live() != own.revision.is_live() => {
                 Some(own.revision.tombstone)
@@ -336,7 +335,7 @@ impl Registry {
         None
     }
 
-    /// Others shall know what a neighbour told us. Of peers out of reach nobody is told.
+    /// Gossips new entries from a neighbour onwards, except those of unreachable peers.
     pub(super) fn pass_on(&mut self, mut news: Vec<Entry>, source: Option<PeerName>, now: Instant) {
         news.retain(|entry| {
             let held = self.tables.get(&entry.origin);
@@ -348,7 +347,7 @@ impl Registry {
         }
     }
 
-    /// Passes a broadcast on.
+    /// Relays a broadcast.
     pub(super) fn relay(&mut self, origin: PeerName, entries: Vec<Entry>) {
         if !entries.is_empty() && origin != self.us {
             self.outputs
@@ -356,7 +355,7 @@ impl Registry {
         }
     }
 
-    /// Tells originals.
+    /// Gossips entries to Weave Net neighbours.
     fn spread(&mut self, entries: &[Entry], except: Option<PeerName>) {
         if self.mesh.weave_neighbours == 0 {
             return;
@@ -369,17 +368,16 @@ impl Registry {
     }
 }
 
-/// The date of a deletion as originals are told it. They keep it until half an hour after its date, so one
-/// by a clock that is days ahead is given the date at which it was heard of. Those of originals are
-/// never touched: each would insist on its own.
+/// Returns the tombstone date to send to Weave Net, which keeps a tombstone until half an hour after its date. One from
+/// a clock that is days ahead therefore gets the time at which it arrived. Weave Net's own dates are never changed,
+/// because each peer would insist on its own.
 fn dated(tombstone: i64, heard_at: i64) -> i64 {
     let is_ahead = tombstone.saturating_sub(heard_at) > 2 * WINDOW_SECS.cast_signed();
     if is_ahead { heard_at } else { tombstone }
 }
 
-/// The entries of a shelf as originals are told them, given what the time was to them when the registry
-/// began. Of several spellings of one name for a container and address only one: more of them make an
-/// original's table grow for ever.
+/// Returns a table's entries for Weave Net. `zero` is the registry's start in Weave Net's time. Only one spelling of
+/// each name, container and address is sent, because several make Weave Net's table grow for ever.
 fn entries_for_weave(origin: PeerName, table: &origin_table::OriginTable, zero: i64) -> Vec<Entry> {
     let as_dated = |state: &EntryState| Revision {
         tombstone: dated(state.revision.tombstone, zero + i64::from(state.since)),

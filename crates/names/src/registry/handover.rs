@@ -1,6 +1,7 @@
-//! Going on in another process with the same names, so that no question gets another answer meanwhile (docs/internals/upgrade.md).
+//! Hands the name table over to another process, so that DNS responses do not change during an upgrade
+//! (docs/internals/upgrade.md).
 //!
-//! Hidden shelves stay behind. Which of our names were given, the shell says again.
+//! Hidden tables are not handed over. The shell marks the manually added names again.
 
 use std::time::Instant;
 
@@ -11,7 +12,7 @@ use super::{Registry, from_wire};
 use crate::ZoneChange;
 
 impl Registry {
-    /// The entries of all peers that can be reached.
+    /// Serialises the entries of all reachable peers for a handover.
     pub fn hand_over(&self) -> Writer {
         let mut out = Writer::default();
         out.put(&self.version_floor).put(&self.seen().count());
@@ -32,7 +33,8 @@ impl Registry {
         out
     }
 
-    /// Takes them over, before anything else happens. Returns the names that live, which are in no output.
+    /// Restores the entries from a handover, and must be the first call. Returns the live names, which appear in no
+    /// output.
     pub fn resume(&mut self, mut from: Reader<'_>, now: Instant) -> Option<Vec<ZoneChange>> {
         self.version_floor = from.take()?;
         for _ in 0..from.take::<usize>()? {

@@ -64,7 +64,7 @@ impl Registry {
         (entries, count)
     }
 
-    /// The mesh has changed. Empties the shelves of peers that have restarted without having been unreachable.
+    /// Empties the tables of peers that have restarted without having been unreachable. Called when the mesh changes.
     pub(super) fn follow_restarts(&mut self, before: &BTreeMap<PeerName, u64>, now: Instant) {
         let lingering = self.restarts.lingering.keys();
         let changed = lingering.filter(|name| before.get(name) != self.mesh.peers.get(name));
@@ -100,7 +100,7 @@ impl Registry {
         }
     }
 
-    /// An entry has arrived on a shelf, and takes the place of its lingering name.
+    /// Removes the lingering name that a newly merged entry replaces.
     pub(super) fn replace_lingering(&mut self, origin: PeerName, key: &EntryKey) {
         let names = self.restarts.lingering.get_mut(&origin);
         let name = names.and_then(|(_, names)| names.take(&registration(key)));

@@ -1,9 +1,9 @@
-//! Source ports of questions to other resolvers, and their numbers.
+//! Randomises the source ports and message IDs of upstream queries.
 //!
-//! Who wants to slip in an answer has to guess both (RFC 5452). Questions to a server that follow each other in one
-//! moment leave together from one port: a new one as long as not too many were opened lately, beyond that a random one
-//! of those. To open and close one for each would cost as much as all the rest, and to open many at once keep those
-//! waiting who ask next.
+//! An attacker who wants to spoof a response has to guess both (RFC 5452). Queries to one server at the same instant
+//! leave together from one port. That port is new unless too many were opened recently, and is otherwise a random
+//! recent one. A port for each query would cost as much as all other work, and opening many at once would delay the
+//! next clients.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
@@ -14,23 +14,25 @@ use rand::rngs::StdRng;
 
 use super::{Output, QuerySlot};
 
-/// Ports towards one server that take questions.
+/// The limit on ports to one server that accept new queries.
 const YOUNG_MAX: usize = 64;
-/// Most questions that leave together: as many as one call sends, and few enough that a socket has room for the answers.
+/// The most queries that leave together: as many as one system call sends, and few enough that the socket buffer holds
+/// the responses.
 const TOGETHER_MAX: usize = 64;
-/// How long a port takes questions: by chance between half of it and the whole, so that not all end at once.
+/// How long a port accepts new queries: a random time between half of this and all of it, so that ports do not all
+/// expire at once.
 const YOUTH: Duration = Duration::from_secs(1);
 
-/// A port; never used again.
+/// Identifies an upstream UDP socket. It is not a port number, and is never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct PortId(pub u64);
 
-/// What an answer is waited for.
+/// Why a query was sent upstream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Purpose {
-    /// Somebody asked.
+    /// It is a client's query.
     Query(QuerySlot),
-    /// We want to know whether the server leads back to us.
+    /// It is our probe for a forwarding loop or an unresponsive server.
     Probe,
 }
 
@@ -42,7 +44,7 @@ struct Port {
     waiting: Vec<(u16, Purpose)>,
 }
 
-/// All that are open.
+/// The open upstream UDP sockets.
 #[derive(Debug, Default)]
 pub(super) struct Ports {
     /// The oldest first.
@@ -64,7 +66,7 @@ struct Drawn {
 }
 
 impl Ports {
-    /// A port towards a server, and a number for the question on it.
+    /// Chooses a port to a server, and a random message ID that is unused on it.
     pub(super) fn take<R>(
         &mut self,
         server: SocketAddr,
@@ -118,7 +120,7 @@ impl Ports {
         self.young.iter().filter(ours).nth(nth).map(|(_, id)| *id)
     }
 
-    /// Which server a port leads to, and what waits on it for an answer of this number.
+    /// Returns a port's server, and the purpose of the pending query with this message ID.
     pub(super) fn find(&self, id: PortId, number: u16) -> Option<(SocketAddr, Purpose)> {
         let port = self.open.get(&id)?;
         let mut waiting = port.waiting.iter();
@@ -126,14 +128,14 @@ impl Ports {
         Some((port.server, *purpose))
     }
 
-    /// The answer of this number came.
+    /// Frees a message ID whose response has arrived.
     pub(super) fn release(&mut self, id: PortId, number: u16) {
         if let Some(port) = self.open.get_mut(&id) {
             port.waiting.retain(|(known, _)| *known != number);
         }
     }
 
-    /// A port is of no use any more: where it led to, and what waited on it.
+    /// Removes a failed port. Returns its server and the purposes of its pending queries.
     pub(super) fn remove(
         &mut self,
         id: PortId,
@@ -145,8 +147,8 @@ impl Ports {
         Some((port.server, purposes))
     }
 
-    /// Lets old ports take no more questions, and closes what nobody waits on any more: after `patience` every
-    /// asker has been told something.
+    /// Stops using old ports for new queries, and closes those that no client waits on. After `timeout` every client
+    /// has had a response.
     pub(super) fn sweep<R>(
         &mut self,
         now: Instant,
@@ -169,7 +171,7 @@ impl Ports {
         });
     }
 
-    /// Whether none is open.
+    /// Returns whether no port is open.
     pub(super) fn is_empty(&self) -> bool {
         self.open.is_empty()
     }

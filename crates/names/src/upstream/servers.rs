@@ -1,4 +1,4 @@
-//! The other resolvers: which is asked first, and which lead back to us.
+//! Tracks the health of the upstream resolvers: which to query first, and which forward back to us.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -8,28 +8,27 @@ use rand::rngs::StdRng;
 
 use crate::message;
 
-/// Most servers that are asked; the C library takes three.
+/// The most upstream servers that are used. The C library uses three.
 pub const SERVERS_MAX: usize = 8;
-/// How often a silent server is asked beside one that answers, to see whether it is back.
+/// How often an unresponsive server is queried alongside a responsive one, to see whether it has recovered.
 const TRIAL_EVERY: Duration = Duration::from_secs(5);
-/// After how many unanswered questions in a row a server is silent, whatever else it answers.
+/// After this many unanswered client queries in a row a server is unresponsive, even if it answers probes.
 const MISSES_MAX: u32 = 4;
-/// How often it is looked whether a server leads back to us, while there are questions: what it asks may have
-/// been configured anew.
+/// How often a server in use is probed for a forwarding loop, because its configuration may have changed.
 const PROBE_EVERY: Duration = Duration::from_secs(30);
-/// How names that nobody else knows begin. Behind it stands a number in hexadecimal digits.
+/// The prefix of probe names. A random hexadecimal number follows it.
 const PROBE_PREFIX: &str = "weft-loop-";
-/// Where such names are: nobody has this domain (RFC 6761, 6.2), and resolvers pass it on.
+/// The domain of probe names. It is reserved (RFC 6761, 6.2), and resolvers forward it.
 const PROBE_DOMAIN: &str = "test.";
 
-/// How a server is.
+/// The health of an upstream resolver.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Condition {
-    /// It answers, as far as known.
+    /// The server responds, as far as is known.
     Responsive,
-    /// It did not answer lately, and is asked last.
+    /// The server has not responded recently, and is queried last.
     Unresponsive,
-    /// It asks us what we ask it, and is not asked.
+    /// The server forwards our queries back to us, and is not used.
     ForwardingLoop,
 }
 
@@ -49,7 +48,7 @@ struct Server {
 }
 
 impl Server {
-    /// A question to it for a name nobody else knows.
+    /// Returns a new probe: a query for a random name.
     fn probe(&mut self, now: Instant, rng: &mut StdRng) -> Vec<u8> {
         let number = rng.random();
         self.probe = Some(Probe {
@@ -71,12 +70,12 @@ struct Probe {
     came_back: bool,
 }
 
-/// All of them, in the order of the configuration.
+/// The upstream servers, in configured order.
 #[derive(Debug, Default)]
 pub(super) struct Servers(Vec<Server>);
 
 impl Servers {
-    /// From now on it is these; what is known of them stays.
+    /// Replaces the servers, and keeps the health of those that remain.
     pub(super) fn replace(&mut self, addresses: &[SocketAddr]) {
         let mut known = std::mem::take(&mut self.0);
         for address in addresses {
@@ -120,7 +119,7 @@ impl Servers {
         self.0.iter_mut().find(|server| server.address == address)
     }
 
-    /// Why nobody can be asked, if so.
+    /// Returns why no server can be queried, or `None` if one can.
     pub(super) fn obstacle(&self) -> Option<&'static str> {
         if self.0.iter().any(|server| !server.is_looping) {
             return None;
@@ -132,8 +131,7 @@ impl Servers {
         })
     }
 
-    /// Whom to ask after these were asked: the first of those asked least, and among them of those that
-    /// answer.
+    /// Returns the next server to query: the first of those that occur least in `asked`, preferring responsive ones.
     pub(super) fn choose(&mut self, asked: &[SocketAddr]) -> Option<SocketAddr> {
         let usable = self.0.iter_mut().filter(|server| !server.is_looping);
         let rank = |server: &&mut Server| {
@@ -145,7 +143,7 @@ impl Servers {
         Some(server.address)
     }
 
-    /// A silent server whose turn it is to show whether it is back, unless it was asked anyway.
+    /// Returns an unresponsive server that is due for a trial query, unless it is in `asked`.
     pub(super) fn take_trial(&mut self, asked: &[SocketAddr], now: Instant) -> Option<SocketAddr> {
         let is_due = |server: &&mut Server| {
             let is_due = server.trial_at.is_some_and(|at| at <= now);
@@ -156,7 +154,7 @@ impl Servers {
         Some(server.address)
     }
 
-    /// It answered; `true` if it had been silent.
+    /// Records any response from a server. Returns whether it had been unresponsive.
     pub(super) fn note_answer(&mut self, address: SocketAddr) -> bool {
         let Some(server) = self.get(address) else {
             return false;
@@ -165,15 +163,15 @@ impl Servers {
         server.trial_at.take().is_some()
     }
 
-    /// It answered what somebody asked.
+    /// Records that a server has answered a client's query.
     pub(super) fn note_use(&mut self, address: SocketAddr) {
         if let Some(server) = self.get(address) {
             server.misses = 0;
         }
     }
 
-    /// It left a question unanswered; `true` if that happens too often for one that has its reasons: some
-    /// answer by themselves what is easy, and nothing else.
+    /// Records an unanswered query. Returns whether there are too many in a row: some servers answer easy queries
+    /// themselves, and nothing else.
     pub(super) fn note_miss(&mut self, address: SocketAddr) -> bool {
         let Some(server) = self.get(address) else {
             return false;
@@ -182,8 +180,7 @@ impl Servers {
         server.misses >= MISSES_MAX
     }
 
-    /// It left a question unanswered: what it is to be asked to show whether it is there, unless that is
-    /// known or under way.
+    /// Returns a liveness probe for a server that missed a query, unless it is already unresponsive or being probed.
     pub(super) fn doubt(
         &mut self,
         address: SocketAddr,
@@ -198,13 +195,14 @@ impl Servers {
         Some(server.probe(now, rng))
     }
 
-    /// One that is doubted since then or longer.
+    /// Returns a server whose liveness probe has been unanswered since `then` or earlier.
     pub(super) fn doubted_before(&self, then: Instant) -> Option<SocketAddr> {
         let is_doubted = |server: &&Server| server.doubted_at.is_some_and(|at| at <= then);
         self.0.iter().find(is_doubted).map(|server| server.address)
     }
 
-    /// It answered what nobody else knows, and did not ask us; `true` if it had led back to us.
+    /// Records the response to a probe. Returns whether that ends a forwarding loop, because the probe did not come
+    /// back to us.
     pub(super) fn note_probe_answer(&mut self, address: SocketAddr) -> bool {
         let server = self.get(address);
         let is_well = |server: &&mut Server| {
@@ -214,7 +212,7 @@ impl Servers {
         well.is_some_and(|server| std::mem::take(&mut server.is_looping))
     }
 
-    /// It did not answer; `true` if that is new.
+    /// Marks a server as unresponsive. Returns whether that is a change.
     pub(super) fn note_silence(&mut self, address: SocketAddr, now: Instant) -> bool {
         let Some(server) = self.get(address) else {
             return false;
@@ -225,8 +223,7 @@ impl Servers {
         is_new
     }
 
-    /// The next question for a name nobody else knows that is due; and whether the server, which led back to
-    /// us, does so no more.
+    /// Returns the next loop probe that is due, with its server and whether that server has just stopped looping.
     pub(super) fn take_due_probe(
         &mut self,
         now: Instant,
@@ -234,7 +231,7 @@ impl Servers {
     ) -> Option<(SocketAddr, Vec<u8>, bool)> {
         let is_due = |server: &&mut Server| match server.probe {
             None => true,
-            // Whoever is not used is missed.
+            // A looping server is unusable, so it is probed more often.
             Some(probe) if server.is_looping => probe.sent + TRIAL_EVERY <= now,
             Some(probe) => probe.sent + PROBE_EVERY <= now && server.is_used,
         };
@@ -245,7 +242,7 @@ impl Servers {
         Some((server.address, server.probe(now, rng), is_well))
     }
 
-    /// The server that passed on to us what we asked it, if this is that.
+    /// Returns the server that was sent this query, if it is one of our probes, and marks that server as looping.
     pub(super) fn take_probe(&mut self, question: &[u8]) -> Option<SocketAddr> {
         let label = question.get(message::HEADER_BYTES + 1..)?;
         let (prefix, rest) = label.split_at_checked(PROBE_PREFIX.len())?;

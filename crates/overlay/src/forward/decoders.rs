@@ -1,4 +1,5 @@
-//! What opens the datagrams of each port: those of sleeve name their sender, those of WireGuard a session.
+//! The decoders for each UDP port, which find a datagram's tunnel and decrypt it. A sleeve datagram carries its
+//! sender's name, and a WireGuard message a session index.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -19,7 +20,7 @@ use crate::frame::framing::ParsedFrame;
 use crate::sleeve::framing::{SleeveFraming, SleeveTunnel};
 use crate::wireguard::framing::{BadPacket, WireguardTunnel};
 
-/// Of what came to sleeve's port, or through a TCP tunnel.
+/// Decodes datagrams that arrived on sleeve's port or through a TCP tunnel.
 pub struct SleeveDecoder<'p> {
     plan: &'p CompiledTable<Framings>,
     from: SocketAddr,
@@ -29,7 +30,7 @@ pub struct SleeveDecoder<'p> {
 }
 
 impl<'p> SleeveDecoder<'p> {
-    /// For datagrams from this address.
+    /// Creates a decoder for UDP datagrams from this address.
     pub const fn new(table: &'p CompiledTable<Framings>, from: SocketAddr) -> Self {
         Self {
             plan: table,
@@ -39,7 +40,7 @@ impl<'p> SleeveDecoder<'p> {
         }
     }
 
-    /// The same through the TCP tunnel of a link, whose neighbour alone can have sent them.
+    /// Creates a decoder for the TCP tunnel of a link. It accepts only datagrams of that link's neighbour.
     pub const fn of_stream(
         table: &'p CompiledTable<Framings>,
         from: SocketAddr,
@@ -95,17 +96,17 @@ impl<'p> Decoder<'p, Framings> for SleeveDecoder<'p> {
     }
 }
 
-/// Who does the handshakes and timers of our engine. Nothing here waits.
+/// The interface to the thread that runs userspace WireGuard's handshakes and timers. No method blocks.
 pub trait HandshakeHandler {
-    /// Where its sessions are.
+    /// Returns the table of WireGuard sessions.
     fn table(&self) -> &LookupTables;
-    /// Takes an event; false: it is lost.
+    /// Queues an event for that thread. Returns false if the event was dropped.
     fn tell(&self, event: Event) -> bool;
-    /// Takes a message that carries no packet.
+    /// Queues a handshake or cookie message for that thread.
     fn hand_over(&self, from: Endpoint, message: &[u8]);
 }
 
-/// Why a message of WireGuard is dropped.
+/// The reason why a WireGuard message is dropped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum BadMessage {
     #[error(transparent)]
@@ -114,7 +115,7 @@ pub enum BadMessage {
     Packet(BadPacket),
 }
 
-/// Of what came to our engine's port.
+/// Decodes datagrams that arrived on the port of userspace WireGuard.
 pub struct WireguardDecoder<'p, 'e, H: HandshakeHandler> {
     plan: &'p CompiledTable<Framings>,
     handshakes: &'e H,
@@ -125,7 +126,7 @@ pub struct WireguardDecoder<'p, 'e, H: HandshakeHandler> {
 }
 
 impl<'p, 'e, H: HandshakeHandler> WireguardDecoder<'p, 'e, H> {
-    /// For datagrams from this address, at this time of the engine's clock.
+    /// Creates a decoder for datagrams from this address. `now` is the time on WireGuard's clock.
     pub fn new(
         table: &'p CompiledTable<Framings>,
         (handshakes, inbound): (&'e H, &'e mut Inbound),

@@ -1,5 +1,5 @@
-//! The framings of all kinds that the threads carry, as one: a batch may have frames for neighbours of either, and a relay
-//! leads from one to the other.
+//! Combines the framings of all kinds of tunnel that the threads carry. One batch may hold frames for neighbours of
+//! different kinds, and a relayed frame may change its kind of tunnel.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -15,18 +15,18 @@ use crate::sleeve::framing::{SleeveFraming, SleeveTunnel};
 use crate::sleeve::params::SpecialKind;
 use crate::wireguard::framing::{WireguardFraming, WireguardTunnel};
 
-/// A tunnel that the threads send by.
+/// A tunnel of any kind that the data-plane threads send on.
 pub enum Tunnel {
-    /// Of sleeve.
+    /// For a sleeve tunnel.
     Sleeve(Arc<SleeveTunnel>),
-    /// Of WireGuard.
+    /// For a WireGuard tunnel.
     Wireguard(WireguardTunnel),
-    /// Of the TCP tunnel, which shares sleeve's keys and numbers.
+    /// For the TCP tunnel, which shares sleeve's keys and sequence numbers.
     Tcp(Arc<SleeveTunnel>),
 }
 
 impl Tunnel {
-    /// Its kind.
+    /// Returns the kind of tunnel.
     pub const fn kind(&self) -> Kind {
         match self {
             Self::Sleeve(_) => Kind::Sleeve,
@@ -37,18 +37,18 @@ impl Tunnel {
 }
 
 impl Hop<Framings> {
-    /// The neighbour's tunnel of this kind.
+    /// Returns the neighbour's tunnel of this kind.
     pub fn of_kind(&self, kind: Kind) -> Option<&Self> {
         self.all().find(|hop| hop.tunnel.kind() == kind)
     }
 }
 
-/// All framings, as of one snapshot.
+/// The framings of all kinds of tunnel, for one snapshot of the forwarding table.
 #[derive(Clone)]
 pub struct Framings {
     pub(super) sleeve: SleeveFraming,
     pub(super) wireguard: WireguardFraming,
-    /// Whose each static key of WireGuard is.
+    /// The peer that owns each WireGuard public key.
     pub(super) names: Arc<HashMap<PublicKey, PeerName>>,
 }
 

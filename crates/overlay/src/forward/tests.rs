@@ -1,4 +1,4 @@
-//! Tests of the forwarding decision, and of plans.
+//! Tests of the forwarding decision and of compiled tables.
 
 use wire::ethernet::MacAddr;
 
@@ -330,7 +330,7 @@ fn vectors_classify_frames_as_the_original() {
             (2, false) => IpClass::MayFragment,
             _ => IpClass::NonIp,
         };
-        // The original knows no IPv6.
+        // Weave Net knows no IPv6.
         let class = Some(IpClass::of(&bytes)).filter(|class| *class != IpClass::Ipv6);
         assert_eq!(class.unwrap_or(IpClass::NonIp), expected, "{vector}");
         let (fib, macs) = (ways(), MacTable::new());

@@ -1,4 +1,4 @@
-//! The way of a captured frame from the bridge into datagrams (docs/protocol/sleeve.md 8 and 9).
+//! The transmit path: turns frames captured from the bridge into datagrams (docs/protocol/sleeve.md 8 and 9).
 
 use std::sync::{PoisonError, RwLock};
 
@@ -14,24 +14,24 @@ use crate::frame::mss;
 use crate::frame::segment::{BadSuperFrame, SuperFrame, VnetHeader, complete_checksum};
 use crate::mac::{Learned, MacTable, is_announcement};
 
-/// What the kernel's programs left to us of a frame.
+/// The work that remains for a frame that the eBPF programs punted to userspace.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PuntedWork {
-    /// To send it.
+    /// Send the frame to the destination in the envelope.
     Unicast(Envelope),
-    /// To send copies to the neighbours that sleeve carries.
+    /// Flood the frame to the neighbours that the threads serve. The eBPF programs have sent the other copies.
     PartialFlood {
-        /// Where it entered the overlay.
+        /// The peer at which the frame entered the overlay.
         origin: PeerName,
     },
-    /// To send all copies.
+    /// Flood the frame to all neighbours that get a copy.
     FullFlood {
-        /// Where it entered the overlay.
+        /// The peer at which the frame entered the overlay.
         origin: PeerName,
     },
 }
 
-/// State of the thread that reads the TAP.
+/// The transmit path from the TAP to the tunnels. Each thread that reads the TAP has one.
 pub struct CapturePath<F: Framing> {
     egress: Egress<F>,
     /// The last unicast decision of this batch: source, destination, peer, next hop.
@@ -47,7 +47,7 @@ impl<F: Framing> Default for CapturePath<F> {
 }
 
 impl<F: Framing> CapturePath<F> {
-    /// With all buffers allocated.
+    /// Creates the path and allocates all its buffers.
     pub fn new() -> Self {
         Self {
             egress: Egress::new(),
@@ -56,8 +56,8 @@ impl<F: Framing> CapturePath<F> {
         }
     }
 
-    /// Takes one frame as the TAP gave it; datagrams leave at the latest with `flush`. All frames
-    /// of a batch see the same plan and time.
+    /// Forwards one frame read from the TAP. Its datagrams are sent by `flush` at the latest. All frames of a batch
+    /// must use the same table and time.
     #[expect(clippy::too_many_arguments, reason = "the thread's state, spelled out")]
     pub fn handle_frame(
         &mut self,
@@ -120,7 +120,7 @@ impl<F: Framing> CapturePath<F> {
         }
     }
 
-    /// Takes a frame that the kernel's programs leave to us, as the TAP gave it.
+    /// Forwards a frame that the eBPF programs punted to the TAP.
     pub fn handle_punted(
         &mut self,
         table: &CompiledTable<F>,
@@ -150,7 +150,7 @@ impl<F: Framing> CapturePath<F> {
         for &hop in hops {
             let way = match punted {
                 PuntedWork::PartialFlood { .. } => match table.active_hop(hop) {
-                    // The kernel's.
+                    // The eBPF programs have sent this copy.
                     Err(DropReason::NoTunnel) => continue,
                     way => way,
                 },
@@ -179,7 +179,7 @@ impl<F: Framing> CapturePath<F> {
         }
     }
 
-    /// Ends a batch: everything leaves.
+    /// Ends a batch and sends everything that is buffered.
     pub fn flush(&mut self, counters: &Counters, sink: &mut impl PacketSink<F>) {
         self.recent = None;
         self.reported = None;
@@ -223,7 +223,7 @@ impl<F: Framing> CapturePath<F> {
     }
 }
 
-/// How a frame is to be cut, if it is; otherwise its checksum is completed.
+/// Returns the segmentation layout of a GSO frame. For an ordinary frame, completes its checksum instead.
 fn complete(header: &VnetHeader, frame: &mut [u8]) -> Result<Option<SuperFrame>, BadSuperFrame> {
     let cut = SuperFrame::parse(header, frame)?;
     if cut.is_none() {
@@ -232,7 +232,7 @@ fn complete(header: &VnetHeader, frame: &mut [u8]) -> Result<Option<SuperFrame>,
     Ok(cut)
 }
 
-/// Lowers the segment size a SYN offers to what each tunnel it takes carries.
+/// Clamps the MSS of a SYN to the MTU of each tunnel that it takes.
 fn clamp<F: Framing>(table: &CompiledTable<F>, verdict: CaptureVerdict<'_>, frame: &mut [u8]) {
     let mut by = |hop: NextHop| {
         if let Ok((hop, _)) = table.active_hop(hop) {

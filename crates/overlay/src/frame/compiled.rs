@@ -1,4 +1,4 @@
-//! A forwarding snapshot made ready for the threads: each hop in its place, with its tunnel.
+//! A snapshot of the forwarding table compiled for the data-plane threads: the FIB, and the tunnels of each next hop.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
@@ -12,54 +12,54 @@ use crate::frame::fib::{Fib, NextHop};
 use crate::frame::framing::Framing;
 use crate::frame::send_mode::Limits;
 
-/// Where the datagrams of one tunnel go, and what fits there.
+/// The underlay addresses and size limits of one tunnel.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct UdpPath {
-    /// Whose tunnel.
+    /// The link that the tunnel belongs to.
     pub link: LinkId,
-    /// The far end.
+    /// The peer's UDP address.
     pub to: SocketAddr,
-    /// The address of ours it knows us by. If we have it no more, or it is of the other family, any will do.
+    /// The source address that the peer knows us by. If it is gone or of the other family, any address is used.
     pub from: Option<IpAddr>,
-    /// Largest UDP payload of a DF datagram, bytes.
+    /// Largest UDP payload of a DF datagram, in bytes.
     pub max_payload_bytes: usize,
-    /// Whether the path was seen to carry more than the kernel believes.
+    /// Whether probes showed a larger path MTU than the one that the kernel has cached.
     pub exceeds_kernel_mtu: bool,
-    /// Whether batches were seen to get through.
+    /// Whether probes showed that GSO batches get through.
     pub takes_batches: bool,
 }
 
-/// A neighbour with a tunnel.
+/// One tunnel to a neighbour, with its path, limits and counters.
 pub struct Hop<F: Framing> {
-    /// Its connection.
+    /// The link to the neighbour.
     pub link: LinkId,
-    /// Its name.
+    /// The neighbour's peer name.
     pub remote: PeerName,
-    /// What its datagrams share.
+    /// The tunnel's keys and sequence numbers.
     pub tunnel: Arc<F::Tunnel>,
-    /// What fits it.
+    /// The tunnel's size limits.
     pub limits: Limits,
-    /// Where its datagrams go, once known.
+    /// The tunnel's underlay path, once the peer's address is known.
     pub path: Option<UdpPath>,
-    /// Whether it is the one that carries traffic; probes are sent regardless.
+    /// Whether this tunnel is selected to carry traffic. Probes are sent regardless.
     pub is_chosen: bool,
-    /// Whether frames take this hop.
+    /// Whether the tunnel has carried traffic since its last probe.
     pub activity: ActivityFlags,
-    /// How many did, for as long as the connection lives.
+    /// The link's counters, which last as long as the connection.
     pub counters: Arc<LinkCounters>,
-    /// The neighbour's next tunnel, if the threads have more to it. It takes the frames that this one cannot name.
+    /// The neighbour's next tunnel, if it has more. That one takes the frames whose envelope this one cannot encode.
     pub other: Option<Box<Self>>,
 }
 
 impl<F: Framing> Hop<F> {
-    /// This one and the neighbour's others.
+    /// Iterates over this tunnel and the neighbour's others.
     pub fn all(&self) -> impl Iterator<Item = &Self> {
         std::iter::successors(Some(self), |hop| hop.other.as_deref())
     }
 }
 
-/// Whether frames take a hop, for whoever tests its path: told once after each test, so that it costs
-/// the threads next to nothing and the control half one event per test.
+/// Records whether a tunnel has carried traffic since its last probe. Only the first frame after a probe is reported,
+/// so the threads pay almost nothing and the control plane gets one event per probe.
 #[derive(Debug, Default)]
 pub struct ActivityFlags {
     frames: AtomicBool,
@@ -67,19 +67,19 @@ pub struct ActivityFlags {
 }
 
 impl ActivityFlags {
-    /// Notes a frame; whether it is the first since the last test.
+    /// Records a frame, and returns whether it is the first since the last probe.
     #[inline]
     pub fn note(&self) -> bool {
         is_first(&self.frames)
     }
 
-    /// Notes a batch of datagrams; whether it is the first since the last test.
+    /// Records a batch of datagrams, and returns whether it is the first since the last probe.
     #[inline]
     pub fn note_batch(&self) -> bool {
         is_first(&self.batches)
     }
 
-    /// The path is tested now.
+    /// Clears the flags. Called when the path is probed.
     pub fn reset(&self) {
         self.frames.store(false, Relaxed);
         self.batches.store(false, Relaxed);
@@ -92,18 +92,18 @@ fn is_first(flag: &AtomicBool) -> bool {
     !flag.load(Relaxed) && !flag.swap(true, Relaxed)
 }
 
-/// What the threads forward by until the next one comes.
+/// The immutable forwarding table that the threads use until the next one is published.
 pub struct CompiledTable<F: Framing> {
-    /// What datagrams look like.
+    /// The encapsulation of datagrams.
     pub framing: F,
     fib: Arc<Fib>,
-    /// By place; `None` for hops without a tunnel.
+    /// Indexed by [`NextHop::index`]; `None` for hops without a tunnel.
     hops: Box<[Option<Hop<F>>]>,
     links: HashMap<LinkId, NextHop>,
 }
 
 impl<F: Framing> CompiledTable<F> {
-    /// Puts hops in their places. One that is no hop of these ways is left out.
+    /// Builds the table. Hops that the FIB does not know are left out.
     pub fn new(framing: F, fib: Arc<Fib>, hops: impl IntoIterator<Item = Hop<F>>) -> Self {
         let mut places: Box<[Option<Hop<F>>]> = (0..fib.hop_count()).map(|_| None).collect();
         let mut links = HashMap::new();
@@ -121,22 +121,22 @@ impl<F: Framing> CompiledTable<F> {
         }
     }
 
-    /// Our own name.
+    /// Returns this host's peer name.
     pub fn us(&self) -> PeerName {
         self.fib.us()
     }
 
-    /// Who leads where.
+    /// Returns the forwarding information base.
     pub fn fib(&self) -> &Fib {
         &self.fib
     }
 
-    /// All neighbours with a tunnel.
+    /// Iterates over all neighbours that have a tunnel.
     pub fn hops(&self) -> impl Iterator<Item = &Hop<F>> {
         self.hops.iter().flatten()
     }
 
-    /// The way to a next hop, if it may carry a frame now.
+    /// Returns a next hop's tunnel and path if it is selected to carry traffic, or else the reason to drop the frame.
     pub fn active_hop(&self, next: NextHop) -> Result<(&Hop<F>, UdpPath), DropReason> {
         let (hop, path) = self.tunnel(next)?;
         if hop.is_chosen {
@@ -146,7 +146,7 @@ impl<F: Framing> CompiledTable<F> {
         }
     }
 
-    /// The same, whether or not it carries traffic.
+    /// Like [`Self::active_hop`], but also returns a tunnel that is not selected.
     pub fn any_hop(&self, next: NextHop) -> Result<(&Hop<F>, UdpPath), DropReason> {
         let (hop, path) = self.tunnel(next)?;
         Ok((hop, path.ok_or(DropReason::AwaitingContact)?))
@@ -157,12 +157,12 @@ impl<F: Framing> CompiledTable<F> {
         hop.map(|hop| (hop, hop.path)).ok_or(DropReason::NoTunnel)
     }
 
-    /// The neighbour of this name, whether or not it carries traffic.
+    /// Returns the neighbour of this name, whether or not it carries traffic.
     pub fn neighbour(&self, name: PeerName) -> Option<&Hop<F>> {
         self.hops[self.fib.hop(name)?.index()].as_ref()
     }
 
-    /// The neighbour of a link, whether or not it carries traffic.
+    /// Returns the neighbour of a link, whether or not it carries traffic.
     pub fn link(&self, link: LinkId) -> Option<&Hop<F>> {
         let next = self.links.get(&link)?;
         self.hops[next.index()].as_ref()

@@ -1,4 +1,4 @@
-//! What the threads count: why frames and datagrams were dropped, and what went in and out.
+//! The data plane's traffic and drop counters, per thread and per link.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
@@ -7,9 +7,9 @@ use crate::frame::streak::FailureStreak;
 /// Why a frame or datagram was not passed on. Each has a counter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum DropReason {
-    /// Shorter than an Ethernet header, or a malformed super-frame.
+    /// Shorter than an Ethernet header, or a malformed GSO frame.
     MalformedFrame,
-    /// To the spanning tree address.
+    /// Addressed to the spanning tree multicast address.
     SpanningTree,
     /// Captured, but the destination is on our own bridge.
     LocalDestination,
@@ -17,31 +17,31 @@ pub enum DropReason {
     Injected,
     /// Origin or destination is not a peer we know.
     UnknownPeer,
-    /// A special frame not from the neighbour to us, or not all zero.
+    /// A heartbeat or probe that is not from the neighbour to this host, or whose padding is not zero.
     ForeignSpecial,
-    /// Our own frame came back.
+    /// A frame that originated on this host came back.
     OwnOrigin,
     /// The next hop is where the frame came from.
     RelayLoop,
     /// No route to the destination.
     NoRoute,
-    /// No tunnel to the next hop, or it may not carry traffic.
+    /// There is no tunnel to the next hop, or it is not selected to carry traffic.
     NoTunnel,
     /// The neighbour's UDP address is not known yet.
     AwaitingContact,
-    /// Does not fit the tunnel; answered by ICMP.
+    /// Exceeds the tunnel's MTU; the sender gets an ICMP error.
     TooBig,
-    /// A copy with DF that does not fit the tunnel, of a frame whose destination nobody knows yet.
+    /// A flooded copy with DF set that exceeds the tunnel's MTU. Its destination is not known yet.
     TooBigBroadcast,
-    /// Larger than a datagram.
+    /// The frame does not fit into one datagram.
     TooBigDatagram,
-    /// Datagram without room for a sender's name.
+    /// The datagram is too short to hold a sender's name.
     ShortDatagram,
     /// Datagram of a sender without a tunnel.
     UnknownSender,
-    /// Datagram failed authentication or has no room for it.
+    /// The datagram failed authentication, or is too short to hold the tag.
     Undecryptable,
-    /// Datagram number seen before or too old.
+    /// The datagram's sequence number was seen before, or is too old.
     Replayed,
     /// Frames in a datagram are cut short or followed by garbage.
     MalformedDatagram,
@@ -51,7 +51,7 @@ pub enum DropReason {
     SendFailed,
     /// Writing to the TAP failed.
     InjectFailed,
-    /// The tunnel's counter space is used up, or it has no key.
+    /// The tunnel's sequence numbers are used up, or it has no key.
     CounterExhausted,
     /// An event for the control plane found its queue full.
     EventQueueFull,
@@ -92,12 +92,12 @@ impl DropReason {
         Self::ReversePath,
     ];
 
-    /// What its counter is called in metrics and reports.
+    /// Returns the name of this reason's counter in metrics and reports.
     pub fn counter_name(self) -> String {
         format!("dropped_{}", self.as_str().replace('-', "_"))
     }
 
-    /// A stable word for logs.
+    /// Returns a stable name for logs.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::MalformedFrame => "malformed-frame",
@@ -130,21 +130,21 @@ impl DropReason {
     }
 }
 
-/// What one thread counts. Others may read at any time.
+/// The counters of one data-plane thread. Other threads may read them at any time.
 #[derive(Default)]
 pub struct Counters {
     drops: [AtomicU64; DropReason::ALL.len()],
-    /// Frames taken from the TAP or out of datagrams, super-frames counted once.
+    /// Frames taken from the TAP or out of datagrams, GSO frames counted once.
     pub frames_in: AtomicU64,
-    /// Writes to the TAP.
+    /// Frames written to the TAP.
     pub frames_injected: AtomicU64,
     /// Datagrams received.
     pub datagrams_in: AtomicU64,
     /// Receive calls that gave datagrams; the kernel merges several into one where it can.
     pub receive_buffers: AtomicU64,
-    /// Datagrams that came one by one although they came in trains.
+    /// Datagrams of bursts that GRO failed to coalesce.
     pub datagrams_unmerged: AtomicU64,
-    /// Heartbeats of a sender without a tunnel: one end of a connection has its own before the other.
+    /// Heartbeats from a sender without a tunnel. They are normal: one end sets up its tunnel before the other.
     pub stray_heartbeats: AtomicU64,
     /// Datagrams sent.
     pub datagrams_out: AtomicU64,
@@ -155,12 +155,12 @@ pub struct Counters {
 }
 
 impl Counters {
-    /// Counts a drop, and logs it whenever its count is a power of two: floods stay readable.
+    /// Counts a drop. It is logged only when the count is a power of two, so that a flood keeps the log readable.
     pub fn count(&self, reason: DropReason) {
         self.count_all(reason, 1);
     }
 
-    /// Counts so many drops for one reason, and logs them whenever their count passes a power of two.
+    /// Counts several drops for one reason, and logs when the count passes a power of two.
     pub fn count_all(&self, reason: DropReason, drops: u64) {
         let before = self.drops[reason as usize].fetch_add(drops, Relaxed);
         let total = before + drops;
@@ -169,24 +169,24 @@ impl Counters {
         }
     }
 
-    /// Counts datagrams that the kernel took.
+    /// Counts datagrams that the kernel accepted for sending.
     pub fn sent(&self, datagrams: u64, bytes: usize) {
         self.datagrams_out.fetch_add(datagrams, Relaxed);
         self.bytes_out.fetch_add(bytes as u64, Relaxed);
     }
 
-    /// Counts a heartbeat that has no tunnel, which is no drop: nobody's frame is lost with it.
+    /// Counts a heartbeat without a tunnel. This is not a drop, because no container's frame is lost.
     pub(crate) fn stray_heartbeat(&self) {
         self.stray_heartbeats.fetch_add(1, Relaxed);
     }
 
-    /// Drops for one reason so far.
+    /// Returns the number of drops for one reason.
     pub fn dropped(&self, reason: DropReason) -> u64 {
         self.drops[reason as usize].load(Relaxed)
     }
 }
 
-/// What all threads count of one connection, probes aside. Bytes are those of frames.
+/// The counters of one link, shared by all threads. They exclude probes, and count the bytes of Ethernet frames.
 #[derive(Default)]
 pub struct LinkCounters {
     drops: [AtomicU64; DropReason::ALL.len()],
@@ -196,7 +196,7 @@ pub struct LinkCounters {
     pub(crate) undecryptable: FailureStreak,
 }
 
-/// Each way has its own threads, and so its own line of the cache.
+/// The counters of one direction. Each direction has its own threads, and therefore its own cache line.
 #[derive(Default)]
 #[repr(align(64))]
 struct Volume {
@@ -215,32 +215,32 @@ impl Volume {
 }
 
 impl LinkCounters {
-    /// A frame went there that stands for so many packets.
+    /// Counts a sent frame, which is segmented into `packets` packets.
     #[inline]
     pub(crate) fn sent(&self, packets: usize, bytes: usize) {
         self.sent.add(packets, bytes);
     }
 
-    /// A frame came.
+    /// Counts a received frame.
     #[inline]
     pub(crate) fn received(&self, bytes: usize, now_millis: u64) {
         self.received.last_millis.store(now_millis, Relaxed);
         self.received.add(1, bytes);
     }
 
-    /// When the last frame came, as `Scene::now_millis` had it.
+    /// Returns when the last frame arrived, on the clock of `ReceiveContext::now_millis`.
     pub fn last_received_millis(&self) -> Option<u64> {
         let came = &self.received;
         (came.packets.load(Relaxed) > 0).then(|| came.last_millis.load(Relaxed))
     }
 
-    /// Counts a drop, here and among those of the thread.
+    /// Counts a drop for both the link and the thread.
     pub(crate) fn count(&self, reason: DropReason, thread: &Counters) {
         self.drops[reason as usize].fetch_add(1, Relaxed);
         thread.count(reason);
     }
 
-    /// By a name for each; of drops those that happened.
+    /// Returns the counters by name. Drop counters that are zero are left out.
     pub fn counters(&self) -> impl Iterator<Item = (String, u64)> {
         let volumes = [
             ("packets_out", &self.sent.packets),

@@ -1,4 +1,5 @@
-//! The seam between batching and one kind of tunnel on the way in: whose a datagram is, what opens it, where its frames are.
+//! The interface between batching and one kind of tunnel when receiving: it finds a datagram's tunnel, decrypts the
+//! datagram and locates its frames.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -8,33 +9,33 @@ use crate::frame::compiled::Hop;
 use crate::frame::counters::DropReason;
 use crate::frame::framing::{Framing, ParsedFrame};
 
-/// Opens what one receive call gave. Nearly always all of that is of one tunnel, which it may remember.
+/// Decodes the datagrams of one receive call. They nearly always belong to one tunnel, which the decoder may cache.
 pub trait Decoder<'p, F: Framing> {
-    /// What is wrong with a datagram.
+    /// The error for a forged or malformed datagram.
     type Error: fmt::Display;
 
-    /// Where they all came from.
+    /// Returns the source address of the datagrams.
     fn source(&self) -> SocketAddr;
 
-    /// Opens one in place.
+    /// Authenticates and decrypts one datagram in place.
     fn open(&mut self, datagram: &mut [u8]) -> Decoded<'p, F, Self::Error>;
 
-    /// The first frame of what is left of the one that was opened last.
+    /// Parses the first frame in `body`, the unread rest of the datagram that was decrypted last.
     fn first_frame(&self, body: &[u8]) -> Option<Result<ParsedFrame, Self::Error>>;
 }
 
-/// What a datagram turns out to be.
+/// The result of decoding one datagram.
 pub enum Decoded<'p, F: Framing, E> {
-    /// Of this neighbour, with frames in this place.
+    /// A valid datagram from this neighbour, with its frames in this byte range.
     Frames(&'p Hop<F>, Range<usize>),
-    /// Something without frames that was taken care of.
+    /// A message without frames, such as a handshake or keepalive, that has been handled.
     Consumed,
-    /// A heartbeat, by all that shows outside, of somebody without a tunnel.
+    /// Apparently a heartbeat, from a sender without a tunnel.
     StrayHeartbeat,
-    /// Anything else of no tunnel.
+    /// Any other datagram that belongs to no tunnel, and the reason to drop it.
     Unattributed(DropReason),
-    /// Authentic, but received before.
+    /// The datagram is authentic, but the replay window rejected it.
     Replayed(&'p Hop<F>),
-    /// It names this neighbour's tunnel, and is none of it.
+    /// The datagram names this neighbour's tunnel but fails authentication.
     Forged(&'p Hop<F>, E),
 }

@@ -1,5 +1,5 @@
-//! Sending copies of frames to neighbours: path choice, ICMP answers, fragmentation, batching
-//! (docs/protocol/sleeve.md 8). Each thread has its own.
+//! Sends frames to neighbours: chooses the send mode, builds ICMP errors, fragments and batches
+//! (docs/protocol/sleeve.md 8). Each thread has its own [`Egress`].
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -19,22 +19,22 @@ use crate::frame::segment::{SuperFrame, VnetHeader};
 use crate::frame::send_mode::{IpClass, SendMode, choose_send_mode};
 use crate::mac::MacSighting;
 
-/// Tunnels and paths that can batch at the same time; more make some flush early.
+/// The number of GSO batches that can be open at once. With more, some are flushed early.
 const BATCHES_MAX: usize = 8;
-/// A train with more datagrams than this makes it worth testing whether the path carries batches.
+/// A batch with more datagrams than this makes it worth testing whether the path carries batches.
 const WORTH_BATCHING: usize = 3;
 
 /// What the eBPF programs are told about a frame that is written to the TAP.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct InjectMetadata {
-    /// Who it is from and for.
+    /// The frame's origin and destination peers.
     pub envelope: Envelope,
     /// Whether they may pass copies on, if it is for this host and its destination address is not local.
     pub may_flood: bool,
 }
 
 impl InjectMetadata {
-    /// Of a frame that goes only where its envelope says.
+    /// Creates metadata for a frame that goes only to its envelope's destination and is not flooded.
     pub const fn only_to(envelope: Envelope) -> Self {
         Self {
             envelope,
@@ -43,9 +43,9 @@ impl InjectMetadata {
     }
 }
 
-/// What the pure paths need done: sockets and the TAP in a thread, vectors in a test.
+/// Receives the output of the pure packet paths. In production it writes to sockets and the TAP, in tests to vectors.
 pub trait PacketSink<F: Framing> {
-    /// Sends datagrams, each of `datagram_bytes` but the last, which may be shorter.
+    /// Sends a run of datagrams. Each is `datagram_bytes` long, except that the last may be shorter.
     fn transmit(
         &mut self,
         tunnel: &F::Tunnel,
@@ -62,19 +62,19 @@ pub trait PacketSink<F: Framing> {
         arena: &[u8],
         parts: &[Range<usize>],
     );
-    /// Tells the control half what the far end of a tunnel said, from this address.
+    /// Reports a heartbeat or probe that arrived on a tunnel from this address.
     fn special(&mut self, hop: &Hop<F>, from: SocketAddr, special: F::Special);
-    /// Tells the control half that a tunnel has no number left for a datagram, or no key.
+    /// Reports that a tunnel has run out of sequence numbers, or has no key.
     fn exhausted(&mut self, link: LinkId, tunnel: &F::Tunnel);
-    /// Tells the control half that frames take this tunnel, once after each test of its path.
+    /// Reports that a tunnel carries traffic. Called once after each probe of its path.
     fn busy(&mut self, link: LinkId);
-    /// Tells the control half that this tunnel has a batch of datagrams to send, once after each test of its path.
+    /// Reports that a tunnel has a batch of datagrams to send. Called once after each probe of its path.
     fn batch_needed(&mut self, link: LinkId, tunnel: &F::Tunnel);
-    /// Tells that a container of this host sends a unicast IP frame to a peer, at least once in each batch.
+    /// Reports that a local container sends unicast IP frames to a peer. Called at least once in each batch.
     fn sent_to(&mut self, _peer: PeerName) {}
-    /// Tells that an address was learned at another peer.
+    /// Reports that a MAC address was learned at another peer.
     fn learned(&mut self, sighting: MacSighting);
-    /// Says that a neighbour sent something malformed.
+    /// Reports that a neighbour sent a malformed datagram.
     fn report_malformed(&mut self, sender: PeerName, error: &dyn fmt::Display);
 }
 
@@ -89,18 +89,18 @@ pub(crate) fn inject_whole<F: Framing>(
     sink.inject(injection, &VnetHeader::default(), frame, parts);
 }
 
-/// A frame to send: as it is, or to be cut first.
+/// A frame to send, which may need segmentation first.
 #[derive(Clone, Copy)]
 pub struct OutgoingFrame<'f> {
-    /// The bytes.
+    /// The Ethernet frame.
     pub frame: &'f [u8],
-    /// How to cut, if it is a super-frame.
+    /// The segmentation layout, if this is a GSO frame.
     pub cut: Option<&'f SuperFrame>,
     /// Whether this is one of several copies of a broadcast.
     pub is_copy: bool,
 }
 
-/// What the sender of a frame must be told.
+/// An ICMP "fragmentation needed" or "packet too big" error for the sender of a frame.
 #[derive(Clone, Copy)]
 pub struct IcmpError {
     bytes: [u8; icmp::ERROR_BYTES_MAX],
@@ -108,7 +108,7 @@ pub struct IcmpError {
 }
 
 impl IcmpError {
-    /// Returns the answer to a frame that is too big for this MTU, if it may be answered.
+    /// Builds the error for a frame that exceeds this MTU. Returns `None` if no error may be sent for it.
     pub(crate) fn too_big(frame: &[u8], mtu_bytes: usize) -> Option<Self> {
         let mut bytes = [0; icmp::ERROR_BYTES_MAX];
         let len = icmp::too_big(frame, mtu_bytes, &mut bytes)?;
@@ -132,18 +132,18 @@ impl IcmpError {
         }
     }
 
-    /// The Ethernet frame to inject or send back.
+    /// Returns the Ethernet frame to inject or send back.
     pub fn frame(&self) -> &[u8] {
         &self.bytes[..self.len]
     }
 }
 
-/// Frames on their way out, batched per tunnel and path.
+/// Buffers outgoing frames in one GSO batch for each tunnel and DF setting.
 pub struct Egress<F: Framing> {
     batches: Vec<GsoBatch<F>>,
-    /// Trains under way; they are the first.
+    /// The number of batches in use, which come first in the list.
     taken: usize,
-    /// The train to sacrifice when all are taken.
+    /// The batch that is flushed early when all are in use.
     victim: usize,
     /// Room for one segment that must be cut again or quoted.
     scratch: Box<[u8]>,
@@ -156,7 +156,7 @@ impl<F: Framing> Default for Egress<F> {
 }
 
 impl<F: Framing> Egress<F> {
-    /// With all buffers allocated and idle.
+    /// Creates an empty egress and allocates all its buffers.
     pub fn new() -> Self {
         let batches = (0..BATCHES_MAX).map(|_| GsoBatch::new()).collect();
         Self {
@@ -167,7 +167,7 @@ impl<F: Framing> Egress<F> {
         }
     }
 
-    /// Sends one copy. Returns the ICMP answer owed to its sender, if any.
+    /// Queues one frame for one neighbour. Returns the ICMP error to send to the frame's sender, if any.
     pub fn send(
         &mut self,
         framing: &F,
@@ -223,7 +223,7 @@ impl<F: Framing> Egress<F> {
         None
     }
 
-    /// Sends everything.
+    /// Sends all buffered datagrams.
     pub fn flush(&mut self, counters: &Counters, sink: &mut impl PacketSink<F>) {
         for gso in &mut self.batches[..self.taken] {
             flush_batch(gso, counters, sink);
@@ -290,7 +290,7 @@ impl<F: Framing> Egress<F> {
         }
     }
 
-    /// Appends to the train of the batch's tunnel and this path, making room first.
+    /// Appends a frame to the batch for this tunnel and DF setting, flushing first if there is no room.
     fn append<O: PacketSink<F>>(
         &mut self,
         batch: &mut SendContext<'_, F, O>,
@@ -334,7 +334,7 @@ impl<F: Framing> Egress<F> {
     }
 }
 
-/// This way to a neighbour, or the other if only that can say who a frame is from and for.
+/// Returns this hop, or the neighbour's next one if only that can encode the envelope.
 #[inline]
 fn hop_for_envelope<'p, F: Framing>(
     framing: &F,

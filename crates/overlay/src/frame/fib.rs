@@ -1,8 +1,8 @@
-//! Where a frame goes: decisions over routes made ready for lookups, without I/O
-//! (docs/internals/forwarding.md). Data-plane threads and the simulator decide with the same functions.
+//! The forwarding information base (FIB) and the forwarding decision for each frame, without I/O
+//! (docs/internals/forwarding.md). The data-plane threads and the simulator use the same functions.
 //!
-//! A captured frame: [`decide_captured`]. A frame out of a datagram: [`decide_received`]. Each costs
-//! the same whether ten peers are known or a thousand.
+//! [`decide_captured`] handles frames from the bridge, and [`decide_received`] frames from a tunnel, to which it
+//! applies the reverse-path check. The cost of both is independent of the number of peers.
 
 use std::collections::HashMap;
 
@@ -14,22 +14,22 @@ use crate::frame::reverse_path::ReversePath;
 use crate::mac::MacTable;
 use crate::routes::Routes;
 
-/// A neighbour to hand a frame to.
+/// A neighbour that frames are forwarded to, with its index in the compiled table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct NextHop {
-    /// Its name.
+    /// The neighbour's peer name.
     pub peer: PeerName,
     index: u32,
 }
 
 impl NextHop {
-    /// Its place among all hops.
+    /// Returns the hop's index, which is below [`Fib::hop_count`].
     pub const fn index(self) -> usize {
         self.index as usize
     }
 }
 
-/// Routes by peer, each hop with its place.
+/// The forwarding information base: the unicast next hop, flood list and reverse path of each peer.
 #[derive(Debug, Default)]
 pub struct Fib {
     us: PeerName,
@@ -37,12 +37,12 @@ pub struct Fib {
     hop_count: usize,
 }
 
-/// What is known about one peer.
+/// The FIB entry of one peer.
 #[derive(Debug, Default)]
 struct FibEntry {
     /// Whether the routes list it.
     is_listed: bool,
-    /// Itself as a hop, if it is one.
+    /// The peer itself as a next hop, if it is one.
     hop: Option<NextHop>,
     /// The hop towards it.
     next: Option<NextHop>,
@@ -53,7 +53,7 @@ struct FibEntry {
 }
 
 impl Fib {
-    /// Makes routes ready. `neighbours` are the peers we may have a tunnel to.
+    /// Builds the FIB from the routes. `neighbours` are the peers that we may have a tunnel to.
     pub fn new(
         us: PeerName,
         routes: &Routes,
@@ -93,27 +93,27 @@ impl Fib {
         })
     }
 
-    /// Our own name.
+    /// Returns this host's peer name.
     pub const fn us(&self) -> PeerName {
         self.us
     }
 
-    /// How many hops there are; their places are below.
+    /// Returns the number of next hops. Their indices are below it.
     pub const fn hop_count(&self) -> usize {
         self.hop_count
     }
 
-    /// A peer as a hop.
+    /// Returns the peer itself as a next hop, if it is one.
     pub fn hop(&self, peer: PeerName) -> Option<NextHop> {
         self.peers.get(&peer)?.hop
     }
 
-    /// The hop towards a peer.
+    /// Returns the next hop towards a peer.
     pub fn next(&self, peer: PeerName) -> Option<NextHop> {
         self.peers.get(&peer)?.next
     }
 
-    /// The hops that get a copy of what this peer floods.
+    /// Returns the hops that get a copy of what this peer floods.
     pub fn flood_hops(&self, origin: PeerName) -> &[NextHop] {
         self.peers.get(&origin).map_or(&[], |way| &way.flood_hops)
     }
@@ -123,52 +123,52 @@ impl Fib {
     }
 }
 
-/// Who a frame is from and for, as its header in the datagram says.
+/// The origin and destination peers of a frame, as carried in its tunnel header.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Envelope {
-    /// Where it entered the overlay.
+    /// The peer at which the frame entered the overlay.
     pub origin: PeerName,
-    /// Where it leaves.
+    /// The peer at which the frame leaves the overlay.
     pub destination: PeerName,
 }
 
-/// What a frame out of a datagram is to its kind of tunnel.
+/// The classification of a frame received through a tunnel.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FrameKind<S> {
-    /// What containers say to each other.
+    /// Ordinary traffic between containers.
     Traffic,
-    /// What the ends of the tunnel say to each other.
+    /// A heartbeat or probe between the two ends of the tunnel.
     Special(S),
-    /// Looks like a special frame and is none.
+    /// Looks like a heartbeat or probe, but is not a valid one.
     Malformed,
 }
 
-/// What to do with a frame captured on our bridge.
+/// The forwarding decision for a frame captured on the local bridge.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CaptureVerdict<'w> {
-    /// Not ours to carry.
+    /// Drop the frame for this reason.
     Drop(DropReason),
-    /// One copy to this peer, over this neighbour; origin is us.
+    /// Send the frame to one peer, with this host as its origin.
     Unicast {
         /// Destination in the frame header.
         destination: PeerName,
-        /// Neighbour to hand it to.
+        /// The neighbour to send the frame to.
         next_hop: NextHop,
     },
-    /// One copy to each of these neighbours, each being its own copy's destination; origin is us.
+    /// Flood one copy to each of these neighbours. Each copy has this host as origin and that neighbour as destination.
     Broadcast(&'w [NextHop]),
 }
 
-/// What to do with a frame out of a datagram.
+/// The forwarding decision for a frame received through a tunnel.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ReceiveVerdict<'w, S> {
-    /// Not to be passed on.
+    /// Drop the frame for this reason.
     Drop(DropReason),
-    /// For the control half.
+    /// Report this heartbeat or probe to the control plane.
     Special(S),
-    /// Hand on, keeping origin and destination.
+    /// Relay the frame, keeping its origin and destination.
     Relay {
-        /// Neighbour to hand it to.
+        /// The neighbour to send the frame to.
         next_hop: NextHop,
     },
     /// Inject into our bridge after learning its source address at the origin, and pass a copy to
@@ -181,7 +181,7 @@ pub enum ReceiveVerdict<'w, S> {
     },
 }
 
-/// Decides about a captured frame by its addresses. The caller then learns `source` at us.
+/// Decides how to forward a captured frame, by its MAC addresses. The caller then learns `source` as local.
 pub fn decide_captured<'w>(
     fib: &'w Fib,
     macs: &MacTable,
@@ -207,8 +207,8 @@ pub fn decide_captured<'w>(
     }
 }
 
-/// Decides about a frame of this class that came in a datagram of the neighbour `via`. Without `macs` the kernel's
-/// programs make the copies of one that is for us.
+/// Decides how to forward a frame received from the neighbour `via`. If `macs` is `None`, the eBPF programs flood the
+/// frames that are addressed to this host.
 pub fn decide_received<'w, S>(
     fib: &'w Fib,
     macs: Option<&MacTable>,

@@ -1,4 +1,4 @@
-//! IPv4 fragmentation of our own, for paths on which the network's is not trusted
+//! IPv4 fragmentation (RFC 791) of overlay packets, for paths that are not known to deliver fragmented datagrams
 //! (docs/protocol/sleeve.md 8.2).
 
 use std::hash::{DefaultHasher, Hasher};
@@ -9,19 +9,20 @@ const MORE_FRAGMENTS: u16 = 0x2000;
 const OFFSET_MASK: u16 = 0x1fff;
 const DONT_FRAGMENT: u16 = 0x4000;
 
-/// Cuts one IPv4 frame into pieces that fit an MTU.
+/// Splits one IPv4 frame into fragments that fit an MTU.
 #[derive(Debug, Clone, Copy)]
 pub struct Fragmenter {
     header_bytes: usize,
     payload_bytes: usize,
     piece_bytes: usize,
     next: usize,
-    /// In place of that of a packet that was not to be cut: those often have none.
+    /// A replacement IP identification for a packet with DF set, because such packets often have none.
     identification: Option<u16>,
 }
 
 impl Fragmenter {
-    /// Starts on a frame. `None`: not IPv4, cut short, or the MTU leaves no room for any payload.
+    /// Starts fragmenting a frame. Returns `None` if it is not IPv4, is truncated, or the MTU leaves no room for
+    /// payload.
     pub fn new(frame: &[u8], mtu_bytes: usize) -> Option<Self> {
         let ip = frame.get(ETHERNET_BYTES..)?;
         let header_bytes = usize::from(ip.first()? & 15) * 4;
@@ -34,8 +35,8 @@ impl Fragmenter {
         }
         let piece_bytes = mtu_bytes.checked_sub(header_bytes)? & !7;
         let payload_bytes = total_bytes - header_bytes;
-        // Packets that follow each other differ; two with the same content can be mixed. No sum: that of a UDP datagram with
-        // its checksum is always the same.
+        // Consecutive packets get different ids, and identical ones may safely be mixed. A checksum would not do: the
+        // sum over a UDP datagram that includes its checksum is always the same.
         let is_df = u16::from_be_bytes([ip[6], ip[7]]) & DONT_FRAGMENT != 0;
         let identification = is_df.then(|| {
             let mut hasher = DefaultHasher::new();
@@ -51,14 +52,14 @@ impl Fragmenter {
         })
     }
 
-    /// Length of the frame `write_next` will write. `None`: no more.
+    /// Returns the length of the next fragment's frame, or `None` after the last.
     pub fn next_bytes(&self) -> Option<usize> {
         let rest = self.payload_bytes - self.next;
         (rest > 0).then(|| ETHERNET_BYTES + self.header_bytes + rest.min(self.piece_bytes))
     }
 
-    /// Writes the next piece of the same frame to the front of `out`, which must have room for
-    /// MTU + 14 bytes; returns its length. `None`: no more.
+    /// Writes the next fragment of the same frame to `out`, which must have room for MTU + 14 bytes. Returns its
+    /// length, or `None` after the last.
     pub fn write_next(&mut self, frame: &[u8], out: &mut [u8]) -> Option<usize> {
         if self.next >= self.payload_bytes {
             return None;

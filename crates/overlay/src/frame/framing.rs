@@ -1,5 +1,5 @@
-//! The seam between batching and one kind of tunnel: what stands around frames in a datagram, and
-//! what seals it. With the way back ([`Opening`](super::opening::Opening)) that is all in which kinds differ.
+//! The interface between batching and one kind of tunnel when sending: the headers and trailer of a datagram, and its
+//! encryption. This and [`Decoder`](super::decoder::Decoder), for receiving, are all that differs between kinds.
 //!
 //! ```text
 //! datagram   head | frame head | frame | frame head | frame | … | tail
@@ -15,36 +15,36 @@ use crate::frame::segment::SuperFrame;
 /// How the datagrams of one tunnel are laid out.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Layout {
-    /// Bytes of a datagram in front of the first frame's head.
+    /// The size in bytes of the datagram header, which precedes the first frame header.
     pub head_bytes: usize,
-    /// Bytes in front of each frame.
+    /// The size in bytes of each frame header.
     pub frame_head_bytes: usize,
-    /// Frames in one datagram at most.
+    /// The maximum number of frames in one datagram.
     pub frames_max: usize,
 }
 
-/// One frame of an opened datagram.
+/// One frame in a decrypted datagram.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ParsedFrame {
-    /// Who it is from and for.
+    /// The frame's origin and destination peers.
     pub envelope: Envelope,
-    /// Where it is.
+    /// The frame's byte range in the parsed body.
     pub frame: Range<usize>,
-    /// Where the next one starts.
+    /// The offset at which the next frame's header starts.
     pub next: usize,
 }
 
-/// A frame that is in its place in a datagram.
+/// A frame that has been written into a datagram and still needs its frame header.
 #[derive(Debug, Clone, Copy)]
 pub struct WrittenFrame<'f> {
-    /// The bytes.
+    /// The Ethernet frame.
     pub bytes: &'f [u8],
-    /// What it was cut from just now, if it was.
+    /// The GSO frame that this frame was just segmented from, if any.
     pub cut: Option<&'f SuperFrame>,
 }
 
 impl WrittenFrame<'_> {
-    /// The [`sum`] of all its bytes, or a number that folds alike.
+    /// Returns the Internet checksum [`sum`] of the frame, or a number that folds to the same value.
     #[inline]
     pub fn sum(self) -> u64 {
         match self.cut {
@@ -54,27 +54,26 @@ impl WrittenFrame<'_> {
     }
 }
 
-/// What one kind of tunnel puts around frames. The value knows what names a snapshot's frame heads
-/// may say; what lasts as long as a tunnel is in the tunnel.
+/// The encapsulation of one kind of tunnel. A value holds the peer identifiers of one snapshot that frame headers may
+/// use. State that lasts as long as a tunnel is in [`Self::Tunnel`].
 pub trait Framing: Clone {
-    /// What the datagrams of one tunnel share, in both directions and on all threads: keys, numbers
-    /// handed out once, replay windows.
+    /// The state of one tunnel, shared by both directions and all threads: keys, sequence numbers and replay windows.
     type Tunnel;
-    /// What the ends of a tunnel say to each other in frames.
+    /// The heartbeats and probes that the two ends of a tunnel exchange as frames.
     type Special;
 
-    /// Whether a tunnel's frame heads can say this.
+    /// Returns whether the tunnel's frame header can encode this origin and destination.
     fn can_address(&self, _tunnel: &Self::Tunnel, _envelope: Envelope) -> bool {
         true
     }
 
-    /// How datagrams of this tunnel are laid out.
+    /// Returns how datagrams of this tunnel are laid out.
     fn layout(tunnel: &Self::Tunnel) -> Layout;
 
-    /// Bytes behind so many bytes of frames and their heads: padding, authenticator.
+    /// Returns the size of the trailer (padding and tag) after `body_bytes` of frames and frame headers.
     fn tail_bytes(tunnel: &Self::Tunnel, body_bytes: usize) -> usize;
 
-    /// Writes what stands in front of a frame that is in its place already.
+    /// Writes the header of a frame that is already in the datagram.
     fn write_frame_head(
         &self,
         tunnel: &Self::Tunnel,
@@ -83,10 +82,10 @@ pub trait Framing: Clone {
         frame: WrittenFrame<'_>,
     );
 
-    /// Completes a datagram whose frames are in place: takes a number, of its own space if there is
-    /// one for DF datagrams, writes head and tail, and seals. False: no number is left, or no key.
+    /// Finishes a datagram whose frames are in place: takes a sequence number (from a separate space for DF, if the
+    /// kind has one), writes header and trailer, and encrypts. Returns false if there is no number left, or no key.
     fn seal(&self, tunnel: &Self::Tunnel, is_df: bool, datagram: &mut [u8]) -> bool;
 
-    /// What a frame out of a datagram is.
+    /// Classifies a received frame as container traffic, a heartbeat or probe, or malformed.
     fn classify(frame: &[u8]) -> FrameKind<Self::Special>;
 }

@@ -1,10 +1,9 @@
-//! Merging consecutive frames of one TCP or UDP flow into a super-frame for the kernel: the reverse
-//! of `segment`, by the rules of generic receive offload.
+//! Generic receive offload (GRO) in userspace: coalesces consecutive frames of one TCP or UDP flow into one GSO frame
+//! for the kernel. It is the reverse of `segment`.
 //!
-//! Frames stay where they are, in the caller's receive buffer (the *arena*); a super-frame is a list
-//! of ranges: first frame, then payloads. Only headers of the first are rewritten. A frame whose
-//! checksum is wrong, or that differs in anything but what segmentation makes differ, goes out
-//! alone and untouched. Order within a flow is kept.
+//! Frames stay where they are, in the caller's receive buffer (the *arena*); a GSO frame is a list of ranges: first
+//! frame, then payloads. Only headers of the first are rewritten. A frame whose checksum is wrong, or that differs in
+//! anything but what segmentation makes differ, goes out alone and untouched. Order within a flow is kept.
 
 use std::ops::Range;
 
@@ -16,12 +15,12 @@ use crate::frame::segment::{Gso, NEEDS_CHECKSUM, VnetHeader, to_u16};
 
 /// Flows open for merging at the same time; more make the oldest go out earlier.
 const FLOWS: usize = 8;
-/// Frames merged at most: what kernels accept for UDP.
+/// The maximum number of frames in one coalesced frame, which is the kernel's limit for UDP.
 pub const PARTS_MAX: usize = 64;
-/// Largest merged frame for a bridge, bytes. Below the `gso_max_size` of container interfaces, or the kernel
-/// would cut it again in software.
+/// Largest merged frame for a bridge, in bytes. Below the `gso_max_size` of container interfaces, or the kernel would
+/// cut it again in software.
 pub const BRIDGED_BYTES_MAX: usize = 60_200;
-/// The largest of all, whose length fits a header of IP.
+/// The upper limit in bytes of any coalesced frame, so that its length fits an IP header.
 pub const MERGED_BYTES_MAX: usize = 65_535;
 
 /// What two frames of one flow have in common.
@@ -44,7 +43,7 @@ struct Candidate {
     payload: usize,
     sequence: u32,
     id: u16,
-    /// Ends a super-frame.
+    /// Ends a GSO frame.
     is_push: bool,
     is_mergeable: bool,
 }
@@ -134,7 +133,7 @@ impl Candidate {
     }
 }
 
-/// A super-frame under construction.
+/// A GSO frame under construction.
 #[derive(Debug)]
 struct Flow {
     first: Candidate,
@@ -146,7 +145,7 @@ struct Flow {
     age: u64,
 }
 
-/// Collects frames of one batch; everything is out after `flush`.
+/// Coalesces the frames of one receive batch. It holds nothing back after `flush`.
 #[derive(Debug)]
 pub struct GroCoalescer {
     flows: Vec<Flow>,
@@ -157,13 +156,14 @@ pub struct GroCoalescer {
     clock: u64,
 }
 
-/// Receives merged and single frames: header, arena, ranges.
+/// A callback that receives coalesced and single frames: virtio header, arena, and the frame's ranges in the arena.
 pub trait Inject: FnMut(&VnetHeader, &[u8], &[Range<usize>]) {}
 impl<F: FnMut(&VnetHeader, &[u8], &[Range<usize>])> Inject for F {}
 
 impl GroCoalescer {
-    /// An empty merger. `merge_udp`: the device takes UDP super-frames. `bytes_max`: the largest frame to make,
-    /// [`MERGED_BYTES_MAX`] at most. Below what the sender cut, each of its frames costs two writes and two acknowledgements.
+    /// Creates an empty coalescer. `merge_udp` says whether the device accepts UDP GSO frames. `bytes_max` limits a
+    /// coalesced frame, up to [`MERGED_BYTES_MAX`]. If it is below the sender's GSO size, each of the sender's frames
+    /// costs two writes and two acknowledgements.
     pub fn new(merge_udp: bool, bytes_max: usize) -> Self {
         let spare = (0..FLOWS).map(|_| Vec::with_capacity(PARTS_MAX)).collect();
         Self {
@@ -175,7 +175,7 @@ impl GroCoalescer {
         }
     }
 
-    /// Takes the frame at `range` of the arena. Its bytes must stay there until `flush`.
+    /// Adds the frame at `range` of the arena. Its bytes must stay there until `flush`.
     pub fn push(&mut self, arena: &mut [u8], range: Range<usize>, inject: &mut impl Inject) {
         let frame = &arena[range.clone()];
         let Some(candidate) = Candidate::parse(frame, self.merge_udp) else {
@@ -217,7 +217,7 @@ impl GroCoalescer {
         });
     }
 
-    /// Hands out everything held back.
+    /// Passes all pending frames to `inject`.
     pub fn flush(&mut self, arena: &mut [u8], inject: &mut impl Inject) {
         while !self.flows.is_empty() {
             self.emit(0, arena, inject);
@@ -238,7 +238,7 @@ impl GroCoalescer {
 }
 
 impl Flow {
-    /// Whether `next`, whose frame starts at `start`, continues this flow as segmentation would.
+    /// Returns whether `next`, whose frame starts at `start`, continues this flow as segmentation would.
     fn accepts(&self, arena: &[u8], next: &Candidate, start: usize) -> bool {
         let first = &self.first;
         if next.headers != first.headers
@@ -325,7 +325,7 @@ impl Flow {
     }
 }
 
-/// The low 32 bits of a length, for sequence arithmetic.
+/// Returns the low 32 bits of a length, for sequence arithmetic.
 const fn low32(bytes: usize) -> u32 {
     (bytes & 0xffff_ffff) as u32
 }

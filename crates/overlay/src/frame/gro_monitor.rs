@@ -1,43 +1,43 @@
-//! Notices when the kernel hands over datagrams one by one that came in trains: everything works,
-//! at a fraction of the throughput, and nothing else would tell.
+//! Detects that the kernel's UDP GRO is not coalescing bursts of datagrams. Traffic then still flows, but at a fraction
+//! of the throughput, and nothing else would reveal it.
 //!
-//! A receive buffer continues a train when it holds full-size datagrams as the buffer before did, of
-//! the same sender and size, and the socket was not found empty in between. Only such buffers say
-//! anything: a lone datagram could not have been merged with another.
+//! A receive buffer continues a burst if it holds full-size datagrams of the same sender and size as the previous
+//! buffer, and the socket was not empty in between. Only such buffers count, because a lone datagram cannot be
+//! coalesced.
 
 use std::net::SocketAddr;
 
-/// Datagrams of trains that make one verdict.
+/// The number of burst datagrams on which one verdict is based.
 const WINDOW_DATAGRAMS: u64 = 4096;
 /// Smaller datagrams are no bulk.
 const FULL_SIZE_BYTES: usize = 1000;
-/// Complaints are at least this far apart, milliseconds.
+/// Complaints are at least this far apart, in milliseconds.
 const COMPLAINT_PAUSE_MILLIS: u64 = 600_000;
 
-/// What one receive call gave.
+/// The result of one receive call: one datagram, or several that GRO coalesced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ReceiveBuffer {
-    /// Who sent all of it.
+    /// The sender of all the datagrams.
     pub from: SocketAddr,
     /// Length of each datagram but the last, which may be shorter.
     pub datagram_bytes: usize,
-    /// How many there are.
+    /// The number of datagrams.
     pub datagrams: u64,
 }
 
-/// A window's datagrams came one by one.
+/// The finding that a window of burst datagrams arrived without being coalesced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct GroFailure {
-    /// Their number.
+    /// The number of datagrams in the window.
     pub datagrams: u64,
-    /// Whether it is time to say so in the log.
+    /// Whether to log a warning now. Warnings are rate-limited.
     pub should_log: bool,
 }
 
-/// The watch over one thread's receive buffers.
+/// Monitors the effectiveness of GRO on one thread's sockets.
 #[derive(Debug, Default)]
 pub struct GroMonitor {
-    /// Sender and size of the train under way.
+    /// Sender and size of the batch under way.
     burst: Option<(SocketAddr, usize)>,
     datagrams: u64,
     buffers: u64,
@@ -45,17 +45,18 @@ pub struct GroMonitor {
 }
 
 impl GroMonitor {
-    /// A watch that has seen nothing.
+    /// Creates a monitor that has seen nothing.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// The socket was found empty: what comes next begins a train.
+    /// Ends the current burst. Called when the socket is empty.
     pub const fn end_burst(&mut self) {
         self.burst = None;
     }
 
-    /// Takes the next buffer; `now_millis` is coarse monotonic time.
+    /// Records a receive buffer, and returns a finding if GRO failed for a whole window. `now_millis` is coarse
+    /// monotonic time.
     pub fn observe(&mut self, buffer: ReceiveBuffer, now_millis: u64) -> Option<GroFailure> {
         if buffer.datagram_bytes < FULL_SIZE_BYTES {
             self.burst = None;
@@ -73,7 +74,7 @@ impl GroMonitor {
         }
         let (datagrams, buffers) = (self.datagrams, self.buffers);
         (self.datagrams, self.buffers) = (0, 0);
-        // Where the kernel merges, a buffer of a train has ten and more.
+        // Where the kernel merges, a buffer of a batch has ten and more.
         if datagrams * 4 >= buffers * 5 {
             return None;
         }

@@ -1,8 +1,8 @@
-//! Collecting the datagrams of one tunnel for one call to the kernel.
+//! Batches the datagrams of one tunnel for UDP generic segmentation offload (GSO).
 //!
-//! A [`GsoBatch`] holds the datagrams for one tunnel and one path in one contiguous buffer. Each is
-//! sealed in place as soon as it is finished, while it is in the nearest cache; flushing hands them
-//! out in runs that one UDP GSO call can send.
+//! A [`GsoBatch`] holds the datagrams for one tunnel and DF setting in one contiguous buffer. Each is encrypted in
+//! place as soon as it is complete, while it is still in the CPU cache. Flushing hands them out in runs that one UDP
+//! GSO call can send.
 
 use std::sync::Arc;
 
@@ -14,19 +14,19 @@ use crate::frame::fib::Envelope;
 use crate::frame::framing::{Framing, Layout, WrittenFrame};
 use crate::frame::segment::SuperFrame;
 
-/// Most datagrams the kernel takes in one call (the limit of older kernels).
+/// The maximum number of datagrams in one GSO call (the limit of older kernels).
 pub const RUN_DATAGRAMS_MAX: usize = 64;
 /// Room for what one call takes.
 const BATCH_BYTES: usize = 65_536;
 
-/// A frame does not fit its datagram.
+/// The error for a frame that does not fit into one datagram.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FrameTooBig {
-    /// Largest UDP payload allowed, bytes.
+    /// Largest UDP payload allowed, in bytes.
     pub limit_bytes: usize,
 }
 
-/// Datagrams under way to one neighbour on one path, in one buffer, one behind the other.
+/// The pending datagrams for one tunnel and DF setting, stored back to back in one buffer.
 pub struct GsoBatch<F: Framing> {
     buffer: Box<[u8]>,
     /// Where each finished datagram ends.
@@ -39,7 +39,7 @@ pub struct GsoBatch<F: Framing> {
     is_exhausted: bool,
 }
 
-/// What a train works for now.
+/// The tunnel and path that a batch is assigned to.
 struct Task<F: Framing> {
     framing: F,
     tunnel: Arc<F::Tunnel>,
@@ -49,12 +49,12 @@ struct Task<F: Framing> {
 }
 
 impl<F: Framing> Task<F> {
-    /// Length of a datagram with so many bytes of frames and their heads.
+    /// Returns the length of a datagram with `body_bytes` of frames and frame headers.
     fn datagram_bytes(&self, body_bytes: usize) -> usize {
         self.layout.head_bytes + body_bytes + F::tail_bytes(&self.tunnel, body_bytes)
     }
 
-    /// Largest datagram that may hold more than one frame, bytes; on the DF path, that may exist.
+    /// Returns the size limit of a datagram with several frames. With DF, it is the limit of every datagram.
     fn shared_limit(&self) -> usize {
         self.path.max_payload_bytes.min(UDP_PAYLOAD_MAX_BYTES)
     }
@@ -67,7 +67,7 @@ impl<F: Framing> Default for GsoBatch<F> {
 }
 
 impl<F: Framing> GsoBatch<F> {
-    /// An idle train.
+    /// Creates an empty, unassigned batch.
     pub fn new() -> Self {
         Self {
             buffer: vec![0; BATCH_BYTES].into_boxed_slice(),
@@ -79,25 +79,25 @@ impl<F: Framing> GsoBatch<F> {
         }
     }
 
-    /// Whether it belongs to this tunnel and path now.
+    /// Returns whether the batch is assigned to this tunnel and DF setting.
     pub fn serves(&self, tunnel: &Arc<F::Tunnel>, is_df: bool) -> bool {
         self.task
             .as_ref()
             .is_some_and(|task| task.is_df == is_df && Arc::ptr_eq(&task.tunnel, tunnel))
     }
 
-    /// The tunnel it belongs to now, and whose that is; an idle one belongs to none.
+    /// Returns the link and tunnel that the batch is assigned to, if any.
     pub fn tunnel(&self) -> Option<(LinkId, Arc<F::Tunnel>)> {
         let task = self.task.as_ref()?;
         Some((task.path.link, Arc::clone(&task.tunnel)))
     }
 
-    /// The number of finished datagrams.
+    /// Returns the number of finished datagrams.
     pub fn datagrams(&self) -> usize {
         self.ends.len()
     }
 
-    /// Assigns an idle train.
+    /// Assigns an empty batch to a tunnel and path.
     pub fn begin(&mut self, framing: &F, tunnel: &Arc<F::Tunnel>, path: UdpPath, is_df: bool) {
         self.task = Some(Task {
             framing: framing.clone(),
@@ -108,8 +108,8 @@ impl<F: Framing> GsoBatch<F> {
         });
     }
 
-    /// Whether a frame of this size can be appended without flushing first. A train takes what one
-    /// call to the kernel takes, so that calls are full.
+    /// Returns whether a frame of this size can be appended without flushing first. A batch holds as much as one system
+    /// call accepts, so that calls are full.
     pub fn has_room(&self, frame_bytes: usize) -> bool {
         let Some(task) = self.task.as_ref().filter(|_| self.filled > 0) else {
             return true;
@@ -130,7 +130,7 @@ impl<F: Framing> GsoBatch<F> {
             && self.ends.len() + usize::from(is_open) < RUN_DATAGRAMS_MAX
     }
 
-    /// Whether so many bytes more would go into the datagram under construction.
+    /// Returns whether so many bytes more would go into the datagram under construction.
     fn shares(&self, task: &Task<F>, needed: usize) -> bool {
         let open_bytes = self.filled - self.start();
         open_bytes > 0
@@ -139,8 +139,8 @@ impl<F: Framing> GsoBatch<F> {
                 <= task.shared_limit()
     }
 
-    /// Appends one frame that `write` puts into the slice it is given, of exactly `frame_bytes`.
-    /// The caller has made sure that the train is assigned and has room.
+    /// Appends one frame that `write` puts into the slice it is given, of exactly `frame_bytes`. The caller has made
+    /// sure that the batch is assigned and has room.
     pub fn append(
         &mut self,
         envelope: Envelope,
@@ -150,7 +150,7 @@ impl<F: Framing> GsoBatch<F> {
         self.append_segment(envelope, (frame_bytes, None), write)
     }
 
-    /// The same, where that may be a segment of a super-frame.
+    /// Like [`Self::append`], for a frame that may be a segment of a GSO frame.
     pub fn append_segment(
         &mut self,
         envelope: Envelope,
@@ -190,7 +190,7 @@ impl<F: Framing> GsoBatch<F> {
         Ok(())
     }
 
-    /// Finishes and seals the datagram under construction, if any.
+    /// Finishes and encrypts the datagram under construction, if any.
     pub fn close(&mut self) {
         let start = self.start();
         if self.filled == start {
@@ -214,8 +214,8 @@ impl<F: Framing> GsoBatch<F> {
         self.ends.last().copied().unwrap_or(0)
     }
 
-    /// Hands everything out run by run (bytes, and the size of each datagram but the last) and
-    /// leaves the train idle. False: the tunnel's numbers are used up, something was dropped.
+    /// Passes each run to `send` (its bytes, and the size of each datagram but the last), and unassigns the batch.
+    /// Returns false if a datagram was dropped because the tunnel ran out of sequence numbers.
     pub fn flush(&mut self, mut send: impl FnMut(&UdpPath, bool, &[u8], usize)) -> bool {
         self.close();
         let Some(task) = self.task.take() else {

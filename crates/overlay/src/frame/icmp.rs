@@ -1,14 +1,14 @@
-//! The ICMP answer to a packet that is too big and must not be fragmented: for IPv4 as the original gives it
-//! (docs/protocol/sleeve.md 8.1), for IPv6 by RFC 4443 3.2.
+//! Builds the ICMP error for a packet that is too big and must not be fragmented: for IPv4 as Weave Net does
+//! (docs/protocol/sleeve.md 8.1), for IPv6 as in RFC 4443 3.2.
 
 use wire::ethernet::{
     ETHERNET_HEADER_BYTES as ETHERNET_BYTES, EthernetView, IPV6_HEADER_BYTES, Ipv6View, fold,
     protocol, sum,
 };
 
-/// What is quoted of an IPv6 packet at most: kernels look behind its extension headers for whom it concerns.
+/// The most that is quoted of an IPv6 packet. Kernels look behind its extension headers to find the socket.
 const QUOTED_IPV6_BYTES_MAX: usize = IPV6_HEADER_BYTES + 64;
-/// Room an answer needs at most: Ethernet, IPv6, ICMPv6 and what is quoted. With IPv4 it is shorter.
+/// The maximum size of an error frame: Ethernet, IPv6 and ICMPv6 headers and the quote. IPv4 errors are shorter.
 pub const ERROR_BYTES_MAX: usize = ETHERNET_BYTES + IPV6_HEADER_BYTES + 8 + QUOTED_IPV6_BYTES_MAX;
 /// ICMPv6 types below this one report errors.
 const ICMPV6_INFORMATION: u8 = 128;
@@ -17,8 +17,8 @@ const ICMP: u8 = 1;
 /// ICMP types that report errors; answering those with an error could go on for ever.
 const ERROR_TYPES: [u8; 5] = [3, 4, 5, 11, 12];
 
-/// Builds the answer to a frame, with this MTU of the next hop, into `out`; returns its length. `None`: nothing may be
-/// answered, as the frame is malformed, a later IPv4 fragment, or itself an ICMP error.
+/// Writes the ICMP error for a frame, with this next-hop MTU, to `out` and returns its length. Returns `None` if the
+/// frame is malformed, a non-first IPv4 fragment, or itself an ICMP error.
 pub fn too_big(
     offending: &[u8],
     mtu_bytes: usize,

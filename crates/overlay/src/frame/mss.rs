@@ -1,6 +1,5 @@
-//! Clamping the segment size that TCP ends offer each other to what a tunnel carries, so that
-//! containers whose own MTU is larger send segments that fit from the first one on, also where no ICMP
-//! reaches them.
+//! TCP MSS clamping: lowers the MSS in a SYN to what the tunnel carries. Containers with a larger MTU then send
+//! segments that fit from the start, even where ICMP errors do not reach them.
 //!
 //! Only the option of a SYN is changed, only downwards, and the checksum with it (RFC 1624).
 
@@ -17,7 +16,7 @@ const CHECKSUM: usize = 16;
 const END: u8 = 0;
 const NO_OPERATION: u8 = 1;
 const MAXIMUM_SEGMENT_SIZE: [u8; 2] = [2, 4];
-/// Smallest segment size any end is held to, bytes: some ignore less.
+/// The lowest MSS that is ever set, in bytes. Some stacks ignore lower values.
 const MSS_FLOOR_BYTES: usize = 88;
 
 /// A SYN in a frame: where its TCP header starts, and the bytes of IP and TCP header that go with
@@ -29,7 +28,7 @@ struct Syn {
 }
 
 impl Syn {
-    /// Any frame may be asked about; most are no SYN, which a few comparisons tell.
+    /// Finds the SYN in any frame. A few comparisons reject most frames.
     #[inline]
     fn find(frame: &[u8]) -> Option<Self> {
         let ip = frame.get(ETHERNET_BYTES..)?;
@@ -54,14 +53,14 @@ impl Syn {
     }
 }
 
-/// Whether [`clamp`] might change this frame.
+/// Returns whether the frame is a TCP SYN, which [`clamp`] might change.
 #[inline]
 pub fn is_syn(frame: &[u8]) -> bool {
     Syn::find(frame).is_some()
 }
 
-/// Lowers the segment size a SYN offers to what packets of `mtu_bytes` hold. Leaves every other
-/// frame, and any malformed option, as it is. The frame's TCP checksum must be complete.
+/// Lowers the MSS of a SYN to fit packets of `mtu_bytes`. Other frames and malformed options are left unchanged. The
+/// frame's TCP checksum must be complete.
 #[inline]
 pub fn clamp(frame: &mut [u8], mtu_bytes: usize) {
     if let Some(syn) = Syn::find(frame) {

@@ -1,4 +1,5 @@
-//! The way of datagrams to the bridge, or on to the next neighbour (docs/protocol/sleeve.md 9).
+//! The receive path: decodes datagrams, and delivers their frames to the bridge or relays them to the next neighbour
+//! (docs/protocol/sleeve.md 9).
 
 use std::net::SocketAddr;
 use std::ops::Range;
@@ -21,15 +22,15 @@ use crate::frame::mss;
 use crate::frame::send_mode::IpClass;
 use crate::mac::{Learned, MacSighting, MacTable, is_announcement};
 
-/// What a batch of datagrams is judged by.
+/// The forwarding state used to process one received batch.
 pub struct ReceiveContext<'a, F: Framing> {
-    /// Where frames go.
+    /// The forwarding table.
     pub table: &'a CompiledTable<F>,
-    /// Who is where. Without, the kernel's programs know, and take frames with who they are from and for.
+    /// The MAC table. `None` if the eBPF programs keep it; frames are then passed to them with their envelopes.
     pub macs: Option<&'a RwLock<MacTable>>,
-    /// Coarse monotonic time, milliseconds.
+    /// Coarse monotonic time, in milliseconds.
     pub now_millis: u64,
-    /// What the thread counts.
+    /// The thread's counters.
     pub counters: &'a Counters,
 }
 
@@ -56,22 +57,22 @@ struct Relayed {
     next_hop: NextHop,
 }
 
-/// State of the thread that reads the UDP sockets.
+/// The receive path from the tunnels to the TAP. Each thread that reads UDP sockets has one.
 pub struct ReceivePath<F: Framing> {
     egress: Egress<F>,
     gro: GroCoalescer,
-    /// What the eBPF programs are told about the frames that it has.
+    /// The metadata for the frames that the coalescer holds.
     merging: InjectMetadata,
     recent: Option<Recent>,
     relayed: Option<Relayed>,
-    /// Largest IP packet the bridge takes, bytes.
+    /// Largest IP packet the bridge takes, in bytes.
     bridge_mtu_bytes: usize,
-    /// Room for a piece of a frame that is larger.
+    /// A buffer for one fragment of a frame that exceeds the bridge's MTU.
     piece: Vec<u8>,
 }
 
 impl<F: Framing> ReceivePath<F> {
-    /// With all buffers allocated. `merge_udp`: the TAP takes UDP super-frames.
+    /// Creates the path and allocates all its buffers. `merge_udp` says whether the TAP accepts UDP GSO frames.
     pub fn new(merge_udp: bool) -> Self {
         Self {
             egress: Egress::new(),
@@ -84,15 +85,15 @@ impl<F: Framing> ReceivePath<F> {
         }
     }
 
-    /// For a bridge of this MTU: what is larger it would drop without a word.
+    /// Sets the bridge's MTU. The bridge would silently drop larger frames.
     #[must_use]
     pub fn with_bridge_mtu(mut self, mtu_bytes: usize) -> Self {
         self.bridge_mtu_bytes = mtu_bytes;
         self
     }
 
-    /// Takes what one receive call gave: datagrams of `datagram_bytes` each (the last may be
-    /// shorter) at `range` of the arena, which must stay untouched until `flush`.
+    /// Processes the result of one receive call: datagrams of `datagram_bytes` each (the last may be shorter) at
+    /// `range` of the arena. The range must stay untouched until `flush`.
     pub fn handle_datagrams<'p>(
         &mut self,
         ctx: ReceiveContext<'p, F>,
@@ -110,7 +111,7 @@ impl<F: Framing> ReceivePath<F> {
         }
     }
 
-    /// Ends a batch: everything leaves.
+    /// Ends a batch and sends everything that is buffered.
     pub fn flush(
         &mut self,
         ctx: ReceiveContext<'_, F>,
@@ -167,7 +168,7 @@ impl<F: Framing> ReceivePath<F> {
             };
             let frame = start + part.frame.start..start + part.frame.end;
             start += part.next;
-            // What comes back takes this tunnel, as a rule.
+            // Replies usually take the same tunnel.
             mss::clamp(&mut arena[frame.clone()], via.hop.limits.mtu_bytes);
             self.handle_frame(ctx, via, part.envelope, arena, frame, sink);
         }
@@ -284,7 +285,8 @@ impl<F: Framing> ReceivePath<F> {
         self.deliver(ctx, injection, arena, range, sink);
     }
 
-    /// How the last frame for the bridge alone was delivered, if this one has its addresses and tells nothing new of them.
+    /// Returns the metadata of the last frame for the bridge alone, if this one has the same addresses and is no
+    /// announcement.
     fn recent(&self, via: Via<'_, F>, envelope: Envelope, frame: &[u8]) -> Option<InjectMetadata> {
         let (recent, header) = (self.recent.as_ref()?, frame.first_chunk::<14>()?);
         let is_same = recent.via == via.hop.remote
@@ -294,7 +296,7 @@ impl<F: Framing> ReceivePath<F> {
         is_same.then_some(recent.injection)
     }
 
-    /// Where the last frame went on to, if this one is of the same kind.
+    /// Returns the next hop of the last relayed frame, if this one has the same neighbour and envelope.
     fn relayed_to(&self, via: Via<'_, F>, envelope: Envelope, frame: &[u8]) -> Option<NextHop> {
         let last = self.relayed.as_ref()?;
         let is_same = last.via == via.hop.remote
@@ -327,8 +329,8 @@ impl<F: Framing> ReceivePath<F> {
             });
     }
 
-    /// Answers or cuts a frame for the kernel that is larger than our bridge takes, and so the fast datapath: its sender
-    /// is on a host with a larger bridge. Returns whether that was all there is to do.
+    /// Rejects or fragments a frame that exceeds the MTU of our bridge, and so of the fast datapath. Its sender is on a
+    /// host with a larger MTU. Returns whether the frame has been dealt with.
     fn settle_too_big(
         &mut self,
         ctx: ReceiveContext<'_, F>,
@@ -349,7 +351,7 @@ impl<F: Framing> ReceivePath<F> {
         true
     }
 
-    /// The sender of one with DF is told so.
+    /// Sends an ICMP error for an oversized frame with DF set.
     fn refuse(
         &mut self,
         ctx: ReceiveContext<'_, F>,
@@ -363,7 +365,7 @@ impl<F: Framing> ReceivePath<F> {
         }
     }
 
-    /// One without DF is cut as a router would.
+    /// Fragments an oversized frame without DF, as a router would.
     fn inject_pieces(
         &mut self,
         ctx: ReceiveContext<'_, F>,
@@ -475,7 +477,7 @@ fn learn<F: Framing>(
     };
     let is_current = {
         let macs = macs.read().unwrap_or_else(PoisonError::into_inner);
-        // By the time of its last announcement a machine is told from one that moved.
+        // The time of the last announcement distinguishes a looped frame from a machine that moved.
         let is_fresh = !is_announcement(frame) || macs.is_fresh(mac, ctx.now_millis);
         is_fresh && macs.is_current(mac, origin, ctx.now_millis)
     };

@@ -1,11 +1,11 @@
-//! Replay window of one direction of one tunnel (docs/protocol/sleeve.md 3.1).
+//! The sliding anti-replay window for one direction of one tunnel (docs/protocol/sleeve.md 3.1).
 //!
 //! Two sequence spaces (DF and non-DF), each with the set of numbers seen in the current half-window
 //! and in the one just below. Sets are bit maps whose pieces are allocated when first touched and
 //! recycled when the window slides, so an idle tunnel costs a few kilobytes and a busy one stops
 //! allocating after two half-windows.
 
-/// Numbers per half-window.
+/// The number of sequence numbers in each half of the window.
 pub const HALF_WINDOW: u64 = 1 << 20;
 /// Numbers per lazily allocated piece: 2 KiB of bits.
 const PIECE_NUMBERS: usize = 1 << 14;
@@ -42,7 +42,7 @@ impl Seen {
         fresh
     }
 
-    /// The highest that is there.
+    /// Returns the highest offset in the set.
     fn last(&self) -> Option<usize> {
         let mut pieces = self.pieces.iter().enumerate().rev();
         pieces.find_map(|(place, piece)| {
@@ -104,7 +104,7 @@ impl Space {
     }
 }
 
-/// What has been received on one tunnel, both spaces.
+/// The sequence numbers received on one tunnel, in both the DF and the non-DF space.
 #[derive(Default)]
 pub struct ReplayWindow {
     df: Space,
@@ -113,25 +113,25 @@ pub struct ReplayWindow {
 }
 
 impl ReplayWindow {
-    /// A window that has seen nothing.
+    /// Creates an empty window.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// One more than the highest number of each space: without DF, and with.
+    /// Returns one more than the highest number received in each space: non-DF, then DF.
     pub fn high_water_marks(&self) -> (u64, u64) {
         (self.non_df.next(), self.df.next())
     }
 
-    /// A window that has seen all below those.
+    /// Creates a window that rejects all numbers below these marks (non-DF, then DF).
     pub fn resume((non_df, df): (u64, u64)) -> Self {
         let mut window = Self::default();
         (window.non_df.floor, window.df.floor) = (non_df, df);
         window
     }
 
-    /// Takes the counter field of an *authenticated* datagram (bit 63 = DF space). False: it was
-    /// seen before or is too old, drop silently.
+    /// Records the counter field of an *authenticated* datagram (bit 63 selects the DF space). Returns false if the
+    /// number was seen before or is too old; the caller then drops the datagram silently.
     pub fn accept(&mut self, counter_field: u64) -> bool {
         let number = counter_field & !(1 << 63);
         if counter_field >> 63 == 1 {

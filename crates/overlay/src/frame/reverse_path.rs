@@ -1,4 +1,4 @@
-//! The reverse path check, which keeps frames from looping while peers disagree about the topology
+//! Reverse-path forwarding (RPF) check, which keeps frames from looping while peers disagree about the topology
 //! (docs/internals/forwarding.md). `bpf/reverse_path.h` is the same check for the eBPF programs.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};

@@ -1,12 +1,13 @@
-//! Cutting a super-frame of the kernel into ordinary frames, and completing partial checksums.
+//! Generic segmentation offload (GSO) in userspace: splits a GSO frame from the kernel into ordinary frames, and
+//! completes partial checksums.
 //!
-//! A TAP with virtio headers hands over TCP and UDP data in frames of up to 64 KiB together with a
-//! [`VnetHeader`] that says how to cut them. Cutting repeats the headers in front of each piece and
-//! fixes lengths, IPv4 id, TCP sequence and flags, and checksums. The reverse is `merge`.
+//! A TAP with virtio headers delivers TCP and UDP data in frames of up to 64 KiB, with a [`VnetHeader`] that says how
+//! to segment them. Each segment gets a copy of the headers with corrected lengths, IPv4 id, TCP sequence number and
+//! flags, and checksums. The reverse is `gro`.
 
 use wire::ethernet::{ETHERNET_HEADER_BYTES as ETHERNET_BYTES, fold, sum};
 
-/// Length of a virtio network header in front of each frame on the TAP, bytes.
+/// Length of a virtio network header in front of each frame on the TAP, in bytes.
 pub const VNET_HEADER_BYTES: usize = 10;
 /// Header flag: the checksum at `checksum_start + checksum_offset` is partial.
 pub const NEEDS_CHECKSUM: u8 = 1;
@@ -21,25 +22,25 @@ const IPV6: [u8; 2] = [0x86, 0xdd];
 const VLAN_TAGS: [[u8; 2]; 2] = [[0x81, 0x00], [0x88, 0xa8]];
 const VLAN_TAG_BYTES: usize = 4;
 
-/// Kinds of super-frame, as numbered by virtio.
+/// Kinds of GSO frame, as numbered by virtio.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Gso {
     /// TCP over IPv4.
     Tcp4 = 1,
     /// TCP over IPv6.
     Tcp6 = 4,
-    /// UDP over either: datagrams of equal size.
+    /// UDP over IPv4 or IPv6, segmented into datagrams of equal size.
     Udp = 5,
 }
 
-/// What the kernel says about a frame it hands over, and what we say about one we hand back.
+/// The `virtio_net_hdr` that precedes each frame on the TAP, in both directions. It describes GSO and checksum offload.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct VnetHeader {
     /// `NEEDS_CHECKSUM` or 0; other bits mean nothing here.
     pub flags: u8,
     /// Low bits: a `Gso` number or 0; bit 7: TCP with ECN.
     pub gso_type: u8,
-    /// Bytes of all headers, a hint.
+    /// The total length of the frame's headers. It is only a hint.
     pub header_bytes: u16,
     /// Payload bytes of each segment.
     pub segment_bytes: u16,
@@ -50,7 +51,7 @@ pub struct VnetHeader {
 }
 
 impl VnetHeader {
-    /// From the TAP's bytes (host byte order, as the device is configured).
+    /// Parses the header as the TAP delivers it (host byte order, as the device is configured).
     pub fn from_bytes(b: &[u8; VNET_HEADER_BYTES]) -> Self {
         let word = |i: usize| u16::from_ne_bytes([b[i], b[i + 1]]);
         Self {
@@ -63,7 +64,7 @@ impl VnetHeader {
         }
     }
 
-    /// To the TAP's bytes.
+    /// Serialises the header for the TAP.
     pub fn to_bytes(self) -> [u8; VNET_HEADER_BYTES] {
         let [h0, h1] = self.header_bytes.to_ne_bytes();
         let [s0, s1] = self.segment_bytes.to_ne_bytes();
@@ -72,7 +73,7 @@ impl VnetHeader {
         [self.flags, self.gso_type, h0, h1, s0, s1, c0, c1, o0, o1]
     }
 
-    /// The kind of super-frame; `Err` for kinds we never asked for, `Ok(None)` for ordinary frames.
+    /// Returns the kind of GSO frame; `Err` for kinds we never asked for, `Ok(None)` for ordinary frames.
     fn gso(&self) -> Result<Option<Gso>, BadSuperFrame> {
         match self.gso_type & 0x7f {
             0 => Ok(None),
@@ -84,7 +85,7 @@ impl VnetHeader {
     }
 }
 
-/// A super-frame or partial checksum whose headers contradict each other.
+/// A GSO frame or partial checksum whose headers contradict each other.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("malformed super-frame")]
 pub struct BadSuperFrame;
@@ -108,7 +109,7 @@ pub fn complete_checksum(header: &VnetHeader, frame: &mut [u8]) -> Result<(), Ba
     Ok(())
 }
 
-/// How to cut one super-frame. Offsets are from the start of the frame.
+/// The segmentation layout of one GSO frame. Offsets are from the start of the frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SuperFrame {
     is_ipv4: bool,
@@ -123,7 +124,7 @@ pub struct SuperFrame {
 }
 
 impl SuperFrame {
-    /// Checks the headers of a captured frame. `Ok(None)`: an ordinary frame.
+    /// Validates the headers of a captured frame and returns its layout, or `Ok(None)` if it is not a GSO frame.
     pub fn parse(header: &VnetHeader, frame: &[u8]) -> Result<Option<Self>, BadSuperFrame> {
         let Some(gso) = header.gso()? else {
             return Ok(None);
@@ -165,23 +166,22 @@ impl SuperFrame {
         }))
     }
 
-    /// How many frames it becomes.
+    /// Returns the number of segments.
     pub fn count(&self) -> usize {
         self.payload.div_ceil(self.segment)
     }
 
-    /// Length of the largest of them, bytes.
+    /// Returns the length of the largest segment's frame in bytes.
     pub fn frame_bytes(&self) -> usize {
         self.headers + self.segment.min(self.payload)
     }
 
-    /// Length of the `index`-th of them, bytes.
+    /// Returns the length of segment `index` in bytes.
     pub fn frame_bytes_of(&self, index: usize) -> usize {
         self.headers + self.segment.min(self.payload - index * self.segment)
     }
 
-    /// Writes the `index`-th of them to the front of `out`, which must have room for
-    /// `frame_bytes()`; returns its length.
+    /// Writes segment `index` to `out`, which must have room for `frame_bytes()`, and returns its length.
     pub fn write(&self, frame: &[u8], index: usize, out: &mut [u8]) -> usize {
         let start = index * self.segment;
         let end = (start + self.segment).min(self.payload);
@@ -216,8 +216,9 @@ impl SuperFrame {
         len
     }
 
-    /// The [`sum`] of a frame that [`Self::write`] made, without reading its payload again: with its checksum, all behind the
-    /// IP header adds up to the complement of the pseudo-header (Linux calls that local checksum offload).
+    /// Returns the [`sum`] of a frame that [`Self::write`] made, without reading its payload again: with its checksum,
+    /// all behind the IP header adds up to the complement of the pseudo-header (Linux calls that local checksum
+    /// offload).
     #[inline]
     pub fn sum_of(&self, segment: &[u8]) -> u64 {
         if !self.transport.is_multiple_of(2) {
@@ -243,7 +244,7 @@ impl SuperFrame {
     }
 }
 
-/// Sequence number and flags of one TCP segment that starts `offset` bytes into the super-frame.
+/// Sequence number and flags of one TCP segment that starts `offset` bytes into the GSO frame.
 fn fix_tcp(tcp: &mut [u8], offset: usize, is_first: bool, is_last: bool) {
     let sequence = u32::from_be_bytes([tcp[4], tcp[5], tcp[6], tcp[7]]);
     let sequence = sequence.wrapping_add((offset & 0xffff_ffff) as u32);
@@ -256,7 +257,7 @@ fn fix_tcp(tcp: &mut [u8], offset: usize, is_first: bool, is_last: bool) {
     }
 }
 
-/// Whether the frame carries IPv4 (else IPv6), and where; skips up to two VLAN tags.
+/// Returns whether the frame carries IPv4 (else IPv6), and where; skips up to two VLAN tags.
 fn network_layer(frame: &[u8]) -> Option<(bool, usize)> {
     let mut offset = ETHERNET_BYTES;
     for _ in 0..3 {
@@ -273,7 +274,7 @@ fn network_layer(frame: &[u8]) -> Option<(bool, usize)> {
     None
 }
 
-/// A length that the 16-bit fields of a frame below 64 KiB always hold; cut off otherwise.
+/// Truncates a length to 16 bits, which is lossless for frames below 64 KiB.
 pub(crate) fn to_u16(bytes: usize) -> u16 {
     (bytes & 0xffff) as u16
 }

@@ -1,4 +1,4 @@
-//! How one copy of a frame travels, by what it says about fragmentation and what fits the tunnel
+//! Chooses how to send a frame, from its DF bit and the tunnel's MTU: whole, fragmented, or not at all
 //! (docs/protocol/sleeve.md 8).
 
 use wire::ethernet::{ETHERNET_HEADER_BYTES as ETHERNET_BYTES, EthernetView};
@@ -13,17 +13,17 @@ const IPV6_MTU_MIN_BYTES: usize = 1280;
 pub enum IpClass {
     /// IPv4 with the DF bit.
     DontFragment,
-    /// IPv4 without it.
+    /// IPv4 without the DF bit.
     MayFragment,
-    /// IPv6 to one receiver: only its sender may cut it.
+    /// Unicast IPv6, which only its sender may fragment.
     Ipv6,
-    /// Anything else.
+    /// Any other frame, including IPv6 multicast.
     NonIp,
 }
 
 impl IpClass {
-    /// Class of a frame. An IPv4 header that is cut short or malformed counts as non-IP. To a group DF means nothing:
-    /// nobody could be told to send less, and one small tunnel would keep all from hearing it.
+    /// Classifies a frame. A truncated or malformed IPv4 header counts as non-IP. DF is ignored for multicast and
+    /// broadcast: no ICMP error could be sent, and one tunnel with a small MTU would keep the frame from all receivers.
     pub fn of(frame: &[u8]) -> Self {
         let is_group = frame.first().is_some_and(|byte| byte & 1 == 1);
         let Some(frame) = EthernetView::new(frame) else {
@@ -40,33 +40,33 @@ impl IpClass {
     }
 }
 
-/// How one copy of a frame travels (docs/protocol/sleeve.md 8).
+/// How one frame is sent through a tunnel (docs/protocol/sleeve.md 8).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SendMode {
-    /// In a DF datagram.
+    /// In a datagram with the don't-fragment (DF) bit set.
     Df,
     /// In a datagram the network may fragment.
     NonDf,
-    /// As IP fragments of our own making, each in a DF datagram.
+    /// Split into IP fragments by Weft, each sent in a DF datagram.
     Fragment,
     /// Dropped, and ICMP "fragmentation needed" or "packet too big" goes back.
     AnswerTooBig,
-    /// Dropped.
+    /// Dropped for this reason, without an ICMP error.
     Drop(DropReason),
 }
 
-/// What fits a tunnel.
+/// The size limits of a tunnel.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limits {
-    /// Largest overlay IP packet, bytes (frame length minus 14).
+    /// Largest overlay IP packet, in bytes (frame length minus 14).
     pub mtu_bytes: usize,
     /// Whether datagrams that the network fragments were seen to arrive.
     pub may_be_fragmented: bool,
-    /// Whether routers on the way cut what our kernel has left too long, as those of IPv4 do.
+    /// Whether routers on the path fragment oversized datagrams, as IPv4 routers do.
     pub routers_fragment: bool,
 }
 
-/// Chooses the path of a frame of `frame_bytes` through a tunnel.
+/// Chooses how to send a frame of `frame_bytes` through a tunnel. `is_copy` says that the frame is being flooded.
 pub fn choose_send_mode(
     class: IpClass,
     frame_bytes: usize,
@@ -78,7 +78,7 @@ pub fn choose_send_mode(
         IpClass::DontFragment if fits => SendMode::Df,
         IpClass::DontFragment if is_copy => SendMode::Drop(DropReason::TooBigBroadcast),
         IpClass::DontFragment => SendMode::AnswerTooBig,
-        // Cut by the underlay where that is seen to work, as the original does.
+        // The underlay fragments it where that is known to work, as with Weave Net.
         IpClass::Ipv6 if limits.may_be_fragmented => SendMode::NonDf,
         IpClass::Ipv6 if fits => SendMode::Df,
         IpClass::Ipv6 if limits.mtu_bytes >= IPV6_MTU_MIN_BYTES && !is_copy => {

@@ -1,4 +1,4 @@
-//! The tunnels of a connection and their health, for the process that goes on with them (docs/internals/upgrade.md).
+//! Saves and restores a connection's tunnels and their health across a handover (docs/internals/upgrade.md).
 
 use std::time::Instant;
 
@@ -39,7 +39,7 @@ impl PathSelector {
         }
     }
 
-    /// In place of [`Self::confirm`]. `None` if its tunnels are others, or in another order.
+    /// Restores the state instead of [`Self::confirm`]. Returns `None` if the saved tunnels differ in kind or order.
     pub(crate) fn resume(&mut self, from: &mut Reader<'_>, now: Instant) -> Option<()> {
         self.established = from.take()?;
         let (last_resort, others): (Vec<_>, Vec<_>) = self

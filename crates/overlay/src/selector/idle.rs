@@ -10,7 +10,7 @@ use crate::ticks::{TICK, Ticks};
 const WAIT_MIN: Duration = Duration::from_millis(250);
 const WAIT_MAX: Duration = Duration::from_secs(1);
 
-/// The small probes of one connection.
+/// Schedules the small liveness probes of one idle connection.
 #[derive(Debug)]
 pub(super) struct IdleWatch {
     ticks: Ticks,

@@ -332,7 +332,8 @@ fn heard_by_kernel() -> TunnelEventKind {
     })
 }
 
-/// A connection to an original by both tunnels, whose sleeve has just found that nothing of ours is answered; and the time.
+/// A connection to a Weave Net peer by both tunnels, whose sleeve has just found that nothing of ours is answered; and
+/// the time.
 fn unanswered_beside_fastdp() -> (PathSelector, Instant) {
     let kinds = [Kind::Fastdp, Kind::Sleeve];
     let mut selector = switch(&kinds, Some("fastdp sleeve")).unwrap();
@@ -375,7 +376,7 @@ fn a_tunnel_that_ended_while_it_was_blocked_holds_none_back_that_is_heard() {
     assert_eq!(selector.reason(), Reason::Preferred);
 }
 
-/// An original answers by sleeve alone; the kernel's heartbeats would take a minute to tell.
+/// A Weave Net peer answers by sleeve alone; the kernel's heartbeats would take a minute to tell.
 #[test]
 fn a_tunnel_that_cannot_see_a_loss_goes_by_one_that_can() {
     let (mut selector, now) = unanswered_beside_fastdp();

@@ -1,5 +1,6 @@
-//! Whether batches get through where single datagrams do. A filter by length sees a whole batch: on our own host,
-//! which cuts it only at the interface, and on the peer's, which merges datagrams before it filters them.
+//! Probes whether GSO batches get through a path that delivers single datagrams. A firewall rule on packet length sees
+//! a whole batch: on this host, which segments it only at the interface, and on the peer, where GRO precedes the
+//! filter.
 //!
 //! Once the path's MTU is known, as many MTU tests as the data plane sends at a time leave as one batch. Any peer
 //! answers each of them (docs/protocol/sleeve.md 5). Their size is one below the MTU, which no other test has then.
@@ -22,24 +23,24 @@ use wire::sleeve::UDP_PAYLOAD_MAX_BYTES;
 
 use crate::frame::gso::RUN_DATAGRAMS_MAX;
 
-/// What is known is tried again so much later.
+/// The interval after which a verdict is checked again.
 pub const TRY_INTERVAL: Duration = Duration::from_mins(10);
-/// While frames are sent, whether a short batch still gets through is asked so long after the last answer.
+/// The interval between short batch probes while the tunnel carries traffic.
 pub const BUSY_TRY_INTERVAL: Duration = Duration::from_secs(10);
-/// Datagrams of a short batch: most of them are more than a filter lets through that spares the first of each, for as long
-/// as answers may take.
+/// The datagrams in a short batch. Most must arrive, which is more than a filter that spares the first of each batch
+/// lets through while acknowledgements are awaited.
 const SHORT_BATCH: usize = 8;
 /// Batches sent before they count as refused.
 const ATTEMPTS_MAX: u32 = 5;
 /// Wait after the first; doubles with each.
 const FIRST_WAIT: Duration = Duration::from_millis(200);
 
-/// MTU tests to be sent as one batch.
+/// A probe that consists of several MTU probes sent as one GSO batch.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct BatchTest {
     /// Whole length of each frame.
     pub frame_bytes: usize,
-    /// How many.
+    /// The number of datagrams in the batch.
     pub count: usize,
 }
 
@@ -52,13 +53,13 @@ enum State {
     Refused,
 }
 
-/// What is known about batches on the path of one tunnel.
+/// The state machine that finds out whether one tunnel's path delivers GSO batches.
 #[derive(Debug, Default)]
 pub struct BatchProber {
     state: State,
     /// The MTU that is or was tried with; 0 before.
     mtu_bytes: usize,
-    /// As long as the data plane sends.
+    /// The full-length probe, as long as the data plane's batches.
     whole: BatchTest,
     /// The one under way.
     test: BatchTest,
@@ -72,19 +73,19 @@ pub struct BatchProber {
 }
 
 impl BatchProber {
-    /// Whether datagrams may leave in batches.
+    /// Returns whether datagrams may be sent in batches.
     pub fn are_carried(&self) -> bool {
         self.state == State::Carried
     }
 
-    /// Whether they are carried, if that is known, and how it was tried.
+    /// Serialises the verdict, if there is one, and the parameters of the probe.
     pub(super) fn hand_over(&self, out: &mut Writer) {
         let known = (self.are_carried() || self.are_refused()).then(|| self.are_carried());
         out.put(&(known, self.mtu_bytes))
             .put(&(self.whole.frame_bytes, self.whole.count));
     }
 
-    /// As if that had been found just now.
+    /// Restores the verdict from a handover, as if it had just been reached.
     pub(super) fn resume(from: &mut Reader<'_>, now: Instant) -> Option<Self> {
         let ((known, mtu_bytes), (frame_bytes, count)) = from.take()?;
         let due = (count > 0).then(|| now + TRY_INTERVAL);
@@ -104,17 +105,17 @@ impl BatchProber {
         Some(Option::map_or_else(known, Self::default, found))
     }
 
-    /// Whether they were seen not to get through.
+    /// Returns whether probes showed that batches do not get through.
     pub fn are_refused(&self) -> bool {
         self.state == State::Refused
     }
 
-    /// When [`Self::handle_timeout`] wants to be called.
+    /// Returns when to call [`Self::handle_timeout`].
     pub const fn poll_timeout(&self) -> Option<Instant> {
         self.due
     }
 
-    /// Whether a test awaits its answers.
+    /// Returns whether a test awaits its answers.
     pub const fn is_trying(&self) -> bool {
         self.attempts > 0
     }
@@ -124,24 +125,25 @@ impl BatchProber {
         self.attempts = self.attempts.min(ATTEMPTS_MAX - 1);
     }
 
-    /// The path is another one, or carries nothing.
+    /// Discards the verdict, because the path has changed or is down.
     pub fn reset_verdict(&mut self) {
         *self = Self::default();
     }
 
-    /// This is the path's MTU by now.
+    /// Sets the path's MTU, and discards the verdict if the MTU has changed.
     pub fn set_mtu(&mut self, mtu_bytes: usize) {
         if mtu_bytes != self.mtu_bytes {
             self.reset_verdict();
         }
     }
 
-    /// Whether they are to be tried as soon as the path's MTU is known.
+    /// Returns whether there is no verdict or probe yet, so that one is due once the path MTU is known.
     pub fn are_untried(&self) -> bool {
         self.state == State::Untried
     }
 
-    /// The path carries overlay packets of `mtu_bytes`, each in a datagram with `payload_bytes`. What to send.
+    /// Starts probing a path that carries overlay packets of `mtu_bytes` in UDP payloads of `payload_bytes`. Returns
+    /// the probe to send.
     pub fn start(
         &mut self,
         mtu_bytes: usize,
@@ -161,7 +163,7 @@ impl BatchProber {
         self.begin(self.whole, now)
     }
 
-    /// Frames are sent, so it matters whether batches still get through.
+    /// Records that the tunnel carries traffic, which brings the next probe forward.
     pub fn handle_busy(&mut self, now: Instant) {
         if self.state == State::Carried && self.attempts == 0 {
             let at = self.answered_at.map(|at| now.max(at + BUSY_TRY_INTERVAL));
@@ -169,7 +171,7 @@ impl BatchProber {
         }
     }
 
-    /// An MTU test arrived at the far end. Whether that settles it.
+    /// Records the acknowledgement of an MTU probe. Returns whether the verdict has changed to "carried".
     pub fn handle_answer(&mut self, mtu_bytes: usize, now: Instant) -> bool {
         let is_trying = self.attempts > 0 && mtu_bytes + ETHERNET_BYTES == self.test.frame_bytes;
         self.answers += usize::from(is_trying);
@@ -186,7 +188,7 @@ impl BatchProber {
         is_news
     }
 
-    /// The device refuses batches. Whether that is news.
+    /// Records that the device refuses batches. Returns whether the verdict has changed.
     pub fn handle_refused(&mut self, now: Instant) -> bool {
         if self.are_untried() {
             // It was sent on the path before, and there is nothing to try again yet.
@@ -199,7 +201,7 @@ impl BatchProber {
         is_news
     }
 
-    /// Tries again, or gives up: what to send, and whether batches turned out to be refused.
+    /// Retries or gives up. Returns the probe to send, and whether the verdict has changed to "refused".
     pub fn handle_timeout(&mut self, now: Instant) -> (Option<BatchTest>, bool) {
         if self.due.is_none_or(|due| due > now) {
             return (None, false);

@@ -1,5 +1,5 @@
-//! Sleeve's framing: the sender's name, the counter field with its DF bit, several frames in one
-//! datagram, special frames (`wire::sleeve`, docs/protocol/sleeve.md 2, 3 and 5).
+//! Sleeve's encapsulation and encryption: the sender's name, the counter field with its DF bit, several frames per
+//! datagram, and heartbeats and probes (`wire::sleeve`, docs/protocol/sleeve.md 2, 3 and 5).
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
@@ -21,7 +21,8 @@ use crate::sleeve::params::{SleeveParams, SpecialKind};
 
 /// Frames packed into one datagram at most.
 const FRAMES_MAX: usize = 100;
-/// Numbers under secretbox, and in clear, stop here, far below the bit that tells the spaces apart.
+/// The limit of sequence numbers with a fixed secretbox key or no encryption, far below the bit that selects the DF
+/// space.
 pub const COUNTER_MAX: u64 = (1 << 63) - (1 << 32);
 
 /// Where keys are renewed, the eight bits of the counter field below that of DF name the key (docs/protocol/extensions.md).
@@ -29,25 +30,27 @@ const KEY_ID_SHIFT: u32 = 55;
 const KEY_ID_BITS: u64 = 0xff << KEY_ID_SHIFT;
 /// Numbers stop below those.
 const NAMED_COUNTER_MAX: u64 = (1 << KEY_ID_SHIFT) - (1 << 32);
-/// Numbers of each of the two spaces that such a key seals.
+/// The number of datagrams that one renewed key may encrypt in each of the two sequence spaces.
 pub const NUMBERS_PER_KEY: u64 = GcmKey::MESSAGES_MAX / 2;
 
-/// What all datagrams of one sleeve tunnel share, in both directions and on all threads, for as long as its keys stay.
+/// The keys, sequence numbers and replay window of one sleeve tunnel, shared by both directions and all threads until
+/// the keys change.
 ///
-/// Invariant: no number of a sequence space is handed out twice while the tunnel lives, whatever the key.
+/// Invariant: no number of a sequence space is used twice while the tunnel lives, whatever the key.
 pub struct SleeveTunnel {
-    /// What it was made of.
+    /// The keys from which `keys` was derived.
     protection: Protection,
     outbound: bool,
     keys: Option<Keys>,
     /// Where the numbers of the key that seals end: without DF, and with.
     ends: [u64; 2],
     numbers: Arc<Numbers>,
-    /// The same with the next keys. A thread that began its batch before there were those may meet a datagram of theirs.
+    /// The tunnel with the next keys. A thread whose batch began before the renewal may meet a datagram that needs
+    /// them.
     successor: OnceLock<Arc<Self>>,
 }
 
-/// What goes on from key to key.
+/// The sequence numbers and replay window, which survive key changes.
 #[derive(Default)]
 struct Numbers {
     /// Without DF, and with.
@@ -56,7 +59,8 @@ struct Numbers {
     replay: Mutex<ReplayWindow>,
 }
 
-/// How far a tunnel has counted, each without DF and with: what it sent, where the numbers of its key end, what it received.
+/// A tunnel's sequence numbers for a handover: the next to send, the key's limit, and the next to receive. Each is a
+/// pair of the non-DF and the DF space.
 #[derive(Debug, Clone, Copy)]
 pub struct SequenceState {
     next: (u64, u64),
@@ -78,9 +82,9 @@ impl Field for SequenceState {
     }
 }
 
-/// Each with its name as it stands in the counter field.
+/// The keys, each with its id as it appears in the counter field.
 struct Keys {
-    /// The bits that name a key; none in the original's format.
+    /// The bits that name a key; none in Weave Net's format.
     id_bits: u64,
     seal: (u64, PacketKey),
     open: Vec<(u64, PacketKey)>,
@@ -145,12 +149,12 @@ impl PacketKey {
 }
 
 impl SleeveTunnel {
-    /// A fresh tunnel: counters at zero, nothing received.
+    /// Creates a tunnel with sequence numbers at zero and an empty replay window.
     pub fn new(params: &SleeveParams) -> Self {
         Self::keyed(&params.protection, params.outbound)
     }
 
-    /// How far it has come. Nothing may be sealed by it afterwards.
+    /// Returns the sequence numbers for a handover. The tunnel must not encrypt anything afterwards.
     pub fn sequence_state(&self) -> SequenceState {
         let Numbers { next, replay } = &*self.numbers;
         SequenceState {
@@ -163,7 +167,7 @@ impl SleeveTunnel {
         }
     }
 
-    /// The tunnel of another process, going on from there.
+    /// Creates a tunnel that continues from the sequence numbers of the previous process.
     pub fn resume(params: &SleeveParams, count: SequenceState) -> Self {
         let numbers = Arc::new(Numbers {
             next: <[u64; 2]>::from(count.next).map(AtomicU64::new),
@@ -175,7 +179,7 @@ impl SleeveTunnel {
         }
     }
 
-    /// The same by all that it needs of a lane.
+    /// Like [`Self::new`], from only the keys and the connection's direction.
     pub(crate) fn keyed(protection: &Protection, outbound: bool) -> Self {
         Self::with_numbers(Arc::default(), protection, outbound)
     }
@@ -198,7 +202,8 @@ impl SleeveTunnel {
         }
     }
 
-    /// The tunnel with the keys of this lane: itself, or one that goes on with its numbers and takes its place.
+    /// Returns the tunnel with the keys in `params`: itself if they are unchanged, or else a successor that continues
+    /// its sequence numbers.
     pub fn rekeyed(self: &Arc<Self>, params: &SleeveParams) -> Arc<Self> {
         if self.protection == params.protection {
             return Arc::clone(self);
@@ -214,7 +219,7 @@ impl SleeveTunnel {
         next
     }
 
-    /// The same, with both counters further on; for tests of their end.
+    /// Advances both sequence counters, to test their exhaustion.
     #[must_use]
     pub fn with_counters_at(self, next: u64) -> Self {
         for counter in &self.numbers.next {
@@ -223,12 +228,12 @@ impl SleeveTunnel {
         self
     }
 
-    /// Whether datagrams are sealed.
+    /// Returns whether datagrams are encrypted.
     pub const fn is_encrypted(&self) -> bool {
         self.keys.is_some()
     }
 
-    /// Bytes of a datagram in front of its first frame header.
+    /// Returns the size in bytes of the datagram header, which precedes the first frame header.
     pub const fn header_bytes(&self) -> usize {
         if self.keys.is_some() {
             SEALED_HEADER_BYTES
@@ -237,20 +242,20 @@ impl SleeveTunnel {
         }
     }
 
-    /// All numbers that its key seals are below this.
+    /// Returns the upper bound of the sequence numbers that the current key may use.
     pub fn numbers_end(&self) -> u64 {
         self.ends[0].max(self.ends[1])
     }
 
-    /// Takes the next number of one space. `None`: the space, or the key, is used up.
+    /// Takes the next sequence number of the DF or non-DF space. Returns `None` if the space or the key is used up.
     pub fn next_number(&self, is_df: bool) -> Option<u64> {
         let space = usize::from(is_df);
         let number = self.numbers.next[space].fetch_add(1, Relaxed);
         (number < self.ends[space]).then_some(number)
     }
 
-    /// Completes a datagram whose frames are in place behind `header_bytes()` of room: writes the
-    /// sender's name and, if encrypted, the counter, and seals.
+    /// Finishes a datagram whose frames start at `header_bytes()`: writes the sender's name and, if the tunnel has a
+    /// key, writes the counter and encrypts.
     pub fn seal(&self, us: PeerName, is_df: bool, number: u64, datagram: &mut [u8]) {
         datagram[..PLAIN_HEADER_BYTES].copy_from_slice(&us.to_bytes());
         let Some(keys) = &self.keys else { return };
@@ -263,8 +268,8 @@ impl SleeveTunnel {
         key.seal_in_place(field, sealed);
     }
 
-    /// Opens a whole datagram in place; its frames are then at `header_bytes()..`. `Ok(false)`: it
-    /// is authentic but was received before.
+    /// Decrypts a datagram in place; its frames then start at `header_bytes()`. Returns `Ok(false)` for an authentic
+    /// replay.
     pub fn open(&self, datagram: &mut [u8]) -> Result<bool, DatagramError> {
         let Some(keys) = &self.keys else {
             return Ok(true);
@@ -297,22 +302,22 @@ impl SleeveTunnel {
     }
 }
 
-/// Sleeve's framing, as seen by one peer.
+/// Sleeve's encapsulation, for datagrams that this host sends.
 #[derive(Debug, Clone, Copy)]
 pub struct SleeveFraming {
-    /// The name our datagrams are sent under.
+    /// This host's peer name, which each datagram carries as its sender.
     pub us: PeerName,
 }
 
 impl SleeveFraming {
-    /// Whether a datagram that cannot be opened is a heartbeat by all that shows outside.
+    /// Returns whether a datagram that cannot be decrypted has the length of a heartbeat.
     pub fn looks_like_heartbeat(datagram: &[u8]) -> bool {
         let heads = [PLAIN_HEADER_BYTES, SEALED_HEADER_BYTES];
         let sizes = heads.map(|head| head + FRAME_HEADER_BYTES + HEARTBEAT_BYTES);
         sizes.contains(&datagram.len())
     }
 
-    /// The first frame of what is left of an opened datagram.
+    /// Parses the first frame in the unread rest of a decrypted datagram.
     #[inline]
     pub fn first_frame(body: &[u8]) -> Option<Result<ParsedFrame, DatagramError>> {
         let frame = Frames::new(body).next()?;

@@ -1,4 +1,4 @@
-//! What a tunnel has found out, for the process that goes on with it (docs/internals/upgrade.md). Timers begin anew.
+//! Saves and restores a sleeve tunnel's state across a handover (docs/internals/upgrade.md). Timers start afresh.
 
 use std::time::Instant;
 
@@ -20,7 +20,7 @@ impl Sleeve {
         self.batches.hand_over(out);
     }
 
-    /// In place of [`Self::confirm`].
+    /// Restores the state from a handover. Called instead of [`Self::confirm`].
     pub(crate) fn resume(&mut self, from: &mut Reader<'_>, now: Instant) -> Option<()> {
         self.address = from.take()?;
         (self.directions.out, self.directions.inward) = from.take()?;

@@ -1,5 +1,5 @@
-//! What the two halves of sleeve tell each other: how to reach a neighbour, what special frames to
-//! send, what came of it (docs/protocol/sleeve.md 5).
+//! The types that sleeve's control plane and data plane exchange: tunnel parameters, probes and events
+//! (docs/protocol/sleeve.md 5).
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -9,53 +9,52 @@ use crate::protection::Protection;
 use crate::sleeve::batches::BatchTest;
 use crate::tunnel::Signal;
 
-/// How to reach one neighbour by sleeve.
+/// The parameters that the data plane needs to reach one neighbour over sleeve.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SleeveParams {
-    /// How datagrams are sealed.
+    /// How datagrams are encrypted.
     pub protection: Protection,
-    /// Whether we dialled the connection: bit 7 of the nonce of what we send, or under AES-256-GCM
-    /// which keys are ours.
+    /// Whether this host dialled the connection. It sets bit 7 of our nonces, or with AES-256-GCM selects our keys.
     pub outbound: bool,
     /// Where datagrams go, once known (inbound connections learn it from the first heartbeat).
     pub remote_address: Option<SocketAddr>,
-    /// Our end of the TCP link, from which datagrams leave too: firewalls and NAT at the other end let answers in
-    /// from there.
+    /// The local address of the TCP link. Datagrams use it as their source, so that firewalls and NAT at the peer admit
+    /// them.
     pub local_ip: Option<IpAddr>,
-    /// Largest overlay IP packet, bytes (frame length minus 14).
+    /// Largest overlay IP packet, in bytes (frame length minus 14).
     pub mtu_bytes: usize,
-    /// Largest UDP payload of a DF datagram, bytes.
+    /// Largest UDP payload of a DF datagram, in bytes.
     pub max_payload_bytes: usize,
-    /// Whether the path was seen to carry more than the kernel believes: DF datagrams then heed
-    /// only the interface's MTU.
+    /// Whether probes showed a larger path MTU than the kernel has cached. DF datagrams then obey only the interface's
+    /// MTU.
     pub exceeds_kernel_mtu: bool,
     /// Whether IP fragmentation was seen to work end to end.
     pub stack_frag: bool,
-    /// Whether batches of datagrams were seen to get through; if not, they go one by one.
+    /// Whether probes showed that GSO batches get through. If not, datagrams are sent one by one.
     pub batches: bool,
 }
 
-/// Special frames to send.
+/// A heartbeat or probe for the data plane to send, which the protocol calls a special frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SleeveProbe {
-    /// 22 bytes: 14 zeros and the connection UID; DF.
+    /// A heartbeat of 22 bytes, 14 zeros and the connection UID, sent with DF.
     Heartbeat {
-        /// Connection UID.
+        /// The connection UID, which both ends agreed in the handshake.
         connection_uid: u64,
     },
-    /// 60001 zero bytes; not DF.
+    /// A probe of 60001 zero bytes without DF, which tests whether IP fragments get through.
     FragmentationTest,
-    /// `frame_bytes` zero bytes in all (60000 for the discovery probe, else candidate MTU + 14); DF.
+    /// A path MTU probe of zero bytes with DF. Its length is the candidate MTU + 14, or 60000 for the discovery probe.
     MtuTest {
-        /// Whole frame length.
+        /// The length of the Ethernet frame in bytes.
         frame_bytes: usize,
     },
-    /// Several MTU tests as one batch; DF.
+    /// Several path MTU probes in one GSO batch, with DF.
     Batch(BatchTest),
 }
 
 impl SleeveProbe {
-    /// What it is at the far end.
+    /// Returns how the peer classifies the probe when it arrives.
     pub const fn arrives_as(self) -> SpecialKind {
         match self {
             Self::Heartbeat { connection_uid } => SpecialKind::Heartbeat { connection_uid },
@@ -66,7 +65,7 @@ impl SleeveProbe {
         }
     }
 
-    /// How many datagrams it is.
+    /// Returns the number of datagrams in the probe.
     pub const fn datagrams(self) -> usize {
         match self {
             Self::Heartbeat { .. } | Self::FragmentationTest | Self::MtuTest { .. } => 1,
@@ -74,7 +73,7 @@ impl SleeveProbe {
         }
     }
 
-    /// The connection it names, if it is a heartbeat.
+    /// Returns the connection UID if the probe is a heartbeat.
     pub const fn connection_uid(self) -> Option<u64> {
         match self {
             Self::Heartbeat { connection_uid } => Some(connection_uid),
@@ -82,7 +81,7 @@ impl SleeveProbe {
         }
     }
 
-    /// Length of its frame.
+    /// Returns the length of the probe's frame in bytes.
     pub const fn frame_bytes(self) -> usize {
         match self {
             Self::Heartbeat { .. } => HEARTBEAT_BYTES,
@@ -93,7 +92,7 @@ impl SleeveProbe {
         }
     }
 
-    /// Writes its frame, which has [`Self::frame_bytes`].
+    /// Writes the probe's frame into a buffer of [`Self::frame_bytes`].
     pub fn write(self, frame: &mut [u8]) {
         match self.connection_uid() {
             Some(uid) => frame.copy_from_slice(&heartbeat_frame(uid)),
@@ -101,40 +100,40 @@ impl SleeveProbe {
         }
     }
 
-    /// Whether the network may fragment it.
+    /// Returns whether the network may fragment the probe.
     pub const fn may_be_fragmented(self) -> bool {
         matches!(self, Self::FragmentationTest)
     }
 }
 
-/// What the data plane reports. Special frames are reported only after the datagram was
-/// authenticated, passed the replay window, and had origin = the neighbour, destination = us.
+/// An event that the data plane reports about a sleeve tunnel. A heartbeat or probe is reported only if its datagram
+/// was authenticated, passed the replay window, and was addressed from the neighbour to this host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SleeveEvent {
-    /// A special frame arrived.
+    /// A heartbeat or probe arrived.
     Special {
         /// Source address of the datagram.
         from: SocketAddr,
-        /// What it was.
+        /// The type of heartbeat or probe.
         kind: SpecialKind,
     },
-    /// A DF send was refused.
+    /// The kernel refused a DF datagram as too big (`EMSGSIZE`).
     TooBig {
         /// The kernel's path MTU towards the peer: bytes of IP packet, header included.
         path_mtu_bytes: usize,
     },
     /// A counter space is used up; the link must be closed.
     CounterExhausted,
-    /// The first frame since the last test of the path was sent.
+    /// The tunnel sent its first frame since the last probe of its path.
     Busy,
-    /// The first batch of datagrams since the last test of the path was ready, whether or not it could leave as one.
+    /// The first batch of datagrams since the last probe was ready, whether or not it could be sent as one.
     BatchNeeded,
-    /// The device that leads to the peer takes no batches.
+    /// The outgoing device does not accept GSO batches.
     BatchRefused,
 }
 
 impl SleeveEvent {
-    /// What a signal is here. What arrives comes from this address.
+    /// Converts a signal to a sleeve event. `from` is the source address of an arrival.
     pub const fn from_signal(signal: Signal, from: SocketAddr) -> Self {
         let kind = match signal {
             Signal::Heartbeat { connection_uid } => SpecialKind::Heartbeat { connection_uid },
@@ -149,19 +148,19 @@ impl SleeveEvent {
     }
 }
 
-/// Received special frames, told apart by length.
+/// The type of a received heartbeat or probe (a special frame), which its length determines.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SpecialKind {
-    /// 22 bytes.
+    /// A heartbeat, which has 22 bytes.
     Heartbeat {
-        /// Connection UID it carried.
+        /// The connection UID in the heartbeat.
         connection_uid: u64,
     },
-    /// 60001 bytes, all zero.
+    /// A fragmentation probe: 60001 zero bytes.
     FragmentationTest,
-    /// Any other length, all zero.
+    /// A path MTU probe: zero bytes of any other length.
     MtuTest {
-        /// Whole frame length.
+        /// The length of the Ethernet frame in bytes.
         frame_bytes: usize,
     },
 }

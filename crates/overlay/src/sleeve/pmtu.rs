@@ -1,9 +1,11 @@
-//! The path MTU of one sleeve tunnel: what the kernel claims, the search below it when a hop drops
-//! silently, the confirmation that what was found still holds, and the search for more. Pure
-//! arithmetic and timers; `sleeve` sends what it asks for.
+//! Path MTU discovery for one tunnel. It starts from the kernel's ICMP-based path MTU (RFC 1191, RFC 8201) and verifies
+//! it with acknowledged probes, in the manner of packetization layer PMTUD (RFC 4821, RFC 8899): it detects black
+//! holes, searches below them, confirms the result periodically and probes for growth. States and timers are Weft's
+//! own, several sizes are probed at once, and acknowledgements use the TCP link. The module is pure; `sleeve` sends the
+//! probes.
 //!
-//! Test frames, answers and waits: docs/protocol/sleeve.md 5 and 6. Any peer answers a test of any size and
-//! keeps nothing about it, so asking again and asking for several sizes at once is nothing new to it.
+//! Probe frames, acknowledgements and timers: docs/protocol/sleeve.md 5 and 6. Every peer acknowledges a probe of any
+//! size and keeps no state about it, so repeated and parallel probes are compatible with Weave Net.
 //!
 //! ```text
 //!            kernel's report            top answered
@@ -18,10 +20,9 @@
 //!
 //! Between Weft peers, an idle path is confirmed every five minutes in place of every 5 s.
 //!
-//! A *round* tests some sizes together: 8 attempts within 2.55 s. A size without an answer after
-//! that counts as too big if a smaller one was answered; if nothing was, the path is down, which says
-//! nothing about its MTU. From the sixth attempt on a claim or confirmation asks for smaller sizes
-//! too, so that traffic goes on with a size known to work as soon as the round is over.
+//! A *round* probes several sizes together, in 8 attempts within 2.55 s. An unanswered size then counts as too big if a
+//! smaller one was answered. If none was, the path is down, which says nothing about its MTU. From the sixth attempt
+//! on, a claim or confirmation also probes smaller sizes, so that a working size is known as soon as the round ends.
 
 use std::collections::VecDeque;
 use std::net::IpAddr;
@@ -36,22 +37,22 @@ use wire::sleeve::{
 
 use crate::ticks::{FULL_PROBE_INTERVAL, Ticks};
 
-/// MTU of the overlay before anything is known, bytes.
+/// MTU of the overlay before anything is known, in bytes.
 pub const INITIAL_MTU_BYTES: usize = 65535;
-/// A verified MTU is confirmed so long after the last answer.
+/// The delay from the last acknowledgement to the next confirmation of a verified MTU.
 pub const CONFIRM_INTERVAL: Duration = Duration::from_secs(5);
-/// While traffic depends on it: so long.
+/// The confirmation interval while the tunnel carries traffic.
 pub const BUSY_CONFIRM_INTERVAL: Duration = Duration::from_secs(1);
-/// After a round without any answer the next one starts so much later.
+/// The delay before the next round after one without any acknowledgement.
 pub const SILENT_PAUSE: Duration = Duration::from_secs(1);
 /// Time from an unanswered first test to the end of its round.
 pub const ROUND_TIME: Duration = Duration::from_millis(2550);
-/// A path that silently carries less than before swallows large packets no longer than this: three
-/// rounds, or the confirmation interval and one.
+/// The longest time for which a silent drop of the path MTU loses large packets: three rounds, or the confirmation
+/// interval and one round.
 pub const BLACK_HOLE_MAX: Duration = Duration::from_millis(7650);
-/// A larger MTU is looked for so long after the last change, right after the next confirmation.
+/// The delay from the last MTU change to a probe for a larger one, which follows the next confirmation.
 pub const GROWTH_INTERVAL: Duration = Duration::from_secs(30);
-/// The interval doubles with each failure up to this.
+/// The limit of the growth interval, which doubles after each failure.
 pub const GROWTH_INTERVAL_MAX: Duration = Duration::from_secs(60);
 
 /// Underlay MTUs that are common, bytes of IP packet, ascending.
@@ -65,7 +66,7 @@ const FLOOR_IPV6_BYTES: usize = 1280;
 /// Smallest MTU ever taken from a report: what each IPv4 link must carry. Keeps test frames longer
 /// than heartbeats whatever a report says.
 const REPORT_FLOOR_BYTES: usize = 68;
-/// Smallest growth that is looked for between common sizes, bytes.
+/// Smallest growth that is looked for between common sizes, in bytes.
 const GROWTH_STEP_BYTES: usize = 16;
 /// Sends of one test before its size counts as too big.
 const ATTEMPTS_MAX: u32 = 8;
@@ -77,12 +78,12 @@ const GROWTH_ATTEMPTS: [u32; 3] = [1, 5, 7];
 const FIRST_WAIT: Duration = Duration::from_millis(10);
 /// Sizes tested together while refining.
 const REFINE_SIZES: usize = 7;
-/// Frame of a test that says nothing about sizes: whoever receives anything answers it.
+/// The frame length of a liveness probe, which is small enough for any path.
 pub(crate) const SMALL_PROBE_BYTES: usize = HEARTBEAT_BYTES + 1;
 
 const _: () = assert!(REPORT_FLOOR_BYTES + ETHERNET_BYTES > SMALL_PROBE_BYTES);
 
-/// Bytes of IP and UDP header in front of a datagram's payload.
+/// Returns the size in bytes of the underlay IP and UDP headers towards this address.
 pub fn underlay_header_bytes(remote: IpAddr) -> usize {
     if is_ipv6(remote) {
         UNDERLAY_IPV6_BYTES
@@ -91,7 +92,7 @@ pub fn underlay_header_bytes(remote: IpAddr) -> usize {
     }
 }
 
-/// Bytes from an overlay IP packet to the underlay IP packet carrying it.
+/// Returns sleeve's encapsulation overhead: the size of the underlay IP packet minus that of the overlay one.
 pub fn overhead_bytes(remote: IpAddr, encrypted: bool) -> usize {
     wire::sleeve::overhead_bytes(encrypted, is_ipv6(remote))
 }
@@ -100,14 +101,14 @@ fn is_ipv6(remote: IpAddr) -> bool {
     remote.to_canonical().is_ipv6()
 }
 
-/// What the owner of a [`PathMtu`] has to do, in order.
+/// An action or notification from [`PathMtu`], to be handled in order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PmtuOutput {
-    /// Limits changed: publish before later tests.
+    /// The MTU changed. Publish it before sending later probes.
     Changed,
-    /// Send a test frame of this length on the DF path.
+    /// Send a probe of this length with DF set.
     Test {
-        /// Whole frame length.
+        /// The length of the Ethernet frame in bytes.
         frame_bytes: usize,
     },
     /// A search is over and found another MTU than the one before.
@@ -119,13 +120,13 @@ pub enum PmtuOutput {
 /// What a round is for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Purpose {
-    /// To hear whether the path carries what the kernel says. Limits follow the claim meanwhile.
+    /// Verifies the MTU that the kernel reported, which is used meanwhile.
     Claim,
-    /// To hear whether the path still carries what it did.
+    /// Verifies that the path still carries the current MTU.
     Confirm,
-    /// To find the limit between a size that works and one that does not.
+    /// Searches between a size that works and one that does not.
     Refine,
-    /// To hear whether the path carries more by now.
+    /// Probes for a larger MTU.
     Grow,
 }
 
@@ -175,12 +176,12 @@ pub struct PathMtu {
 }
 
 impl PathMtu {
-    /// Nothing known yet about the path to `remote`.
+    /// Creates the state for an unprobed sleeve path to `remote`.
     pub fn new(remote: IpAddr, encrypted: bool) -> Self {
         Self::with_overhead(remote, overhead_bytes(remote, encrypted))
     }
 
-    /// The same, where so many bytes are between an overlay IP packet and the underlay one.
+    /// Like [`Self::new`], for an encapsulation with this overhead in bytes.
     pub fn with_overhead(remote: IpAddr, overhead: usize) -> Self {
         let floor = if is_ipv6(remote) {
             FLOOR_IPV6_BYTES
@@ -209,24 +210,24 @@ impl PathMtu {
         }
     }
 
-    /// Nothing known yet about the path of the same datagrams to another address.
+    /// Returns fresh state for the same encapsulation towards another address.
     pub fn for_address(&self, remote: IpAddr) -> Self {
         let overhead = self.overhead - self.underlay_header + underlay_header_bytes(remote);
         Self::with_overhead(remote, overhead).quiet(self.quiet)
     }
 
-    /// With ticks, the MTU of an idle path is confirmed only every five minutes.
+    /// Sets the shared ticks. With them, the MTU of an idle path is confirmed only every five minutes.
     #[must_use]
     pub fn quiet(self, quiet: Option<Ticks>) -> Self {
         Self { quiet, ..self }
     }
 
-    /// The MTU in use, and what the kernel said.
+    /// Serialises the current MTU and the kernel's last report for a handover.
     pub(super) fn hand_over(&self, out: &mut Writer) {
         out.put(&(self.mtu, self.reported)).put(&self.is_settled);
     }
 
-    /// Takes that for true, and confirms it.
+    /// Restores the MTU from a handover, and schedules its confirmation.
     pub(super) fn resume(&mut self, from: &mut Reader<'_>, now: Instant) -> Option<()> {
         let mtu;
         ((mtu, self.reported), self.is_settled) = from.take()?;
@@ -239,57 +240,57 @@ impl PathMtu {
         Some(())
     }
 
-    /// Overlay MTU to forward by, bytes.
+    /// Returns the overlay MTU to forward with, in bytes.
     pub fn mtu_bytes(&self) -> usize {
         self.mtu
     }
 
-    /// Largest UDP payload of a DF datagram, bytes.
+    /// Returns the largest UDP payload of a DF datagram in bytes.
     pub fn max_payload_bytes(&self) -> usize {
         self.max_payload
     }
 
-    /// Whether the path was seen to carry more than the kernel believes: an old "fragmentation
-    /// needed" counts there for ten minutes.
+    /// Returns whether probes showed a larger MTU than the kernel has cached. The kernel remembers an old
+    /// "fragmentation needed" for ten minutes.
     pub fn exceeds_kernel(&self) -> bool {
         self.reported.is_some_and(|reported| self.mtu > reported)
     }
 
-    /// Whether datagrams that the kernel cuts by what it believes get through: not if the path was seen
-    /// to carry less than that.
+    /// Returns whether fragments that the kernel sizes by its cached path MTU get through. They do not if probes showed
+    /// a smaller MTU.
     pub fn kernel_may_fragment(&self) -> bool {
         self.reported.is_none_or(|reported| self.mtu >= reported)
     }
 
-    /// Whether the MTU in use was answered, and no other is looked for.
+    /// Returns whether the current MTU is verified and no round is running.
     pub fn is_settled(&self) -> bool {
         self.is_settled && self.round.is_none()
     }
 
-    /// Whether the MTU in use was answered, even if it is being confirmed or a larger one is looked for.
+    /// Returns whether the current MTU is verified, even if it is being confirmed or a larger one is being probed.
     pub fn is_known(&self) -> bool {
         let is_routine = |round: &Round| matches!(round.purpose, Purpose::Confirm | Purpose::Grow);
         self.is_settled && self.round.as_ref().is_none_or(is_routine)
     }
 
-    /// The size that a test of the MTU in use has, once there is one.
+    /// Returns the size of a probe for the current MTU, once there is one.
     pub fn full_size(&self) -> Option<usize> {
         (self.mtu < INITIAL_MTU_BYTES).then(|| testable(self.mtu))
     }
 
-    /// Whether it is asked if the path carries this size, and no other is looked for.
+    /// Returns whether the running round verifies exactly this size, rather than searching for another.
     pub fn confirms(&self, size: usize) -> bool {
         self.round.as_ref().is_some_and(|round| {
             round.top == size && matches!(round.purpose, Purpose::Claim | Purpose::Confirm)
         })
     }
 
-    /// The IP packet between the hosts that carries this size, bytes.
+    /// Returns the size in bytes of the underlay IP packet that carries an overlay packet of this size.
     pub fn packet_bytes(&self, size: usize) -> usize {
         size + self.overhead
     }
 
-    /// When [`Self::handle_timeout`] wants to be called.
+    /// Returns when to call [`Self::handle_timeout`].
     pub fn poll_timeout(&self) -> Option<Instant> {
         match &self.round {
             Some(round) => Some(round.deadline),
@@ -297,12 +298,12 @@ impl PathMtu {
         }
     }
 
-    /// The next thing to do.
+    /// Returns the next pending output.
     pub fn poll_output(&mut self) -> Option<PmtuOutput> {
         self.outputs.pop_front()
     }
 
-    /// The tunnel works: a frame no ordinary link carries makes the kernel say what its does.
+    /// Starts discovery on a working tunnel. An oversized probe makes the kernel report its path MTU.
     pub fn discover(&mut self, now: Instant) {
         if self.reported.is_none() && self.round.is_none() {
             let top = PMTU_DISCOVERY_BYTES - ETHERNET_BYTES;
@@ -313,14 +314,14 @@ impl PathMtu {
         }
     }
 
-    /// Something happened to the path: what is known of it is confirmed at once.
+    /// Confirms the current MTU at once, because the path may have changed.
     pub fn suspect(&mut self, now: Instant) {
         if self.round.is_none() && self.confirm_at.is_some() {
             self.confirm(now);
         }
     }
 
-    /// Frames are sent this way: the next confirmation comes sooner.
+    /// Records that the tunnel carries traffic, which brings the next confirmation forward.
     pub fn handle_busy(&mut self, now: Instant) {
         self.is_busy = true;
         if self.round.is_none() && self.confirm_at.is_some() {
@@ -328,8 +329,8 @@ impl PathMtu {
         }
     }
 
-    /// A DF send was refused; the kernel's path MTU towards the peer, IP header included. That larger
-    /// sizes would pass says nothing new: growth is looked for without asking the kernel.
+    /// Handles a DF datagram that the kernel refused. `path_mtu_bytes` is the kernel's path MTU, including the IP
+    /// header. A report above the current MTU does not raise it: growth is probed independently of the kernel.
     pub fn handle_too_big(&mut self, path_mtu_bytes: usize, now: Instant) {
         let reported = path_mtu_bytes
             .saturating_sub(self.overhead)
@@ -348,7 +349,7 @@ impl PathMtu {
         }
     }
 
-    /// The far end received a test frame of `mtu_bytes` + 14.
+    /// Handles the peer's acknowledgement of a probe frame of `mtu_bytes` + 14.
     pub fn handle_ack(&mut self, mtu_bytes: usize, now: Instant) {
         let Some(round) = &mut self.round else { return };
         if !round.open.contains(&mtu_bytes) {
@@ -579,7 +580,7 @@ impl PathMtu {
     }
 }
 
-/// The size, or the one below if its test frame would look like a fragmentation test.
+/// Returns the size, or the one below if its test frame would look like a fragmentation test.
 fn testable(size: usize) -> usize {
     if size + ETHERNET_BYTES == FRAGMENTATION_TEST_BYTES {
         size - 1

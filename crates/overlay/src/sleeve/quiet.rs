@@ -1,5 +1,5 @@
-//! What a tunnel between Weft peers does in place of periodic large tests: it sends small probes while idle, and tests
-//! batches and fragments only when traffic needs them.
+//! Reduces the probing of idle tunnels between Weft peers. Instead of periodic large probes they send small ones, and
+//! probe batches and fragments only when traffic needs them.
 
 use std::time::{Duration, Instant};
 
@@ -25,7 +25,7 @@ impl Sleeve {
         is_wanted
     }
 
-    /// The path may be lost: starts a round of tests, which tells.
+    /// Starts a round of probes because the path may be lost.
     pub fn suspect(&mut self, now: Instant) {
         if self.is_live() && !self.is_on_hold() {
             self.stopwatch.forget_small_probe();
@@ -38,7 +38,7 @@ impl Sleeve {
         self.config.quiet.is_some()
     }
 
-    /// The data plane has datagrams that could leave as a batch.
+    /// Records that the data plane has datagrams that it could send as a batch.
     pub(super) fn handle_batch_needed(&mut self, now: Instant) {
         if self.is_live() && self.is_quiet() {
             self.needs_batches = true;
@@ -68,7 +68,7 @@ impl Sleeve {
         }
     }
 
-    /// A fragmentation test is sent, and may be lost by chance.
+    /// Schedules a retry of the fragmentation test just sent, which may be lost by chance.
     pub(super) fn expect_fragments(&mut self, now: Instant) {
         if self.is_quiet() {
             self.fragmentation_test_at =
@@ -83,7 +83,7 @@ impl Sleeve {
         }
     }
 
-    /// Frames are sent, so a result of the fragmentation test that is in use must not get old.
+    /// Schedules a new fragmentation test while there is traffic, so that a result in use does not become stale.
     pub(super) fn schedule_fragmentation_test(&mut self, now: Instant) {
         if let Some(tested_at) = self.fragments_tested_at
             && (self.stack_frag || self.is_narrow())

@@ -1,4 +1,4 @@
-//! Tests of the sleeve control machine.
+//! Tests of the sleeve state machine.
 
 use std::sync::Arc;
 
@@ -335,7 +335,7 @@ fn received_tests_are_acknowledged() {
     assert_eq!(drain(&mut sleeve), expected);
 }
 
-/// The far end got a whole batch of tests.
+/// The peer got a whole batch of tests.
 fn answer_batch(sleeve: &mut Sleeve, mtu: u16, now: Instant) {
     for _ in 0..64 {
         sleeve.handle_control(3, &(mtu - 1).to_be_bytes(), now);
@@ -444,7 +444,7 @@ fn established(now: Instant) -> Sleeve {
     sleeve
 }
 
-/// What was said about the directions until `end`, and when, while the far end answers tests or is heard.
+/// What was said about the directions until `end`, and when, while the peer answers tests or is heard.
 fn said_until(
     sleeve: &mut Sleeve,
     end: Instant,
@@ -459,7 +459,7 @@ fn said_until(
                     let mtu = u16::try_from(frame_bytes - 14).unwrap();
                     sleeve.handle_control(3, &mtu.to_be_bytes(), at);
                 }
-                // Asked whether it is there, the far end repeats its tests.
+                // Asked whether it is there, the peer repeats its tests.
                 SleeveOutput::Control { tag: 1, .. } if is_heard => {
                     let kind = SpecialKind::MtuTest { frame_bytes: 1452 };
                     sleeve.handle_special(address("192.0.2.2:6783"), kind, at);

@@ -1,5 +1,6 @@
-//! Frames in WireGuard: each in a VXLAN packet (RFC 7348) between the tunnel addresses of two neighbours, as the fast datapath
-//! sends them. Our engine writes all of it; a kernel's interface is handed what follows the UDP header.
+//! Encapsulates frames for WireGuard: each goes in a VXLAN packet (RFC 7348) between the tunnel addresses of two
+//! neighbours, as on the fast datapath. For userspace WireGuard all headers are written here; kernel WireGuard is given
+//! only the UDP payload.
 //!
 //! ```text
 //! datagram   type (4) | receiver (4) | number (8) | sealed: IPv4 (20) | UDP (8) | VXLAN (8) | frame | padding | tag (16)
@@ -22,11 +23,11 @@ use crate::frame::segment::to_u16;
 use crate::sleeve::framing::SleeveFraming;
 use crate::sleeve::params::SpecialKind;
 
-/// Bytes of a message around its packet.
+/// The overhead in bytes of a WireGuard data message: header and tag.
 pub const MESSAGE_BYTES: usize = KEEPALIVE_BYTES;
-/// Bytes from an overlay IP packet to the packet in a message.
+/// The overhead in bytes inside WireGuard: IPv4, UDP, VXLAN and Ethernet headers.
 pub const INNER_BYTES: usize = HEADS_BYTES + ETHERNET_HEADER_BYTES;
-/// Bytes from an overlay IP packet to what a kernel's interface is handed.
+/// The overhead in bytes of what is sent to kernel WireGuard: VXLAN and Ethernet headers.
 pub const VXLAN_PAYLOAD_BYTES: usize = VXLAN_BYTES + ETHERNET_HEADER_BYTES;
 
 const IP_BYTES: usize = 20;
@@ -38,49 +39,49 @@ const PLAIN_IPV4: u8 = 0x45;
 /// The flag of VXLAN that says that there is a tunnel id.
 const HAS_ID: u8 = 8;
 
-/// The longest packet that an interface which pads all sends in a UDP payload of so many bytes.
+/// Returns the largest inner packet that fits a UDP payload of this size, if the interface always pads.
 pub const fn padded_room_bytes(payload_bytes: usize) -> usize {
     payload_bytes.saturating_sub(MESSAGE_BYTES) / PADDING_BYTES * PADDING_BYTES
 }
 
-/// What seals for a neighbour.
+/// The WireGuard implementation that encrypts packets for a neighbour.
 #[derive(Clone)]
 pub enum Encryptor {
-    /// Our engine, which knows it so.
+    /// Userspace WireGuard, with its send state for this peer.
     Engine(Arc<SharedPeer>),
-    /// The kernel's interface.
+    /// Kernel WireGuard, which encrypts what is sent into its interface.
     Kernel,
 }
 
-/// One tunnel, as of one snapshot; what lasts is in the engine or the kernel.
+/// One WireGuard tunnel in one snapshot. Its sessions live in userspace or kernel WireGuard.
 #[derive(Clone)]
 pub struct WireguardTunnel {
-    /// What seals.
+    /// The implementation that encrypts the tunnel's packets.
     pub sealer: Encryptor,
-    /// We and the neighbour, each with its short id.
+    /// The names and short ids of this host and the neighbour.
     pub ends: [(PeerName, u16); 2],
     /// Our tunnel address.
     pub local_ip: Ipv4Addr,
-    /// The neighbour's, and its port for VXLAN.
+    /// The neighbour's tunnel address and VXLAN port.
     pub remote: SocketAddrV4,
-    /// Where the neighbour is outside, by the link.
+    /// The neighbour's underlay address, derived from the link.
     pub endpoint: SocketAddr,
-    /// Padding ends where a packet has so many bytes: that is what the path carries.
+    /// The largest inner packet that the path carries, in bytes. Padding never exceeds it.
     pub room_bytes: usize,
 }
 
 /// Why an authentic packet is dropped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum BadPacket {
-    /// It is something else.
+    /// The packet is not an unfragmented IPv4 VXLAN packet.
     #[error("no VXLAN in WireGuard")]
     NoVxlan,
-    /// Gossip has not told yet who has a short id.
+    /// The packet carries a short id whose owner gossip has not announced yet.
     #[error("no peer has the short id {0}")]
     UnknownShortId(u16),
 }
 
-/// Who has which short id.
+/// The VXLAN encapsulation inside WireGuard, with the mapping between peer names and short ids.
 #[derive(Clone, Default)]
 pub struct WireguardFraming(Arc<ShortIds>);
 
@@ -91,19 +92,19 @@ struct ShortIds {
 }
 
 impl WireguardFraming {
-    /// By these owners of short ids.
+    /// Creates the framing from the owner of each short id.
     pub fn new(names: &BTreeMap<u16, PeerName>) -> Self {
         let ids = names.iter().map(|(id, name)| (*name, *id)).collect();
         let names = names.clone();
         Self(Arc::new(ShortIds { names, ids }))
     }
 
-    /// That of a peer, if it has one.
+    /// Returns a peer's short id, if it has one.
     pub fn short_id(&self, peer: PeerName) -> Option<u16> {
         self.0.ids.get(&peer).copied()
     }
 
-    /// The frame in the packet of an opened message of this tunnel.
+    /// Parses the frame in a decrypted packet of this tunnel.
     #[inline]
     pub fn frame(&self, tunnel: &WireguardTunnel, packet: &[u8]) -> Result<ParsedFrame, BadPacket> {
         let heads = packet.first_chunk::<HEADS_BYTES>();
@@ -152,7 +153,7 @@ impl WireguardFraming {
         })
     }
 
-    /// The tunnel id of VXLAN (docs/protocol/fastdp.md 2), if both peers have a short id.
+    /// Returns the tunnel id of VXLAN (docs/protocol/fastdp.md 2), if both peers have a short id.
     #[inline]
     fn tunnel_id(&self, tunnel: &WireguardTunnel, envelope: Envelope) -> Option<u32> {
         let id = |peer: PeerName| {
@@ -235,8 +236,8 @@ impl Framing for WireguardFraming {
     }
 }
 
-/// What our engine has in front of VXLAN. The UDP checksum is set: without it a kernel merges no segments. Both checksums
-/// are made of numbers: a processor waits for bytes that it is to read right after writing them.
+/// Writes the inner IPv4 and UDP headers for userspace WireGuard. The UDP checksum is set because the kernel's GRO
+/// needs it. Both checksums are computed from values, since reading bytes just written stalls the processor.
 #[inline]
 fn write_ip_and_udp(
     tunnel: &WireguardTunnel,

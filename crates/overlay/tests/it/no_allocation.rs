@@ -1,7 +1,6 @@
-//! The data plane allocates nothing per frame once it is warm: captured super-frames and small
-//! frames are cut, batched and sealed by one host, relayed by a second, opened and merged by a
-//! third, under an allocator that counts. So it is with either framing, and on the ways that frames
-//! take which do not fit.
+//! The data plane allocates nothing per frame once it is warm: captured GSO frames and small frames are cut, batched
+//! and encrypted by one host, relayed by a second, opened and merged by a third, under an allocator that counts. So it
+//! is with either framing, and on the ways that frames take which do not fit.
 
 use crate::allocator::allocations;
 use crate::support::{Buffers, Host, ip_frame, name, super_frame};
@@ -88,7 +87,7 @@ fn traffic() -> Vec<(VnetHeader, Vec<u8>)> {
     frames
 }
 
-/// Everything arrives, each super-frame whole again.
+/// Everything arrives, each GSO frame whole again.
 fn assert_all_arrives(mut hosts: [Host; 3]) {
     know_far(&hosts, 3);
     let steady = steady(&mut hosts, &mut traffic());

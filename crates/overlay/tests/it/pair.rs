@@ -16,7 +16,7 @@ use wireguard::keys::PublicKey;
 
 const PORT: u16 = 6783;
 const LINKS: [LinkId; 2] = [LinkId::outbound(1), LinkId::inbound(1)];
-/// Of the underlay, bytes.
+/// Of the underlay, in bytes.
 const MTU_BYTES: usize = 1500;
 
 pub(crate) struct Pair {

@@ -20,7 +20,7 @@ fn in_clear(_: PeerName, params: &mut SleeveParams) {
     params.protection = Protection::Clear;
 }
 
-/// A TCP super-frame from NEAR to FAR.
+/// A TCP GSO frame from NEAR to FAR.
 fn super_frame(payload: usize, segment: u16, has_df: bool) -> (VnetHeader, Vec<u8>) {
     let mut frame = ip_frame(20 + payload, has_df);
     frame[23] = 6;

@@ -121,7 +121,7 @@ fn the_programs_send_into_the_kernels_interface_only_where_all_frames_fit() {
     assert_eq!(vxlan.to.to_string(), "169.254.209.1");
     assert_eq!(kernel.peers[&name(3)].next_hop, KernelNextHop::Userspace);
     assert_eq!(kernel.neighbours.len(), 2);
-    // Nothing comes from a tunnel address where our engine opens.
+    // Nothing comes from a tunnel address where userspace WireGuard opens.
     assert!(KernelTable::new(&usual()).neighbours.is_empty());
 }
 

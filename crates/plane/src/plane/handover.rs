@@ -1,10 +1,10 @@
-//! A data plane going on in another process (docs/internals/upgrade.md).
+//! Hands a running data plane over to another process (docs/internals/upgrade.md).
 //!
 //! ```text
-//!  the one that runs                       its successor
-//!  hand_over ───── TAP, sockets ─────────► Successor::prepare    programs are loaded, nothing is touched
-//!  give_way ────── numbers, sessions ────► go_on                 between these two frames wait in the kernel
-//!  its process ends                        take_place            our programs replace its
+//!  old process                                     new process
+//!  hand_over ─────────── TAP, sockets ───────────► Successor::prepare  loads eBPF programs, changes nothing
+//!  stop_for_handover ─── sequence numbers, keys ─► resume_forwarding   in between, frames queue in the kernel
+//!  exits                                           replace_programs    attaches the new eBPF programs
 //! ```
 
 use std::sync::{Arc, PoisonError};
@@ -26,15 +26,15 @@ use crate::kernel::KernelDatapath;
 use crate::sockets::Sockets;
 use crate::wireguard::Wireguard;
 
-/// A data plane that is to take the place of one that runs.
+/// A data plane that is prepared to take over from a running one.
 pub struct Successor {
-    /// It. Nothing may be published to it or sent by it before it has.
+    /// The new data plane. Nothing may be published to it or sent through it before it has taken over.
     pub plane: Arc<Plane>,
     work: Option<Work>,
 }
 
 impl Plane {
-    /// Puts devices and sockets into a parcel, and goes on with them.
+    /// Adds the descriptors of the TAP and the sockets to a handover message. This process keeps using them.
     pub fn hand_over<'d>(&'d self, parcel: &mut FdMessage<'d>) {
         let wireguard = self.shared.wireguard.as_deref();
         parcel
@@ -47,11 +47,11 @@ impl Plane {
         wireguard.into_iter().for_each(|of| of.hand_over(parcel));
     }
 
-    /// Ends the threads, and says how far they came. Nothing may be published or sent afterwards, and the process has to end
-    /// without dropping this.
+    /// Stops the threads, and returns the sequence numbers, WireGuard sessions and MAC table. Nothing may be published
+    /// or sent afterwards, and the process must exit without dropping the data plane.
     pub fn stop_for_handover(&self) -> Writer {
         let wireguard = self.shared.wireguard.as_deref();
-        // It gives way to all others, so frames are not kept waiting for its end.
+        // The handshake thread has the lowest priority, so it is stopped first and frames do not wait for it.
         if let Some(wireguard) = wireguard.filter(|of| of.engine().is_some()) {
             wireguard.stop();
             lock(&self.threads).pop().map(|thread| thread.join());
@@ -74,7 +74,7 @@ impl Plane {
 }
 
 impl Successor {
-    /// Of the same kind as the one in the parcel, whatever else this host could have.
+    /// Prepares a data plane of the same kind as the one handed over, even if this host supports another.
     pub fn prepare(
         config: Config,
         contents: &mut FdMessageReader<'_>,
@@ -103,7 +103,7 @@ impl Successor {
         ))
     }
 
-    /// Has the threads forward by this table from where those of the other one [stopped](Plane::stop_for_handover).
+    /// Starts the threads with this table, from the state in which the old ones [stopped](Plane::stop_for_handover).
     pub fn resume_forwarding(
         &mut self,
         table: &Arc<ForwardingTable>,
@@ -130,7 +130,7 @@ impl Successor {
         Ok(plane.run(self.work.take().ok_or(StartError::Incompatible)?)?)
     }
 
-    /// Has the kernel forward by it too. The other process must be gone: it would put its programs back.
+    /// Replaces the old eBPF programs with ours. The old process must have exited, or it would reattach its own.
     pub fn replace_programs(self, table: &Arc<ForwardingTable>) -> Result<Arc<Plane>, StartError> {
         if let Some(kernel) = &self.plane.shared.kernel {
             kernel.replace_programs(table, &self.plane.shared.events)?;
@@ -139,7 +139,7 @@ impl Successor {
     }
 }
 
-/// All but the kernel's programs, and whether there are any.
+/// All but the eBPF programs, and whether there are any.
 fn unpack(config: &Config, contents: &mut FdMessageReader<'_>) -> Option<(Parts, bool)> {
     let ((is_usual, queues), (has_fastdp, has_wireguard)): ((bool, usize), _) =
         contents.record.take()?;

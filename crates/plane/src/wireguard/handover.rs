@@ -1,5 +1,5 @@
-//! WireGuard going on in another process (docs/internals/upgrade.md). The kernel's has all there is to know itself. Of our engine key and
-//! sockets go first, and its sessions once nothing is sealed by them any more.
+//! Hands WireGuard over to another process (docs/internals/upgrade.md). Kernel WireGuard keeps its own state. For
+//! userspace WireGuard, the key and sockets go first, and the sessions follow once nothing encrypts with them any more.
 
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ use crate::events::lock;
 use crate::sockets::Sockets;
 
 impl Wireguard {
-    /// Puts what goes first into a parcel.
+    /// Adds the kind of interface, and userspace WireGuard's key and sockets, to a handover message.
     pub(crate) fn hand_over<'d>(&'d self, parcel: &mut FdMessage<'d>) {
         parcel.record.put(&self.interface.is_kernel);
         if let Some(engine) = self.engine() {
@@ -29,7 +29,7 @@ impl Wireguard {
         }
     }
 
-    /// The same interface, beside a router with this port.
+    /// Restores the interface from a handover message, for a router with this port.
     pub(crate) fn resume(
         config: &WireguardConfig,
         router_port: u16,
@@ -54,7 +54,7 @@ impl Wireguard {
         Some((wireguard, inbox))
     }
 
-    /// The sessions of our engine, all of whose threads have ended.
+    /// Serialises the sessions of userspace WireGuard. All its threads must have stopped.
     pub(crate) fn hand_over_sessions(&self) -> Option<Writer> {
         let (all, mut out) = (self.engine()?.device().peer_snapshots(), Writer::default());
         out.put(&all.len());
@@ -80,7 +80,7 @@ impl Wireguard {
         Some(out)
     }
 
-    /// Goes on with them, once it has its peers. What is missing is made up for by a handshake.
+    /// Restores the sessions, once the peers are configured. A missing session is replaced by a new handshake.
     pub(crate) fn resume_sessions(&self, mut from: Reader<'_>) -> Option<()> {
         let (mut device, now) = (self.engine()?.device(), clock::now());
         for _ in 0..from.take::<usize>()? {

@@ -1,4 +1,5 @@
-//! Which pre-shared key a handshake was made under. Neither interface says that, but both say when it was.
+//! Finds the pre-shared key that a handshake used. Neither implementation reports that, but both report the handshake's
+//! time.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -8,12 +9,12 @@ const KEYS_MAX: usize = 256;
 /// No session is older (the WireGuard paper, 6.1).
 const SESSION_LIFE: Duration = wireguard::limits::REJECT_AFTER_TIME;
 
-/// The numbers of a peer's last keys and when it got each, in time since 1970; the oldest first.
+/// The renewal numbers of a peer's recent pre-shared keys and the Unix time at which each was set, oldest first.
 #[derive(Debug, Default)]
 pub(super) struct KeyHistory(VecDeque<(u64, Duration)>);
 
 impl KeyHistory {
-    /// It has another now.
+    /// Records that the peer got a new key.
     pub(super) fn note(&mut self, number: u64, now: Duration) {
         self.0.retain(|(_, since)| *since <= now);
         self.0.push_back((number, now));
@@ -23,7 +24,7 @@ impl KeyHistory {
         }
     }
 
-    /// The one it had at some time, and since when.
+    /// Returns the number of the key that was in force at this time, and when it was set.
     pub(super) fn in_force_at(&self, time: Duration) -> Option<(u64, Duration)> {
         self.0
             .iter()

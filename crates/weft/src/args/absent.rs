@@ -1,4 +1,4 @@
-//! Verbs and flags of the original that have nothing to act on here: accepted so that scripts go on
+//! Verbs and flags of Weave Net that have nothing to act on here: accepted so that scripts go on
 //! working, and named in one line where their absence can be noticed.
 
 use clap::{Arg, ArgAction, ArgMatches, Command};

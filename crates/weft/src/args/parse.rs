@@ -1,6 +1,6 @@
-//! From words to the types of the declaration, by the original's conventions.
+//! From words to the types of the declaration, by Weave Net's conventions.
 //!
-//! The original takes `--flag value` and `--flag=value`, with one dash or two, `--switch[=bool]`, flags before,
+//! Weave Net takes `--flag value` and `--flag=value`, with one dash or two, `--switch[=bool]`, flags before,
 //! between and after other words, and the last of several. clap takes a narrower language, so words
 //! are brought into it by one step that knows nothing but the declaration.
 

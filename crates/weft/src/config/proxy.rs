@@ -11,7 +11,7 @@ use crate::error::Failure;
 use crate::variables;
 use crate::variables::run_dir;
 
-/// Where clients look for the original's proxy.
+/// Where clients look for Weave Net's proxy.
 const SOCKET: &str = "/var/run/weave/weave.sock";
 /// Name of the socket of a daemon that does not use the usual directories.
 const SOCKET_NAME: &str = "weave.sock";
@@ -75,7 +75,7 @@ fn address(text: &String) -> Result<String, Failure> {
         .is_some_and(|(_, port)| port.parse::<u16>().is_ok());
     match (path.starts_with('/'), has_port) {
         (true, _) => Ok(path.to_owned()),
-        // All addresses, as the original reads it.
+        // All addresses, as Weave Net reads it.
         (_, true) if host.starts_with(':') => Ok(format!("0.0.0.0{host}")),
         (_, true) => Ok(host.to_owned()),
         _ => Err(wrong()),

@@ -12,7 +12,7 @@ use crate::variables;
 /// Longer than an engine takes to notice that a container has ended.
 const ENDING: Duration = Duration::from_secs(2);
 
-/// One of the original's.
+/// One of Weave Net's.
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct Container {
     pub(super) engine: String,
@@ -24,7 +24,7 @@ pub(super) struct Container {
     pub(super) restart_policy: Value,
 }
 
-/// Where the engine itself is: after `weave env` clients talk to the original's proxy, which is about to end.
+/// Where the engine itself is: after `weave env` clients talk to Weave Net's proxy, which is about to end.
 pub(super) fn address() -> String {
     let is_proxied = std::env::var_os("ORIG_DOCKER_HOST").is_some();
     let told = variables::read(if is_proxied {
@@ -98,7 +98,7 @@ fn call(
     }
 }
 
-/// An engine that has a socket and does not answer may start the original at any time: that is an error.
+/// An engine that has a socket and does not answer may start Weave Net at any time: that is an error.
 fn is_absent(error: &anyhow::Error) -> bool {
     matches!(error.downcast_ref(), Some(RequestError::Connect { source, .. }) if source.kind() == std::io::ErrorKind::NotFound)
 }

@@ -16,7 +16,7 @@ use crate::variables::state_dir;
 const JOURNAL_NAME: &str = "weft.takeover.json";
 /// Size limit of the journal.
 const JOURNAL_BYTES_MAX: usize = 16 << 20;
-/// Far more than the original's database ever has, bytes.
+/// Far more than Weave Net's database ever has, bytes.
 const DATABASE_BYTES_MAX: u64 = 256 << 20;
 
 #[derive(Serialize, Deserialize)]
@@ -24,7 +24,7 @@ pub(super) struct Journal {
     pub(super) plan: Plan,
     /// Steps.
     pub(super) done: usize,
-    /// Whether ring and addresses are in our state, so that the original's database may be outdated.
+    /// Whether ring and addresses are in our state, so that Weave Net's database may be outdated.
     pub(super) has_state: bool,
 }
 
@@ -115,7 +115,7 @@ impl Plan {
         Ok(())
     }
 
-    /// Where the original will look for it: its containers are stopped, and whoever tidies up removes those.
+    /// Where Weave Net will look for it: its containers are stopped, and whoever tidies up removes those.
     pub(super) fn find_database(&mut self) -> anyhow::Result<()> {
         let Some((keeper, path)) = &self.volume else {
             return Ok(());
@@ -180,7 +180,7 @@ impl From<Switch> for Layout {
     }
 }
 
-/// The original's database, if Weft can go on from it, and the range of its ring.
+/// Weave Net's database, if Weft can go on from it, and the range of its ring.
 pub(crate) fn read_database(
     path: &Path,
     allocates: bool,

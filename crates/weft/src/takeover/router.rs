@@ -1,4 +1,4 @@
-//! The original's router on this host, as a container or as a bare process, and what it was started with.
+//! Weave Net's router on this host, as a container or as a bare process, and what it was started with.
 
 use std::path::{Path, PathBuf};
 

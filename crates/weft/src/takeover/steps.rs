@@ -16,7 +16,7 @@ use super::router;
 use crate::variables::{self, state_dir};
 use crate::{config, settings, stop, systemd};
 
-/// What the original's wait program is called while ours has its place.
+/// What Weave Net's wait program is called while ours has its place.
 const KEPT_PROGRAM: &str = "w.weave";
 
 /// In their order.
@@ -189,7 +189,7 @@ impl Step {
     }
 }
 
-/// An error if the original could not go on from what Weft knows.
+/// An error if Weave Net could not go on from what Weft knows.
 pub(super) fn refuse_to_undo(journal: &Journal) -> anyhow::Result<()> {
     changed(journal)?;
     let advice = "make sure that all peers can reach each other, and try again when 'weft status' shows no address problems";
@@ -274,7 +274,7 @@ fn start(plan: &Plan) -> anyhow::Result<()> {
         .arg("--config")
         .arg(&plan.settings_file)
         .stdin(Stdio::inherit());
-    // What the operator's shell has for the original would win over the file.
+    // What the operator's shell has for Weave Net would win over the file.
     let keys = settings::all_keys();
     for variable in keys
         .iter()
@@ -295,7 +295,7 @@ fn start(plan: &Plan) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Unless it turns out at the last moment that the original could not go on.
+/// Unless it turns out at the last moment that Weave Net could not go on.
 fn stop_weft(journal: &Journal) -> anyhow::Result<()> {
     let was_running = stop::end_daemon().map_err(|failure| anyhow::anyhow!("{failure}"))?;
     if let Err(refusal) = refuse_to_undo(journal) {

@@ -1,4 +1,4 @@
-//! Finds out what the original is on this host, and whether Weft can take its place. Changes nothing.
+//! Finds out what Weave Net is on this host, and whether Weft can take its place. Changes nothing.
 
 use std::path::{Path, PathBuf};
 
@@ -32,7 +32,7 @@ const CNI_FILES: [&str; 4] = [
     "/opt/cni/bin/weave-net",
     "/opt/cni/bin/weave-ipam",
 ];
-/// Flags whose default is another with the original, and that default.
+/// Flags whose default is another with Weave Net, and that default.
 const DEFAULTS: [(&str, &str); 5] = [
     ("proxy", "false"),
     ("plugin", "false"),

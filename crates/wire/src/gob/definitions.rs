@@ -1,4 +1,4 @@
-//! The type definitions Weft sends, byte for byte what a fresh original sends (docs/protocol/gob.md 6).
+//! The type definitions Weft sends, byte for byte what a freshly started Weave Net sends (docs/protocol/gob.md 6).
 
 /// Ids of the types in [`FEATURES`].
 pub mod features {

@@ -1,5 +1,5 @@
-//! The original's database (docs/protocol/ipam.md 8): a [bucket](crate::bolt) whose values are each a gob stream of their own
-//! (docs/protocol/gob.md 6.6). It is read when a host is taken over, and written when it is given back.
+//! Weave Net's database (docs/protocol/ipam.md 8): a [bucket](crate::bolt) whose values are each a gob stream of their
+//! own (docs/protocol/gob.md 6.6). It is read when a host is taken over, and written when it is given back.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,5 @@
-//! A session of two originals, as captured: every message and datagram decodes and means what it
-//! should, and encodes to the same bytes where there is only one way.
+//! A session of two Weave Net peers, as captured: every message and datagram decodes and means what it should, and
+//! encodes to the same bytes where there is only one way.
 
 use serde_json::Value as Json;
 use wire::PeerName;

@@ -1,4 +1,4 @@
-//! The original's database. `weavedata.db` is one that it wrote, as the first of two peers.
+//! Weave Net's database. `weavedata.db` is one that it wrote, as the first of two peers.
 
 use wire::PeerName;
 use wire::bolt::{self, BoltError, Bucket};

@@ -250,7 +250,7 @@ fn malformed_streams_are_named() {
     }
 }
 
-/// An original built by a recent Go gives this id to whichever type it happens to send first.
+/// A Weave Net peer built by a recent Go gives this id to whichever type it happens to send first.
 #[test]
 fn a_type_may_have_the_id_64() {
     let stream = unhex("0d7f040102ff8000010c010c000008ff80000101610162");

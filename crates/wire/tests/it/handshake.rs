@@ -169,7 +169,7 @@ fn introduction_errors_have_the_texts_users_know() {
         let have_password = input["our_password"]
             .as_str()
             .is_some_and(|p| !p.is_empty());
-        // The original's typing error is not ours.
+        // Weave Net's typing error is not ours.
         let expected = vector["expect"].as_str().unwrap();
         assert_eq!(
             introduce(&received, have_password),

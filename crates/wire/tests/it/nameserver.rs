@@ -1,4 +1,4 @@
-//! Gossip of names, as originals tell them.
+//! Gossip of names, as Weave Net peers tell them.
 
 use serde_json::Value as Json;
 use wire::PeerName;
@@ -47,7 +47,7 @@ fn our_payload_is_that_of_a_fresh_original() {
     assert_eq!(hex(&encode(timestamp, entries)), hex(&theirs));
 }
 
-/// It would end the process of an original.
+/// It would end the process of a Weave Net peer.
 #[test]
 fn no_payload_holds_an_entry_twice() {
     let one = Entry {

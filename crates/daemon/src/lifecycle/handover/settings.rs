@@ -1,5 +1,5 @@
 //! The compatibility check of a handover: the format version and the restart-only settings, which begin the first
-//! parcel (a message with file descriptors).
+//! handover message (a message with file descriptors).
 
 use anyhow::{Context, ensure};
 use linux::fd_message::{FdMessage, FdMessageReader};
@@ -13,7 +13,7 @@ use crate::base::config::{Config, ProxyOptions, ProxyTls};
 use crate::base::passphrase::CHANGED_MARK;
 use crate::base::store::Lock;
 
-/// The parcel format that this release writes. A new format must be readable one release before it is written.
+/// The handover message format that this release writes. A new format must be readable one release before it is written.
 const FORMAT: u32 = 1;
 /// The same layout, from a daemon that release 0.1.0 must not replace. With the same arguments, that would serve the proxy's
 /// TCP port without Docker's authentication, keep the links of a passphrase that it does not have, or return to the
@@ -21,7 +21,7 @@ const FORMAT: u32 = 1;
 const FORMAT_AFTER_0_1: u32 = 2;
 const FORMATS_READ: [u32; 2] = [FORMAT, FORMAT_AFTER_0_1];
 const RELEASE: &str = env!("CARGO_PKG_VERSION");
-/// The error message for a malformed parcel.
+/// The error message for a malformed handover message.
 pub(crate) const UNREADABLE: &str = "cannot read the state that the running daemon handed over";
 
 /// The restart-only settings of a configuration. Never print them: they allow guesses of the passphrase to be tested.
@@ -33,7 +33,7 @@ pub(crate) struct RestartOnlySettings {
     peers: Vec<String>,
 }
 
-/// The header of the first parcel, as the successor reads it.
+/// The header of the first handover message, as the successor reads it.
 pub(crate) struct Opening {
     /// The peer name of both daemons.
     pub(crate) name: PeerName,
@@ -62,7 +62,7 @@ impl RestartOnlySettings {
         }
     }
 
-    /// Writes the header of the first parcel.
+    /// Writes the header of the first handover message.
     pub(super) fn propose<'d>(
         &self,
         name: PeerName,
@@ -81,7 +81,7 @@ impl RestartOnlySettings {
         inherited::hand_over(served, parcel);
     }
 
-    /// Reads the header of the first parcel and compares it with these settings. The error names every one that differs.
+    /// Reads the header of the first handover message and compares it with these settings. The error names every one that differs.
     pub(crate) fn accept(&self, contents: &mut FdMessageReader<'_>) -> anyhow::Result<Opening> {
         let (format, release): (u32, String) = contents.record.take().context(UNREADABLE)?;
         ensure!(

@@ -64,7 +64,7 @@ impl Successor {
         parcel.send(&self.channel)
     }
 
-    /// Sends a parcel, and waits until the successor asks for the next.
+    /// Sends a handover message, and waits until the successor asks for the next.
     pub(super) async fn exchange(
         &mut self,
         parcel: &FdMessage<'_>,

@@ -31,7 +31,7 @@ use crate::cluster::{data_plane, encrypted_paths};
 use crate::host::Host;
 use crate::lifecycle::handover::{Client, Opening, RestartOnlySettings, UNREADABLE};
 
-/// Returns the socket to the old daemon, and the first parcel from it.
+/// Returns the socket to the old daemon, and the first handover message from it.
 pub(super) fn receive_first() -> anyhow::Result<(UnixStream, ReceivedFdMessage)> {
     let channel = UnixStream::from(std::io::stdout().as_fd().try_clone_to_owned()?);
     let first =
@@ -43,7 +43,7 @@ pub(super) fn receive_first() -> anyhow::Result<(UnixStream, ReceivedFdMessage)>
 pub(super) struct Handover<'a> {
     channel: UnixStream,
     opening: Opening,
-    /// The rest of the first parcel.
+    /// The rest of the first handover message.
     first: FdMessageReader<'a>,
 }
 
@@ -170,7 +170,7 @@ fn take_unsaved(contents: &mut FdMessageReader<'_>, store: &Store) {
     }
 }
 
-/// Asks the old daemon for the next parcel, and waits for it.
+/// Asks the old daemon for the next handover message, and waits for it.
 fn ask(channel: &UnixStream) -> anyhow::Result<ReceivedFdMessage> {
     let next = FdMessage::default()
         .send(channel)

@@ -297,7 +297,7 @@ fn equal_versions_of_two_owners_are_inconsistent_while_addresses_are_in_use() {
     for (free, is_lost) in [(99, false), (101, true)] {
         let theirs = format!("0 C v2 f{free}, 128 B v0 f128");
         let (after, merged) = merge(ours, &theirs, &[1]);
-        // Whose entry wins says so in a new version: originals keep what they heard first.
+        // Whose entry wins says so in a new version: Weave Net peers keep what they heard first.
         let version = if is_lost { 2 } else { 3 };
         assert_eq!(after, format!("0 A v{version} f100, 128 B v0 f128"));
         assert_eq!(
@@ -456,7 +456,7 @@ fn more_entries_than_anybody_needs_are_refused() {
     assert!(ring.merge(&theirs, |_| true).unwrap().changed);
 }
 
-/// What an original takes over is a hundred versions later, and what it cuts out of that has version 0.
+/// What a Weave Net peer takes over is a hundred versions later, and what it cuts out of that has version 0.
 #[test]
 fn who_returns_gives_in_to_an_original_that_took_over_and_to_whom_that_gave_a_part() {
     let ours = "0 A v524290 f250";
@@ -499,10 +499,10 @@ fn what_a_removed_peer_kept_behind_a_cut_goes_to_who_took_the_range_over_whoever
     assert_eq!(merged.lost, [range(0, 64), range(128, 256)]);
 }
 
-/// Originals cut with version 0 whatever a range was before.
+/// Weave Net peers cut with version 0 whatever a range was before.
 #[test]
 fn an_old_ring_takes_nothing_that_an_original_gave_since_a_peer_left() {
-    // C left to B, an original, which gave the upper half to A and left to A as well.
+    // C left to B, a Weave Net peer, which gave the upper half to A and left to A as well.
     let ours = "0 A v524389 f128, 128 A v1 f127";
     let (after, merged) = merge(ours, "0 B v524288 f256", &[200]);
     assert_eq!(after, ours);

@@ -32,7 +32,7 @@ fn who_took_a_range_over_agrees_to_an_unheard_gift_in_it_while_it_uses_nothing_t
     assert_eq!(c.status(3).displaced, []);
     assert_eq!(c.held(3).len(), 1);
     assert_eq!(c.shares(2)[&3], 64 + 8);
-    // Its own range is shorter now. Originals hear of that by a new version only.
+    // Its own range is shorter now. Weave Net peers hear of that by a new version only.
     let shortened = c
         .ring(2)
         .into_iter()

@@ -90,7 +90,7 @@ impl End {
     }
 }
 
-/// Of the hub of a star with this short id, and originals with these around it, named by their places.
+/// Of the hub of a star with this short id, and Weave Net peers with these around it, named by their places.
 pub fn tables(own_id: u16, others: &[(u16, Ipv4Addr)]) -> Tables {
     let mut tables = Tables {
         us: US,

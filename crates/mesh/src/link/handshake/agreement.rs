@@ -1,5 +1,5 @@
-//! The key agreement of version 3 as a conversation (docs/protocol/extensions.md): the dialler confirms first, and nothing is sealed for an
-//! end that has not.
+//! The message sequence of the version 3 key agreement, a hybrid of CPace and ML-KEM (docs/protocol/extensions.md). The
+//! dialler sends its key confirmation first, and nothing is encrypted for an end that has not confirmed.
 //!
 //! ```text
 //! dialler:   sends the offer ─► Answer ── confirms ──► Confirmation ─────────────────► keys
@@ -9,7 +9,7 @@
 use nacl::WeakKeyError;
 use nacl::hybrid::{self, Dialler, Keys, Terms};
 
-/// What is waited for.
+/// The state of the key agreement, named after the message that it waits for.
 pub(super) enum KeyAgreement {
     Offer,
     Answer(Box<Dialler>),
@@ -19,16 +19,16 @@ pub(super) enum KeyAgreement {
     },
 }
 
-/// Why there are no keys.
+/// Why the key agreement failed.
 pub(super) enum KeyAgreementError {
-    /// A share or key is none.
+    /// The peer's share or public key is invalid.
     WeakKey(WeakKeyError),
-    /// Another passphrase, or something was changed on the way.
+    /// Key confirmation failed: the passphrases differ, or a message was changed in transit.
     Unconfirmed,
 }
 
 impl KeyAgreement {
-    /// Adds to `output` what a dialler begins with.
+    /// Starts the key agreement. The dialler appends its offer to `output`.
     pub(super) fn new(terms: Terms<'_>, outbound: bool, output: &mut Vec<u8>) -> Self {
         if !outbound {
             return Self::Offer;
@@ -38,7 +38,7 @@ impl KeyAgreement {
         Self::Answer(dialler)
     }
 
-    /// Whether the other end has our confirmation, and we wait for its own.
+    /// Returns whether the other end has our confirmation, and we wait for its own.
     pub(super) const fn has_confirmed(&self) -> bool {
         matches!(
             self,

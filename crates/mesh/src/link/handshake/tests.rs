@@ -1,4 +1,4 @@
-//! Introductions against the golden bytes, in one piece and in every two.
+//! Handshakes against the golden bytes, in one piece and in every two.
 
 mod version_3;
 
@@ -59,7 +59,7 @@ fn weft(max: u8, password: &str, key_seed: [u8; 32], outbound: bool) -> Handshak
     offer
 }
 
-/// All of one introduction's golden bytes, with what an end needs to read them.
+/// All of one handshake's golden bytes, with what an end needs to read them.
 struct Recorded {
     bytes: Vec<u8>,
     features: Features,
@@ -173,7 +173,7 @@ fn our_encrypted_introduction_opens_with_the_golden_session_key() {
 fn a_weft_seals_nothing_before_an_original_has_shown_that_it_knows_the_password() {
     for (version, outbound) in [(1, false), (1, true), (2, false), (2, true)] {
         let start = || Handshake::new(weft(3, "secret", [9; 32], outbound));
-        // What a Weft says that has heard everything an original with a password says, and how that ends.
+        // What a Weft peer sends after it has received all that Weave Net with a password sends, and the result.
         let met = |password| {
             let mut weave = Handshake::new(offer(version, password, [8; 32], !outbound));
             let (mut weft, mut said, mut reason) = (start(), Vec::new(), Ok(None));
@@ -292,7 +292,7 @@ fn failed_introductions_have_the_golden_error_texts() {
             Err(error) => error.to_string(),
             Ok(_) => handshake.close_error_text("EOF"),
         };
-        // The original's typing error is not ours.
+        // Weave Net's typing error is not ours.
         let expected = vector["expect"].as_str().unwrap();
         assert_eq!(error, expected.replace("specificed", "specified"));
     }
@@ -330,7 +330,7 @@ fn version_1_refuses_a_peer_that_differs_in_encryption() {
     assert_eq!(error, HandshakeError::PlaintextOffered.into());
 }
 
-/// F33, F39: also in the old protocol nobody is introduced without the password.
+/// F33, F39: also in the old protocol no handshake completes without the password.
 #[test]
 fn version_1_asks_for_proof_of_the_password() {
     let start = |password, seed, outbound| {
@@ -381,7 +381,7 @@ fn the_reserved_name_is_refused() {
     );
 }
 
-/// F48: so each message of a link has the next number, as at the original.
+/// F48: so each message of a link has the next number, as at Weave Net.
 #[test]
 fn a_captured_encrypted_connection_opens_from_the_first_frame_to_the_last() {
     let frames = vectors("pcap_encrypted", "tcp-frame-encrypted-decode");

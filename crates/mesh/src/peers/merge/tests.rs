@@ -97,7 +97,7 @@ fn an_earlier_incarnation_of_ours_is_outrun() {
         let before = table.own().version;
         assert_eq!(before, number(&vector["input"]["our_version"]));
         if vector["id"] == "topo-self-2" {
-            // The original believes its own UID at any version and stays pinned; see below.
+            // Weave Net believes its own UID at any version and stays pinned; see below.
             continue;
         }
         let merged = table.merge(&decode(&hex(&vector["input"]["update"])).unwrap());

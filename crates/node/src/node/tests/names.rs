@@ -68,7 +68,7 @@ fn names_are_known_everywhere_until_their_container_dies_or_their_peer_is_gone()
     }
 }
 
-/// More than a link takes at once, and more than one message to an original holds.
+/// More than a link takes at once, and more than one message to a Weave Net peer holds.
 #[test]
 fn a_peer_that_was_away_learns_a_hundred_thousand_names() {
     const NAMES: usize = 100_000;

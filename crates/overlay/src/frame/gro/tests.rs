@@ -33,7 +33,7 @@ fn merge_by(mut gro: GroCoalescer, frames: &[Vec<u8>]) -> Injected {
     injected
 }
 
-/// Cuts a super-frame; an ordinary one gets its checksum.
+/// Cuts a GSO frame; an ordinary one gets its checksum.
 fn cut(header: &VnetHeader, frame: &[u8]) -> Vec<Vec<u8>> {
     let Some(cut) = SuperFrame::parse(header, frame).unwrap() else {
         let mut frame = frame.to_vec();

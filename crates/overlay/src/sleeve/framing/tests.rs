@@ -66,7 +66,7 @@ fn name(value: &serde_json::Value) -> PeerName {
     PeerName::from_bytes(unhex(value.as_str().unwrap()).try_into().unwrap())
 }
 
-/// A train that serves a new tunnel of this lane.
+/// A batch that serves a new tunnel of this tunnel.
 fn train(params: SleeveParams, is_df: bool) -> (GsoBatch<SleeveFraming>, Arc<SleeveTunnel>) {
     let tunnel = Arc::new(tunnel_of(&params));
     let mut train = GsoBatch::new();
@@ -74,7 +74,7 @@ fn train(params: SleeveParams, is_df: bool) -> (GsoBatch<SleeveFraming>, Arc<Sle
     (train, tunnel)
 }
 
-/// All datagrams of a train, and how many calls they took.
+/// All datagrams of a batch, and how many calls they took.
 fn flush(train: &mut GsoBatch<SleeveFraming>) -> (Vec<Vec<u8>>, usize) {
     let mut datagrams = Vec::new();
     let mut calls = 0;
@@ -176,7 +176,7 @@ fn replayed_packets_are_told_from_fresh_ones() {
     }
 }
 
-/// F26: what was not sealed by the neighbour is dropped.
+/// F26: what was not encrypted by the neighbour is dropped.
 #[test]
 fn tampered_short_and_foreign_datagrams_do_not_open() {
     let key = key(&"42".repeat(32));
@@ -290,7 +290,7 @@ fn gcm_lane(key: &Arc<SessionKey>, outbound: bool) -> SleeveParams {
     }
 }
 
-/// A lane that seals by the first of these keys and opens by all; each has its name for bytes.
+/// A tunnel that encrypts with the first of these keys and opens by all; each has its name for bytes.
 fn renewed_lane(ids: &[u8], cipher: Cipher, outbound: bool) -> SleeveParams {
     let named = |id: &u8| KeyWithId {
         id: *id,
@@ -344,7 +344,7 @@ fn datagrams_between_wefts_are_built_and_opened_as_recorded() {
     }
 }
 
-/// F26, F28, F45: also under the cipher between Wefts.
+/// F26, F28, F45: also under the cipher between Weft peers.
 #[test]
 fn datagrams_between_wefts_open_once_whole_and_in_their_direction() {
     let key = key(&"42".repeat(32));
@@ -532,7 +532,7 @@ fn each_end_and_sequence_space_has_nonces_of_its_own() {
     }
 }
 
-/// F45: whatever a lane can say, so a new field of it belongs here.
+/// F45: whatever a tunnel can say, so a new field of it belongs here.
 #[test]
 fn no_lane_lets_a_sealed_datagram_in_twice() {
     let key = key(&"42".repeat(32));

@@ -12,7 +12,7 @@ fn base() -> Instant {
     Instant::now()
 }
 
-/// A tunnel's sending half, a path, and the far end that answers each test that arrives.
+/// A tunnel's sending half, a path, and the peer that answers each test that arrives.
 struct Bench {
     pmtu: PathMtu,
     overhead: usize,

@@ -169,7 +169,7 @@ pub(crate) struct Host {
     pub(crate) plan: ThreadTable,
     engine: Option<Engine>,
     pub(crate) macs: RwLock<MacTable>,
-    /// Whether the kernel's programs take what it receives, and know who is where.
+    /// Whether the eBPF programs take what it receives, and know who is where.
     pub(crate) has_programs: bool,
     pub(crate) counters: Counters,
     pub(crate) capture: CapturePath<Framings>,
@@ -208,7 +208,7 @@ fn line(us: u64, peers: u64) -> (Routes, Vec<u64>) {
 }
 
 impl Host {
-    /// Host `us` of the line; the lane to each neighbour as `change` leaves it.
+    /// Host `us` of the line; the tunnel to each neighbour as `change` leaves it.
     pub(crate) fn new(us: u64, change: impl Fn(PeerName, &mut SleeveParams)) -> Self {
         Self::among(LINE, us, change)
     }
@@ -218,7 +218,7 @@ impl Host {
         Self::by(TableCompiler::new().compile(&Self::table(peers, us, change)))
     }
 
-    /// Host 2, which reaches host 3 by the kernel's programs alone.
+    /// Host 2, which reaches host 3 by the eBPF programs alone.
     pub(crate) fn before_the_fast_datapath() -> Self {
         let mut table = Self::table(LINE, 2, |_, _| ());
         let three = table.neighbours.get_mut(&name(3)).expect("a neighbour");
@@ -316,8 +316,8 @@ impl Host {
     }
 }
 
-/// The encrypted lane of host `us`, good for an underlay of 1500: between the first two hosts as
-/// the original does it, else as two Wefts do.
+/// The encrypted tunnel of host `us`, good for an underlay of 1500: between the first two hosts as Weave Net does it,
+/// else as two Weft peers do.
 fn lane(us: u64, other: u64) -> SleeveParams {
     let key = Arc::new(SessionKey::from_bytes([us.min(other) as u8; 32]));
     let cipher = if us + other == 3 {
@@ -351,7 +351,7 @@ pub(crate) fn address() -> SocketAddr {
     "192.0.2.1:6783".parse().expect("an address")
 }
 
-/// A TCP super-frame with DF from address 1 to address 3; checksums are left to the cutter.
+/// A TCP GSO frame with DF from address 1 to address 3; checksums are left to the cutter.
 pub(crate) fn super_frame(segments: usize, segment_bytes: usize) -> (VnetHeader, Vec<u8>) {
     let payload = segments * segment_bytes;
     let mut frame = vec![2, 0, 0, 0, 0, 3, 2, 0, 0, 0, 0, 1, 8, 0, 0x45, 0];

@@ -69,7 +69,8 @@ pub(crate) fn keys(number: u64, sealing: u8) -> Protection {
     Protection::Renewed(Arc::new(ring), Cipher::AesGcm)
 }
 
-/// The table of host `us`, in which WireGuard carries, by lanes as `change` leaves them. Peer `n` has the short id `0x100 * n + n`.
+/// The table of host `us`, in which WireGuard carries, by tunnels as `change` leaves them. Peer `n` has the short id
+/// `0x100 * n + n`.
 pub(crate) fn table(us: u64, change: impl Fn(u64, &mut WireguardParams)) -> ForwardingTable {
     let mut table = Host::table(LINE, us, |_, _| ());
     Arc::make_mut(&mut table.routes).short_ids =

@@ -1,4 +1,4 @@
-//! Introductions of version 3 with somebody in the middle who strips, splices and swaps (docs/protocol/extensions.md).
+//! Handshakes of version 3 with somebody in the middle who strips, splices and swaps (docs/protocol/extensions.md).
 
 use nacl::hybrid::{ANSWER_BYTES, CONFIRMATION_BYTES, OFFER_BYTES};
 
@@ -187,7 +187,7 @@ fn wefts_whose_versions_were_changed_in_any_way_seal_nothing() {
         let is_untouched = seen == [[1, 3]; 2];
         assert_eq!(talk.completed(), [is_untouched; 2], "{seen:?}");
         for who in [DIALLER, ACCEPTOR] {
-            // To who is said to be an original: no more than to one that sends its header alone.
+            // A supposed Weave Net peer is sent no more than a peer that sends only its header.
             let [min, max] = seen[1 - who];
             if max < 3 {
                 let [dialler, acceptor] = wefts(10);
