@@ -1,5 +1,8 @@
 //! Talking to the daemon.
 
+pub(crate) mod diagnose;
+pub(crate) mod timeout;
+
 use std::io::ErrorKind::{
     BrokenPipe, ConnectionRefused, ConnectionReset, NotFound, PermissionDenied, UnexpectedEof,
 };
@@ -15,11 +18,11 @@ use api::v1::Pulse;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::argv0::{CalledAs, Codes};
-use crate::error::{Failure, Outcome};
-use crate::output::{print, print_json};
-use crate::variables::{self, HTTP_ADDR, run_dir};
-use crate::{diagnose, hints, timeout};
+use crate::base::argv0::{CalledAs, Codes};
+use crate::base::error::{Failure, Outcome};
+use crate::base::hints;
+use crate::base::output::{print, print_json};
+use crate::base::variables::{self, HTTP_ADDR, run_dir};
 
 /// What the allocator is waited for: the daemon says why.
 pub(crate) const ADDRESSES: &str = "addresses";

@@ -1,11 +1,15 @@
 //! Flags and environment of the daemon, to its configuration (docs/protocol/cli-api.md 3).
 
 pub(crate) mod addresses;
+pub(crate) mod check;
+pub(crate) mod docker_host;
 mod duration;
 pub(crate) mod names;
 pub(crate) mod passphrase;
 pub(crate) mod plugin;
 pub(crate) mod proxy;
+pub(crate) mod settings;
+pub(crate) mod strength;
 pub(crate) mod warnings;
 
 use std::net::IpAddr;
@@ -22,12 +26,12 @@ use linux::bridge::{DEFAULT_BRIDGE, DEFAULT_MTU_BYTES};
 use mesh::Password;
 use wire::Cidr;
 
-use crate::args::DaemonArgs;
-use crate::args::daemon::{EncryptionFlags, HostFlags, MeshFlags};
-use crate::args::parse::Given;
-use crate::error::Failure;
-use crate::variables;
-use crate::variables::{run_dir, state_dir};
+use crate::base::error::Failure;
+use crate::base::variables;
+use crate::base::variables::{run_dir, state_dir};
+use crate::cli::args::DaemonArgs;
+use crate::cli::args::daemon::{EncryptionFlags, HostFlags, MeshFlags};
+use crate::cli::args::parse::Given;
 
 /// Smallest MTU of a bridge; IPv4 hosts must take packets this large (RFC 791).
 const MTU_BYTES_MIN: u32 = 576;
@@ -414,9 +418,9 @@ fn trusted_subnets(text: &str) -> Result<Vec<Cidr>, Failure> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::args::Verb;
-    use crate::args::parse::{Invocation, parse};
-    use crate::argv0::CalledAs;
+    use crate::base::argv0::CalledAs;
+    use crate::cli::args::Verb;
+    use crate::cli::args::parse::{Invocation, parse};
 
     fn daemon(words: &[&str]) -> (Box<DaemonArgs>, Given) {
         let words = [&["daemon"], words].concat();

@@ -6,10 +6,10 @@ mod pod;
 pub(crate) mod policy;
 mod settings;
 
-use crate::args::kube::{KubeAction, KubeArgs, ManifestFlags};
+use crate::base::error::{Failure, Outcome};
+use crate::base::privilege::need_root;
+use crate::cli::args::kube::{KubeAction, KubeArgs, ManifestFlags};
 use crate::client::Client;
-use crate::error::{Failure, Outcome};
-use crate::privilege::need_root;
 
 pub(crate) use settings::node_root;
 
@@ -18,7 +18,7 @@ pub(crate) fn kube(client: &Client, args: &KubeArgs) -> Outcome {
         return manifest::print(client, args);
     }
     if args.manifest != ManifestFlags::default()
-        || crate::variables::read("KUBERNETES_SERVICE_HOST").is_none()
+        || crate::base::variables::read("KUBERNETES_SERVICE_HOST").is_none()
     {
         let wrong =
             "'weft kube' is the program of Weft's pods: use 'weft kube manifest' to install them";

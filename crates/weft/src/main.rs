@@ -3,6 +3,9 @@
 //! Called by the name `weave` it speaks of itself by that name. Verbs, flags, outputs and exit codes
 //! of Weave Net are those of docs/protocol/cli-api.md 2 and 3; data goes to standard output, words to
 //! standard error.
+//!
+//! The folders are layers. Each uses only those listed before it (ARCHITECTURE.md):
+//! `base`, `client`, `cli`, `config`, `plugin`, `lifecycle`, `takeover`, `kubernetes`, `commands`.
 
 /// Replaces the standard macro, which panics if it cannot write. A daemon's standard error is its log, and that disk may be full.
 macro_rules! eprintln {
@@ -11,60 +14,36 @@ macro_rules! eprintln {
     }};
 }
 
-mod args;
-mod argv0;
-mod attach;
-mod bridges;
+mod base;
+mod cli;
 mod client;
+mod commands;
 mod config;
-mod diagnose;
-mod docker_host;
-mod doctor;
-mod encoding;
-mod encryption;
-mod error;
-mod exit;
-mod explain;
-mod generate;
-mod handover;
-mod help;
-mod help_footer;
-mod hints;
 mod kubernetes;
-mod launch;
-mod log;
-mod names;
-mod output;
-mod passphrase;
-mod ping;
+mod lifecycle;
 mod plugin;
-mod privilege;
-mod proxy;
 #[cfg(test)]
 #[path = "reference/tests.rs"]
 mod reference;
 #[cfg(test)]
 #[path = "released/tests.rs"]
 mod released;
-mod settings;
-mod stop;
-mod systemd;
 mod takeover;
-mod timeout;
-mod usage;
-mod variables;
-mod verbs;
-mod wireguard;
 
 use std::ffi::OsString;
 use std::process::ExitCode;
 
-use args::parse::{Given, Invocation, WrongUse};
-use args::{ConfigAction, PageArgs, Verb};
-use argv0::CalledAs;
+use base::argv0::{self, CalledAs};
+use base::error::{Outcome, UsageError};
+use cli::args::parse::{Given, Invocation, WrongUse};
+use cli::args::{ConfigAction, PageArgs, Verb};
+use cli::{args, exit, generate, help};
 use client::Client;
-use error::Outcome;
-use error::UsageError;
+use commands::{
+    attach, bridges, doctor, encryption, explain, log, names, ping, proxy, verbs, wireguard,
+};
+use config::{settings, strength};
+use lifecycle::{handover, launch, stop};
 
 fn main() -> ExitCode {
     #[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
@@ -159,7 +138,7 @@ fn run(client: Client, verb: Verb, given: &Given) -> Outcome {
         Verb::Explain(args) => explain::explain(&client, args),
         Verb::Ping(args) => ping::ping(&client, args),
         Verb::Log(args) => log::log(&client, &args),
-        Verb::Passphrase => passphrase::passphrase(&client),
+        Verb::Passphrase => strength::passphrase(&client),
         Verb::Version => verbs::version(&client),
         Verb::Completion(args) => generate::completion(&client, args.shell),
         Verb::Man(args) => generate::man(&client, &args),

@@ -20,11 +20,11 @@ use daemon::base::store::Lock;
 use mesh::Password;
 use serde_json::json;
 
-use crate::args::TakeoverArgs;
+use crate::base::error::Outcome;
+use crate::base::privilege::need_root;
+use crate::base::variables::state_dir;
+use crate::cli::args::TakeoverArgs;
 use crate::client::Client;
-use crate::error::Outcome;
-use crate::privilege::need_root;
-use crate::variables::state_dir;
 use plan::Journal;
 use steps::Step;
 
@@ -100,7 +100,7 @@ fn walk(
         done.map_err(|error| {
             anyhow!(
                 "{error:#}\n{}",
-                crate::hints::line(
+                crate::base::hints::line(
                     "fix the cause and run the command again, or reverse the completed steps by adding or removing --undo"
                 )
             )

@@ -10,8 +10,8 @@ use ipam::address::Subnet;
 use linux::overlap;
 use wire::PeerName;
 
-use crate::args::daemon::{AddressFlags, DEFAULT_RANGE};
-use crate::error::Failure;
+use crate::base::error::Failure;
+use crate::cli::args::daemon::{AddressFlags, DEFAULT_RANGE};
 
 /// Shortest absence after which ranges may be taken over: a reboot must not count.
 const RECLAIM_MIN: Duration = Duration::from_secs(10);
@@ -144,9 +144,9 @@ pub(crate) fn check_routes(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::args::Verb;
-    use crate::args::parse::{Invocation, parse};
-    use crate::argv0::CalledAs;
+    use crate::base::argv0::CalledAs;
+    use crate::cli::args::Verb;
+    use crate::cli::args::parse::{Invocation, parse};
 
     fn flags(words: &[&str]) -> AddressFlags {
         let words = [&["daemon"], words].concat();

@@ -7,8 +7,8 @@ use std::time::Duration;
 use daemon::base::config::DnsOptions;
 use names::Hostname;
 
-use crate::args::daemon::NameFlags;
-use crate::error::Failure;
+use crate::base::error::Failure;
+use crate::cli::args::daemon::NameFlags;
 
 /// Longest time answers may be remembered, seconds: so long a client may go on using the address of a
 /// container that is dead.
@@ -76,9 +76,9 @@ fn duration(text: &str) -> Option<Duration> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::args::Verb;
-    use crate::args::parse::{Invocation, parse};
-    use crate::argv0::CalledAs;
+    use crate::base::argv0::CalledAs;
+    use crate::cli::args::Verb;
+    use crate::cli::args::parse::{Invocation, parse};
 
     fn read(words: &[&str]) -> Result<Option<DnsOptions>, Failure> {
         let words = [&["daemon"], words].concat();

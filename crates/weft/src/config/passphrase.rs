@@ -13,9 +13,9 @@ use daemon::lifecycle::supervise::is_supervised;
 use mesh::Password;
 use zeroize::Zeroizing;
 
-use crate::encoding::take_text;
-use crate::error::Failure;
-use crate::variables::{LAUNCHED_PASSWORD_FILE, run_dir};
+use crate::base::encoding::take_text;
+use crate::base::error::Failure;
+use crate::base::variables::{LAUNCHED_PASSWORD_FILE, run_dir};
 
 /// Size limit of a passphrase with its line end. That is the capacity of the pipe through which a daemon gets it.
 const FILE_BYTES_MAX: usize = 64 << 10;

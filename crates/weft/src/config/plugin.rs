@@ -4,9 +4,9 @@ use std::path::{Path, PathBuf};
 
 use daemon::base::config::{DEFAULT_RUN_DIR, PluginOptions};
 
-use crate::args::daemon::PluginFlags;
-use crate::error::Failure;
-use crate::variables::run_dir;
+use crate::base::error::Failure;
+use crate::base::variables::run_dir;
+use crate::cli::args::daemon::PluginFlags;
 
 /// Where engines look for plugins.
 const DIRECTORY: &str = "/run/docker/plugins";

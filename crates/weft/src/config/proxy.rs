@@ -5,11 +5,11 @@ use std::path::{Path, PathBuf};
 use daemon::base::config::{DEFAULT_RUN_DIR, ProxyOptions, ProxyTls, TlsOptions};
 use docker::naming::Naming;
 
-use crate::args::daemon::{ProxyFlags, TlsFlags};
-use crate::args::parse::Given;
-use crate::error::Failure;
-use crate::variables;
-use crate::variables::run_dir;
+use crate::base::error::Failure;
+use crate::base::variables;
+use crate::base::variables::run_dir;
+use crate::cli::args::daemon::{ProxyFlags, TlsFlags};
+use crate::cli::args::parse::Given;
 
 /// Where clients look for Weave Net's proxy.
 const SOCKET: &str = "/var/run/weave/weave.sock";
@@ -110,9 +110,9 @@ fn tls(flags: &TlsFlags, given: &Given) -> ProxyTls {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::args::Verb;
-    use crate::args::parse::{Invocation, parse};
-    use crate::argv0::CalledAs;
+    use crate::base::argv0::CalledAs;
+    use crate::cli::args::Verb;
+    use crate::cli::args::parse::{Invocation, parse};
 
     fn read(words: &[&str]) -> Result<ProxyOptions, Failure> {
         let words = [&["daemon"], words].concat();

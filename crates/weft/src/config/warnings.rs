@@ -7,10 +7,10 @@ use mesh::Password;
 
 use super::Options;
 use super::passphrase::read_secondary;
-use crate::args::parse::Environment;
-use crate::argv0::CalledAs;
-use crate::passphrase::{BITS_ENOUGH, bits};
-use crate::variables::{self, PASSWORDS};
+use crate::base::argv0::CalledAs;
+use crate::base::variables::{self, PASSWORDS};
+use crate::cli::args::parse::Environment;
+use crate::config::strength::{BITS_ENOUGH, bits};
 
 impl Options<'_> {
     /// What the user should know about the passphrase that these options gave, or about its absence.

@@ -11,12 +11,13 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use serde_json::json;
 
 use super::settings::{parse_daemon, parse_server};
-use crate::args::Verb;
-use crate::args::kube::KubeArgs;
+use crate::base::encoding::take_text;
+use crate::base::error::Outcome;
+use crate::base::hints;
+use crate::cli::args::Verb;
+use crate::cli::args::kube::KubeArgs;
 use crate::client::Client;
-use crate::encoding::take_text;
-use crate::error::Outcome;
-use crate::{config, hints, launch};
+use crate::config;
 
 /// How long input that no flag asks for may take to begin. Under `ssh`, standard input is a pipe that stays silent.
 const INPUT_PATIENCE: Timespec = Timespec {
@@ -113,8 +114,8 @@ fn check_settings(live: &Live) -> Outcome {
     let arguments = manifest::daemon_arguments(live).map_err(anyhow::Error::from)?;
     let invocation = parse_daemon(arguments, &|_| None)?;
     if let Verb::Daemon(args) = &invocation.verb {
-        launch::refuse_wrong_words(args, &config::Options::new(args, &invocation.given))?;
-        launch::warn_of_flags(args, true);
+        config::check::refuse_wrong_words(args, &config::Options::new(args, &invocation.given))?;
+        crate::lifecycle::launch::warn_of_flags(args, true);
         super::policy::exemptions(&args.policy)?;
     }
     Ok(())

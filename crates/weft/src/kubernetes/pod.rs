@@ -15,16 +15,17 @@ use wire::Ipv4Cidr;
 
 use super::settings::{cni_directories, parse_daemon, parse_server, root, server_of_service};
 use super::{migration, policy};
-use crate::args::Verb;
-use crate::args::kube::KubeArgs;
-use crate::args::parse::Invocation;
-use crate::argv0::CalledAs;
+use crate::base::argv0::CalledAs;
+use crate::base::error::Outcome;
+use crate::base::variables::{PASSWORDS, read, run_dir};
+use crate::cli::args::Verb;
+use crate::cli::args::kube::KubeArgs;
+use crate::cli::args::parse::Invocation;
 use crate::config::passphrase::{read_file, read_secondary};
+use crate::config::settings;
 use crate::config::{Options, addresses};
-use crate::error::Outcome;
+use crate::lifecycle::launch;
 use crate::plugin::install;
-use crate::variables::{PASSWORDS, read, run_dir};
-use crate::{launch, settings};
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 const LIVENESS_TIMEOUT: Duration = Duration::from_secs(10);
@@ -42,7 +43,7 @@ pub(super) fn run(program: CalledAs, kube: &KubeArgs) -> Outcome {
         return Err(anyhow!("the daemon's arguments ask for help: remove that flag").into());
     };
     let options = Options::new(&args, &given);
-    launch::refuse_wrong_words(&args, &options)?;
+    crate::config::check::refuse_wrong_words(&args, &options)?;
     launch::warn_of_flags(&args, true);
     let password = launch::take_password(program, &options)?;
     let mut config = options.config(password.as_ref())?;

@@ -7,11 +7,11 @@ use daemon::base::config::Config;
 use policy::{Exemption, Settings};
 use serde::de::DeserializeOwned;
 
-use crate::args::daemon::PolicyFlags;
-use crate::args::kube::{PolicyAction, PolicyArgs};
-use crate::args::parse::Given;
+use crate::base::error::{Failure, Outcome};
+use crate::cli::args::daemon::PolicyFlags;
+use crate::cli::args::kube::{PolicyAction, PolicyArgs};
+use crate::cli::args::parse::Given;
 use crate::client::Client;
-use crate::error::{Failure, Outcome};
 
 /// The width of the table of pods, without `--wide`.
 const WIDTH: usize = 120;

@@ -6,10 +6,10 @@ use std::path::PathBuf;
 
 use anyhow::{Context, anyhow, bail, ensure};
 
-use crate::args::Verb;
-use crate::args::parse::{Invocation, parse};
-use crate::argv0::CalledAs;
-use crate::variables;
+use crate::base::argv0::CalledAs;
+use crate::base::variables;
+use crate::cli::args::Verb;
+use crate::cli::args::parse::{Invocation, parse};
 
 const HTTPS_PORT: u16 = 443;
 

@@ -11,9 +11,9 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use wire::Cidr;
 
-use crate::argv0::{self, CalledAs};
+use crate::base::argv0::{self, CalledAs};
+use crate::base::error::Failure;
 use crate::client::{self, Client};
-use crate::error::Failure;
 
 /// How a request waits for a daemon that has crashed, and that its supervisor is starting again.
 const RESTART_POLLS: usize = 30;

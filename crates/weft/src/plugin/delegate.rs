@@ -56,7 +56,7 @@ pub(super) fn run(program: &Path, command: &str, input: &[u8]) -> Result<Vec<u8>
         .env("CNI_COMMAND", command)
         .stdin(Stdio::piped())
         .stdout(Stdio::piped());
-    for name in crate::variables::PASSWORDS {
+    for name in crate::base::variables::PASSWORDS {
         plugin.env_remove(name);
     }
     let mut child = plugin.spawn().map_err(failed)?;

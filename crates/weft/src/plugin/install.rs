@@ -15,9 +15,9 @@ use serde::Serialize;
 use wire::quote::printable;
 
 use super::delegate;
-use crate::args::SetupCniArgs;
+use crate::base::error::Outcome;
+use crate::cli::args::SetupCniArgs;
 use crate::client::Client;
-use crate::error::Outcome;
 
 /// The name of the configuration, as in Weave Net.
 pub(crate) const CONFLIST: &str = "10-weave.conflist";

@@ -9,7 +9,7 @@ use plugins::netavark::{self, Setup};
 use serde_json::Value;
 
 use super::{daemon, stdio};
-use crate::variables;
+use crate::base::variables;
 
 /// A verb of the plugin, with the path of the container's namespace.
 pub(super) enum Verb<'a> {

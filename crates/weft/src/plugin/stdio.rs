@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use plugins::INPUT_BYTES_MAX;
 use serde_json::Value;
 
-use crate::output::print;
+use crate::base::output::print;
 
 /// Reads an input, up to one byte more than the parsers accept.
 pub(super) fn read_bounded(from: impl Read) -> std::io::Result<Vec<u8>> {

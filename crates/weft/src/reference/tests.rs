@@ -4,15 +4,15 @@ use std::fmt::Write;
 
 use clap::{Arg, Command};
 
-use crate::args::declaration;
-use crate::args::parse::is_switch;
-use crate::argv0::CalledAs;
-use crate::{help_footer, settings};
+use crate::base::argv0::CalledAs;
+use crate::cli::args::declaration;
+use crate::cli::args::parse::is_switch;
+use crate::cli::help_footer;
+use crate::config::settings;
 
 const PAGES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference");
 /// A page is written by hand up to this line.
-const MARK: &str =
-    "<!-- The rest of this page is generated from crates/weft/src/args: see CONTRIBUTING.md. -->\n";
+const MARK: &str = "<!-- The rest of this page is generated from crates/weft/src/cli/args: see CONTRIBUTING.md. -->\n";
 
 /// Makes a text safe for a cell of a Markdown table.
 fn cell(text: &str) -> String {

@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 
 use clap::Command;
 
-use crate::argv0::CalledAs;
-use crate::{args, help_footer, settings};
+use crate::base::argv0::CalledAs;
+use crate::cli::{args, help_footer};
+use crate::config::settings;
 
 const RECORDED: &str = concat!(
     env!("CARGO_MANIFEST_DIR"),

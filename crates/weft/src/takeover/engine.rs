@@ -7,7 +7,7 @@ use api::client::{Endpoint, RequestError};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::variables;
+use crate::base::variables;
 
 /// Longer than an engine takes to notice that a container has ended.
 const ENDING: Duration = Duration::from_secs(2);

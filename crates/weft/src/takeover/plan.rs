@@ -11,7 +11,7 @@ use wire::ipam::stored::Database;
 
 use super::engine::Container;
 use super::router::Router;
-use crate::variables::state_dir;
+use crate::base::variables::state_dir;
 
 const JOURNAL_NAME: &str = "weft.takeover.json";
 /// Size limit of the journal.
@@ -139,7 +139,7 @@ impl Plan {
         );
         bail!(
             "the container that held Weave Net's database no longer exists\n{}",
-            crate::hints::line(&hint)
+            crate::base::hints::line(&hint)
         )
     }
 

@@ -13,8 +13,11 @@ use zeroize::Zeroizing;
 
 use super::plan::{Journal, Plan, remove, replace};
 use super::router;
-use crate::variables::{self, state_dir};
-use crate::{config, settings, stop, systemd};
+use crate::base::systemd;
+use crate::base::variables::{self, state_dir};
+use crate::config;
+use crate::config::settings;
+use crate::lifecycle::stop;
 
 /// What Weave Net's wait program is called while ours has its place.
 const KEPT_PROGRAM: &str = "w.weave";
@@ -198,14 +201,14 @@ pub(super) fn refuse_to_undo(journal: &Journal) -> anyhow::Result<()> {
         .map_err(|error| {
             anyhow::anyhow!(
                 "Weave Net would allocate addresses twice: {error:#}\n{}",
-                crate::hints::line(advice)
+                crate::base::hints::line(advice)
             )
         })
 }
 
 /// An error if neither our state nor its database knows all.
 fn changed(journal: &Journal) -> anyhow::Result<Changed> {
-    let advice = crate::hints::line(
+    let advice = crate::base::hints::line(
         "run 'weft reset --force' and 'weave reset' on this host and 'rmpeer' for this peer on another, then launch again",
     );
     ensure!(

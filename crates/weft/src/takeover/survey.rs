@@ -14,13 +14,14 @@ use zeroize::Zeroizing;
 use super::engine::{self, Container};
 use super::plan::{Plan, read_database};
 use super::router::Router;
-use crate::args::parse::{Given, PEERS, parse};
-use crate::args::{TakeoverArgs, Verb};
-use crate::argv0::CalledAs;
-use crate::error::Failure;
-use crate::settings::{self, Passphrase};
-use crate::variables::{self, settings_file, state_dir};
-use crate::{config, systemd};
+use crate::base::argv0::CalledAs;
+use crate::base::error::Failure;
+use crate::base::systemd;
+use crate::base::variables::{self, settings_file, state_dir};
+use crate::cli::args::parse::{Given, PEERS, parse};
+use crate::cli::args::{TakeoverArgs, Verb};
+use crate::config;
+use crate::config::settings::{self, Passphrase};
 
 /// What the name of its database begins with unless it is told, and where that is without a container.
 const DB_PREFIX: &str = "/weavedb/weave";

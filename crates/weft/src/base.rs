@@ -1,0 +1,10 @@
+//! What every command uses: errors, hints, output, environment variables, privileges and systemd.
+
+pub(crate) mod argv0;
+pub(crate) mod encoding;
+pub(crate) mod error;
+pub(crate) mod hints;
+pub(crate) mod output;
+pub(crate) mod privilege;
+pub(crate) mod systemd;
+pub(crate) mod variables;

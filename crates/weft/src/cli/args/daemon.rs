@@ -1,0 +1,358 @@
+//! Flags of the daemon, taken by `daemon` and `launch` (docs/protocol/cli-api.md 3).
+
+use clap::Args;
+use daemon::base::config::DEFAULT_PORT;
+use linux::bridge::DEFAULT_BRIDGE;
+
+use super::absent::AbsentFlags;
+use crate::base::variables;
+
+/// What addresses are allocated from unless the user says otherwise.
+pub(crate) const DEFAULT_RANGE: &str = "10.32.0.0/12";
+/// The name of Docker's default bridge.
+pub(crate) const DEFAULT_DOCKER_BRIDGE: &str = "docker0";
+
+/// Words of `launch`.
+#[derive(Args)]
+pub(crate) struct LaunchArgs {
+    #[command(flatten)]
+    pub(crate) launch: LaunchFlags,
+    #[command(flatten)]
+    pub(crate) daemon: DaemonArgs,
+}
+
+/// How a daemon is launched.
+#[derive(Args)]
+pub(crate) struct LaunchFlags {
+    /// Do not restart the daemon if it dies.
+    #[arg(long)]
+    pub(crate) no_restart: bool,
+    /// Run in the foreground instead of in the background.
+    #[arg(long)]
+    pub(crate) foreground: bool,
+}
+
+/// Words of `daemon`.
+#[derive(Args)]
+pub(crate) struct DaemonArgs {
+    /// Peers to connect to, as HOST or HOST:PORT; the default port is 6783.
+    #[arg(value_name = "PEER")]
+    pub(crate) peers: Vec<String>,
+    /// Settings file, whose keys are named after these flags; flags override it; empty for none [default: /etc/weft/weft.toml, or weft.toml in the state directory if WEFT_STATE_DIR or WEFT_RUN_DIR is changed].
+    #[arg(long, value_name = "FILE", env = "WEFT_CONFIG")]
+    pub(crate) config: Option<String>,
+    #[command(flatten, next_help_heading = "Mesh")]
+    pub(crate) mesh: MeshFlags,
+    #[command(flatten, next_help_heading = "Encryption")]
+    pub(crate) encryption: EncryptionFlags,
+    #[command(flatten, next_help_heading = "Addresses")]
+    pub(crate) addresses: AddressFlags,
+    #[command(flatten, next_help_heading = "DNS")]
+    pub(crate) names: NameFlags,
+    #[command(flatten, next_help_heading = "Host")]
+    pub(crate) host: HostFlags,
+    #[command(flatten, next_help_heading = "Docker proxy")]
+    pub(crate) proxy: ProxyFlags,
+    #[command(flatten, next_help_heading = "Docker networks")]
+    pub(crate) plugin: PluginFlags,
+    #[command(flatten, next_help_heading = "Network policy (only in Kubernetes)")]
+    pub(crate) policy: PolicyFlags,
+    #[command(flatten, next_help_heading = "API")]
+    pub(crate) api: ApiFlags,
+    #[command(flatten, next_help_heading = "Print and exit")]
+    pub(crate) instead: InsteadFlags,
+    #[command(flatten)]
+    pub(crate) absent: AbsentFlags,
+}
+
+/// Us among our peers.
+#[derive(Args)]
+pub(crate) struct MeshFlags {
+    /// IP address on which to listen for peers [default: all addresses].
+    #[arg(long, value_name = "ADDRESS")]
+    pub(crate) host: Option<String>,
+    /// TCP and UDP port for peers; tunnels also use the next two UDP ports.
+    #[arg(long, env = "WEAVE_PORT", default_value_t = u32::from(DEFAULT_PORT))]
+    pub(crate) port: u32,
+    /// Lowest protocol version to accept: 1 does not protect peer names; 3 admits only Weft peers and needs a passphrase.
+    #[arg(long, value_name = "VERSION", default_value_t = 2)]
+    pub(crate) min_protocol_version: u32,
+    /// Interval between key rotations on connections to Weft peers, 10s to 15m [default: 10m].
+    #[arg(long, value_name = "DURATION")]
+    pub(crate) rotate_keys_every: Option<String>,
+    /// Preferred tunnel for encrypted traffic to Weft peers; auto picks the one with the lowest CPU cost.
+    #[arg(long, value_name = "PATH", default_value = "auto", value_parser = ["auto", "wireguard", "sleeve"])]
+    pub(crate) encrypted_path: String,
+    /// Addresses used inside the WireGuard tunnel: a /20 that no host has a route to, the same on all hosts [default: 169.254.208.0/20].
+    #[arg(long, value_name = "CIDR")]
+    pub(crate) tunnel_range: Option<String>,
+    /// Unique name of this peer, in the form of a MAC address [default: the stored name, or one derived from the machine's ID].
+    #[arg(long)]
+    pub(crate) name: Option<String>,
+    /// Human-readable name of this peer [default: the host name].
+    #[arg(long, value_name = "TEXT")]
+    pub(crate) nickname: Option<String>,
+    /// Connect only to the peers that are given, not to those learned from other peers.
+    #[arg(long)]
+    pub(crate) no_discovery: bool,
+    /// Connect to every peer even if the network has more than 64 Weft peers.
+    #[arg(long)]
+    pub(crate) full_mesh: bool,
+    /// Do not carry container traffic over TCP where UDP is blocked; a third host then relays it, if one can.
+    #[arg(long)]
+    pub(crate) no_tcp_fallback: bool,
+    /// Maximum number of peer connections; 0 for no limit.
+    #[arg(long, value_name = "N", default_value_t = 200)]
+    pub(crate) conn_limit: u32,
+    /// Connect to the peers saved by the previous run.
+    #[arg(long)]
+    pub(crate) resume: bool,
+}
+
+/// What is encrypted, by which passphrase.
+#[derive(Args)]
+pub(crate) struct EncryptionFlags {
+    /// Encrypt traffic with this passphrase, the same on all hosts; prefer --password-file or the environment variable [default: no encryption].
+    #[arg(long, value_name = "PASSPHRASE", env = variables::PASSWORD)]
+    pub(crate) password: Option<String>,
+    /// Encrypt traffic with the passphrase in this file; - reads standard input [default: no encryption].
+    #[arg(long, value_name = "PATH")]
+    pub(crate) password_file: Option<String>,
+    /// File with the other passphrase during a change; a missing or empty one means none [default: the passphrase file's path with .secondary appended].
+    #[arg(long, value_name = "PATH")]
+    pub(crate) secondary_password_file: Option<String>,
+    /// Run without encryption, even if this host used a passphrase before.
+    #[arg(long)]
+    pub(crate) no_encryption: bool,
+    /// Do not encrypt traffic to peers in these subnets, if they trust this host too [default: none].
+    #[arg(
+        long,
+        value_name = "CIDR,...",
+        default_value = "",
+        hide_default_value = true
+    )]
+    pub(crate) trusted_subnets: String,
+}
+
+/// Allocation of addresses.
+#[derive(Args)]
+pub(crate) struct AddressFlags {
+    #[arg(long, value_name = "CIDR", alias = "iprange", help = format!(
+        "Range of addresses to allocate, the same on all hosts; empty turns allocation off [default: {DEFAULT_RANGE}]"
+    ))]
+    pub(crate) ipalloc_range: Option<String>,
+    /// Subnet to allocate from when a request names none [default: the whole range].
+    #[arg(long, value_name = "CIDR")]
+    pub(crate) ipalloc_default_subnet: Option<String>,
+    /// How a new network first divides the range: consensus[=PEERS], seed=NAME,... or observer [default: consensus].
+    #[arg(long, value_name = "MODE")]
+    pub(crate) ipalloc_init: Option<String>,
+    /// Reclaim the addresses of a peer that has been unreachable for this long, if a majority agrees; for example 90s, 10m, 12h or 7d [default: never].
+    #[arg(long, value_name = "DURATION", env = "WEFT_RECLAIM_AFTER")]
+    pub(crate) reclaim_after: Option<String>,
+}
+
+/// Names of containers.
+#[derive(Args)]
+pub(crate) struct NameFlags {
+    /// Disable the DNS server.
+    #[arg(long)]
+    pub(crate) no_dns: bool,
+    /// DNS domain of containers, the same on all hosts.
+    #[arg(long, value_name = "DOMAIN", default_value = "weave.local.")]
+    pub(crate) dns_domain: String,
+    /// Address on which the DNS server listens [default: port 53 on the Docker bridge and on exposed addresses].
+    #[arg(long, value_name = "ADDRESS:PORT")]
+    pub(crate) dns_listen_address: Option<String>,
+    /// TTL of DNS responses for container names, at most 30.
+    #[arg(long, value_name = "SECONDS", default_value_t = 1)]
+    pub(crate) dns_ttl: u32,
+    /// Timeout for DNS queries that are forwarded to upstream resolvers.
+    #[arg(long, value_name = "DURATION", default_value = "5s")]
+    pub(crate) dns_fallback_timeout: String,
+    /// File that lists the upstream DNS resolvers [default: /etc/resolv.conf].
+    #[arg(long, value_name = "PATH")]
+    pub(crate) resolv_conf: Option<String>,
+}
+
+/// What we use of this host, and how.
+#[derive(Args)]
+pub(crate) struct HostFlags {
+    /// Name of the Linux bridge that containers are attached to.
+    #[arg(long, value_name = "NAME", default_value = DEFAULT_BRIDGE)]
+    pub(crate) weave_bridge: String,
+    /// Name of Docker's bridge.
+    #[arg(
+        long,
+        value_name = "NAME",
+        env = "DOCKER_BRIDGE",
+        default_value = DEFAULT_DOCKER_BRIDGE
+    )]
+    pub(crate) docker_bridge: String,
+    /// Address of Docker Engine; empty to run without Docker.
+    #[arg(long, value_name = "ADDRESS", env = "DOCKER_HOST", default_value = daemon::base::config::DEFAULT_DOCKER_ADDRESS)]
+    pub(crate) docker_api: String,
+    /// MTU of the container network; 0 selects the default [default: 1376].
+    #[arg(long, value_name = "BYTES", env = "WEAVE_MTU")]
+    pub(crate) mtu: Option<String>,
+    /// Disable the fast datapath (forwarding in the kernel); the default MTU becomes 65535.
+    #[arg(long, env = "WEAVE_NO_FASTDP")]
+    pub(crate) no_fastdp: bool,
+    /// Forward every ARP request and neighbour solicitation, instead of answering it locally in the fast datapath.
+    #[arg(long)]
+    pub(crate) no_arp_answers: bool,
+    /// Number of MAC addresses that the fast datapath remembers; each costs about 240 bytes of kernel memory [default: 8192, or 256 per CPU if that is more].
+    #[arg(long, value_name = "COUNT")]
+    pub(crate) mac_table_size: Option<u32>,
+    /// Keep the client's address on connections that this host forwards to one of its containers by DNAT, such as those to a Kubernetes NodePort.
+    #[arg(long)]
+    pub(crate) no_masq_local: bool,
+    /// Mount point of the host's root file system, if the daemon runs in a container.
+    #[arg(long, value_name = "PATH", default_value = "/")]
+    pub(crate) host_root: String,
+    /// Log level: debug, info, warning or error [default: info].
+    #[arg(long, value_name = "LEVEL", env = "WEFT_LOG")]
+    pub(crate) log_level: Option<String>,
+    /// Weave Net's AWS VPC mode; not supported.
+    #[arg(long, hide = true)]
+    pub(crate) awsvpc: bool,
+}
+
+/// What joins containers that are started through us.
+#[derive(Args)]
+pub(crate) struct ProxyFlags {
+    /// Run the Docker API proxy, which attaches the containers started through it; --proxy=false disables it [default: true].
+    #[arg(long)]
+    pub(crate) proxy: bool,
+    /// Address on which the Docker proxy listens, unix://PATH or tcp://ADDRESS:PORT; can be repeated [default: unix:///var/run/weave/weave.sock].
+    #[arg(short = 'H', value_name = "ADDRESS")]
+    pub(crate) docker_hosts: Vec<String>,
+    #[command(flatten)]
+    pub(crate) tls: TlsFlags,
+    /// Take a container's host name from this label [default: use the container's name].
+    #[arg(long, value_name = "LABEL")]
+    pub(crate) hostname_from_label: Option<String>,
+    /// Regular expression that is matched against a container's name to derive its host name.
+    #[arg(long, value_name = "REGEXP", default_value = "(.*)")]
+    pub(crate) hostname_match: String,
+    /// Replacement for the text that --hostname-match matches.
+    #[arg(long, value_name = "TEXT", default_value = "$1")]
+    pub(crate) hostname_replacement: String,
+    /// Have the Docker proxy attach only containers that set WEAVE_CIDR.
+    #[arg(long)]
+    pub(crate) no_default_ipalloc: bool,
+    /// Do not add a multicast route through the network to containers that the Docker proxy attaches.
+    #[arg(long)]
+    pub(crate) no_multicast_route: bool,
+    /// Do not rewrite /etc/hosts in containers that the Docker proxy attaches.
+    #[arg(long)]
+    pub(crate) no_rewrite_hosts: bool,
+    /// Show a container's Weft address instead of Docker's in `docker inspect` through the proxy.
+    #[arg(long)]
+    pub(crate) rewrite_inspect: bool,
+    /// Do not set up DNS for containers that the Docker proxy attaches.
+    #[arg(long)]
+    pub(crate) without_dns: bool,
+    /// Time that a container started through the Docker proxy waits for its interface; 0 for no limit [default: 20].
+    #[arg(long, value_name = "SECONDS")]
+    pub(crate) wait_timeout: Option<u32>,
+}
+
+/// Encryption towards Docker clients that come by TCP, with Docker's own flags. They are told of in
+/// `docs/docker.md`: beside those of the mesh they would look like something it needs.
+#[derive(Args)]
+pub(crate) struct TlsFlags {
+    /// Use TLS on the Docker proxy's TCP port.
+    #[arg(long, hide = true)]
+    pub(crate) tls: bool,
+    /// Use TLS on the Docker proxy's TCP port, and require client certificates.
+    #[arg(long, hide = true)]
+    pub(crate) tlsverify: bool,
+    /// CA certificate for verifying the Docker proxy's clients [default: ca.pem in DOCKER_CERT_PATH].
+    #[arg(long, hide = true, value_name = "PATH")]
+    pub(crate) tlscacert: Option<String>,
+    /// TLS certificate of the Docker proxy [default: cert.pem in DOCKER_CERT_PATH].
+    #[arg(long, hide = true, value_name = "PATH")]
+    pub(crate) tlscert: Option<String>,
+    /// TLS private key of the Docker proxy [default: key.pem in DOCKER_CERT_PATH].
+    #[arg(long, hide = true, value_name = "PATH")]
+    pub(crate) tlskey: Option<String>,
+    /// Do not copy the Docker proxy's TLS settings from the local Docker Engine.
+    #[arg(long, hide = true)]
+    pub(crate) no_detect_tls: bool,
+}
+
+/// Drivers for networks and addresses of Docker.
+#[derive(Args)]
+pub(crate) struct PluginFlags {
+    /// Provide the Docker network driver weavemesh; --plugin=false disables it [default: true].
+    #[arg(long)]
+    pub(crate) plugin: bool,
+    /// Socket of the weavemesh network driver; Docker names the driver after the file; empty disables it [default: /run/docker/plugins/weavemesh.sock].
+    #[arg(long, value_name = "PATH")]
+    pub(crate) plugin_mesh_socket: Option<String>,
+    /// Socket of the weave network driver, for networks that span a Docker cluster; empty disables it [default: /run/docker/plugins/weave.sock].
+    #[arg(long, value_name = "PATH")]
+    pub(crate) plugin_socket: Option<String>,
+    /// Run as a Docker managed (v2) plugin.
+    #[arg(long, hide = true)]
+    pub(crate) plugin_v2: bool,
+    /// With --plugin-v2, enable multicast on all networks.
+    #[arg(long, hide = true)]
+    pub(crate) plugin_v2_multicast: bool,
+}
+
+/// The enforcement of NetworkPolicies (docs/network-policy.md).
+#[derive(Args)]
+pub(crate) struct PolicyFlags {
+    /// Enforce NetworkPolicies; 'weft kube' sets this unless EXPECT_NPC is 0.
+    #[arg(long)]
+    pub(crate) expect_npc: bool,
+    /// Let isolated pods send and receive multicast; --allow-mcast=false blocks it [default: true].
+    #[arg(long)]
+    pub(crate) allow_mcast: bool,
+    /// Let the pods of a namespace, or those with a label, use other addresses than their own; can be repeated [default: none].
+    #[arg(long, value_name = "NAMESPACE[:KEY=VALUE]")]
+    pub(crate) policy_exempt: Vec<String>,
+    /// Address that serves only the metrics of network policy; empty disables it.
+    #[arg(long, value_name = "ADDRESS", default_value = "0.0.0.0:6781")]
+    pub(crate) npc_metrics_addr: String,
+}
+
+/// Who can ask us, and where. An absolute path is a socket.
+#[derive(Args)]
+pub(crate) struct ApiFlags {
+    /// Address of the HTTP control API, HOST:PORT or a socket path; empty disables it.
+    #[arg(long, value_name = "ADDRESS", env = variables::HTTP_ADDR, default_value = api::DEFAULT_HTTP_ADDR)]
+    pub(crate) http_addr: String,
+    /// Unix group whose members may control the daemon like root [default: none].
+    #[arg(
+        long,
+        value_name = "GROUP",
+        default_value = "",
+        hide_default_value = true
+    )]
+    pub(crate) control_group: String,
+    /// Address that serves status and metrics, HOST:PORT or a socket path; empty disables it.
+    #[arg(long, value_name = "ADDRESS", env = variables::STATUS_ADDR, default_value = api::DEFAULT_STATUS_ADDR)]
+    pub(crate) status_addr: String,
+    /// Additional address that serves only metrics [default: none].
+    #[arg(
+        long,
+        value_name = "ADDRESS",
+        default_value = "",
+        hide_default_value = true
+    )]
+    pub(crate) metrics_addr: String,
+}
+
+/// Words that want an answer instead of a daemon.
+#[derive(Args)]
+pub(crate) struct InsteadFlags {
+    /// Print the version and exit.
+    #[arg(long)]
+    pub(crate) version: bool,
+    /// Print the name that this peer would have, and exit.
+    #[arg(long)]
+    pub(crate) print_peer_name: bool,
+}

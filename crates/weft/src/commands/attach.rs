@@ -1,0 +1,325 @@
+//! Verbs about this host's containers and addresses: attach, detach, claim, expose, hide, ps.
+
+use std::net::IpAddr;
+
+use api::v1::{
+    Addresses, AttachRequest, Attachment, ClaimRequest, DetachRequest, ExposeRequest, HideRequest,
+    Target,
+};
+use wire::Cidr;
+
+use crate::base::error::UsageError;
+use crate::base::error::{Failure, Outcome};
+use crate::base::hints;
+use crate::base::output::is_terminal;
+use crate::cli::args::{
+    AttachArgs, ClaimArgs, DetachArgs, ExposeArgs, HideArgs, PsArgs, TargetFlags,
+};
+use crate::client::{ADDRESSES, Client};
+
+pub(crate) fn attach(client: &Client, args: AttachArgs) -> Outcome {
+    let names = args.names;
+    let (target, addresses) = target_and_addresses(&args.target, args.words)?;
+    warn_of_reserved(&addresses);
+    let request = AttachRequest {
+        target,
+        addresses,
+        multicast: !args.no_multicast_route,
+        wait: args.wait.wait,
+        interface: None,
+        without_dns: names.without_dns,
+        hosts: (names.rewrite_hosts || !names.add_host.is_empty()).then_some(names.add_host),
+    };
+    change(
+        client,
+        ADDRESSES,
+        "/v1/attach",
+        &request,
+        &request.addresses,
+    )
+}
+
+pub(crate) fn detach(client: &Client, args: DetachArgs) -> Outcome {
+    let (target, addresses) = target_and_addresses(&args.target, args.words)?;
+    let request = DetachRequest {
+        target,
+        addresses,
+        interface: None,
+    };
+    change(
+        client,
+        "the container to be detached",
+        "/v1/detach",
+        &request,
+        &request.addresses,
+    )
+}
+
+pub(crate) fn claim(client: &Client, args: ClaimArgs) -> Outcome {
+    let (target, addresses) = target_and_addresses(&args.target, args.words)?;
+    if addresses.is_empty() {
+        return Err(UsageError::Missing("address".to_owned()).into());
+    }
+    warn_of_reserved(&addresses);
+    let request = ClaimRequest {
+        target,
+        addresses,
+        wait: args.wait.wait,
+    };
+    change(client, ADDRESSES, "/v1/claim", &request, &request.addresses)
+}
+
+pub(crate) fn expose(client: &Client, args: ExposeArgs) -> Outcome {
+    warn_of_reserved(&args.addresses);
+    let request = ExposeRequest {
+        hostname: client.qualified(args.hostname)?,
+        addresses: args.addresses,
+        masquerade: !args.without_masquerade,
+        wait: args.wait.wait,
+    };
+    change(
+        client,
+        ADDRESSES,
+        "/v1/expose",
+        &request,
+        &request.addresses,
+    )
+}
+
+pub(crate) fn hide(client: &Client, args: HideArgs) -> Outcome {
+    let request = HideRequest {
+        addresses: args.addresses,
+    };
+    change(
+        client,
+        "the host to be hidden",
+        "/v1/hide",
+        &request,
+        &request.addresses,
+    )
+}
+
+pub(crate) fn ps(client: &Client, args: &PsArgs) -> Outcome {
+    let containers = args
+        .containers
+        .iter()
+        .map(|text| ("container", text.clone()));
+    let namespaces = args.netns.iter().map(|text| ("netns", absolute(text)));
+    let processes = args.pid.iter().map(|pid| ("pid", pid.to_string()));
+    let wanted: Vec<(&str, String)> = containers.chain(namespaces).chain(processes).collect();
+    let wanted = wanted.iter().map(|(kind, text)| (*kind, text.as_str()));
+    let names = (client.json || is_terminal()).then_some(("names", "true"));
+    let query = api::client::encode_form(wanted.chain(names));
+    let asks_docker = !args.containers.is_empty();
+    let asker = if asks_docker {
+        client.waiting("Docker")
+    } else {
+        *client
+    };
+    let listed: Vec<Attachment> = asker.get_json(&format!("/v1/ps?{query}"))?;
+    if is_terminal() {
+        client.say(&listed, &table(&listed))
+    } else {
+        client.say(&listed, &listed.iter().map(line).collect::<String>())
+    }
+}
+
+/// For people: a header, and columns.
+fn table(listed: &[Attachment]) -> String {
+    let row = |of: &Attachment| {
+        vec![
+            of.id.clone(),
+            of.name.clone().unwrap_or_default(),
+            of.mac.clone(),
+            of.addresses.join(" "),
+        ]
+    };
+    report::table::table(
+        &["ID", "NAME", "MAC", "ADDRESSES"],
+        listed.iter().map(row),
+        usize::MAX,
+    )
+}
+
+/// `id mac address…`; an empty line for what is not attached.
+fn line(attachment: &Attachment) -> String {
+    if attachment.mac.is_empty() {
+        return "\n".to_owned();
+    }
+    let mut words = vec![attachment.id.clone(), attachment.mac.clone()];
+    words.extend(attachment.addresses.iter().cloned());
+    words.join(" ") + "\n"
+}
+
+/// Without `--netns` or `--pid` the last word is a container.
+fn target_and_addresses(
+    flags: &TargetFlags,
+    mut words: Vec<String>,
+) -> Result<(Target, Vec<String>), UsageError> {
+    let target = match target(flags) {
+        Some(target) => target,
+        None => match words.pop() {
+            Some(last) if !is_address(&last) => Target::Container(last),
+            _ => return Err(UsageError::Missing("container".to_owned())),
+        },
+    };
+    Ok((target, words))
+}
+
+/// What flags name; `None` when it has to be a container.
+pub(crate) fn target(flags: &TargetFlags) -> Option<Target> {
+    let netns = flags.netns.as_deref();
+    let netns = netns.map(|text| Target::Netns(absolute(text)));
+    netns.or_else(|| flags.pid.map(Target::Pid))
+}
+
+fn is_address(text: &str) -> bool {
+    let has_mark = text.contains('/') || text.starts_with("net:") || text.starts_with("ip:");
+    has_mark || text.parse::<IpAddr>().is_ok()
+}
+
+/// Names stay names; paths become absolute, since the daemon has its own working directory.
+fn absolute(text: &str) -> String {
+    if !text.contains('/') {
+        return text.to_owned();
+    }
+    match std::path::absolute(text) {
+        Ok(path) => path.to_string_lossy().into_owned(),
+        Err(_) => text.to_owned(),
+    }
+}
+
+/// Warns of the first and the last address of a subnet. They are accepted, as in Weave Net, but rarely meant.
+fn warn_of_reserved(addresses: &[String]) {
+    hints::warn(addresses.iter().filter_map(|text| {
+        let cidr: Cidr = text.trim_start_matches("ip:").parse().ok()?;
+        let IpAddr::V4(address) = cidr.address() else {
+            return None;
+        };
+        // A /31 or /32 has no reserved addresses.
+        let host_bits = u32::MAX
+            .checked_shr(cidr.prefix_len().into())
+            .filter(|bits| *bits > 1)?;
+        match address.to_bits() & host_bits {
+            0 => Some(format!(
+                "{cidr} is the network address of its subnet; did you mean net:{cidr}?"
+            )),
+            last if last == host_bits => Some(format!(
+                "{cidr} is the broadcast address of its subnet, so other containers cannot reach it"
+            )),
+            _ => None,
+        }
+    }));
+}
+
+/// Refuses an address without a prefix length, with the one to add: that of the default subnet if it is in there.
+fn refuse_bare(client: &Client, addresses: &[String]) -> Outcome {
+    let bare = addresses.iter().find_map(|text| {
+        let address = text.trim_start_matches("ip:").trim_start_matches("net:");
+        Some((text, address.parse::<IpAddr>().ok()?))
+    });
+    let Some((text, address)) = bare else {
+        return Ok(());
+    };
+    let program = client.program;
+    if address.is_ipv6() {
+        let message =
+            format!("{program}: address {text} is IPv6; only IPv4 addresses are supported");
+        return Err(Failure::exit(1, message));
+    }
+    let default = client.get_if_there("/ipinfo/defaultsubnet")?;
+    let default = default.and_then(|subnet| subnet.trim().parse::<Cidr>().ok());
+    let default = default.filter(|subnet| subnet.contains(address) && !text.starts_with("net:"));
+    let hint = match default {
+        Some(subnet) => format!(
+            "add the prefix length of the default subnet: {text}/{}",
+            subnet.prefix_len()
+        ),
+        None => format!("add the prefix length of its subnet, as in {text}/24"),
+    };
+    let hint = hints::line(&hint);
+    let message = format!("{program}: address {text} has no prefix length\n{hint}");
+    Err(Failure::exit(1, message))
+}
+
+/// Has addresses given or taken, and prints them without their prefix lengths, as Weave Net does.
+fn change(
+    client: &Client,
+    awaited: &'static str,
+    path: &str,
+    request: &impl serde::Serialize,
+    asked: &[String],
+) -> Outcome {
+    refuse_bare(client, asked)?;
+    let answer: Addresses = client.waiting(awaited).post_json(path, request)?;
+    for warning in &answer.warnings {
+        eprintln!("WARNING: {warning}");
+    }
+    let bare: Vec<&str> = answer
+        .addresses
+        .iter()
+        .map(|text| text.split('/').next().unwrap_or(text))
+        .collect();
+    client.say(&answer, &format!("{}\n", bare.join(" ")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::argv0::CalledAs;
+    use crate::cli::args::Verb;
+    use crate::cli::args::parse::{Invocation, parse};
+
+    fn split(line: &[&str]) -> Result<(Target, Vec<String>), UsageError> {
+        let line = [&["detach"], line].concat();
+        let line: Vec<String> = line.iter().map(|word| (*word).to_owned()).collect();
+        match parse(CalledAs::Weft, &line, &|_| None) {
+            Ok(Invocation {
+                verb: Verb::Detach(args),
+                ..
+            }) => target_and_addresses(&args.target, args.words),
+            Ok(_) => panic!("another verb"),
+            Err(wrong) => Err(wrong.mistake),
+        }
+    }
+
+    #[test]
+    fn the_last_word_is_the_container() {
+        let (target, addresses) = split(&["10.2.1.1/24", "web"]).expect("valid");
+        assert_eq!(target, Target::Container("web".into()));
+        assert_eq!(addresses, ["10.2.1.1/24"]);
+        for words in [&["10.2.1.1/24"][..], &[]] {
+            let mistake = split(words).expect_err("no container");
+            assert_eq!(mistake, UsageError::Missing("container".into()));
+        }
+    }
+
+    #[test]
+    fn namespaces_and_processes_leave_all_words_to_addresses() {
+        let (target, addresses) = split(&["--netns", "c1", "10.2.1.1/24"]).expect("valid");
+        assert_eq!(target, Target::Netns("c1".into()));
+        assert_eq!(addresses, ["10.2.1.1/24"]);
+        let (target, _) = split(&["10.2.1.1/24", "--pid", "7"]).expect("valid");
+        assert_eq!(target, Target::Pid(7));
+        let mistake = split(&["--pid", "x"]).expect_err("no number");
+        assert!(matches!(mistake, UsageError::Number { .. }), "{mistake:?}");
+        let mistake = split(&["--pid", "7", "--netns", "c1"]).expect_err("two");
+        assert!(matches!(mistake, UsageError::Conflict(_)), "{mistake:?}");
+    }
+
+    #[test]
+    fn lines_of_ps_are_id_mac_and_addresses() {
+        let mut attachment = Attachment {
+            id: "abc".into(),
+            name: None,
+            mac: "02:00:00:00:00:01".into(),
+            addresses: vec!["10.2.1.1/24".into(), "10.2.2.1/24".into()],
+        };
+        assert_eq!(
+            line(&attachment),
+            "abc 02:00:00:00:00:01 10.2.1.1/24 10.2.2.1/24\n"
+        );
+        attachment.mac.clear();
+        assert_eq!(line(&attachment), "\n");
+    }
+}

@@ -1,0 +1,139 @@
+//! `weft doctor`: the daemon's health conditions, and the checks that need no daemon. It changes nothing.
+
+mod daemon_state;
+mod host;
+mod peer;
+mod runtimes;
+mod setup;
+
+use api::doctor::Check;
+use daemon::base::config::Config;
+use report::doctor::finding;
+use report::health::Kind;
+
+use crate::base::argv0::CalledAs;
+use crate::base::error::{Failure, Outcome};
+use crate::base::{hints, privilege};
+use crate::cli::args::parse::parse;
+use crate::cli::args::{DoctorArgs, Verb};
+use crate::client::Client;
+use crate::config::Options;
+use crate::config::settings;
+use setup::{Setup, check};
+
+/// Runs all checks, and exits with the status of the worst finding.
+pub(crate) fn doctor(client: &Client, args: &DoctorArgs) -> Outcome {
+    if privilege::need_root(client.program).is_err() {
+        return Err(Failure::exit(
+            2,
+            format!(
+                "{}: only root can check this host\n{}",
+                client.program,
+                hints::line(hints::RUN_AS_ROOT)
+            ),
+        ));
+    }
+    let (of_daemon, daemon, is_running) = daemon_state::ask(client.program);
+    let file = args
+        .config
+        .as_ref()
+        .or_else(|| daemon.as_ref()?.1.get("config"))
+        .cloned();
+    let (config, of_settings) =
+        match read_settings(client.program, file.as_deref(), daemon.is_none()) {
+            Ok(config) => (config, Vec::new()),
+            Err(failure) => {
+                let defaults = read_settings(client.program, Some(""), false)
+                    .map_err(|it| Failure::exit(2, words(client.program, &it)))?;
+                (
+                    defaults,
+                    vec![finding(
+                        Kind::SettingsInvalid,
+                        words(client.program, &failure),
+                    )],
+                )
+            }
+        };
+    let setup = &Setup {
+        config,
+        daemon,
+        is_running,
+    };
+    let mut all = vec![
+        of_daemon,
+        check("settings", "the settings are valid", of_settings),
+    ];
+    all.extend(run_checks(client, setup, args));
+    let (diagnosis, status) = report::doctor::diagnose(all);
+    client.say(&diagnosis, &report::doctor::text(&diagnosis))?;
+    if status == 0 {
+        Ok(())
+    } else {
+        Err(Failure::Status(status))
+    }
+}
+
+/// Runs the checks that can take a while, all at once.
+fn run_checks(client: &Client, setup: &Setup, args: &DoctorArgs) -> Vec<Check> {
+    let checks: [&(dyn Fn() -> Check + Sync); 9] = [
+        &|| host::kernel(setup),
+        &|| host::ports(setup),
+        &|| host::firewall(setup),
+        &|| host::routes(setup),
+        &|| host::state(setup),
+        &|| host::tables(setup),
+        &|| runtimes::docker(setup),
+        &|| runtimes::cni(setup, args),
+        &runtimes::weave_net,
+    ];
+    let mut all = Vec::new();
+    std::thread::scope(|scope| {
+        let threads = checks.map(|check| scope.spawn(check));
+        let of_peer = args
+            .peer
+            .as_ref()
+            .map(|host| peer::ports(client, setup, host));
+        all.extend(threads.map(|thread| {
+            thread
+                .join()
+                .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+        }));
+        all.extend(of_peer.into_iter().flatten());
+    });
+    all
+}
+
+/// Returns the configuration that the settings file and the environment give.
+fn read_settings(
+    program: CalledAs,
+    file: Option<&str>,
+    with_passphrase: bool,
+) -> Result<Config, Failure> {
+    let words = Vec::from_iter(
+        ["daemon".to_owned()]
+            .into_iter()
+            .chain(file.map(|path| format!("--config={path}"))),
+    );
+    let typed =
+        parse(program, &words, &|name| std::env::var_os(name)).map_err(|wrong| wrong.mistake)?;
+    let whole = settings::add_file(program, typed)?;
+    let Verb::Daemon(args) = &whole.verb else {
+        unreachable!("the first word is that verb");
+    };
+    let options = Options::new(args, &whole.given);
+    if with_passphrase && args.encryption.password_file.as_deref() != Some("-") {
+        options.config(options.password()?.as_ref())
+    } else {
+        options.config_without_password()
+    }
+}
+
+/// Returns a failure as one line.
+fn words(program: CalledAs, failure: &Failure) -> String {
+    let text = if let Failure::Wrong(mistake) = failure {
+        mistake.message(program)
+    } else {
+        format!("{failure:#}")
+    };
+    Vec::from_iter(text.split_whitespace()).join(" ")
+}

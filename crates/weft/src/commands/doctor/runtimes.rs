@@ -1,0 +1,94 @@
+//! The checks of Docker, CNI and what Weave Net has left.
+
+use std::time::Duration;
+
+use api::client::Endpoint;
+use api::doctor::Check;
+use daemon::base::config::DEFAULT_DOCKER_ADDRESS;
+use report::doctor::finding;
+use report::health::Kind;
+
+use super::setup::{Setup, check, skipped};
+use crate::cli::args::DoctorArgs;
+use crate::plugin::install;
+
+const TIMEOUT: Duration = Duration::from_millis(1200);
+
+pub(super) fn docker(setup: &Setup) -> Check {
+    let address = setup
+        .flag("docker-api")
+        .or(setup.config.host.docker_address.as_deref());
+    let Some(address) = address.filter(|it| !it.is_empty()) else {
+        return skipped("docker", "not used");
+    };
+    let Some(path) = address
+        .strip_prefix("unix://")
+        .or_else(|| address.starts_with('/').then_some(address))
+    else {
+        return skipped("docker", format!("{address} is no Unix socket"));
+    };
+    if address == DEFAULT_DOCKER_ADDRESS && !std::path::Path::new(path).exists() {
+        return skipped("docker", "not running");
+    }
+    let error = match Endpoint::Unix(path.into()).probe("/_ping", TIMEOUT) {
+        Ok(answer) if answer.status == 200 => None,
+        Ok(answer) => Some(format!(
+            "Docker at {address} answers with status {}",
+            answer.status
+        )),
+        Err(error) => Some(format!("Docker does not respond at {address}: {error}")),
+    };
+    let findings = error.map(|evidence| finding(Kind::DockerUnreachable, evidence));
+    check(
+        "docker",
+        format!("the engine responds at {address}"),
+        findings.into_iter().collect(),
+    )
+}
+
+pub(super) fn cni(setup: &Setup, args: &DoctorArgs) -> Check {
+    let root =
+        crate::kubernetes::node_root().unwrap_or_else(|| setup.config.host.host_root.clone());
+    let [bin_dir, conf_dir] = [&args.cni_bin_dir, &args.cni_conf_dir]
+        .map(|it| root.join(it.strip_prefix("/").unwrap_or(it)));
+    match install::problems(&bin_dir, &conf_dir) {
+        None => skipped("cni", "not set up"),
+        Some(problems) => {
+            let findings = problems
+                .into_iter()
+                .map(|evidence| finding(Kind::CniMisconfigured, evidence));
+            check(
+                "cni",
+                "the plugins and their configuration are installed",
+                findings.collect(),
+            )
+        }
+    }
+}
+
+pub(super) fn weave_net() -> Check {
+    const NAMES: [&str; 3] = [
+        linux::weave::DEFAULT_DATAPATH,
+        "vethwe-datapath",
+        "vxlan-6784",
+    ];
+    let links = super::host::links()
+        .into_iter()
+        .filter(|link| NAMES.contains(&link.name.as_str()));
+    let mut found = Vec::from_iter(links.map(|link| format!("the interface {}", link.name)));
+    found.extend(
+        linux::iptables::has_weave_policy_rules()
+            .then(|| "the iptables chain WEAVE-NPC".to_owned()),
+    );
+    let findings = (!found.is_empty()).then(|| {
+        finding(
+            Kind::WeaveLeftovers,
+            format!("Weave Net has left {}", found.join(", ")),
+        )
+    });
+    check(
+        "weave",
+        "nothing of Weave Net is left",
+        findings.into_iter().collect(),
+    )
+}

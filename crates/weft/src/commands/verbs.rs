@@ -1,0 +1,248 @@
+//! Verbs that only ask the daemon: connect, forget, prime, rmpeer, status, report, version.
+
+use api::v1::Status;
+use report::status::tables;
+use serde_json::json;
+
+use crate::base::argv0::CalledAs;
+use crate::base::error::UsageError;
+use crate::base::error::{Failure, Outcome};
+use crate::base::output::{is_terminal, print, print_json};
+use crate::base::variables::state_dir;
+use crate::cli::args::{ConnectArgs, PeersArgs, ReportArgs, RmpeerArgs, Section, StatusArgs};
+use crate::client::{ADDRESSES, Client};
+use crate::commands::names;
+
+/// What a daemon answers that is about to end; nothing is worth waiting for then.
+const STOPPING: &str = "the daemon is stopping";
+/// The daemon's word for a peer that nobody knows.
+const UNKNOWN_PEER: &str = "unknown-peer";
+
+pub(crate) fn connect(client: &Client, args: &ConnectArgs) -> Outcome {
+    if args.peers.is_empty() && !args.replace {
+        return Err(UsageError::Missing("peer".to_owned()).into());
+    }
+    let mut fields = peer_fields(&args.peers);
+    if args.replace {
+        fields.push(("replace", "true"));
+    }
+    let said = client
+        .waiting("the resolver")
+        .post_form("/connect", &fields)?;
+    say_targets(client, &said)
+}
+
+pub(crate) fn forget(client: &Client, args: &PeersArgs) -> Outcome {
+    let said = client.post_form("/forget", &peer_fields(&args.peers))?;
+    say_not_locked_out(client, "forget");
+    say_targets(client, &said)
+}
+
+/// Weave Net's commands print nothing here, so neither do those of `weave`.
+fn say_not_locked_out(client: &Client, command: &str) {
+    if client.program == CalledAs::Weft && !client.json {
+        eprintln!(
+            "note: '{command}' does not lock a host out; to do that, see \"Expel a host\" in the operations guide (docs/operations.md)"
+        );
+    }
+}
+
+/// Prints what the daemon `said` to a change of the peers; in JSON with the peers as they are now.
+fn say_targets(client: &Client, said: &str) -> Outcome {
+    if !client.json {
+        return print(said);
+    }
+    let targets = client.get("/status/targets")?;
+    let [targets, warnings] = [&targets, said].map(|text| text.lines().collect::<Vec<_>>());
+    print_json(&json!({ "targets": targets, "warnings": warnings }))
+}
+
+fn peer_fields(peers: &[String]) -> Vec<(&str, &str)> {
+    peers.iter().map(|peer| ("peer", peer.as_str())).collect()
+}
+
+/// Waits until there is a ring, and tells on the standard error what it waits for.
+pub(crate) fn prime(client: &Client) -> Outcome {
+    let mut told = String::new();
+    loop {
+        // The daemon answers within five seconds.
+        let answer = client
+            .waiting(ADDRESSES)
+            .exchange("GET", "/ring", None, None)?;
+        match answer.status {
+            200..=299 => return client.say(&json!({ "primed": true }), ""),
+            404 => return Err(client.not_found()),
+            503 if answer.body.contains(STOPPING) => return Err(Failure::exit(1, answer.body)),
+            503 => {
+                let reason = answer.body.trim_end();
+                if reason != told {
+                    eprintln!("waiting: {reason}");
+                    reason.clone_into(&mut told);
+                }
+            }
+            _ => return Err(Failure::exit(1, answer.body)),
+        }
+    }
+}
+
+/// Takes over the ranges of peers that are gone, one after the other; fails if one failed.
+pub(crate) fn rmpeer(client: &Client, args: &RmpeerArgs) -> Outcome {
+    let (mut taken, mut errors, mut code) = (Vec::new(), Vec::new(), 1);
+    for peer in &args.peers {
+        match take_over(client, peer, args.force) {
+            Ok(said) if client.json => {
+                let count = said.split(' ').next().and_then(|n| n.parse::<u64>().ok());
+                taken.push(json!({ "target": peer, "address_count": count }));
+            }
+            Ok(said) => print(&said)?,
+            Err(failure) => {
+                errors.push(failure.to_string().trim_end().to_owned());
+                // Nobody else will answer either.
+                if let Failure::Exit { code: its, .. } | Failure::Absent { code: its, .. } = failure
+                    && its == client.codes.unreachable
+                {
+                    code = its;
+                    break;
+                }
+            }
+        }
+    }
+    if args.force && errors.len() < args.peers.len() {
+        say_not_locked_out(client, "rmpeer --force");
+    }
+    let done = json!({ "taken": taken });
+    if errors.is_empty() {
+        return client.say(&done, "");
+    }
+    let rest = Box::new(Failure::exit(code, errors.join("\n").trim()));
+    Err(Failure::Partly { done, rest })
+}
+
+fn take_over(client: &Client, peer: &str, force: bool) -> Result<String, Failure> {
+    let force = if force { "?force=true" } else { "" };
+    let path = format!("/peer/{}{force}", api::client::encode_segment(peer));
+    let client = client.waiting("the other peers to agree");
+    let answer = client.exchange("DELETE", &path, None, None)?;
+    // Its text is Weave Net's, which takes that for a success.
+    if answer.refusal.as_deref() == Some(UNKNOWN_PEER) {
+        let message = format!("no peer named {peer} owns addresses");
+        return Err(Failure::exit(1, message));
+    }
+    client.served(answer)
+}
+
+pub(crate) fn status(client: &Client, args: &StatusArgs) -> Outcome {
+    let path = match args.section {
+        None => "/status",
+        Some(Section::Targets) => "/status/targets",
+        Some(Section::Connections) => "/status/connections",
+        Some(Section::Peers) => "/status/peers",
+        Some(Section::Ipam) => "/status/ipam",
+        Some(Section::Dns) => "/status/dns",
+        Some(Section::Policy) => return crate::kubernetes::policy::status(client, args.wide),
+    };
+    if client.json {
+        return status_json(client, args.section);
+    }
+    let wants_table = args.wide || is_terminal() && client.program == CalledAs::Weft;
+    let table = args
+        .section
+        .filter(|_| wants_table)
+        .and_then(|section| table(client, section, args.wide).transpose());
+    let text = table
+        .unwrap_or_else(|| client.get(path))
+        .map_err(|failure| with_trouble(client, failure))?;
+    if args.section == Some(Section::Dns) {
+        names::say_who_asks_where(client);
+    }
+    match args.section {
+        None => print(&format!("\n{text}\n")),
+        Some(_) => print(&text),
+    }
+}
+
+/// Formats a section as a table. Returns `None` if it has none, or the daemon does not provide the data.
+fn table(client: &Client, section: Section, is_wide: bool) -> Result<Option<String>, Failure> {
+    let format: fn(&Status, bool) -> Option<String> = match section {
+        Section::Connections => |status, is_wide| Some(tables::connections(status, is_wide)),
+        Section::Dns => |status, is_wide| Some(tables::dns(status, status.dns.as_ref()?, is_wide)),
+        Section::Ipam => {
+            |status, is_wide| Some(tables::ipam(status, status.ipam.as_ref()?, is_wide))
+        }
+        Section::Targets | Section::Peers | Section::Policy => return Ok(None),
+    };
+    let answer = client.exchange("GET", "/v1/status", None, None)?;
+    Ok(serde_json::from_str(&answer.body)
+        .ok()
+        .and_then(|status| format(&status, is_wide)))
+}
+
+/// A daemon does not live on that cannot write its state, so it cannot say so itself.
+fn with_trouble(client: &Client, failure: Failure) -> Failure {
+    let Some(condition) = daemon::status::conditions::of_state(&state_dir()) else {
+        return failure;
+    };
+    if !client.json {
+        eprint!("{}", report::status::troubles(&[condition.to_trouble()]));
+    }
+    Failure::Partly {
+        done: json!({ "troubles": [daemon::status::v1::trouble(&condition)] }),
+        rest: Box::new(failure),
+    }
+}
+
+fn status_json(client: &Client, section: Option<Section>) -> Outcome {
+    let status: Status = client
+        .get_json("/v1/status")
+        .map_err(|failure| with_trouble(client, failure))?;
+    let found = match section {
+        None => return print_json(&status),
+        Some(Section::Targets) => return print_json(&status.targets),
+        Some(Section::Connections) => return print_json(&status.connections),
+        Some(Section::Peers) => return print_json(&status.peers),
+        Some(Section::Ipam) => status.ipam.as_ref().map(print_json),
+        Some(Section::Dns) => status.dns.as_ref().map(print_json),
+        Some(Section::Policy) => None,
+    };
+    found.unwrap_or_else(|| Err(client.not_found()))
+}
+
+pub(crate) fn report(client: &Client, args: &ReportArgs) -> Outcome {
+    let Some(template) = &args.format else {
+        let json = client.call("GET", "/report", Some("application/json"), None)?;
+        return print(&format!("{json}\n"));
+    };
+    let query = api::client::encode_form([("format", template.as_str())]);
+    let mut text = client
+        .waiting("the template")
+        .get(&format!("/report?{query}"))?;
+    // Programs get what the template says, byte for byte; a prompt begins a line.
+    if is_terminal() && !client.json && !text.ends_with('\n') {
+        text.push('\n');
+    }
+    client.say_text(&text)
+}
+
+/// The version of the daemon, or of this program when none runs. As JSON: both, and this program's commit.
+pub(crate) fn version(client: &Client) -> Outcome {
+    let program = client.program;
+    let own = env!("CARGO_PKG_VERSION");
+    let running = client.get_if_there("/report?format=%7B%7B.Version%7D%7D");
+    if let Err(Failure::Exit { message, code }) = &running
+        && *code == client.codes.unreachable
+    {
+        eprintln!("{message}");
+    }
+    let running = running.ok().flatten();
+    if client.json {
+        let commit = Some(env!("BUILT_FROM_COMMIT")).filter(|commit| !commit.is_empty());
+        let value = json!({ "program": own, "daemon": running, "commit": commit });
+        return print_json(&value);
+    }
+    match running {
+        Some(version) if version != own => print(&format!(
+            "{program} command line {own}\n{program} {version}\n"
+        )),
+        _ => print(&format!("{program} {own}\n")),
+    }
+}

@@ -1,0 +1,266 @@
+//! The file of settings: the daemon's flags as keys of TOML (docs/operations.md). It has no vocabulary and no meaning of its
+//! own: what it says becomes flags in front of those that were typed, and its schema comes of their declaration.
+
+mod keys;
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, anyhow};
+use serde_json::json;
+use toml::de::DeTable;
+
+use crate::base::argv0::CalledAs;
+use crate::base::encoding::take_text;
+use crate::base::error::{Failure, Outcome};
+use crate::base::hints;
+use crate::base::variables::{self, USUAL_SETTINGS_FILE, settings_file};
+use crate::cli::args::parse::{Invocation, PEERS, parse, variable};
+use crate::cli::args::{DaemonArgs, Verb};
+use crate::client::Client;
+use crate::config::Options;
+use crate::config::check::refuse_wrong_words;
+use crate::config::passphrase::read_secondary;
+
+pub(crate) use keys::{Key, all as all_keys};
+
+/// Size limit of the settings file.
+pub(crate) const FILE_BYTES_MAX: usize = 1 << 20;
+
+/// What a file says of one key.
+struct Setting {
+    /// `file:line: key`.
+    place: String,
+    key: Key,
+    values: Vec<String>,
+}
+
+/// The same invocation with the settings of its file, if its verb takes one and there is one.
+pub(crate) fn add_file(program: CalledAs, typed: Invocation) -> Result<Invocation, Failure> {
+    let Some(args) = daemon_args(&typed.verb) else {
+        return Ok(typed);
+    };
+    let path = match args.config.as_deref() {
+        Some("") => return Ok(typed),
+        Some(path) => std::path::absolute(path).context("finding the settings")?,
+        None => match default_file() {
+            path if path.exists() => path,
+            _ => return Ok(typed),
+        },
+    };
+    let mut settings = read(&path)?;
+    let is_said = |setting: &Setting| match (setting.key.flag.as_str(), &setting.key.arg) {
+        (PEERS, _) => !args.peers.is_empty() || args.mesh.resume,
+        ("resume", _) if !args.peers.is_empty() => true,
+        ("password-file", _) if args.encryption.password.is_some() => true,
+        (flag, arg) => {
+            typed.given.has(flag) || variable(arg, &|name| std::env::var_os(name)).is_some()
+        }
+    };
+    settings.retain(|setting| !is_said(setting));
+    let mut words = vec![format!("--config={}", path.display())];
+    words.extend(typed.given.without(&["config"], &args.peers));
+    merge(program, (&typed.name, &words), &settings, &|name| {
+        std::env::var_os(name)
+    })
+}
+
+/// The file that counts if none is named. Warns if it is not the one that the operator probably expects.
+fn default_file() -> PathBuf {
+    let path = settings_file();
+    if path != Path::new(USUAL_SETTINGS_FILE) && Path::new(USUAL_SETTINGS_FILE).exists() {
+        hints::warn([format!(
+            "{USUAL_SETTINGS_FILE} is not read, because WEFT_STATE_DIR or WEFT_RUN_DIR is changed; use \
+             --config {USUAL_SETTINGS_FILE} to read it in place of {}",
+            path.display()
+        )]);
+    }
+    path
+}
+
+/// `config check`.
+pub(crate) fn check(client: &Client, file: Option<String>) -> Outcome {
+    let file = file.or_else(|| variables::read("WEFT_CONFIG"));
+    let path = file.map_or_else(default_file, PathBuf::from);
+    let Checked { count, warnings } =
+        check_text(client.program, &path, &text_of(&path)?, Passphrase::Read)?;
+    let verdict = match warnings.len() {
+        0 => "no problems found".to_owned(),
+        1 => "1 warning".to_owned(),
+        several => format!("{several} warnings"),
+    };
+    let noun = if count == 1 { "setting" } else { "settings" };
+    let said = format!("{}: {count} {noun}, {verdict}\n", path.display());
+    let value = json!({ "file": path, "settings": count, "warnings": warnings });
+    hints::warn(warnings);
+    client.say(&value, &said)
+}
+
+/// The result of checking a file that a daemon would accept.
+pub(crate) struct Checked {
+    /// Number of settings.
+    count: usize,
+    warnings: Vec<String>,
+}
+
+/// Whether the file with the passphrase is looked at.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Passphrase {
+    Read,
+    NotThereYet,
+}
+
+/// Fails unless a daemon would accept this text as the contents of that file.
+pub(crate) fn check_text(
+    program: CalledAs,
+    path: &Path,
+    text: &str,
+    passphrase: Passphrase,
+) -> Result<Checked, Failure> {
+    let settings = take_apart(path, text)?;
+    let words = [format!("--config={}", path.display()), "--".to_owned()];
+    let whole = merge(program, ("daemon", &words), &settings, &|_| None)?;
+    let mut warnings = Vec::new();
+    if let Some(args) = daemon_args(&whole.verb).filter(|_| passphrase == Passphrase::Read) {
+        let options = Options::new(args, &whole.given);
+        let about = |flag| settings.iter().find(|setting| setting.key.flag == flag);
+        let setting = about("password-file").or_else(|| about("min-protocol-version"));
+        let password = options
+            .password()
+            .map_err(|failure| blamed(program, setting, failure))?;
+        read_secondary(options.secondary_file().as_deref(), password.as_ref()).map_err(
+            |error| {
+                blamed(
+                    program,
+                    about("secondary-password-file").or(setting),
+                    error.into(),
+                )
+            },
+        )?;
+        options
+            .config(password.as_ref())
+            .map_err(|failure| blamed(program, setting, failure))?;
+        warnings = options.passphrase_warnings(program, password.as_ref(), &|_| None);
+    }
+    let count = settings.len();
+    Ok(Checked { count, warnings })
+}
+
+/// `config schema`.
+pub(crate) fn schema(client: &Client) -> Outcome {
+    crate::base::output::print_json(&keys::schema(client.program))
+}
+
+fn daemon_args(verb: &Verb) -> Option<&DaemonArgs> {
+    if let Verb::Launch(args) = verb {
+        return Some(&args.daemon);
+    }
+    if let Verb::Daemon(args) = verb {
+        Some(args)
+    } else {
+        None
+    }
+}
+
+fn read(path: &Path) -> anyhow::Result<Vec<Setting>> {
+    take_apart(path, &text_of(path)?)
+}
+
+fn text_of(path: &Path) -> anyhow::Result<String> {
+    let read = || anyhow::Ok(take_text(&mut linux::file::read(path, FILE_BYTES_MAX)?)?);
+    read().with_context(|| format!("reading the settings from {}", path.display()))
+}
+
+/// In the order of the file. No error shows what it says: a passphrase may have found its way there.
+fn take_apart(path: &Path, text: &str) -> anyhow::Result<Vec<Setting>> {
+    let line = |at: usize| 1 + text.bytes().take(at).filter(|byte| *byte == b'\n').count();
+    let table = DeTable::parse(text).map_err(|error| {
+        let number = line(error.span().map_or(0, |span| span.start));
+        let words = text
+            .lines()
+            .nth(number - 1)
+            .and_then(|line| line.split_once('='));
+        let is_key = |word: &&str| *word == "password" || keys::find(&keys::all(), word).is_ok();
+        let key = words
+            .map(|(key, _)| key.trim())
+            .filter(is_key)
+            .map(|key| format!("{key}: "));
+        anyhow!(
+            "{}:{number}: {}{}",
+            path.display(),
+            key.unwrap_or_default(),
+            error.message()
+        )
+    })?;
+    let mut entries = Vec::from_iter(table.get_ref());
+    entries.sort_by_key(|(name, _)| name.span().start);
+    let (known, mut settings) = (keys::all(), Vec::new());
+    let directory = std::path::absolute(path)?.with_file_name("");
+    for (name, value) in entries {
+        let shown = wire::quote::printable(name.get_ref());
+        let place = format!("{}:{}: {shown}", path.display(), line(name.span().start));
+        let read = keys::find(&known, name.get_ref())
+            .and_then(|key| Ok((key.clone(), key.values(value.get_ref(), &directory)?)));
+        let (key, values) = read.map_err(|why| anyhow!("{place}: {why}"))?;
+        settings.push(Setting { place, key, values });
+    }
+    Ok(settings)
+}
+
+/// A verb with these settings in front of its words, which have a `--` before the peers. If that is wrong, the first setting
+/// is named with which it is wrong in that way.
+fn merge(
+    program: CalledAs,
+    (verb, typed): (&str, &[String]),
+    settings: &[Setting],
+    environment: crate::cli::args::parse::Environment<'_>,
+) -> Result<Invocation, Failure> {
+    let with = |settings: &[Setting]| {
+        let (mut words, mut peers) = (vec![verb.to_owned()], &[][..]);
+        for Setting { key, values, .. } in settings {
+            match key.flag.as_str() {
+                PEERS => peers = values,
+                flag => words.extend(values.iter().map(|value| format!("--{flag}={value}"))),
+            }
+        }
+        let parsed = parse(program, &[&words, typed, peers].concat(), environment);
+        let mut whole = parsed.map_err(|wrong| Failure::exit(1, wrong.mistake.message(program)))?;
+        whole
+            .given
+            .from_file
+            .extend(settings.iter().map(|setting| setting.key.flag.clone()));
+        if let Some(args) = daemon_args(&whole.verb) {
+            refuse_wrong_words(args, &Options::new(args, &whole.given))?;
+        }
+        Ok(whole)
+    };
+    with(settings).map_err(|failure: Failure| {
+        let is_alike = |count: &usize| {
+            with(&settings[..*count]).is_err_and(|other| words(&other) == words(&failure))
+        };
+        let last = (0..=settings.len())
+            .find(is_alike)
+            .and_then(|count| count.checked_sub(1));
+        blamed(program, last.map(|at| &settings[at]), failure)
+    })
+}
+
+fn blamed(program: CalledAs, setting: Option<&Setting>, failure: Failure) -> Failure {
+    match setting {
+        Some(setting) => Failure::exit(
+            1,
+            format!("{program}: {}: {}", setting.place, words(&failure)),
+        ),
+        None => failure,
+    }
+}
+
+fn words(failure: &Failure) -> String {
+    if let Failure::Other(error) = failure {
+        format!("{error:#}")
+    } else {
+        failure.to_string()
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,168 @@
+//! `upgrade` and `reload`: another process takes the daemon's place (docs/internals/upgrade.md).
+
+mod passphrase;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::ErrorKind;
+use std::path::Path;
+
+use anyhow::Context;
+use api::passphrase::{FILES_ROUTE, Files};
+use api::v1::Status;
+use daemon::base::store::Lock;
+use serde_json::json;
+use wire::quote::printable;
+
+use crate::base::error::{Failure, Outcome};
+use crate::base::hints;
+use crate::base::privilege::need_root;
+use crate::base::variables::{run_dir, state_dir};
+use crate::client::Client;
+use passphrase::{Reading, round};
+
+/// The flags and peers of a daemon, by name.
+type Settings = BTreeMap<String, String>;
+
+pub(crate) fn upgrade(client: &Client) -> Outcome {
+    let program = std::env::current_exe().context("locating the weft binary")?;
+    let (path, version) = (program.display(), env!("CARGO_PKG_VERSION"));
+    let before = status(client);
+    hand_over(client, Some(&program))?;
+    let mut done = match before.as_ref().filter(|before| before.version != version) {
+        Some(before) => format!(
+            "upgraded from {} to {version}: the daemon now runs {path}",
+            before.version
+        ),
+        None => format!("upgraded: the daemon now runs {path}, version {version}"),
+    };
+    let now = status(client);
+    if let Some(round) = round(before.as_ref(), now.as_ref()) {
+        done += &format!("; {round}");
+    }
+    // The upgrade itself has succeeded, whatever became of the passphrase files.
+    let reading = reading(client, now.as_ref());
+    hints::warn(
+        reading
+            .problem
+            .map(|it| format!("{}; {}", it.cause, it.fix)),
+    );
+    confirm(client, &done)
+}
+
+pub(crate) fn reload(client: &Client) -> Outcome {
+    let settings = || client.get_json::<Settings>("/v1/settings").ok();
+    let (settings_before, before) = (settings(), status(client));
+    hand_over(client, None)?;
+    let now = status(client);
+    let round = round(before.as_ref(), now.as_ref());
+    let changed = settings_before
+        .zip(settings())
+        .map(|(before, now)| changes(&before, &now));
+    let changed = changed.map(|changed| Vec::from_iter(changed.into_iter().chain(round)));
+    let Reading { remark, problem } = reading(client, now.as_ref());
+    let is_unchanged = changed.as_ref().is_some_and(Vec::is_empty);
+    let has_lost_secondary = before.is_some_and(|it| it.secondary_passphrase.is_some())
+        && now.is_some_and(|it| it.secondary_passphrase.is_none());
+    let done = match changed {
+        Some(_) if is_unchanged => "reloaded: no setting changed".to_owned(),
+        Some(changed) => format!("reloaded: {}", changed.join(", ")),
+        // Release 0.1.0 does not report its settings.
+        None => "reloaded: the daemon now runs with the current settings".to_owned(),
+    };
+    if let Some(problem) = problem {
+        // Such a reload can only have been meant to change the passphrase.
+        if problem.may_hide_change && (is_unchanged || has_lost_secondary) {
+            let (program, cause, fix) = (client.program, problem.cause, hints::line(&problem.fix));
+            return Err(Failure::exit(
+                1,
+                format!("{program}: {cause} ({done})\n{fix}"),
+            ));
+        }
+        hints::warn([format!("{}; {}", problem.cause, problem.fix)]);
+    }
+    if !is_unchanged {
+        return confirm(client, &done);
+    }
+    let hint = hints::line(&format!(
+        "the arguments of '{} launch' override the settings file, and a passphrase that is not in a file needs a restart",
+        client.program
+    ));
+    let remark = remark.map(|it| format!("; {it}")).unwrap_or_default();
+    confirm(client, &format!("{done}{remark}\n{hint}"))
+}
+
+fn status(client: &Client) -> Option<Status> {
+    client.get_json("/v1/status").ok()
+}
+
+/// Asks the daemon which passphrase files it has read.
+fn reading(client: &Client, status: Option<&Status>) -> Reading {
+    match client.get_json::<Option<Files>>(FILES_ROUTE) {
+        Ok(Some(files)) => Reading::of(&files, client.program),
+        Ok(None) => Reading::default(),
+        Err(_) if status.is_some_and(|it| !it.encryption) => Reading::default(),
+        Err(_) => Reading::unreported(client.program),
+    }
+}
+
+/// Describes each setting that differs, such as `dns-ttl 1 -> 5`.
+fn changes(before: &Settings, now: &Settings) -> Vec<String> {
+    let names: BTreeSet<&String> = before.keys().chain(now.keys()).collect();
+    let show = |value: Option<&String>| match value.map(String::as_str) {
+        None => "(default)".to_owned(),
+        Some("") => "(empty)".to_owned(),
+        Some(value) => printable(value),
+    };
+    let changed = names
+        .into_iter()
+        .filter(|name| before.get(*name) != now.get(*name));
+    changed
+        .map(|name| {
+            format!(
+                "{name} {} -> {}",
+                show(before.get(name)),
+                show(now.get(name))
+            )
+        })
+        .collect()
+}
+
+fn confirm(client: &Client, done: &str) -> Outcome {
+    if !client.json {
+        eprintln!("{} {done}", client.program);
+    }
+    client.say(&json!({ "pid": Lock::holder(&state_dir()) }), "")
+}
+
+fn hand_over(client: &Client, to: Option<&Path>) -> Outcome {
+    let (program, unreachable) = (client.program, client.codes.unreachable);
+    need_root(program)?;
+    let daemon = || Lock::holder(&state_dir());
+    let (code, why, hint) = match daemon::lifecycle::handover::request(&run_dir(), to) {
+        Ok(Ok(())) => return Ok(()),
+        Ok(Err(why)) => (
+            1,
+            why.trim_start_matches("weft: ").to_owned(),
+            "nothing was changed, and the daemon keeps running".to_owned(),
+        ),
+        Err(_) if daemon().is_none() => (
+            unreachable,
+            "the daemon is not running".to_owned(),
+            format!("start it with '{program} launch'"),
+        ),
+        Err(error) if error.kind() == ErrorKind::NotFound => (
+            unreachable,
+            "the daemon is not ready, or its release does not support handover".to_owned(),
+            "try again, or restart it".to_owned(),
+        ),
+        Err(error) => (
+            1,
+            format!("lost contact with the daemon during the handover: {error}"),
+            format!("see '{program} log'"),
+        ),
+    };
+    Err(Failure::exit(
+        code,
+        format!("{program}: {why}\n{}", hints::line(&hint)),
+    ))
+}

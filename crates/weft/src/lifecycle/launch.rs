@@ -1,0 +1,443 @@
+//! `launch`, `daemon` and the hidden `supervise`.
+//!
+//! `launch` starts `supervise` in a session of its own and waits for its word; `supervise` starts
+//! `daemon` and starts it again when it dies. The passphrase travels through pipes only.
+
+mod started;
+
+use std::fs::OpenOptions;
+use std::io::Write;
+use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::process::CommandExt;
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use anyhow::Context;
+use api::client::{Endpoint, encode_form};
+use api::v1::PassphraseFound;
+use daemon::base::store::{self, Lock};
+use daemon::lifecycle::supervise::{self, Orphan, Plan, SUPERVISOR_LOCK};
+use mesh::Password;
+use rustix::rand::{GetRandomFlags, getrandom};
+
+use crate::base::argv0::CalledAs;
+use crate::base::error::{Failure, Outcome};
+use crate::base::privilege::need_root;
+use crate::base::variables::{
+    self, LAUNCHED_PASSWORD_FILE, PASSWORD, PASSWORD_ALIAS, RUN_DIR, STATE_DIR, run_dir, state_dir,
+};
+use crate::base::{hints, systemd};
+use crate::cli::args::parse::Given;
+use crate::cli::args::{DaemonArgs, LaunchArgs};
+use crate::client::Client;
+use crate::client::diagnose;
+use crate::config::check::refuse_wrong_words;
+use crate::config::docker_host;
+use crate::config::passphrase::{changed_mark, read_input};
+use crate::config::{Options, addresses, names, warnings};
+
+/// Exit status when a daemon runs already.
+const EXIT_RUNNING: u8 = 3;
+/// How long whoever has the control address may take to say what it is.
+const PROBE_PATIENCE: Duration = Duration::from_secs(2);
+/// How long a supervisor is given to end.
+const ENDING_LOOKS: u32 = 25;
+const ENDING_PAUSE: Duration = Duration::from_millis(20);
+/// Flags of `launch` that are not for the supervisor, or reach it by another way.
+const NOT_PASSED_ON: &[&str] = &[
+    "no-restart",
+    "foreground",
+    "json",
+    "password",
+    "password-file",
+];
+/// What a daemon is started with that reads its passphrase from its supervisor.
+const PASSWORD_BY_PIPE: &str = "--password-file=-";
+/// Those that say what the passphrase is.
+const PASSWORD_FLAGS: &[&str] = &["password", "password-file"];
+const SECONDARY_FLAG: &str = "secondary-password-file";
+/// Log files larger than this are put aside at launch, bytes.
+const LOG_BYTES_KEPT: u64 = 1 << 20;
+
+pub(crate) fn launch(client: &Client, args: &LaunchArgs, given: &Given) -> Outcome {
+    let program = client.program;
+    let options = Options::new(&args.daemon, given);
+    if answers_at_once(client, &args.daemon, &options)? {
+        return Ok(());
+    }
+    need_root(program)?;
+    docker_host::settle(program, "launch", &args.daemon, given)?;
+    hints::warn(warnings::conflicting_variables());
+    if args.launch.foreground {
+        move_password("launch", &args.daemon, given)?;
+    }
+    docker_host::check(program, &args.daemon.host.docker_api)?;
+    warn(&args.daemon);
+    refuse_wrong_words(&args.daemon, &options)?;
+    if let Some(orphan) = orphan().filter(|_| !args.launch.foreground) {
+        let is_watched = take_password(program, &options)
+            .and_then(|password| watch_again(program, args, given, password));
+        let is_watched = is_watched.map_err(|error| error.to_string());
+        let found = hints::orphaned(program, &orphan, is_watched);
+        return Err(Failure::exit(EXIT_RUNNING, found));
+    }
+    refuse_second(program, &args.daemon.api.http_addr)?;
+    let password = take_password(program, &options)?;
+    let config = options.config(password.as_ref())?;
+    if let Some(ipam) = &config.ipam {
+        let bridge = &config.host.bridge;
+        if let Some(warning) = addresses::check_routes(&args.daemon.addresses, ipam, bridge)? {
+            eprintln!("{warning}");
+        }
+    }
+    let run_dir = run_dir();
+    store::create_directory(&run_dir).map_err(anyhow::Error::from)?;
+    daemon::base::restart::forget_launch(&run_dir);
+    // There usually is none.
+    let _ = std::fs::remove_file(changed_mark());
+    if args.launch.foreground {
+        return run_daemon(&options, config);
+    }
+    drop(config);
+    if let Some(notice) = daemon::lifecycle::start::notice() {
+        eprintln!("WARNING: {notice}");
+    }
+    start_supervisor(program, args, given, password.as_ref(), &run_dir)?;
+    started::say(client, &run_dir)
+}
+
+fn warn(args: &DaemonArgs) {
+    hints::warn(variables::without_effect());
+    warn_of_flags(args, false);
+}
+
+pub(crate) fn warn_of_flags(args: &DaemonArgs, is_in_kubernetes: bool) {
+    for warning in args.absent.warnings() {
+        eprintln!("{warning}");
+    }
+    if args.policy.expect_npc && !is_in_kubernetes {
+        eprintln!("WARNING: --expect-npc has no effect: only 'weft kube' enforces NetworkPolicies");
+    }
+    if daemon::base::config::is_beyond_loopback(&args.api.http_addr) {
+        eprintln!(
+            "WARNING: --http-addr {}: other hosts have read-only access; only root on this host can make changes",
+            args.api.http_addr
+        );
+    }
+    let no_fastdp = variables::read("WEAVE_NO_FASTDP").filter(|_| args.host.no_fastdp);
+    let looks_false =
+        |value: &String| ["0", "f", "false", "no", "off"].contains(&&*value.to_lowercase());
+    if let Some(value) = no_fastdp.filter(looks_false) {
+        hints::warn([format!(
+            "WEAVE_NO_FASTDP={value} turns the fast datapath off, as any value does; unset it to \
+             keep the fast datapath"
+        )]);
+    }
+    if let Some(warning) = names::warning(&args.names) {
+        eprintln!("{warning}");
+    }
+}
+
+/// Starts the supervisor and waits until the daemon is ready or has died.
+fn start_supervisor(
+    program: CalledAs,
+    args: &LaunchArgs,
+    given: &Given,
+    password: Option<&Password>,
+    run_dir: &Path,
+) -> Outcome {
+    let log_path = run_dir.join(supervise::LOG_NAME);
+    let is_large = std::fs::metadata(&log_path).is_ok_and(|log| log.len() > LOG_BYTES_KEPT);
+    // A daemon that runs goes on writing to it.
+    if is_large && Lock::holder(&state_dir()).is_none() {
+        std::fs::rename(&log_path, log_path.with_extension("log.1")).context("renaming the log")?;
+    }
+    let log = OpenOptions::new()
+        .append(true)
+        .create(true)
+        .mode(0o600)
+        .open(&log_path)
+        .with_context(|| format!("opening {}", log_path.display()))?;
+    let log_start = log.metadata().context("reading the log")?.len();
+
+    // The daemon reads a file that its settings name by itself, each time.
+    let password = password.filter(|_| !given.from_file.contains("password-file"));
+    let mut command =
+        systemd::in_own_unit(&std::env::current_exe().context("locating the weft binary")?);
+    command.arg("supervise");
+    if args.launch.no_restart {
+        command.arg("--no-restart");
+    }
+    // An adopted daemon keeps its file. Without it, a crash would undo any later change of the passphrase.
+    let adopted = orphan().and_then(|it| it.variable(LAUNCHED_PASSWORD_FILE));
+    let file = adopted.or_else(|| Options::new(&args.daemon, given).password_file());
+    command.env(
+        LAUNCHED_PASSWORD_FILE,
+        file.filter(|_| password.is_some()).unwrap_or_default(),
+    );
+    // The supervisor changes its directory.
+    let secondary = args
+        .daemon
+        .encryption
+        .secondary_password_file
+        .as_ref()
+        .filter(|_| !given.from_file.contains(SECONDARY_FLAG));
+    if let Some(path) = secondary {
+        let absolute = std::path::absolute(path).unwrap_or_default();
+        command.arg(format!("--{SECONDARY_FLAG}={}", absolute.display()));
+    }
+    command
+        .args(given.without(
+            &[NOT_PASSED_ON, &[SECONDARY_FLAG]].concat(),
+            &args.daemon.peers,
+        ))
+        .env(STATE_DIR.name, state_dir())
+        .env(RUN_DIR.name, run_dir)
+        .env_remove(PASSWORD)
+        .env_remove(PASSWORD_ALIAS.name)
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(log);
+    let mut child = command.spawn().context("starting the supervisor")?;
+    let mut input = child.stdin.take().context("the supervisor has no input")?;
+    input
+        .write_all(password.map_or("", Password::expose).as_bytes())
+        .context("passing the passphrase to the daemon")?;
+    drop(input);
+    let output = child
+        .stdout
+        .take()
+        .context("the supervisor has no output")?;
+    let word = started::wait(program, output, &log_path)?;
+    if word.trim() == supervise::READY_WORD {
+        return Ok(());
+    }
+    let _ = child.wait();
+    Err(Failure::exit(1, last_words(program, &log_path, log_start)))
+}
+
+/// Why a daemon died, from its log.
+fn last_words(program: CalledAs, log_path: &Path, log_start: u64) -> String {
+    let log = std::fs::read(log_path).unwrap_or_default();
+    let fresh = log
+        .get(usize::try_from(log_start).unwrap_or(0)..)
+        .unwrap_or_default();
+    let fresh = String::from_utf8_lossy(fresh);
+    let mut fatal: Vec<&str> = fresh
+        .lines()
+        .skip_while(|line| !line.starts_with("FATA: "))
+        .collect();
+    let died = hints::has_died(program, log_path);
+    if fatal.is_empty() {
+        let tail: Vec<&str> = fresh.lines().collect();
+        let tail = tail[tail.len().saturating_sub(5)..].join("\n");
+        return format!("{died}\n{tail}");
+    }
+    // `FATA: date time message`
+    fatal[0] = diagnose::message(fatal[0]).unwrap_or(fatal[0]);
+    format!("{program}: {}\n{died}", fatal.join("\n"))
+}
+
+/// Whether a flag asked for a word instead of a launch.
+fn answers_at_once(
+    client: &Client,
+    args: &DaemonArgs,
+    options: &Options<'_>,
+) -> Result<bool, Failure> {
+    if args.instead.version {
+        let version = env!("CARGO_PKG_VERSION");
+        client.say_text(&format!("{} {version}\n", client.program))?;
+        return Ok(true);
+    }
+    if args.instead.print_peer_name {
+        let config = options.config_without_password()?;
+        let name = daemon::lifecycle::peer_name::derive(&config)?.to_string();
+        client.say(&serde_json::json!({ "name": name }), &format!("{name}\n"))?;
+        return Ok(true);
+    }
+    Ok(false)
+}
+
+/// Whether a daemon runs here, or is to be started again. The supervisor of one that has ended for good ends
+/// a moment later.
+fn is_running() -> bool {
+    for _ in 0..ENDING_LOOKS {
+        if Lock::holder(&state_dir()).is_some() {
+            return true;
+        }
+        if Lock::holder_named(&run_dir(), SUPERVISOR_LOCK).is_none() {
+            return false;
+        }
+        std::thread::sleep(ENDING_PAUSE);
+    }
+    true
+}
+
+/// A daemon that runs without its supervisor, which must have been killed.
+fn orphan() -> Option<Orphan> {
+    let has_supervisor = Lock::holder_named(&run_dir(), SUPERVISOR_LOCK).is_some();
+    let orphan = || supervise::orphan(&state_dir(), &run_dir());
+    if has_supervisor { None } else { orphan() }
+}
+
+/// Has a daemon watched whose supervisor is gone. It would be started again as it was, so its own passphrase is needed.
+fn watch_again(
+    program: CalledAs,
+    args: &LaunchArgs,
+    given: &Given,
+    password: Option<Password>,
+) -> Outcome {
+    if !is_passphrase_of_daemon(password.as_ref())? {
+        return Err(Failure::exit(
+            EXIT_RUNNING,
+            "it uses a different passphrase",
+        ));
+    }
+    start_supervisor(program, args, given, password.as_ref(), &run_dir())
+}
+
+/// Asks the daemon of our run directory, and nobody else: who sees the proof can guess.
+fn is_passphrase_of_daemon(password: Option<&Password>) -> Result<bool, Failure> {
+    let mut salt = [0; 16];
+    getrandom(&mut salt, GetRandomFlags::empty()).context("generating a random number")?;
+    let salt = format!("{:032x}", u128::from_be_bytes(salt));
+    let proof = password.map_or_else(String::new, |password| password.proof(&salt));
+    let query = encode_form([("salt", salt.as_str()), ("proof", proof.as_str())]);
+    let daemon = Endpoint::Unix(run_dir().join(api::SOCKET_NAME));
+    let answer = daemon.probe(&format!("/v1/passphrase?{query}"), PROBE_PATIENCE);
+    let answer = answer.map_err(anyhow::Error::from)?;
+    let found: PassphraseFound =
+        serde_json::from_str(&answer.body).context("invalid response from the daemon")?;
+    Ok(found.is_right)
+}
+
+fn refuse_second(program: CalledAs, control_address: &str) -> Outcome {
+    if is_running() {
+        return Err(Failure::exit(EXIT_RUNNING, hints::already_running(program)));
+    }
+    // Another daemon, or Weave Net, on the same control address.
+    if !control_address.starts_with('/') && !control_address.is_empty() {
+        let endpoint = Endpoint::Tcp(control_address.to_owned());
+        let status = endpoint.probe("/status", PROBE_PATIENCE);
+        if status.is_ok_and(|answer| answer.body.contains("Service: router")) {
+            let ours = diagnose::elsewhere(program).filter(|_| program == CalledAs::Weft);
+            let taken = hints::address_is_taken(program, control_address);
+            let taken = ours.map_or(taken, |ours| {
+                format!("{ours}, or give this one another --http-addr")
+            });
+            return Err(Failure::exit(1, taken));
+        }
+    }
+    Ok(())
+}
+
+/// The passphrase, taken out of the process list.
+pub(crate) fn take_password(
+    program: CalledAs,
+    options: &Options<'_>,
+) -> Result<Option<Password>, Failure> {
+    let password = options.password()?;
+    if password.is_some() {
+        linux::proc::disable_core_dumps().context("keeping the passphrase out of core dumps")?;
+    }
+    if let Some(password) = &password
+        && options.is_password_given()
+        && let Err(error) = linux::proc::scrub_argument(password.expose())
+    {
+        eprintln!("WARNING: the passphrase is visible in the process list: {error}");
+    }
+    let environment = |name: &_| std::env::var_os(name);
+    hints::warn(options.passphrase_warnings(program, password.as_ref(), &environment));
+    Ok(password)
+}
+
+/// Has no passphrase among the words and the variables of a process that stays, where copies of it would stay as well:
+/// if there is one, this program runs again in its place, without them, and gets the passphrase by a pipe.
+fn move_password(verb: &str, args: &DaemonArgs, given: &Given) -> Outcome {
+    if args.encryption.password.is_none() {
+        return Ok(());
+    }
+    let Some(password) = Options::new(args, given).password()? else {
+        return Ok(());
+    };
+    let input = supervise::hand_over(&password).context("passing the passphrase to the daemon")?;
+    let error = Command::new(std::env::current_exe().context("locating the weft binary")?)
+        .arg0(std::env::args_os().next().unwrap_or_default())
+        .args([verb, "--password-file=-"])
+        .args(given.without(PASSWORD_FLAGS, &args.peers))
+        .env_remove(PASSWORD)
+        .env_remove(PASSWORD_ALIAS.name)
+        .env(
+            LAUNCHED_PASSWORD_FILE,
+            Options::new(args, given)
+                .password_file()
+                .unwrap_or_default(),
+        )
+        .stdin(input)
+        .exec();
+    Err(anyhow::Error::from(error)
+        .context("re-executing to hide the passphrase")
+        .into())
+}
+
+/// Runs the daemon in the foreground.
+pub(crate) fn daemon(client: &Client, args: &DaemonArgs, given: &Given) -> Outcome {
+    let program = client.program;
+    let options = Options::new(args, given);
+    if answers_at_once(client, args, &options)? {
+        return Ok(());
+    }
+    need_root(program)?;
+    docker_host::settle(program, "daemon", args, given)?;
+    hints::warn(warnings::conflicting_variables());
+    move_password("daemon", args, given)?;
+    warn(args);
+    let password = take_password(program, &options)?;
+    let config = options.config(password.as_ref())?;
+    run_daemon(&options, config)
+}
+
+pub(crate) fn run_daemon(options: &Options<'_>, config: daemon::base::config::Config) -> Outcome {
+    daemon::base::log::init(&options.log_filter()).map_err(anyhow::Error::from)?;
+    match daemon::lifecycle::start::run(config) {
+        Ok(()) => Ok(()),
+        Err(error) => {
+            if let Some(condition) = daemon::status::conditions::of_state(&state_dir()) {
+                daemon::status::conditions::log(&condition);
+            }
+            daemon::base::log::fatal(&format!("{error:#}"));
+            Err(Failure::exit(1, ""))
+        }
+    }
+}
+
+/// Keeps a daemon running; started by `launch` only.
+pub(crate) fn supervise(args: &LaunchArgs, given: &Given) -> Outcome {
+    let password = Password::new(read_input().context("reading the passphrase")?);
+    linux::proc::detach_from_terminal().context("detaching from the terminal")?;
+    let mut arguments = vec!["daemon".to_owned()];
+    if password.is_some() {
+        linux::proc::disable_core_dumps().context("keeping the passphrase out of core dumps")?;
+        arguments.push(PASSWORD_BY_PIPE.to_owned());
+    }
+    arguments.extend(given.without(NOT_PASSED_ON, &args.daemon.peers));
+    let mut restart = !args.launch.no_restart;
+    // One that runs goes on as it was launched.
+    if let Some(orphan) = supervise::orphan(&state_dir(), &run_dir()) {
+        arguments = orphan.arguments().unwrap_or(arguments);
+        restart = orphan.restart;
+    }
+    let plan = Plan {
+        program: std::env::current_exe().context("locating the weft binary")?,
+        arguments,
+        password,
+        run_dir: run_dir(),
+        state_dir: state_dir(),
+        restart,
+    };
+    match supervise::run(plan)? {
+        0 => Ok(()),
+        code => Err(Failure::exit(code, "")),
+    }
+}

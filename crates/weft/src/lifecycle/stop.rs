@@ -1,0 +1,164 @@
+//! `stop` and `reset`.
+
+use std::time::Duration;
+
+use api::report::Report;
+use api::v1::Guests;
+use daemon::base::store::Lock;
+use daemon::lifecycle::supervise::{SUPERVISOR_LOCK, end_process};
+use daemon::runtime::kubernetes::PodState;
+use report::health::Kind;
+use serde_json::json;
+
+use crate::base::error::{Failure, Outcome};
+use crate::base::privilege::need_root;
+use crate::base::variables::{run_dir, state_dir};
+use crate::base::{hints, systemd};
+use crate::cli::args::ResetArgs;
+use crate::client::Client;
+use crate::client::diagnose;
+use crate::config::{plugin, proxy};
+
+/// How long a daemon that hands its addresses over goes on running (docs/protocol/ipam.md 7).
+const FAREWELL: Duration = Duration::from_millis(500);
+
+pub(crate) fn stop(client: &Client) -> Outcome {
+    need_root(client.program)?;
+    leave_docker(client);
+    let stopped = end_daemon()?;
+    if !stopped {
+        refuse_beside_another(client)?;
+        eprintln!("{}", hints::nothing_to_stop(client.program));
+    }
+    // Only now, because a daemon that is still starting would remove the mark.
+    if daemon::lifecycle::reset::has_state(&state_dir())
+        && let Err(error) = daemon::base::restart::mark_user_stop(&state_dir())
+    {
+        hints::warn([format!(
+            "the stop cannot be recorded in {}: {error}; the next start keeps the peers and names that were added by command",
+            state_dir().display()
+        )]);
+    }
+    // A daemon that was killed could not.
+    daemon::lifecycle::start::end_forwarding()?;
+    client.say(&json!({ "stopped": stopped }), "")
+}
+
+/// What is cleared away behind a daemon would be taken from under one that has other directories.
+fn refuse_beside_another(client: &Client) -> Outcome {
+    diagnose::elsewhere(client.program).map_or(Ok(()), |found| Err(Failure::exit(1, found)))
+}
+
+/// Takes the network back that Docker has of us, or says who is still on it (docs/protocol/docker.md D4). Whether the daemon
+/// answers.
+fn leave_docker(client: &Client) -> bool {
+    if Lock::holder(&state_dir()).is_none() {
+        return false;
+    }
+    let Guests {
+        containers,
+        stopped,
+    } = match client.waiting("Docker").delete_json("/v1/docker-network") {
+        Ok(guests) => guests,
+        Err(Failure::Exit { message, code }) if code == client.codes.unreachable => {
+            let cause = message.lines().next().unwrap_or_default();
+            eprintln!("{cause}; stopping it with a signal");
+            return false;
+        }
+        // Without an engine there is nothing to take back.
+        Err(_) => return true,
+    };
+    if !containers.is_empty() {
+        eprintln!("{}", hints::still_on_network(client.program, &containers));
+    } else if !stopped.is_empty() {
+        hints::warn([hints::network_is_kept(client.program, &stopped)]);
+    }
+    true
+}
+
+pub(crate) fn reset(client: &Client, args: &ResetArgs) -> Outcome {
+    need_root(client.program)?;
+    if PodState::read() != PodState::Starting {
+        let wrong = "a reset would end this pod before it is complete: delete the DaemonSet, and reset on the node itself";
+        return Err(Failure::exit(1, wrong));
+    }
+    let running = Lock::holder(&state_dir()).is_some();
+    if !running {
+        refuse_beside_another(client)?;
+    }
+    if !running && daemon::lifecycle::reset::has_state(&state_dir()) && !args.force {
+        let message = hints::reset_needs_force(client.program);
+        return Err(Failure::exit(1, message));
+    }
+    let is_answering = leave_docker(client);
+    if is_answering && has_name_clash(client) {
+        // The addresses of this name are in use on the other machine.
+        daemon::lifecycle::peer_name::renew(&state_dir())?;
+        eprintln!("{}", hints::NAME_IS_GIVEN_UP);
+    } else if is_answering {
+        hand_over(client);
+    } else if running {
+        eprintln!("WARNING: addresses not handed over: run 'rmpeer' on a remaining host");
+    }
+    end_daemon()?;
+    let in_use = linux::libnetwork_veth::LibnetworkVeth::count_in_use().unwrap_or(0);
+    hints::warn((in_use > 0).then(|| hints::slow_removal(client.program)));
+    let failures = daemon::lifecycle::reset::reset(&state_dir(), &run_dir());
+    if failures.is_empty() {
+        return client.say(&json!({ "stopped": running }), "");
+    }
+    Err(Failure::exit(1, failures.join("\n")))
+}
+
+/// Returns whether the daemon reports that another machine has its peer name. The copy may be the one that was accepted.
+fn has_name_clash(client: &Client) -> bool {
+    client.get_json("/report").is_ok_and(|report: Report| {
+        let mut troubles = report.troubles.iter();
+        troubles.any(|trouble| trouble.id == Kind::NameClash.id())
+            || report.ipam.is_some_and(|ipam| ipam.clone.is_some())
+    })
+}
+
+/// Gives our addresses to another peer, and the word of it the time to leave this host. A reset goes
+/// on without: whoever is left can take them with `rmpeer`.
+fn hand_over(client: &Client) {
+    match client
+        .waiting("a peer to take over this host's addresses")
+        .call("DELETE", "/peer", None, None)
+    {
+        Ok(_) => std::thread::sleep(FAREWELL),
+        Err(failure) => eprintln!("WARNING: addresses not handed over: {failure}"),
+    }
+    let Ok(Report { router, ipam, .. }) = client.get_json("/report") else {
+        return;
+    };
+    let ring = ipam.and_then(|ipam| ipam.entries).unwrap_or_default();
+    let (left, others): (Vec<_>, Vec<_>) = ring.iter().partition(|entry| entry.peer == router.name);
+    // The last host of a network has nobody to give them to.
+    if !left.is_empty() && !others.is_empty() {
+        let count = left.iter().map(|entry| u64::from(entry.size)).sum();
+        eprintln!(
+            "{}",
+            hints::not_handed_over(client.program, count, &router.name)
+        );
+    }
+}
+
+/// Ends supervisor and daemon and waits until they are gone; whether there was one.
+pub(crate) fn end_daemon() -> Result<bool, Failure> {
+    let mut found = Lock::holder(&state_dir()).is_some();
+    systemd::stop_service()?;
+    // The supervisor first: it ends its daemon, and would start another one.
+    if let Some(pid) = Lock::holder_named(&run_dir(), SUPERVISOR_LOCK) {
+        found = true;
+        end_process(pid).map_err(anyhow::Error::from)?;
+    }
+    if let Some(pid) = Lock::holder(&state_dir()) {
+        found = true;
+        end_process(pid).map_err(anyhow::Error::from)?;
+    }
+    daemon::base::restart::forget_launch(&run_dir());
+    plugin::remove_stale_sockets();
+    proxy::remove_stale_socket();
+    Ok(found)
+}
