@@ -1,10 +1,11 @@
 //! The daemon: the asynchronous shell around the node.
 //!
 //! The modules are layers. Each uses only those listed before it (ARCHITECTURE.md):
-//! `base`, `cluster`, `host`, `dns`, `endpoint`, `status`, `http`, `runtime`, `lifecycle`.
+//! `base`, `cluster`, `host`, `dns`, `endpoint`, `status`, `diagnostics`, `http`, `runtime`, `lifecycle`.
 
 pub mod base;
 pub mod cluster;
+mod diagnostics;
 pub mod dns;
 mod endpoint;
 pub mod host;

@@ -1,4 +1,4 @@
-//! Status: one typed model of the daemon's state, the outputs derived from it, and the diagnostic probes.
+//! Status: one typed model of the daemon's state, and the outputs that are derived from it.
 //!
 //! ```text
 //!  node, data plane, host, DNS, runtimes ─► collector ─► model::Status ─┬─► v1       `/v1/status`
@@ -8,20 +8,13 @@
 
 pub(crate) mod collector;
 pub mod conditions;
-mod connections;
-pub(crate) mod explain;
+pub(crate) mod connections;
 pub(crate) mod metrics;
 pub(crate) mod model;
-pub(crate) mod overview;
 mod passphrase;
-pub(crate) mod ping;
 mod process;
 pub(crate) mod report;
-pub(crate) mod responder;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 pub(crate) mod topology;
-mod traces;
-mod tripwire;
 pub mod v1;
-pub(crate) mod verification;

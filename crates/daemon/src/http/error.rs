@@ -10,9 +10,9 @@ use report::health::Kind;
 
 use crate::base::config::DEFAULT_DOCKER_ADDRESS;
 use crate::cluster::driver::Stopped;
+use crate::diagnostics::ping::PingError;
 use crate::endpoint::{AddressError, EndpointError, RuntimeError, TargetError};
 use crate::host::HostError;
-use crate::status::ping::PingError;
 
 /// An error response: its status and body.
 pub(crate) struct Refusal(StatusCode, Failure);

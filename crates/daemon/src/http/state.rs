@@ -10,11 +10,11 @@ use plane::Plane;
 use super::commands::Commands;
 use crate::base::store::Store;
 use crate::cluster::driver::Handle;
+use crate::diagnostics::overview::Summaries;
+use crate::diagnostics::responder::Responder;
 use crate::dns::Dns;
 use crate::endpoint::Endpoints;
 use crate::status::collector::Collector;
-use crate::status::overview::Summaries;
-use crate::status::responder::Responder;
 
 /// The services behind the HTTP API.
 pub(crate) struct Api {

@@ -15,9 +15,9 @@ use axum::{Json, Router};
 use super::error::{Answer, Body, Refusal};
 use super::state::{Api, Shared};
 use crate::base::{clock, task};
+use crate::diagnostics::explain::{self, ExplainError};
+use crate::diagnostics::ping::Means;
 use crate::status::conditions::why_addresses_wait;
-use crate::status::explain::{self, ExplainError};
-use crate::status::ping::Means;
 
 /// Returns the routes, relative to `/v1`.
 pub(super) fn routes() -> Router<Arc<Api>> {
@@ -70,7 +70,7 @@ async fn verify_encryption(State(app): Shared) -> Answer<Verification> {
     let snapshot = snapshot.map_err(|error| Refusal::stopping(&error))?;
     let verify = move || {
         let node = snapshot.status(clock::now());
-        crate::status::verification::verify(&node, &app.plane, &app.bridge)
+        crate::diagnostics::verification::verify(&node, &app.plane, &app.bridge)
     };
     task::run_blocking(verify).await.map(Json).map_err(|error| {
         let error = format!("sending and capturing marked frames: {error}");

@@ -42,7 +42,7 @@ fn peer(
 }
 
 /// Two peers with one connection, and one target that cannot be reached.
-pub(super) fn node(encryption: bool) -> NodeStatus {
+pub(crate) fn node(encryption: bool) -> NodeStatus {
     let one = PeerName::from_u64(1);
     let two = PeerName::from_u64(2);
     let no_route = "dial tcp :0->192.168.70.9:6783: connect: no route to host";
@@ -285,7 +285,7 @@ fn v1_names_a_relayed_peer_and_its_relay() {
 }
 
 /// The status of one of 1,000 peers, with eight backbone connections and `on_demand` others.
-pub(super) fn thousand(on_demand: u64) -> Status {
+pub(crate) fn thousand(on_demand: u64) -> Status {
     let mut node = node(true);
     let (mesh, relay) = (&mut node.mesh, PeerName::from_u64(2));
     mesh.is_sparse = true;

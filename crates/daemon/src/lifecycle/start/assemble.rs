@@ -28,6 +28,7 @@ use crate::base::task::{Task, Tasks};
 use crate::cluster::driver::{Driver, Handle};
 use crate::cluster::links::{self, LinkEvent, Links};
 use crate::cluster::passphrases::Follower;
+use crate::diagnostics::responder::Responder;
 use crate::dns::{self, Dns};
 use crate::endpoint::Endpoints;
 use crate::host::{self, HostHandle};
@@ -41,7 +42,6 @@ use crate::runtime::{self, Runtimes};
 use crate::status::collector::Collector;
 use crate::status::conditions::BlockedPeers;
 use crate::status::model::{DaemonInfo, Sources};
-use crate::status::responder::Responder;
 
 /// The resources that a daemon acquires before it serves requests.
 pub(super) struct Resources {

@@ -16,8 +16,10 @@ use wire::canonical;
 
 use crate::base::clock;
 use crate::base::random;
+use crate::diagnostics::tripwire::{
+    ETHERTYPE, Neighbour, PACKET_MAX_BYTES, PACKET_MIN_BYTES, Tripwire,
+};
 use crate::status::topology::Topology;
-use crate::status::tripwire::{ETHERTYPE, Neighbour, PACKET_MAX_BYTES, PACKET_MIN_BYTES, Tripwire};
 
 /// The time limit for sending. Clients give up after five seconds.
 const TIME_MAX: Duration = Duration::from_secs(3);

@@ -14,9 +14,9 @@ use wire::quote::printable;
 
 use super::ping::Means;
 use super::responder::Responder;
-use super::topology::Topology;
 use crate::base::{clock, random, task};
 use crate::cluster::driver::Stopped;
+use crate::status::topology::Topology;
 
 /// How long a peer may take to reply, and how long if it sends probes first.
 const TIMEOUT: Duration = Duration::from_millis(700);

@@ -11,14 +11,14 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use wire::PeerName;
 
-use super::collector::Collector;
-use super::model::Status;
 use super::ping::test_tunnel;
-use super::topology::Topology;
 use super::traces::{self, Recording};
 use crate::base::clock;
 use crate::base::task::{self, Tasks};
 use crate::cluster::driver::Handle;
+use crate::status::collector::Collector;
+use crate::status::model::Status;
+use crate::status::topology::Topology;
 
 /// How many queries of other peers are answered at once.
 const CONCURRENT_MAX: usize = 8;
@@ -194,7 +194,11 @@ pub(super) fn summary(status: &Status) -> Summary {
         .filter(|link| link.connection.is_listed);
     Summary {
         attachments: status.daemon.endpoints,
-        troubles: status.conditions.iter().map(super::v1::trouble).collect(),
+        troubles: status
+            .conditions
+            .iter()
+            .map(crate::status::v1::trouble)
+            .collect(),
         tunnels: links
             .map(|link| {
                 (

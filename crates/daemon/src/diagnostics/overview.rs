@@ -10,10 +10,10 @@ use api::v1::status::Trouble;
 use futures_util::future::join_all;
 use wire::PeerName;
 
-use super::model::Status;
 use super::responder::Responder;
 use crate::base::clock;
 use crate::cluster::driver::Stopped;
+use crate::status::model::Status;
 
 /// However many pages are open, so many peers are asked in each period, those first that were asked longest ago.
 const ASKED_MAX: usize = 16;
@@ -219,7 +219,7 @@ impl Summaries {
                 .into_iter()
                 .map(|((one, other), (ends, kind))| (one, other, ends == 2, kind))
                 .collect(),
-            status: without_deprecated(super::v1::status(&status)),
+            status: without_deprecated(crate::status::v1::status(&status)),
             period_secs: self.with(|known| known.periods()),
         }
     }
@@ -240,7 +240,7 @@ fn without_deprecated(mut status: api::v1::Status) -> api::v1::Status {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::status::responder::summary;
+    use crate::diagnostics::responder::summary;
     use crate::status::tests::thousand;
 
     #[test]

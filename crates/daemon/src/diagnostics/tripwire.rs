@@ -1,5 +1,5 @@
 //! The encryption tripwire: builds marked frames, and checks the packets that leave the host for them
-//! (docs/security.md, "Verifying encryption"). It does no I/O: `status::verification` sends and captures.
+//! (docs/security.md, "Verifying encryption"). It does no I/O: `diagnostics::verification` sends and captures.
 //!
 //! The absence of the mark proves nothing unless the frames were actually captured. So each frame has a random length,
 //! and [`Evidence`] grows when a packet of matching length goes to the neighbour. Rounds alternate between a flood and
