@@ -36,7 +36,7 @@ fn exactly(cidr: &str) -> Wanted {
 async fn operate(
     site: &Site,
     service: &Service,
-    guests: &mut Vec<Guest>,
+    guests: &mut [Guest],
     chance: &mut Chance,
     number: usize,
 ) {
