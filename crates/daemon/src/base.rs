@@ -13,5 +13,6 @@ pub mod restart;
 #[cfg(test)]
 pub(crate) mod scratch;
 pub mod store;
+pub(crate) mod sync;
 pub mod task;
 pub(crate) mod tls;

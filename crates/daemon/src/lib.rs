@@ -1,7 +1,7 @@
 //! The daemon: the asynchronous shell around the node.
 //!
 //! The modules are layers. Each uses only those listed before it (ARCHITECTURE.md):
-//! `base`, `cluster`, `host`, `dns`, `endpoint`, `status`, `diagnostics`, `http`, `runtime`, `lifecycle`.
+//! `base`, `cluster`, `host`, `dns`, `endpoint`, `status`, `diagnostics`, `http`, `policy`, `runtime`, `lifecycle`.
 
 pub mod base;
 pub mod cluster;
@@ -13,5 +13,6 @@ mod http;
 pub mod lifecycle;
 #[cfg(test)]
 mod netns_endpoint_table;
+mod policy;
 pub mod runtime;
 pub mod status;

@@ -52,7 +52,7 @@ impl Runtimes {
 
     /// Returns who loads the rules of new pods, if NetworkPolicies are enforced.
     pub(crate) fn for_admission(&self) -> Option<Arc<dyn Admission>> {
-        Some(self.kubernetes.as_ref()?.policies.clone()?)
+        Some(self.kubernetes.as_ref()?.policies()?.clone())
     }
 
     /// Returns the runtimes that have bridges of their own.
@@ -78,9 +78,12 @@ impl Runtimes {
 
     /// Returns their routes in the control API.
     pub(crate) fn routes(&self) -> Router {
-        let policies = self.kubernetes.as_ref().and_then(|it| it.policies.clone());
+        let policies = self
+            .kubernetes
+            .as_ref()
+            .and_then(|it| it.policies().cloned());
         DockerRuntime::routes(self.docker.as_ref())
-            .merge(kubernetes::policy_routes(policies))
+            .merge(crate::policy::routes::routes(policies))
             .merge(
                 self.kubernetes
                     .as_ref()

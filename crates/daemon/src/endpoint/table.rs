@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use host::{EndpointId, EndpointTable, Entry, EntryChange, Placement, TableEvent};
 use linux::bridge::BridgeError;
@@ -12,6 +12,7 @@ use tokio::sync::watch;
 use wire::{Cidr, Ipv4Cidr};
 
 use super::request::Endpoint;
+use crate::base::sync::locked;
 use crate::base::task;
 use crate::host::{HostError, HostHandle};
 
@@ -171,10 +172,6 @@ pub(super) const fn ipv4(address: IpAddr) -> Option<Ipv4Addr> {
         IpAddr::V4(address) => Some(address),
         IpAddr::V6(_) => None,
     }
-}
-
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

@@ -1,5 +1,5 @@
-//! Kubernetes: follows the Nodes, makes this node ready for pods, enforces NetworkPolicies, and reclaims the addresses of deleted Nodes
-//! (docs/internals/kubernetes.md). Pods themselves arrive through the CNI plugin.
+//! Kubernetes: follows the Nodes, makes this node ready for pods, supplies the objects of network policy, and reclaims
+//! the addresses of deleted Nodes (docs/internals/kubernetes.md). Pods themselves arrive through the CNI plugin.
 
 mod checks;
 mod client;
@@ -7,7 +7,7 @@ mod follow;
 mod health;
 mod nodes;
 mod pod_state;
-mod policies;
+mod policy_objects;
 mod prepare;
 mod reclaim;
 mod settings;
@@ -30,17 +30,19 @@ use wire::Ipv4Cidr;
 
 use super::Context;
 use crate::base::config::{Config, KubernetesOptions};
+use crate::base::sync::locked;
 use crate::base::task::Task;
 use crate::endpoint::Wanted;
 use crate::http::text;
+use crate::policy::{Policies, routes::explanation};
 use crate::status::model::{RuntimeSource, RuntimeStatus};
 pub(crate) use client::{Client, random, timestamp};
+use follow::Api;
 pub(crate) use follow::list;
-use follow::{Api, locked};
 pub(crate) use nodes::{DISCARDS_RING, targets};
 pub use pod_state::PodState;
-use policies::Policies;
-pub(crate) use policies::{enforce_once, routes::routes as policy_routes};
+use policy_objects::PolicyObjects;
+pub(crate) use policy_objects::enforce_once;
 pub(crate) use reclaim::NODE_UID;
 pub use settings::SETTINGS_FILE;
 pub(crate) use settings::Settings;
@@ -53,7 +55,7 @@ pub(crate) struct Kubernetes {
     options: KubernetesOptions,
     pub(crate) settings: Settings,
     /// Absent unless NetworkPolicies are enforced.
-    pub(super) policies: Option<Arc<Policies>>,
+    policy_objects: Option<Arc<PolicyObjects>>,
     run_dir: std::path::PathBuf,
     api: Arc<Api>,
     mesh_port: u16,
@@ -91,10 +93,10 @@ impl Kubernetes {
         }
         let api = Arc::new(Api::new(Client::new(&options)));
         Ok(Some(Arc::new(Self {
-            policies: options
+            policy_objects: options
                 .policy
                 .clone()
-                .map(|settings| Policies::new(settings, &config.host.run_dir, &api)),
+                .map(|settings| PolicyObjects::new(settings, &config.host.run_dir, &api)),
             api,
             run_dir: config.host.run_dir.clone(),
             options,
@@ -111,6 +113,11 @@ impl Kubernetes {
             obstacle: Mutex::default(),
             asked_to_give_way: Notify::new(),
         })))
+    }
+
+    /// Returns the enforcement of NetworkPolicies, unless that is off.
+    pub(super) fn policies(&self) -> Option<&Arc<Policies>> {
+        Some(&self.policy_objects.as_ref()?.policies)
     }
 
     pub(super) fn routes(self: &Arc<Self>) -> Router {
@@ -155,7 +162,7 @@ impl Kubernetes {
             ),
         ];
         all.extend(
-            self.policies
+            self.policy_objects
                 .iter()
                 .flat_map(|it| it.start(&self.nodes, context)),
         );
@@ -190,7 +197,7 @@ impl Kubernetes {
 
 impl RuntimeSource for Kubernetes {
     fn describe(&self, status: &mut RuntimeStatus) {
-        status.policy = self.policies.as_ref().map(|it| it.counters());
+        status.policy = self.policies().map(|it| it.counters());
     }
 
     fn explain_policy(
@@ -198,12 +205,12 @@ impl RuntimeSource for Kubernetes {
         ends: [String; 2],
         port: Option<String>,
     ) -> Option<BoxFuture<'static, Option<Explanation>>> {
-        let explained = policies::routes::explanation(self.policies.clone()?, ends, port);
+        let explained = explanation(Arc::clone(self.policies()?), ends, port);
         Some(Box::pin(async { Some(explained.await.ok()?.0) }))
     }
 
     fn pods_at(&self, addresses: &[std::net::Ipv4Addr]) -> Option<Vec<api::v1::query::PodAddress>> {
-        self.policies.as_ref()?.pods_at(addresses)
+        self.policies()?.pods_at(addresses)
     }
 
     fn conditions(&self) -> Vec<Condition> {
@@ -215,7 +222,7 @@ impl RuntimeSource for Kubernetes {
         failed
             .chain(obstacle.map(|why| Condition::new(Kind::KubernetesNotReady, why)))
             .chain(locked(&self.findings).clone())
-            .chain(self.policies.iter().flat_map(|it| it.conditions()))
+            .chain(self.policies().into_iter().flat_map(|it| it.conditions()))
             .collect()
     }
 }

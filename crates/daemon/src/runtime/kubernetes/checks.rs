@@ -18,8 +18,8 @@ use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 use wire::Cidr;
 
-use super::follow::locked;
 use super::{Kubernetes, random};
+use crate::base::sync::locked;
 use crate::base::{clock, task};
 use crate::endpoint::Endpoints;
 

@@ -1,7 +1,7 @@
 //! Sends the requests of a [`Watch`], and remembers which requests to the API server fail.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use kube::request::Failure;
@@ -11,6 +11,7 @@ use tokio::time::sleep;
 
 use super::client::{Client, random};
 use crate::base::clock;
+use crate::base::sync::locked;
 
 /// What to do if the API server refuses a request.
 const FORBIDDEN: &str = "give the service account the roles that 'weft kube manifest' prints";
@@ -128,8 +129,4 @@ impl Api {
             }
         }
     }
-}
-
-pub(super) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -14,10 +14,10 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 
 use super::client::timestamp;
-use super::follow::locked;
 use super::prepare::reached;
 use super::{Kubernetes, nodes, random};
 use crate::base::clock;
+use crate::base::sync::locked;
 use crate::base::task;
 use crate::cluster::driver::Handle;
 
@@ -103,8 +103,7 @@ impl Kubernetes {
             return Ok((Network::Down, describe(condition)));
         }
         let enforced = self
-            .policies
-            .as_ref()
+            .policies()
             .and_then(|it| it.wait_until_enforced().now_or_never());
         if let Some(Err(error)) = enforced {
             return Ok((Network::Down, format!("{error:#}")));

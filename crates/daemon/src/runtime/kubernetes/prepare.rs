@@ -9,8 +9,8 @@ use ipam::WaitPolicy;
 use kube::reach::Reach;
 use tokio::time::sleep;
 
-use super::follow::locked;
-use super::{Kubernetes, PodState, policies};
+use super::{Kubernetes, PodState};
+use crate::base::sync::locked;
 use crate::base::{clock, task};
 use crate::cluster::driver::Handle;
 use crate::endpoint::{Endpoints, Request};
@@ -75,9 +75,9 @@ impl Kubernetes {
 
     async fn try_to_prepare(&self, endpoints: &Endpoints) -> anyhow::Result<()> {
         self.need_own_node()?;
-        if self.policies.is_none() {
+        if self.policies().is_none() {
             let run_dir = self.run_dir.clone();
-            task::run_blocking(move || policies::turn_off(&run_dir)).await?;
+            task::run_blocking(move || crate::policy::turn_off(&run_dir)).await?;
         }
         linux::sysctl::enable_forwarding().context("cannot set net.ipv4.ip_forward=1")?;
         let is_loaded = task::run_blocking(linux::sysctl::load_bridge_netfilter).await;
@@ -101,7 +101,7 @@ impl Kubernetes {
             .await
             .map(drop)?;
         self.need_own_node()?;
-        if let Some(policies) = &self.policies {
+        if let Some(policies) = self.policies() {
             policies.wait_until_enforced().await?;
         }
         Ok(())

@@ -12,10 +12,11 @@ use kube::request::{Backoff, Failure, optional, part_of};
 use tokio::time::sleep;
 use wire::PeerName;
 
-use super::follow::{list, locked};
+use super::follow::list;
 use super::{Kubernetes, random};
 use crate::base::clock;
 use crate::base::store::Store;
+use crate::base::sync::locked;
 use crate::cluster::driver::{Handle, Stopped};
 use crate::endpoint::{AddressError, Endpoints};
 use crate::runtime::Context;

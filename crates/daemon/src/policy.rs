@@ -1,9 +1,9 @@
-//! Network policy: follows pods, namespaces and policies, and keeps the rules of this node's pods in the kernel
-//! (docs/internals/network-policy.md).
+//! Network policy: keeps the rules of this host's endpoints in the kernel (docs/internals/network-policy.md). The
+//! endpoint table supplies the interfaces, and a runtime the pods, namespaces and policies.
 //!
 //! ```text
-//!  watches ─► inbox ───────┐
-//!  CNI ADD ────────────────┼─► enforcer (one turn at a time, on a thread) ─► nftables
+//!  runtime ─► inbox ───────┐
+//!  admission ──────────────┼─► enforcer (one turn at a time, on a thread) ─► nftables
 //!  other nodes' answers ───┤        └─► view ─► status, conditions, log of blocked connections
 //!  endpoints, nftables ────┘
 //! ```
@@ -11,11 +11,10 @@
 mod admit;
 mod blocked;
 mod enforcer;
-mod inbox;
+pub(crate) mod inbox;
 mod lookup;
-pub(super) mod routes;
+pub(crate) mod routes;
 mod saved;
-mod watches;
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -23,25 +22,22 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
-use kube::node::Nodes;
-use kube::watch::{Changes, Resource, Watch};
+use futures_util::future::BoxFuture;
 use policy::lookup::Lookups;
-use policy::object::{NamespaceObject, PolicyObject};
-use policy::{Interface, Settings};
+use policy::{Interface, Pod, Settings};
 use report::health::{Condition, Kind};
 use tokio::sync::{Notify, watch};
 use tokio::time::sleep;
 
-use super::client::Client;
-use super::follow::{Api, complete, list, locked};
 use crate::base::clock;
 use crate::base::readiness::Readiness;
-use crate::base::task::{self, Task};
+use crate::base::sync::locked;
+use crate::base::task::{self, Task, Tasks};
+use crate::cluster::driver::Handle;
 use crate::endpoint::Endpoints;
-use crate::runtime::Context;
 use crate::status::model::PolicyCounters;
 use enforcer::{Enforcer, View};
-use inbox::Inbox;
+use inbox::{Inbox, Mail};
 use saved::Saved;
 
 /// The interval between checks of what sends no notification, and between attempts after a failure.
@@ -51,61 +47,64 @@ const LIST_PAUSE: Duration = Duration::from_millis(200);
 /// How many policies a health condition names.
 const PROBLEMS_SHOWN: usize = 5;
 
+/// The runtime that supplies the objects, for the requests that go the other way.
+pub(crate) trait Source: Send + Sync {
+    /// Looks for the pods with this name or address, beyond those that were delivered. The error is for the user.
+    fn find_pods<'a>(&'a self, pod: &'a str) -> BoxFuture<'a, Result<Vec<Pod>, String>>;
+
+    /// Reconnects at once if it is not up to date, because a new pod is waiting.
+    fn hurry(&self);
+}
+
 /// The enforcement of NetworkPolicies on this node.
 pub(crate) struct Policies {
     enforcer: Arc<tokio::sync::Mutex<Enforcer>>,
     inbox: Mutex<Inbox>,
     has_mail: Notify,
-    /// Notified while a new pod waits for the watches.
-    hurry: Notify,
     view: watch::Sender<Arc<View>>,
     blocked: Mutex<policy::blocked::Counters>,
     lookups: Mutex<Lookups>,
     has_lookups: Notify,
-    /// Whether the cluster has any policy, as far as is known.
-    has_policies: watch::Sender<bool>,
     settings: Settings,
-    api: Arc<Api>,
+    source: Arc<dyn Source>,
 }
 
 impl Policies {
     /// Touches nothing yet, because another daemon may still run.
-    pub(super) fn new(settings: Settings, run_dir: &Path, api: &Arc<Api>) -> Arc<Self> {
+    pub(crate) fn new(settings: Settings, run_dir: &Path, source: Arc<dyn Source>) -> Arc<Self> {
         Arc::new(Self {
             enforcer: Arc::new(Enforcer::new(settings.clone(), Saved::of(run_dir)).into()),
             inbox: Mutex::default(),
             has_mail: Notify::new(),
-            hurry: Notify::new(),
             view: watch::Sender::default(),
             blocked: Mutex::default(),
             lookups: Mutex::default(),
             has_lookups: Notify::new(),
-            has_policies: watch::Sender::default(),
             settings,
-            api: Arc::clone(api),
+            source,
         })
     }
 
-    pub(super) fn start(
+    /// Starts enforcing. The rules follow once a runtime has delivered its objects with [`update`](Self::update).
+    pub(crate) fn start(
         self: &Arc<Self>,
-        nodes: &watch::Sender<Option<Arc<Nodes>>>,
-        context: &Context,
-    ) -> [Task; 9] {
-        let (own, tasks, endpoints) = (|| Arc::clone(self), &context.tasks, &context.endpoints);
+        endpoints: Endpoints,
+        driver: Handle,
+        tasks: &Tasks,
+    ) -> [Task; 3] {
+        let own = || Arc::clone(self);
         [
-            tasks.spawn("watching this node's pods", own().watch_own_pods()),
-            tasks.spawn("watching other nodes' pods", own().watch_other_pods()),
-            tasks.spawn("watching namespaces", own().watch_namespaces()),
-            tasks.spawn("watching policies", own().watch_policies()),
-            tasks.spawn("addresses of Nodes", own().follow_nodes(nodes.subscribe())),
-            tasks.spawn(
-                "publishing the bridge address",
-                own().publish_bridge_address(nodes.subscribe(), endpoints.clone()),
-            ),
-            tasks.keep("network policy", own().enforce(endpoints.clone())),
+            tasks.keep("network policy", own().enforce(endpoints)),
             tasks.spawn("blocked connections", own().report_blocked()),
-            tasks.spawn("looking up pods", own().look_up(context.driver.clone())),
+            tasks.spawn("looking up pods", own().look_up(driver)),
         ]
+    }
+
+    /// Changes the inbox, and wakes the enforcer if `change` returns `true`.
+    pub(crate) fn update(&self, change: impl FnOnce(&mut Inbox) -> bool) {
+        if change(&mut locked(&self.inbox)) {
+            self.has_mail.notify_one();
+        }
     }
 
     async fn enforce(self: Arc<Self>, endpoints: Endpoints) -> anyhow::Result<()> {
@@ -166,7 +165,7 @@ impl Policies {
     }
 
     /// Waits until the policies have been compiled for the first time. Fails if they are not in the kernel.
-    pub(super) async fn wait_until_enforced(&self) -> anyhow::Result<()> {
+    pub(crate) async fn wait_until_enforced(&self) -> anyhow::Result<()> {
         let view = Arc::clone(
             &*self
                 .view
@@ -180,14 +179,14 @@ impl Policies {
         }
     }
 
-    pub(super) fn counters(&self) -> PolicyCounters {
+    pub(crate) fn counters(&self) -> PolicyCounters {
         PolicyCounters {
             blocked: locked(&self.blocked).clone(),
             errors: self.view().error_count,
         }
     }
 
-    pub(super) fn conditions(&self) -> Vec<Condition> {
+    pub(crate) fn conditions(&self) -> Vec<Condition> {
         let view = self.view();
         let failed = view
             .failure()
@@ -206,39 +205,13 @@ impl Policies {
     }
 }
 
-/// Loads the rules for these interfaces, before any daemon runs. Blocks between its requests.
-pub(crate) async fn enforce_once(
-    client: &Client,
+/// Loads the rules for these interfaces and objects, before any daemon runs. Blocks.
+pub(crate) fn enforce_once(
+    mail: Mail,
     settings: Settings,
     run_dir: &Path,
     interfaces: BTreeMap<String, Interface>,
 ) -> anyhow::Result<()> {
-    async fn all<R: Resource<Item: Send> + Send>(
-        client: &Client,
-        watch: Watch<R>,
-    ) -> anyhow::Result<Changes<R>> {
-        let items = complete(client, watch)
-            .await
-            .with_context(|| format!("cannot list {}", R::PATH))?;
-        Ok(items
-            .into_iter()
-            .map(|(key, item)| (key, Some(item)))
-            .collect())
-    }
-    let policies = all(client, Watch::<PolicyObject>::default()).await?;
-    let mut mail = inbox::Mail {
-        own_pods: all(client, kube::policy::pods_on(&settings.node)).await?,
-        namespaces: all(client, Watch::<NamespaceObject>::default()).await?,
-        policies,
-        nodes: Some(kube::policy::node_addresses(
-            &list::<kube::node::Object>(client).await?,
-        )),
-        is_listed: true,
-        ..inbox::Mail::default()
-    };
-    if !mail.policies.is_empty() {
-        mail.other_pods = all(client, kube::policy::pods_elsewhere(&settings.node)).await?;
-    }
     // What an earlier daemon saved is about other pods.
     Saved::of(run_dir).remove();
     let mut enforcer = Enforcer::new(settings, Saved::of(run_dir));
@@ -253,7 +226,7 @@ pub(crate) async fn enforce_once(
 }
 
 /// Removes the rules that a daemon with network policy has left. Blocks.
-pub(super) fn turn_off(run_dir: &Path) -> anyhow::Result<()> {
+pub(crate) fn turn_off(run_dir: &Path) -> anyhow::Result<()> {
     Saved::of(run_dir).remove();
     linux::policy_tables::remove().context("cannot remove the rules of network policy")
 }

@@ -12,24 +12,19 @@ use tokio::time::{sleep, timeout};
 use wire::PeerName;
 
 use super::Policies;
+use crate::base::sync::locked;
 use crate::base::{clock, task};
 use crate::cluster::driver::Handle;
-use crate::runtime::kubernetes::follow::locked;
 
 /// The pause between two rounds of questions.
 const ROUND_PAUSE: Duration = Duration::from_millis(250);
 const REPLY_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long the API server may take to find a pod.
-const FIND_TIMEOUT: Duration = Duration::from_secs(3);
 /// The length limit of a namespace, a name and a UID together.
 const NAMES_BYTES_MAX: usize = 512;
 
 impl Policies {
     /// Returns those of the addresses that this node's pods have. `None` until the pods are known.
-    pub(in crate::runtime::kubernetes) fn pods_at(
-        &self,
-        addresses: &[Ipv4Addr],
-    ) -> Option<Vec<PodAddress>> {
+    pub(crate) fn pods_at(&self, addresses: &[Ipv4Addr]) -> Option<Vec<PodAddress>> {
         let view = self.view();
         let found = view.pods.values().flat_map(|pod| {
             let own = pod.interface.addresses.iter().map(|it| it.address());
@@ -93,23 +88,12 @@ impl Policies {
         }
     }
 
-    /// Asks the API server for a pod by its name or address, unless the daemon has all pods.
+    /// Asks the runtime for a pod by its name or address, unless the daemon has all pods.
     pub(super) async fn find(&self, pod: &str) -> Result<Vec<Pod>, String> {
-        let is_needed = self.view().is_compiled && !locked(&self.inbox).has_other_pods();
-        let request = kube::policy::find_pod(pod, |it| self.settings.is_in_range(it));
-        let Some(request) = request.filter(|_| is_needed) else {
+        if !self.view().is_compiled || locked(&self.inbox).has_other_pods() {
             return Ok(Vec::new());
-        };
-        let why = match timeout(FIND_TIMEOUT, self.api.client.call(&request)).await {
-            Ok(body) => match body.and_then(|body| kube::policy::found_pods(&body)) {
-                Ok(pods) => return Ok(pods),
-                Err(failure) => failure.to_string(),
-            },
-            Err(_) => "it does not answer".to_owned(),
-        };
-        Err(format!(
-            "cannot ask the API server for the pod {pod}: {why}"
-        ))
+        }
+        self.source.find_pods(pod).await
     }
 
     async fn ask(self: &Arc<Self>, driver: &Handle, peer: PeerName, addresses: Vec<Ipv4Addr>) {

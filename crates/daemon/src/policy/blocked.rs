@@ -13,7 +13,7 @@ use policy::blocked::{Blocked, LOG_GROUP, PACKET_BYTES};
 use super::Policies;
 use crate::base::log::{self, Cause};
 use crate::base::readiness::Readiness;
-use crate::runtime::kubernetes::follow::locked;
+use crate::base::sync::locked;
 
 /// The interval between attempts to listen, while another program does.
 const RETRY_PAUSE: Duration = Duration::from_secs(5);

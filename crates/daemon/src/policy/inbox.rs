@@ -14,12 +14,12 @@ const CATCH_UP: Duration = Duration::from_millis(250);
 const RENEWAL: Duration = Duration::from_millis(250);
 
 #[derive(Default)]
-pub(super) struct Inbox {
-    pub(super) own_pods: Feed<PodObject>,
+pub(crate) struct Inbox {
+    pub(crate) own_pods: Feed<PodObject>,
     /// Filled only while the cluster has policies.
-    pub(super) other_pods: Feed<PodObject>,
-    pub(super) namespaces: Feed<NamespaceObject>,
-    pub(super) policies: Feed<PolicyObject>,
+    pub(crate) other_pods: Feed<PodObject>,
+    pub(crate) namespaces: Feed<NamespaceObject>,
+    pub(crate) policies: Feed<PolicyObject>,
     /// Whether the enforcer has pods of other nodes that no watch will remove.
     forgets_other_pods: bool,
     /// The pods of other nodes that were read one by one, before their list was complete.
@@ -33,7 +33,7 @@ pub(super) struct Inbox {
 }
 
 /// What one watch has delivered. A later change of an object replaces the earlier one, which bounds the size.
-pub(super) struct Feed<R: Resource> {
+pub(crate) struct Feed<R: Resource> {
     changes: Changes<R>,
     /// The number of objects, once they have been listed.
     count: Option<usize>,
@@ -43,17 +43,17 @@ pub(super) struct Feed<R: Resource> {
 
 /// The changes of all kinds.
 #[derive(Default)]
-pub(super) struct Mail {
-    pub(super) own_pods: Changes<PodObject>,
-    pub(super) other_pods: Changes<PodObject>,
+pub(crate) struct Mail {
+    pub(crate) own_pods: Changes<PodObject>,
+    pub(crate) other_pods: Changes<PodObject>,
     /// Whether the pods of other nodes that earlier mail had are void.
-    pub(super) forgets_other_pods: bool,
-    pub(super) nodes: Option<BTreeMap<String, NodeAddresses>>,
-    pub(super) namespaces: Changes<NamespaceObject>,
-    pub(super) policies: Changes<PolicyObject>,
+    pub(crate) forgets_other_pods: bool,
+    pub(crate) nodes: Option<BTreeMap<String, NodeAddresses>>,
+    pub(crate) namespaces: Changes<NamespaceObject>,
+    pub(crate) policies: Changes<PolicyObject>,
     /// Whether all that the rules need has been listed once. A cluster's first policy does not take that back: it isolates at
     /// once, and admits the pods of other nodes when they have been listed.
-    pub(super) is_listed: bool,
+    pub(crate) is_listed: bool,
 }
 
 impl<R: Resource> Default for Feed<R> {
@@ -68,7 +68,7 @@ impl<R: Resource> Default for Feed<R> {
 
 impl<R: Resource> Feed<R> {
     /// Takes a watch's changes, and returns whether the enforcer has something to do.
-    pub(super) fn update(&mut self, watch: &mut Watch<R>, is_live: bool, now: Instant) -> bool {
+    pub(crate) fn update(&mut self, watch: &mut Watch<R>, is_live: bool, now: Instant) -> bool {
         self.live = match (self.live, is_live) {
             (Some((since, _)), true) if self.has_not_ended(now) => Some((since, None)),
             (_, true) => Some((now + CATCH_UP, None)),
@@ -96,7 +96,7 @@ impl<R: Resource> Feed<R> {
 }
 
 impl Inbox {
-    pub(super) fn take(&mut self) -> Mail {
+    pub(crate) fn take(&mut self) -> Mail {
         let counts = [
             self.own_pods.count,
             self.namespaces.count,
@@ -121,13 +121,13 @@ impl Inbox {
         }
     }
 
-    pub(super) fn set_nodes(&mut self, nodes: BTreeMap<String, NodeAddresses>) {
+    pub(crate) fn set_nodes(&mut self, nodes: BTreeMap<String, NodeAddresses>) {
         (self.nodes, self.has_nodes) = (Some(nodes), true);
     }
 
     /// Adds a pod of another node until those have been listed. No watch would report the loss of its address, so it has that
     /// only for as long as its node says so.
-    pub(super) fn add_unwatched(&mut self, pod: Pod) {
+    pub(crate) fn add_unwatched(&mut self, pod: Pod) {
         if !self.has_other_pods() {
             let key = pod.key().to_owned();
             self.unwatched
@@ -137,25 +137,25 @@ impl Inbox {
     }
 
     /// Takes the end of the watch of other nodes' pods.
-    pub(super) fn forget_other_pods(&mut self) {
+    pub(crate) fn forget_other_pods(&mut self) {
         (self.other_pods, self.forgets_other_pods) = (Feed::default(), true);
     }
 
-    pub(super) const fn has_other_pods(&self) -> bool {
+    pub(crate) const fn has_other_pods(&self) -> bool {
         self.other_pods.count.is_some()
     }
 
-    pub(super) fn has_policies(&self) -> bool {
+    pub(crate) fn has_policies(&self) -> bool {
         self.policies.count.is_some_and(|count| count > 0)
     }
 
     /// Returns whether the watches that decide about the isolation of a new pod are up to date.
-    pub(super) fn is_live(&self, now: Instant) -> bool {
+    pub(crate) fn is_live(&self, now: Instant) -> bool {
         self.own_pods.is_live(now) && self.namespaces.is_live(now) && self.policies.is_live(now)
     }
 
     /// Returns whether the peers that the policies admit are up to date as well.
-    pub(super) fn is_current(&self, now: Instant) -> bool {
+    pub(crate) fn is_current(&self, now: Instant) -> bool {
         self.is_live(now) && (self.other_pods.is_live(now) || !self.has_policies())
     }
 }

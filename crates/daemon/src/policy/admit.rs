@@ -9,9 +9,9 @@ use wire::Cidr;
 
 use super::Policies;
 use super::enforcer::{Enforcer, NO_BRIDGE_NETFILTER};
+use crate::base::sync::locked;
 use crate::base::{clock, task};
 use crate::endpoint::{Admission, Admitted, Candidate, forget_connections, pod_name};
-use crate::runtime::kubernetes::follow::locked;
 
 /// How long a new pod waits for the watches. The kubelet tries again after a refusal.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -57,7 +57,7 @@ impl Admission for Policies {
                     Attempt::TooEarly(why) if is_last => {
                         return Err(why.to_owned());
                     }
-                    Attempt::TooEarly(_) => self.hurry.notify_waiters(),
+                    Attempt::TooEarly(_) => self.source.hurry(),
                 }
                 sleep(POLL_PERIOD).await;
             }

@@ -12,8 +12,8 @@ use policy::{Direction, LocalPod};
 use serde::Deserialize;
 
 use super::Policies;
+use crate::base::sync::locked;
 use crate::http::Refusal;
-use crate::runtime::kubernetes::follow::locked;
 
 type Shared = State<Option<Arc<Policies>>>;
 
