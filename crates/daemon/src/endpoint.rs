@@ -26,6 +26,7 @@ mod pairs;
 mod pods;
 mod rebuild;
 mod record;
+mod records;
 mod refresh;
 mod refusal;
 mod request;

@@ -14,7 +14,7 @@ use tokio::task::JoinSet;
 use wire::{Cidr, Ipv4Cidr};
 
 use super::addresses::{AddressError, Allocator};
-use super::record::Records;
+use super::records::Records;
 use super::routing::Routing;
 use super::runtime::Runtimes;
 use super::table::Table;

@@ -16,7 +16,7 @@ use super::addresses::{AddressError, Allocator};
 use super::gc_handle::GcHandle;
 use super::names::Names;
 use super::operation::Operation;
-use super::record::Records;
+use super::records::Records;
 use super::request::Interface;
 use super::table::Table;
 use super::veth::Veths;

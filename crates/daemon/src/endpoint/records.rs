@@ -1,0 +1,77 @@
+//! Reads and writes the endpoints' records, and keeps their pods in the table.
+
+use std::sync::Arc;
+
+use host::{EndpointId, TableEvent};
+
+use super::record::Record;
+use super::table::Table;
+use crate::base::store::{Batch, Store};
+use crate::base::task;
+
+/// The key prefix of the records. The endpoint's id follows.
+const ROWS: &str = "endpoint/";
+
+/// The records in the store; cheap to clone. The store may be busy with a commit, so every call waits on a thread.
+#[derive(Clone)]
+pub(super) struct Records {
+    store: Arc<Store>,
+    /// It has the pod of each record.
+    table: Table,
+}
+
+impl Records {
+    pub(super) const fn new(store: Arc<Store>, table: Table) -> Self {
+        Self { store, table }
+    }
+
+    /// Enters the pods of all records in the table.
+    pub(super) async fn load(&self) {
+        for id in self.ids().await {
+            self.publish(&id, self.get(&id).await.as_ref());
+        }
+    }
+
+    fn publish(&self, id: &EndpointId, record: Option<&Record>) {
+        let pod = record.and_then(Record::pod);
+        self.table.apply(TableEvent::Pod(id.clone(), pod));
+    }
+
+    /// Returns an endpoint's record. An unreadable one counts as absent.
+    pub(super) async fn get(&self, id: &EndpointId) -> Option<Record> {
+        let (store, name) = (Arc::clone(&self.store), format!("{ROWS}{id}"));
+        task::run_blocking(move || store.get(&name).ok()?).await
+    }
+
+    /// Lists the ids of the endpoints that have a record.
+    pub(super) async fn ids(&self) -> Vec<EndpointId> {
+        let store = Arc::clone(&self.store);
+        let rows = task::run_blocking(move || store.rows(ROWS).unwrap_or_default()).await;
+        let id = |(name, _): (String, _)| EndpointId::parse(&name[ROWS.len()..]);
+        rows.into_iter().map(id).collect()
+    }
+
+    /// Has the allocator's next commit write a record, or remove it, so that a crash cannot separate it from the addresses.
+    pub(super) async fn stage(&self, id: &EndpointId, record: Option<&Record>) {
+        let (store, batch) = (Arc::clone(&self.store), self.batch(id, record));
+        task::run_blocking(move || store.stage(&batch)).await;
+        self.publish(id, record);
+    }
+
+    /// Writes a record, or removes it.
+    pub(super) async fn save(&self, id: &EndpointId, record: Option<&Record>) {
+        let (store, batch) = (Arc::clone(&self.store), self.batch(id, record));
+        // The store logs a failure, and retries.
+        let _ = task::run_blocking(move || store.commit_eventually(&batch)).await;
+        self.publish(id, record);
+    }
+
+    fn batch(&self, id: &EndpointId, record: Option<&Record>) -> Batch {
+        let (mut batch, name) = (self.store.batch(), format!("{ROWS}{id}"));
+        match record.filter(|record| **record != Record::default()) {
+            Some(record) => batch.put(&name, record),
+            None => batch.remove(&name),
+        }
+        batch
+    }
+}
