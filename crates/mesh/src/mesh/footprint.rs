@@ -5,7 +5,9 @@ use std::time::Instant;
 use super::Mesh;
 use super::admission::HELD_MAX;
 use super::duplicate_links::SUPERSEDED_MAX;
-use super::links::{INBOUND_HANDSHAKES_MAX, Links, REJECTIONS_MAX};
+use super::links::Links;
+use super::links::opening::INBOUND_HANDSHAKES_MAX;
+use super::links::refusing::REJECTIONS_MAX;
 use crate::dial_scheduler::{CloseReason, DISCOVERED_MAX, URGENT_MAX};
 use crate::gossip::{
     ALL_REMEMBERED_BYTES_MAX, REMEMBERED_BYTES_MAX, REMEMBERED_MAX, SURROGATES_MAX,

@@ -13,7 +13,7 @@ use wire::reach::{Interest, LinkPreference};
 use wire::{DuplicateEvidence, DuplicatePeer, LinkId, topology};
 
 use super::Mesh;
-use super::links::announced_words;
+use super::links::opening::announced_words;
 use super::topology::Topology;
 use crate::dial_scheduler::ExpectedPeer;
 use crate::link::differences::RingDiffState;

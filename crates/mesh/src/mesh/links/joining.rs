@@ -1,0 +1,213 @@
+//! Makes a ready link our connection to its peer, and records whether that connection is established. A link joins only
+//! if the two ends share an overlay, it wins against any other link to that peer, and the connection limit leaves room
+//! (docs/protocol/mesh.md 6).
+
+use std::time::Instant;
+
+use tracing::{debug, info};
+use wire::LinkId;
+use wire::handshake::Features;
+use wire::message::Message;
+use wire::quote::printable;
+
+use super::refusing::Refused;
+use super::{LinkProgress, Links};
+use crate::dial_scheduler::CloseReason;
+use crate::link::Link;
+use crate::mesh::duplicate_links::Survivor;
+use crate::peers::Adjacency;
+use crate::{Connection, MeshOutput};
+
+impl Links<'_> {
+    /// Makes a link whose peer name is not in dispute a connection, unless something else is wrong with it.
+    pub(in crate::mesh) fn admit(&mut self, id: LinkId, now: Instant) -> LinkProgress {
+        let (link, conn) = (self.table.ready(id), self.table.label(id));
+        let (name, version) = (link.remote(), link.version);
+        let known = self.topology.peers.get(name);
+        let is_restarted = known.is_some_and(|known| known.uid != link.features.uid);
+        info!(%conn, "connection ready; using protocol version {version}");
+        if let Err(refused) = self.add_connection(id, now) {
+            return self.refuse(id, refused, now);
+        }
+        if !self.table.ready(id).listing.is_listed {
+            info!(%conn, "connection added");
+            return LinkProgress::Messages;
+        }
+        let is_new = !self.topology.has_established_route(name);
+        match (is_new, is_restarted) {
+            (true, _) => info!(%conn, "connection added (new peer)"),
+            (false, true) => info!(%conn, "connection added (restarted peer)"),
+            (false, false) => info!(%conn, "connection added"),
+        }
+        LinkProgress::Joined {
+            is_news: is_new || is_restarted,
+        }
+    }
+
+    /// Makes a ready link one of our connections, unless it is a duplicate or exceeds the limit.
+    fn add_connection(&mut self, id: LinkId, now: Instant) -> Result<(), Refused> {
+        self.check_overlays(id)?;
+        let name = self.table.ready(id).remote();
+        match self.table.connection_to(name) {
+            Some(old) => {
+                if [old, id].map(|it| self.table.ready(it).listing.is_listed) == [false, true] {
+                    self.find_room(id, now)?;
+                }
+                self.settle_duplicate(old, id, now)?;
+            }
+            None => self.find_room(id, now)?,
+        }
+        let connection = Box::new(self.join(id, now));
+        self.outputs.push(MeshOutput::ConnectionAdded(connection));
+        Ok(())
+    }
+
+    /// Makes a ready link our connection to a peer that has none. Returns its description for the overlay.
+    pub(in crate::mesh) fn join(&mut self, id: LinkId, now: Instant) -> Connection {
+        let name = self.table.ready(id).remote();
+        let link = self.table.get(id).expect("the caller has just used it");
+        self.dials
+            .scheduler
+            .connection_created(id, link.remote, now);
+        self.table.join(name, id);
+        if self.table.ready(id).listing.is_listed {
+            self.list(id, now);
+        } else {
+            self.topology.peers.release(name);
+            self.topology.collect_soon(now);
+            self.dials.sparse.review_by(now);
+        }
+        self.dials.request_scan();
+        self.describe(id)
+    }
+
+    /// There is a connection to the peer of a new link: ends one of the two.
+    fn settle_duplicate(&mut self, old: LinkId, new: LinkId, now: Instant) -> Result<(), Refused> {
+        let table = &mut *self.table;
+        let name = table.ready(new).remote();
+        let peers = &self.topology.peers;
+        let labels = (peers.label(name), peers.label(self.config.name));
+        let error = format!("Multiple connections to {} added to {}", labels.0, labels.1);
+        let old_link = table.get(old).expect("our connections have links");
+        match self.superseded.judge(old_link, table.ready(new), now) {
+            Survivor::New => {
+                // The next review decides about the new link. Until then it keeps the place of the old one in our entry.
+                table.ready_mut(new).listing.is_listed |= table.ready(old).listing.is_listed;
+                self.replace(old, &error, now);
+                Ok(())
+            }
+            Survivor::Old => {
+                // If the old link is dead, this provokes a TCP reset.
+                table.send_message(old, &Message::Heartbeat, self.outputs);
+                let uids = [old, new].map(|id| table.ready(id).features.uid);
+                Err(Refused {
+                    is_duplicate: table.ready(new).is_name_authentic() && uids[0] != uids[1],
+                    ..error.into()
+                })
+            }
+            Survivor::Neither => {
+                self.end(old, &error, CloseReason::Ordinary, now);
+                Err(error.into())
+            }
+        }
+    }
+
+    /// Refuses a link beyond the connection limit, unless it is worth another.
+    fn find_room(&mut self, id: LinkId, now: Instant) -> Result<(), Refused> {
+        let room = if self.table.ready(id).listing.is_listed {
+            self.check_limit()
+        } else {
+            self.check_room()
+        };
+        let Err(error) = room else {
+            return Ok(());
+        };
+        let is_able = self.table.ready(id).understands(wire::reach::CAPABILITY);
+        if is_able && self.evict_for(id, now) {
+            return Ok(());
+        }
+        self.note_turned_away(id, now);
+        if !is_able {
+            return Err(error.into());
+        }
+        self.say_full(id);
+        Err(Refused {
+            reason: CloseReason::ConnLimit,
+            ..error.into()
+        })
+    }
+
+    fn check_overlays(&self, id: LinkId) -> Result<(), Refused> {
+        let ours = &self.config.overlays;
+        let in_common = match &self.table.ready(id).features.overlays {
+            Some(theirs) => ours.is_empty() || ours.iter().any(|name| theirs.contains(name)),
+            None => ours.is_empty() || ours.iter().any(|name| name == "sleeve"),
+        };
+        let error = || Refused::from("no overlays in common with peer".to_owned());
+        in_common.then_some(()).ok_or_else(error)
+    }
+
+    /// Returns what the overlay is told, once.
+    fn describe(&mut self, id: LinkId) -> Connection {
+        let ready = self.table.get_mut(id).and_then(Link::ready_mut);
+        let key = ready.and_then(|ready| ready.key.take());
+        let link = self.table.get(id).expect("only called for live links");
+        let ready = self.table.ready(id);
+        Connection {
+            link: id,
+            remote: ready.remote(),
+            remote_nickname: printable(&ready.features.nickname),
+            local_address: link.local,
+            remote_address: link.remote,
+            uid: ready.uid,
+            data_key: key.filter(|_| ready.encrypts_data()),
+            link_encrypted: ready.is_encrypted,
+            features: Features::clone(&ready.features),
+            punched_port: ready.punched_port,
+        }
+    }
+
+    /// Records whether a connection's tunnel works. Returns whether that changes our entry.
+    pub(in crate::mesh) fn set_established(
+        &mut self,
+        id: LinkId,
+        established: bool,
+        now: Instant,
+    ) -> bool {
+        let remote = self.table.remote(id);
+        let remote = remote.filter(|remote| self.table.connection_to(*remote) == Some(id));
+        let Some(remote) = remote else {
+            debug!(link = id.number(), "Cannot set unknown connection active");
+            return false;
+        };
+        let ready = self.table.ready_mut(id);
+        if std::mem::replace(&mut ready.is_established, established) == established {
+            return false;
+        }
+        ready.blocked_at = (!established).then_some(now);
+        let conn = self.table.label(id);
+        if established {
+            info!(%conn, "connection fully established");
+        } else {
+            info!(%conn, "connection carries no traffic for now");
+        }
+        self.topology.request_routes(now);
+        if self.topology.is_sparse {
+            self.dials.sparse.review_by(now);
+        }
+        let peers = &mut self.topology.peers;
+        let Some(adjacency) = peers.own().adjacencies.get(&remote).cloned() else {
+            return false;
+        };
+        peers.change_own().set_adjacency(
+            remote,
+            Adjacency {
+                established,
+                ..adjacency
+            },
+        );
+        self.topology.use_directly(remote, now);
+        self.topology.announce_soon(now);
+        true
+    }
+}

@@ -1,0 +1,99 @@
+//! Refuses links that have completed their handshake but must not become connections. Most are closed at once. A
+//! duplicate peer, or a newcomer at the connection limit, keeps its link for a moment so that it can read the reason.
+
+use std::time::{Duration, Instant};
+
+use wire::LinkId;
+
+use super::{LinkProgress, Links};
+use crate::dial_scheduler::CloseReason;
+use crate::link::{Link, PendingRejection, Phase};
+
+/// The limit on rejected links that stay open to be told why.
+pub(in crate::mesh) const REJECTIONS_MAX: usize = 16;
+/// How long a rejected link stays open: longer than its other end waits before it announces its changed entry.
+const REJECTION_LINGER: Duration = Duration::from_secs(2);
+
+/// Why a connection did not become one of ours.
+pub(super) struct Refused {
+    pub(super) reason: CloseReason,
+    pub(super) error: String,
+    /// Whether another live machine has its name. The link then stays briefly to learn that.
+    pub(super) is_duplicate: bool,
+}
+
+impl From<String> for Refused {
+    fn from(error: String) -> Self {
+        Self {
+            reason: CloseReason::Ordinary,
+            error,
+            is_duplicate: false,
+        }
+    }
+}
+
+impl Links<'_> {
+    /// Closes a link: at once, or after a delay for a duplicate peer or a newcomer at the connection limit.
+    pub(super) fn refuse(&mut self, id: LinkId, refused: Refused, now: Instant) -> LinkProgress {
+        let Refused {
+            reason,
+            error,
+            is_duplicate,
+        } = refused;
+        let is_visitor = reason == CloseReason::ConnLimit && self.is_newcomer(id);
+        if is_visitor {
+            self.note_visit(id);
+        }
+        if !(is_duplicate || is_visitor) {
+            self.end(id, &error, reason, now);
+            return LinkProgress::Pending;
+        }
+        // The delay lets the other end read the reason: the entry of another incarnation with its name.
+        if !self.end_soon(id, error, reason, now) {
+            return LinkProgress::Pending;
+        }
+        if is_visitor {
+            LinkProgress::RejectedAtLimit
+        } else {
+            LinkProgress::Rejected
+        }
+    }
+
+    /// Ends a link after a moment, or at once if too many are waiting for that. Returns whether it is still there.
+    pub(in crate::mesh) fn end_soon(
+        &mut self,
+        id: LinkId,
+        error: String,
+        reason: CloseReason,
+        now: Instant,
+    ) -> bool {
+        let is_leaving = |(_, link): &(LinkId, &Link)| link.rejection.is_some();
+        if self.table.iter().filter(is_leaving).count() >= REJECTIONS_MAX {
+            self.end(id, &error, reason, now);
+            return false;
+        }
+        let link = self.table.get_mut(id);
+        let link = link.expect("the caller has just used it");
+        link.rejection = Some(PendingRejection { error, reason });
+        link.deadline = now + REJECTION_LINGER;
+        let due = link.due();
+        self.table.due_at(due);
+        true
+    }
+
+    /// Ends a link, and if it leads to ourselves its other end too: else whichever end is told of a
+    /// closed connection first would not learn why, and dial again.
+    pub(super) fn end_with_twin(&mut self, id: LinkId, refused: &Refused, now: Instant) {
+        let their_conn_id = self.table.ready(id).features.conn_id;
+        self.end(id, &refused.error, refused.reason, now);
+        let is_twin = |link: &Link| match &link.phase {
+            Phase::Handshake(handshake) => handshake.conn_id() == their_conn_id,
+            Phase::ReadyLink(_) => false,
+        };
+        let twin = self.table.iter().find(|(_, link)| is_twin(link));
+        let twin = twin.map(|(id, _)| id);
+        if let Some(twin) = twin.filter(|_| refused.reason == CloseReason::SelfConnection) {
+            self.end(twin, &refused.error, refused.reason, now);
+        }
+    }
+}
