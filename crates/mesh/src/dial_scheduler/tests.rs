@@ -2,10 +2,14 @@
 
 use rand::SeedableRng;
 use rand::rngs::StdRng;
-use wire::LinkId;
 use wire::topology::{ConnectionSummary, PeerSummary};
+use wire::{LinkId, PeerName};
 
+use super::scan::SCAN_INTERVAL;
+use super::target::INTERVAL_MAX;
 use super::*;
+use crate::peers::PeerTable;
+use crate::status::TargetState;
 use crate::testing::base;
 
 const US: PeerName = PeerName::from_u64(1);

@@ -1,0 +1,100 @@
+//! A target is one address that the scheduler may dial. It has a dial state, and computes its next retry by exponential
+//! backoff with jitter.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use rand::{Rng, RngExt};
+
+use crate::status::TargetState;
+
+/// First retry interval.
+pub(super) const INTERVAL_MIN: Duration = Duration::from_secs(2);
+/// Longest retry interval.
+pub(super) const INTERVAL_MAX: Duration = Duration::from_secs(360);
+/// The mean interval between fast retries.
+const FAST_RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The dial state and backoff of one address.
+#[derive(Debug, Clone)]
+pub(crate) struct Target {
+    pub(super) state: State,
+    pub(super) error: Option<Arc<str>>,
+    /// When the current or next attempt is due; `None` means never.
+    pub(super) due: Option<Instant>,
+    pub(super) interval: Duration,
+    /// Until when retries are fast.
+    pub(super) fast_retry_until: Option<Instant>,
+    /// When it was tried last.
+    pub(super) tried_at: Option<Instant>,
+    /// Whether the operator has just named it, and is waiting.
+    pub(super) is_urgent: bool,
+    /// Whether the operator gave it.
+    pub(super) is_direct: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum State {
+    Waiting,
+    Attempting,
+    Connected,
+    Suspended,
+}
+
+impl Target {
+    pub(super) fn new(now: Instant) -> Self {
+        Self {
+            state: State::Waiting,
+            error: None,
+            due: Some(now),
+            interval: INTERVAL_MIN,
+            fast_retry_until: None,
+            tried_at: None,
+            is_urgent: false,
+            is_direct: false,
+        }
+    }
+
+    /// Returns the state that the status shows, or `None` if the target is connected or suspended.
+    pub(crate) fn status(&self, now: Instant) -> Option<TargetState> {
+        let remaining = self.due.map(|due| due.saturating_duration_since(now));
+        let error = self.error.as_deref().map(str::to_owned);
+        match (self.state, error) {
+            (State::Connected | State::Suspended, _) => None,
+            (State::Attempting, None) => Some(TargetState::Connecting),
+            (State::Attempting, Some(error)) => Some(TargetState::Retrying(error)),
+            (State::Waiting, Some(error)) => Some(TargetState::Failed {
+                error,
+                retry_in: remaining,
+            }),
+            (State::Waiting, None) => Some(TargetState::Waiting {
+                until: remaining.unwrap_or_default(),
+            }),
+        }
+    }
+
+    /// Returns when it wants to be tried.
+    pub(super) fn wanted_at(&self) -> Option<Instant> {
+        self.due.filter(|_| self.state == State::Waiting)
+    }
+
+    pub(super) fn retry_now(&mut self, now: Instant) {
+        self.due = Some(now);
+        self.interval = INTERVAL_MIN;
+    }
+
+    pub(super) fn retry_later(&mut self, now: Instant, rng: &mut impl Rng) {
+        let is_soon = self.fast_retry_until.is_some_and(|until| now < until);
+        let middle = if is_soon {
+            FAST_RETRY_INTERVAL
+        } else {
+            self.interval
+        };
+        let wait = middle / 2 + middle.mul_f64(rng.random::<f64>());
+        self.due = Some(now + wait);
+        if is_soon {
+            return;
+        }
+        self.interval = (self.interval * 3 / 2).min(INTERVAL_MAX);
+    }
+}
