@@ -99,9 +99,8 @@ impl Responder {
         let bridge = self.bridge.clone();
         let value = match query {
             Query::Locate(addresses) => {
-                let interfaces = task::run_blocking(move || traces::locate(&bridge, addresses))
-                    .await
-                    .ok()?;
+                let locate = move || traces::locate(&bridge, addresses);
+                let interfaces = task::run_blocking(locate).await.ok()?;
                 let troubles = if interfaces.iter().all(Vec::is_empty) {
                     Vec::new()
                 } else {
@@ -135,10 +134,8 @@ impl Responder {
                 serde_json::to_value(tested.map(|(tunnel, _)| tunnel))
             }
             Query::Watch(flow) => {
-                let recording =
-                    task::run_blocking(move || Recording::at_destination(&bridge, flow))
-                        .await
-                        .ok()?;
+                let record = move || Recording::at_destination(&bridge, flow);
+                let recording = task::run_blocking(record).await.ok()?;
                 return self.keep((asker, flow.token), Pending::Flow(recording));
             }
             Query::Listen(token) => {
