@@ -242,8 +242,9 @@ fn the_endpoints_of_every_runtime_pass_admission_and_are_published_with_their_wo
                 panic!("{kind:?}: {asked:?}");
             };
             let published = std::iter::from_fn(|| changes.next().now_or_never()?.ok());
-            let published: BTreeMap<EndpointId, _> =
-                published.map(|it| (it.id, it.after)).collect();
+            let published: BTreeMap<EndpointId, _> = published
+                .map(|it| (it.id.clone(), it.after.clone()))
+                .collect();
             let entry = published[&candidate.id].as_ref().expect("it exists");
             assert_eq!(
                 Vec::from_iter(entry.placed(host::Placement::Interface)),

@@ -29,11 +29,11 @@ struct Shared {
     /// Locked before `table`, and while its events are applied, so that those keep their order.
     monitor: Mutex<PortMonitor>,
     table: Mutex<EndpointTable>,
-    changes: broadcast::Sender<EntryChange>,
+    changes: broadcast::Sender<Arc<EntryChange>>,
 }
 
 /// A subscription to the changes of the table.
-pub(crate) struct Changes(broadcast::Receiver<EntryChange>);
+pub(crate) struct Changes(broadcast::Receiver<Arc<EntryChange>>);
 
 impl Table {
     pub(super) fn new(host: &HostHandle) -> Self {
@@ -51,7 +51,7 @@ impl Table {
         let mut table = locked(&self.0.table);
         for change in table.apply(event) {
             // There may be no subscriber.
-            let _ = self.0.changes.send(change);
+            let _ = self.0.changes.send(Arc::new(change));
         }
     }
 
@@ -152,12 +152,12 @@ impl Table {
 
 impl Changes {
     /// Waits for the next change. Fails if the subscriber has fallen behind, and must list again.
-    pub(crate) async fn next(&mut self) -> Result<EntryChange, RecvError> {
+    pub(crate) async fn next(&mut self) -> Result<Arc<EntryChange>, RecvError> {
         self.0.recv().await
     }
 
     /// Like [`next`](Self::next), for a change that adds or removes an address.
-    pub(crate) async fn next_of_addresses(&mut self) -> Result<EntryChange, RecvError> {
+    pub(crate) async fn next_of_addresses(&mut self) -> Result<Arc<EntryChange>, RecvError> {
         loop {
             let change = self.next().await?;
             if !change.added().is_empty() || !change.removed().is_empty() {
