@@ -10,6 +10,7 @@ mod container_start;
 mod crash;
 mod crowd;
 mod dns;
+mod endpoints;
 mod figures;
 mod frame;
 mod guard;
@@ -62,6 +63,8 @@ enum Command {
     Attach(Invocation<attach::Options>),
     /// Time of CNI's ADD plus DEL, beside the reference plugins `bridge` and `host-local`
     Cni(Invocation<cni::Options>),
+    /// CPU time to list 1,000 endpoints, and time to delete them in a garbage collection
+    Endpoints(Invocation<endpoints::Options>),
     /// Time to compile and load the rules of network policy, and their cost to a connection
     Policy(Invocation<network_policy::Options>),
     /// Rate and latency of address allocation
@@ -110,6 +113,7 @@ fn main() -> ExitCode {
         Command::ContainerStart(invocation) => invocation.run(),
         Command::Attach(invocation) => invocation.run(),
         Command::Cni(invocation) => invocation.run(),
+        Command::Endpoints(invocation) => invocation.run(),
         Command::Policy(invocation) => invocation.run(),
         Command::Ipam(invocation) => invocation.run(),
         Command::Dns(invocation) => invocation.run(),
