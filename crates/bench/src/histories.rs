@@ -21,7 +21,7 @@ pub(crate) struct Options {
     #[arg(long, conflicts_with = "count")]
     million: bool,
     /// The first seed [default: a new one]
-    #[arg(long, value_name = "N")]
+    #[arg(long, value_name = "N", env = "WEFT_FRESH_SEED")]
     seed: Option<u64>,
 }
 

@@ -1,7 +1,6 @@
-//! Simulated clusters, from fixed seeds and from the seeds of the day.
+//! Simulated clusters, from fixed seeds. `cargo xtask bench histories` tries new ones.
 
 mod addresses;
-mod addresses_fresh;
 mod budgets;
 mod clocks;
 mod histories;
