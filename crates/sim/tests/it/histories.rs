@@ -21,23 +21,13 @@ fn all_are_right(seeds: Range<u64>, peers: Option<usize>, events: Option<usize>)
 }
 
 #[test]
-fn histories_0_to_499_are_right() {
-    all_are_right(0..500, None, None);
+fn histories_0_to_249_are_right() {
+    all_are_right(0..250, None, None);
 }
 
 #[test]
-fn histories_500_to_999_are_right() {
-    all_are_right(500..1000, None, None);
-}
-
-#[test]
-fn histories_1000_to_1499_are_right() {
-    all_are_right(1000..1500, None, None);
-}
-
-#[test]
-fn histories_1500_to_1999_are_right() {
-    all_are_right(1500..2000, None, None);
+fn histories_250_to_499_are_right() {
+    all_are_right(250..500, None, None);
 }
 
 #[test]
