@@ -4,6 +4,7 @@
 //! another Docker Engine and no test that skips itself, so this command adds those.
 
 mod report;
+mod timing;
 mod tools;
 
 use std::fs;

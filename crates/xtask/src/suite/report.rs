@@ -6,6 +6,8 @@ use std::fmt;
 use lab::polling::Stopwatch;
 use lab::require;
 
+use super::timing::Timing;
+
 /// How a test ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Verdict {
@@ -22,7 +24,7 @@ pub(super) struct Report {
     failures: Vec<String>,
     /// How many tests were skipped for each reason.
     skips: BTreeMap<String, usize>,
-    times: Vec<String>,
+    timing: Timing,
 }
 
 impl Report {
@@ -49,6 +51,8 @@ impl Report {
                 rest.split('"').next().unwrap_or_default()
             };
             let test = format!("{} {}", attribute("classname"), attribute("name"));
+            self.timing
+                .add_test(stage, &test, attribute("timestamp"), attribute("time"));
             self.add(stage, &test, verdict_of(case));
         }
     }
@@ -69,8 +73,7 @@ impl Report {
 
     /// Notes the time that a stage took.
     pub(super) fn took(&mut self, stage: &str, watch: &Stopwatch) {
-        self.times
-            .push(format!("{stage} {} s", watch.elapsed().as_secs()));
+        self.timing.add_stage(stage, watch.elapsed());
     }
 
     pub(super) const fn failed(&self) -> usize {
@@ -101,7 +104,7 @@ fn verdict_of(case: &str) -> Verdict {
 
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(f, "times: {}", self.times.join(", "))?;
+        write!(f, "{}", self.timing)?;
         for (reason, count) in &self.skips {
             writeln!(f, "SKIPPED {count}: {reason}")?;
         }
@@ -161,6 +164,16 @@ mod tests {
                 .to_string()
                 .ends_with("1 passed, 2 failed, 0 skipped")
         );
+    }
+
+    #[test]
+    fn the_times_of_a_junit_report_come_before_the_closing_line() {
+        let mut report = Report::default();
+        let case = r#"<testcase name="t" classname="api" timestamp="2027-01-01T04:34:01.806+00:00" time="2.500"/>"#;
+        report.add_junit("all", case);
+        let summary =
+            "slowest tests:\n     2.5 s  all: api t\nstages:\n1 passed, 0 failed, 0 skipped";
+        assert_eq!(report.to_string(), summary);
     }
 
     #[test]
