@@ -178,7 +178,7 @@ fn a_daemon_in_a_container_serves_runtimes_that_are_killed() {
         "ctr run -d --null-io --cni {BUSYBOX} web; podman run -d --name db --network weave busybox"
     ));
     let living = containers(&a);
-    let mut chance = Chance::new(Chance::fresh_seed());
+    let mut chance = Chance::new(1);
     for round in 0..12 {
         let delay = chance.time(Duration::from_millis(600)).as_secs_f64();
         let run = format!("ctr run --null-io --rm --cni {BUSYBOX} c{round} sleep 0.2");

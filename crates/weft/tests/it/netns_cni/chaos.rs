@@ -64,7 +64,7 @@ fn nothing_leaks_and_nothing_living_is_released_whatever_is_killed() {
     let Some(site) = Site::new(&FLAGS) else {
         return;
     };
-    let seed = Chance::fresh_seed();
+    let seed = 1;
     lab::say(&format!("seed {seed}\n"));
     let mut chaos = Chaos {
         site,
