@@ -6,6 +6,7 @@
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::time::Duration;
 
 use crate::bundle::CNI_PLUGINS;
 use crate::host::{Answer, Host};
@@ -15,6 +16,9 @@ use crate::program::{command, output, search_path, signal, text};
 use crate::{Outcome, netns};
 
 const SCRIPT: &str = concat!(include_str!("cgroups.sh"), include_str!("node.sh"));
+
+/// Added between two polls. `kubectl` and `ctr` are slow to start, and would otherwise use half a core.
+const PAUSE: Duration = Duration::from_millis(400);
 
 /// containerd in a container: it may neither lower its OOM score nor load AppArmor profiles.
 const CONTAINERD: &str = r#"version = 3
@@ -125,7 +129,10 @@ impl Node {
 
     /// Runs shell lines until they succeed.
     pub fn wait(&self, script: &str) -> Outcome<String> {
-        try_for(script, LONG, || self.try_run(script))
+        try_for(script, LONG, || {
+            self.try_run(script)
+                .inspect_err(|_| std::thread::sleep(PAUSE))
+        })
     }
 
     /// Starts a program that stays, with its output in `NAME.log` in the host's directory.

@@ -41,7 +41,14 @@ init) # HOSTNAME
 	done
 	;;
 enter) # PID SCRIPT
-	join machine/session
+	# Finding the groups takes dozens of processes, so only the first command does it.
+	if [ -e "$here/$name.groups" ]; then
+		while read -r group; do echo $$ >"$group/machine/session/cgroup.procs"; done <"$here/$name.groups"
+	else
+		join machine/session
+		groups >"$here/$name.groups.$$"
+		mv "$here/$name.groups.$$" "$here/$name.groups"
+	fi
 	exec nsenter --target "$1" --mount --pid --net --uts --ipc --cgroup sh -ec "$2"
 	;;
 remove) remove_groups ;;
