@@ -1,11 +1,16 @@
 //! Weft as the pod network of a real Kubernetes cluster with three nodes.
+//!
+//! Each test starts a cluster and runs a list of [`scenarios`] on it.
 
 mod health;
 mod migration;
 mod policy;
+mod scenarios;
 mod services;
 
+use std::cell::{Cell, OnceCell};
 use std::rc::Rc;
+use std::sync::Once;
 use std::time::Duration;
 
 use lab::guide::Guide;
@@ -20,12 +25,18 @@ use lab::{Lab, say};
 use serde_json::{Value, json};
 
 use crate::netns_endpoints::owners;
+use scenarios::Scenario;
 use services::Workload;
 
 const ROLLOUT: &str = "kubectl -n kube-system rollout status daemonset/weave-net --timeout 200s";
 
 /// A cluster, and a machine beside it.
 struct Site {
+    /// Started by the first scenario that needs it.
+    workload: OnceCell<Workload>,
+    /// The server on node n2, which outlives a workload.
+    node_server: Once,
+    has_weft: Cell<bool>,
     cluster: Cluster,
     nodes: [Rc<Host>; 3],
     outside: Rc<Host>,
@@ -39,7 +50,7 @@ struct Pod {
 }
 
 impl Site {
-    fn new(lab: Lab) -> Option<Self> {
+    fn new(lab: Lab) -> Option<Rc<Self>> {
         let bundles = require_bundles()?;
         let [n1, n2, n3, control, outside] = lab.hosts(["n1", "n2", "n3", "control", "outside"]);
         let cluster =
@@ -50,12 +61,40 @@ impl Site {
             // Weft must not depend on this, and kube-proxy does not set it.
             node.run("echo 0 >/proc/sys/net/bridge/bridge-nf-call-iptables");
         }
-        Some(Self {
+        Some(Rc::new(Self {
+            workload: OnceCell::new(),
+            node_server: Once::new(),
+            has_weft: Cell::new(false),
             cluster,
             nodes: [n1, n2, n3],
             outside,
             lab,
-        })
+        }))
+    }
+
+    /// Installs Weft, unless an earlier scenario has. An encrypted lab follows the guide.
+    fn install(&self) {
+        if self.has_weft.replace(true) {
+            return;
+        }
+        if self.nodes[0].password().is_some() {
+            self.follow_guide("Install");
+        } else {
+            self.run(&format!(
+                "weft kube manifest --image $IMAGE | kubectl apply -f -; {ROLLOUT}"
+            ));
+        }
+    }
+
+    /// Returns the pods and Services on Weft's network.
+    fn workload(&self) -> &Workload {
+        self.install();
+        self.workload.get_or_init(|| Workload::start(self))
+    }
+
+    /// Runs the commands under a heading of the guide, and returns what they printed.
+    fn follow_guide(&self, heading: &str) -> String {
+        self.run(&guide(&[heading]).take(heading))
     }
 
     /// Runs shell lines on the control plane.
@@ -100,17 +139,11 @@ impl Site {
         self.run(&format!(
             "kubectl -n {namespace} wait --for condition=Ready pod/{name} --timeout 200s"
         ));
-        let variable = format!("POD={}\0", self.mark(namespace, name));
         let pid = wait_for("the pod's process", || {
-            let mut pids = std::fs::read_dir("/proc").into_iter().flatten().flatten();
-            let found = pids.find(|it| {
-                std::fs::read_to_string(it.path().join("environ"))
-                    .is_ok_and(|it| it.contains(&variable))
-            });
-            found.map(|it| it.file_name()).ok_or_else(String::new)
+            find_process(&format!("POD={}\0", self.mark(namespace, name))).ok_or_else(String::new)
         });
         Pod {
-            namespace: Namespace::of_process(&pid.to_string_lossy()),
+            namespace: Namespace::of_process(&pid),
             address: self.run(&format!(
                 "kubectl -n {namespace} get pod {name} -o jsonpath={{.status.podIP}}"
             )),
@@ -138,7 +171,8 @@ impl Site {
     }
 
     /// Replaces every pod of Weft while a TCP connection between two nodes is in use.
-    fn roll(&self, from: &Pod, to: &Pod) {
+    fn roll(&self) {
+        let [from, to] = self.workload().pods_on_two_nodes();
         let seen = steady::during(
             &from.namespace,
             (&to.namespace, &to.address),
@@ -149,13 +183,22 @@ impl Site {
                 ));
             },
         );
-        say(&format!("rolling update: {seen:?}"));
+        say(&format!("rolling update: {seen:?}\n"));
         assert_eq!(
             self.run("kubectl -n kube-system get pods -o jsonpath={..restartCount}")
                 .replace(['0', ' '], ""),
             ""
         );
     }
+}
+
+/// Returns the ID of a process whose environment contains the text.
+fn find_process(variable: &str) -> Option<String> {
+    let mut pids = std::fs::read_dir("/proc").into_iter().flatten().flatten();
+    let found = pids.find(|it| {
+        std::fs::read_to_string(it.path().join("environ")).is_ok_and(|it| it.contains(variable))
+    });
+    found.map(|it| it.file_name().to_string_lossy().into_owned())
 }
 
 fn wait_summary(host: &Host, fact: impl Fn(&str) -> bool) {
@@ -169,12 +212,8 @@ fn guide(headings: &[&str]) -> Guide {
     Guide::new(include_str!("../../../../docs/kubernetes.md")).only(|it| headings.contains(&it))
 }
 
-/// The control for the other tests: it shows that the cluster and the checks are right.
-#[test]
-fn services_work_on_the_reference_plugins() {
-    let Some(site) = Lab::plain().and_then(Site::new) else {
-        return;
-    };
+/// The control for the other scenarios: it shows that the cluster and the checks are right. It removes its network again.
+fn services_work_on_the_reference_plugins(site: &Site) {
     for (own, node) in site.cluster.nodes.iter().enumerate() {
         for (other, host) in site
             .nodes
@@ -197,12 +236,26 @@ fn services_work_on_the_reference_plugins() {
         ]);
         let conflist = json!({"cniVersion": "1.0.0", "name": "lab", "plugins": plugins});
         node.write("/etc/cni/net.d/10-lab.conflist", &conflist.to_string())
-            .unwrap();
+            .expect("it is written");
     }
-    Workload::start(&site).check_both_modes();
+    let workload = Workload::start(site);
+    workload.check_both_modes(site);
+    workload.remove(site);
+    for node in &site.cluster.nodes {
+        node.wait("! ip -o link show master cni0 | grep veth")
+            .expect("the pods are detached");
+        node.run(
+            "rm /etc/cni/net.d/10-lab.conflist; ip link delete cni0; ip route flush root 10.32.0.0/12
+            nft delete table ip lab; echo 0 >/proc/sys/net/bridge/bridge-nf-call-iptables",
+        );
+    }
+    let restarted = site.cluster.set_proxy_mode("iptables");
+    restarted.expect("kube-proxy restarts");
 }
 
-fn change_the_passphrase(site: &Site, guide: &mut Guide, [from, to]: [&Pod; 2]) {
+fn change_the_passphrase(site: &Site) {
+    const HEADING: &str = "Change the passphrase";
+    let [from, to] = site.workload().pods_on_two_nodes();
     // A kubelet reads a Secret again when its pod changes, and otherwise once a minute.
     let hurry = "sleep() { kubectl -n kube-system annotate pods --all --overwrite lab=$(date +%s); command sleep 1; }";
     let seen = steady::during(
@@ -212,7 +265,7 @@ fn change_the_passphrase(site: &Site, guide: &mut Guide, [from, to]: [&Pod; 2]) 
         || {
             site.run(&format!(
                 "{hurry}\n{}\nsleep",
-                guide.take("Change the passphrase")
+                guide(&[HEADING]).take(HEADING)
             ));
             for node in &site.nodes {
                 wait_summary(node, |it| !it.contains("Passphrase:"));
@@ -220,7 +273,7 @@ fn change_the_passphrase(site: &Site, guide: &mut Guide, [from, to]: [&Pod; 2]) 
             }
         },
     );
-    say(&format!("change of the passphrase: {seen:?}"));
+    say(&format!("change of the passphrase: {seen:?}\n"));
     let log = site.run("kubectl -n kube-system logs -l name=weave-net --tail 1000");
     assert_eq!(
         log.matches("the passphrases have changed").count(),
@@ -238,7 +291,8 @@ fn change_the_passphrase(site: &Site, guide: &mut Guide, [from, to]: [&Pod; 2]) 
 }
 
 /// A pod with a mistake in its settings leaves the old one in place.
-fn make_mistakes(site: &Site, from: &Pod, to: &Pod) {
+fn make_mistakes(site: &Site) {
+    let [from, to] = site.workload().pods_on_two_nodes();
     let set = "kubectl -n kube-system set env daemonset/weave-net";
     for (mistake, message) in [
         ("IPALLOC_RANGE=10.32.0.0/11", "pods use 10.32.0.0/12"),
@@ -284,63 +338,39 @@ fn make_mistakes(site: &Site, from: &Pod, to: &Pod) {
         .expect("it happens");
 }
 
-#[test]
-fn the_guide_gives_an_encrypted_network_that_survives_updates() {
-    let Some(site) = Lab::encrypted().and_then(Site::new) else {
-        return;
-    };
-    let mut guide = guide(&["Install", "Check", "Change the passphrase", "Upgrade"]);
-    for node in &site.cluster.nodes {
-        node.run("iptables -P FORWARD DROP");
-    }
-    health::with_wrong_surroundings(&site, || drop(site.run(&guide.take("Install"))));
-    let workload = Workload::start(&site);
-    workload.check_both_modes();
-    workload.check_weave_command();
-    assert!(
-        site.run(&guide.take("Check"))
-            .contains("Encryption: enabled")
-    );
-    let [from, to] = workload.pods_on_two_nodes();
-    change_the_passphrase(&site, &mut guide, [from, to]);
-    site.roll(from, to);
+fn check_by_the_guide(site: &Site) {
+    site.workload();
+    Workload::check_weave_command(site);
+    assert!(site.follow_guide("Check").contains("Encryption: enabled"));
+}
 
-    make_mistakes(&site, from, to);
+fn upgrade_by_the_guide(site: &Site) {
+    site.install();
     let refused = site
         .cluster
         .control
         .answer("kubectl -n kube-system exec daemonset/weave-net -- weft reset");
     assert!(refused.err.contains("delete the DaemonSet"), "{refused:?}");
-    site.run(&guide.take("Upgrade"));
+    site.follow_guide("Upgrade");
     assert!(
         site.run("kubectl -n kube-system get daemonset weave-net -o yaml")
             .contains("secretName: weft")
     );
 }
 
-#[test]
-fn a_plain_network_survives_an_update_a_lost_api_server_and_a_deleted_node() {
-    let Some(site) = Lab::plain().and_then(Site::new) else {
-        return;
-    };
-    site.run(&format!(
-        "weft kube manifest --image $IMAGE | kubectl apply -f -; {ROLLOUT}"
-    ));
-    health::two_nodes_without_the_ring_wait_behind_a_firewall(&site);
-    health::a_node_that_is_cut_off_is_marked(&site);
-    assert_eq!(site.listed().len(), 3);
-    let workload = Workload::start(&site);
-    workload.check_both_modes();
-    let [from, to] = workload.pods_on_two_nodes();
-    site.roll(from, to);
-
-    let ([n1, _, n3], control) = (&site.nodes, &site.cluster.control);
+fn lose_the_api_server(site: &Site) {
+    site.workload();
+    let (n1, control) = (&site.nodes[0], &site.cluster.control);
     control.run("pkill -STOP -x kube-apiserver");
     site.cluster.nodes[0].run("pkill -KILL -f '^weft kube'");
     wait_summary(n1, |status| status.contains("cannot watch the Nodes"));
     n1.wait_established(2);
     control.run("pkill -CONT -x kube-apiserver");
+}
 
+fn delete_a_node(site: &Site) {
+    let ([from, _], [n1, _, n3]) = (site.workload().pods_on_two_nodes(), &site.nodes);
+    assert_eq!(site.listed().len(), 3);
     let (name, last) = (site.peer_name(2), &site.cluster.nodes[2]);
     site.run("kubectl delete pod web3");
     wait_until("the pod's address is free", || {
@@ -359,15 +389,15 @@ fn a_plain_network_survives_an_update_a_lost_api_server_and_a_deleted_node() {
         !ipam.contains(&name) && !ipam.contains("unreachable")
     });
     say(&format!(
-        "the addresses of a deleted node were back after {watch}"
+        "the addresses of a deleted node were back after {watch}\n"
     ));
     wait_until("the peer is unlisted", || site.listed().len() == 2);
 
     site.cluster
         .step(last, &format!("start_kubelet {}", n3.address(0)))
-        .unwrap();
+        .expect("the kubelet starts");
     last.wait("grep -r 'removing persisted data' /var/log/pods")
-        .unwrap();
+        .expect("the node starts afresh");
     let [returned] = site.start_pods([("returned", "n3")]);
     wait_ping(&from.namespace, &returned.address);
     wait_until("the peer is listed again", || site.listed().len() == 3);
@@ -376,5 +406,55 @@ fn a_plain_network_survives_an_update_a_lost_api_server_and_a_deleted_node() {
             status.contains("Status: ready") && !status.contains("Trouble")
         });
     }
-    health::turn_encryption_on(&site, from, &returned);
+    site.run("kubectl delete pod returned");
+}
+
+#[test]
+fn a_plain_cluster_passes_its_scenarios() {
+    let scenarios: &[Scenario<Rc<Site>>] = &[
+        ("reference_plugins", |site| {
+            services_work_on_the_reference_plugins(site)
+        }),
+        ("ring_repair", |site| {
+            health::two_nodes_without_the_ring_wait_behind_a_firewall(site)
+        }),
+        ("cut_off_node", |site| {
+            health::a_node_that_is_cut_off_is_marked(site)
+        }),
+        ("services", |site| site.workload().check_both_modes(site)),
+        ("rolling_update", |site| site.roll()),
+        ("lost_api_server", |site| lose_the_api_server(site)),
+        ("deleted_node", |site| delete_a_node(site)),
+        ("turning_encryption_on", |site| {
+            health::turn_encryption_on(site)
+        }),
+    ];
+    scenarios::run(|| Lab::plain().and_then(Site::new), scenarios);
+}
+
+#[test]
+fn an_encrypted_cluster_passes_its_scenarios() {
+    let start = || {
+        let site = Lab::encrypted().and_then(Site::new)?;
+        for node in &site.cluster.nodes {
+            node.run("iptables -P FORWARD DROP");
+        }
+        Some(site)
+    };
+    let scenarios: &[Scenario<Rc<Site>>] = &[
+        ("wrong_surroundings", |site| {
+            health::with_wrong_surroundings(site)
+        }),
+        ("services", |site| site.workload().check_both_modes(site)),
+        ("guide_checks", |site| check_by_the_guide(site)),
+        ("passphrase_change", |site| change_the_passphrase(site)),
+        ("rolling_update", |site| site.roll()),
+        ("mistaken_settings", |site| make_mistakes(site)),
+        ("upgrade", |site| upgrade_by_the_guide(site)),
+        (
+            "policy_in_tunnels",
+            policy::no_encrypted_tunnel_skips_the_policy,
+        ),
+    ];
+    scenarios::run(start, scenarios);
 }

@@ -1,4 +1,4 @@
-//! What `kubectl` shows and repairs. These scenarios run in the clusters of other tests.
+//! What `kubectl` shows and repairs.
 
 use lab::troubles::wait_trouble;
 
@@ -21,15 +21,16 @@ fn follow_logs(site: &Site) {
 /// Waits until the nodes' conditions `NetworkUnavailable` have these reasons, and just the unavailable ones are tainted.
 fn wait_reasons(site: &Site, reasons: [&str; 3]) {
     let expected = reasons.map(|reason| match reason {
-        "WeaveIsUp" => format!("{reason} \n"),
-        _ => format!("{reason} NoSchedule\n"),
+        "WeaveIsUp" => format!("{reason} ,"),
+        _ => format!("{reason} NoSchedule,"),
     });
-    wait_for("the nodes' conditions", || {
-        let found = site.run(
-            r#"kubectl get nodes -o jsonpath='{range .items[*]}{.status.conditions[?(@.type=="NetworkUnavailable")].reason} {.spec.taints[?(@.key=="node.kubernetes.io/network-unavailable")].effect}{"\n"}{end}'"#,
-        );
-        (found == expected.concat()).then_some(()).ok_or(found)
-    });
+    let template = r#"{range .items[*]}{.status.conditions[?(@.type=="NetworkUnavailable")].reason} {.spec.taints[?(@.key=="node.kubernetes.io/network-unavailable")].effect},{end}"#;
+    let compare = format!(
+        r#"found=$(kubectl get nodes -o jsonpath='{template}'); echo "$found"; test "$found" = '{}'"#,
+        expected.concat()
+    );
+    let found = site.cluster.control.wait(&compare);
+    found.expect("the nodes have these conditions");
 }
 
 fn wait_described(site: &Site, node: &str, text: &str) {
@@ -41,7 +42,7 @@ fn wait_described(site: &Site, node: &str, text: &str) {
 }
 
 /// Installs Weft on nodes with wrong CNI files and a wrong kube-proxy, sees the Events, and corrects the nodes.
-pub(super) fn with_wrong_surroundings(site: &Site, install: impl FnOnce()) {
+pub(super) fn with_wrong_surroundings(site: &Site) {
     let [n1, n2, n3] = &site.cluster.nodes[..] else {
         panic!("there are three nodes");
     };
@@ -53,7 +54,7 @@ pub(super) fn with_wrong_surroundings(site: &Site, install: impl FnOnce()) {
     n1.run("mv /opt/cni/bin/portmap /opt/cni/");
     n2.run(r#"mkdir -p /etc/cni/net.d; echo '{"cniVersion": "1.0.0", "name": "old", "type": "bridge", "ipam": {"type": "host-local", "subnet": "10.250.0.0/24"}}' >/etc/cni/net.d/05-old.conf"#);
     start_proxy("--cluster-cidr 10.244.0.0/16");
-    install();
+    site.install();
     site.create(&[site.pod_object("stray", "n2")]);
     follow_logs(site);
     wait_trouble(&site.nodes[0], "cni-files-wrong");
@@ -87,6 +88,7 @@ pub(super) fn with_wrong_surroundings(site: &Site, install: impl FnOnce()) {
 /// Has two nodes discard the ring by the guide. They are a majority, but must not create another.
 pub(super) fn two_nodes_without_the_ring_wait_behind_a_firewall(site: &Site) {
     const REPAIR: &str = "Repair two address rings";
+    site.install();
     wait_reasons(site, ["WeaveIsUp"; 3]);
     let (mut guide, first) = (guide(&[REPAIR]), &site.cluster.nodes[0]);
     site.run(&format!("NODES='n2 n3'\n{}", guide.take(REPAIR)));
@@ -109,6 +111,7 @@ pub(super) fn two_nodes_without_the_ring_wait_behind_a_firewall(site: &Site) {
 
 /// A firewall on one node keeps new pods away from that node alone.
 pub(super) fn a_node_that_is_cut_off_is_marked(site: &Site) {
+    site.install();
     let last = &site.cluster.nodes[2];
     follow_logs(site);
     last.run(WALL);
@@ -120,7 +123,9 @@ pub(super) fn a_node_that_is_cut_off_is_marked(site: &Site) {
 }
 
 /// Follows the guide, and sees that the first new pod leaves its node alone until all are replaced.
-pub(super) fn turn_encryption_on(site: &Site, from: &Pod, to: &Pod) {
+pub(super) fn turn_encryption_on(site: &Site) {
+    let [from, _] = site.workload().pods_on_two_nodes();
+    let [to] = site.start_pods([("last", "n3")]);
     let commands = guide(&["Turn encryption on"]).take("Turn encryption on");
     let (before, after) = commands.split_at(
         commands

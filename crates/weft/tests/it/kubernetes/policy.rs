@@ -21,26 +21,33 @@ const SHUT: u16 = 5433;
 
 /// The pods of the guide, and others that its policy does not name.
 struct Shop {
-    site: Site,
+    site: Rc<Site>,
     /// On n1, isolated for ingress.
     db: Pod,
     /// On n2. It may reach `db`.
     web: Pod,
     /// On n1 and on n2.
     strangers: [Pod; 2],
-    guide: Guide,
 }
 
 pub(super) fn policy(namespace: &str, name: &str, spec: Value) -> Value {
     json!({"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": {"namespace": namespace, "name": name}, "spec": spec})
 }
 
+fn commands(heading: &str) -> String {
+    let guide = Guide::new(include_str!("../../../../../docs/network-policy.md"));
+    guide.only(|it| it == heading).take(heading)
+}
+
 impl Site {
-    fn install(&self, flags: &str) {
-        self.run(&format!(
-            "weft kube manifest --image $IMAGE {flags} | kubectl apply -f -; {ROLLOUT}
-            kubectl wait --for condition=Ready nodes --all --timeout 200s"
-        ));
+    /// Runs the commands under a heading of the guide to network policy, and returns what they printed.
+    fn follow_policy_guide(&self, heading: &str) -> String {
+        self.run(&commands(heading))
+    }
+
+    /// Lets a rolling update go on as soon as a pod is ready. The scenarios about updates keep the manifest's pause.
+    fn shorten_updates(&self) {
+        self.run(r#"kubectl -n kube-system patch daemonset weave-net -p '{"spec": {"minReadySeconds": 0}}'"#);
     }
 
     fn set_flags(&self, flags: &str) {
@@ -71,15 +78,28 @@ impl Site {
 }
 
 impl Shop {
-    fn open(site: Site, flags: &str, headings: &[&str]) -> Self {
-        site.install(flags);
+    /// Starts the pods, still without a policy.
+    fn new(site: Rc<Site>) -> Self {
+        site.install();
+        site.shorten_updates();
+        site.run("kubectl wait --for condition=Ready nodes --all --timeout 200s");
         let [db, web, near, far] =
             site.start_pods([("db", "n1"), ("web", "n2"), ("near", "n1"), ("far", "n2")]);
         let listener = Listener::new(&db.namespace, OPEN);
         [&web, &near, &far]
             .iter()
             .for_each(|pod| listener.wait_for(&pod.namespace, &db.address));
-        // Without any policy, a node has only its own pods, and still explains those of others.
+        Self {
+            site,
+            db,
+            web,
+            strangers: [near, far],
+        }
+    }
+
+    /// Without any policy, a node has only its own pods, and still explains those of others.
+    fn check_without_policy(&self) {
+        let (site, web, far) = (&self.site, &self.web, &self.strangers[1]);
         assert!(
             site.nodes[0]
                 .status("policy")
@@ -93,18 +113,13 @@ impl Shop {
             web.address, far.address
         );
         assert!(told.starts_with(&ends), "{told}");
-        let mut guide = Guide::new(include_str!("../../../../../docs/network-policy.md"))
-            .only(|it| headings.contains(&it));
-        site.run(&guide.take("Isolate a pod"));
+    }
+
+    fn isolate_db(&self) {
+        let site = &self.site;
+        site.follow_policy_guide("Isolate a pod");
         wait_until("the policy to arrive", || site.isolated() == ["default/db"]);
         site.nodes[0].wait_status("policy", |it| it.contains("Status: enforcing\n"));
-        Self {
-            site,
-            db,
-            web,
-            strangers: [near, far],
-            guide,
-        }
     }
 
     /// Checks that the policy of the guide holds, after enough traffic to earn a shortcut past the bridge.
@@ -153,9 +168,9 @@ impl Shop {
         }
     }
 
-    fn check_reports(&mut self) {
+    fn check_reports(&self) {
         let (n1, far) = (&self.site.nodes[0], &self.strangers[1]);
-        let told = self.site.run(&self.guide.take("Find out why"));
+        let told = self.site.follow_policy_guide("Find out why");
         assert!(
             told.contains("port 5432/TCP: allowed")
                 && told.contains("default/db allows 5432/TCP, 5432/UDP"),
@@ -265,22 +280,30 @@ impl Shop {
             .expect("it starts");
     }
 
-    /// Deletes `web`, and gives its address to its node.
+    /// Deletes a pod that the policy admits, and gives its address to its node.
     fn check_reused_address(&self) {
         let (site, listener) = (&self.site, Listener::new(&self.db.namespace, OPEN));
+        let mut object = site.pod_object("gone", "n2");
+        object["metadata"]["labels"]["name"] = "web".into();
+        site.create(&[object]);
+        let gone = site.pod("gone");
+        listener.wait_for(&gone.namespace, &self.db.address);
         let [server, client] =
-            [(&self.db, OPEN), (&self.web, 5000)].map(|(pod, port)| (pod.address.as_str(), port));
+            [(&self.db, OPEN), (&gone, 5000)].map(|(pod, port)| (pod.address.as_str(), port));
         let bind = |namespace: &Namespace, address| {
             namespace
                 .within(|| UdpSocket::bind(address))
                 .expect("the port is free")
         };
         let send = |from: &UdpSocket, to: (&str, u16)| assert!(from.send_to(b"?", to).is_ok());
-        assert!(listener.hears_after(|| send(&bind(&self.web.namespace, client), server)));
+        assert!(listener.hears_after(|| send(&bind(&gone.namespace, client), server)));
         listener.answer(client);
-        site.run("kubectl delete pod web");
+        site.run("kubectl delete pod gone");
         wait_until("the first node to notice", || {
-            site.nodes[0].weft(&["policy", "explain", "web", "db"]).code == 1
+            site.nodes[0]
+                .weft(&["policy", "explain", "gone", "db"])
+                .code
+                == 1
         });
         site.cluster.nodes[1].run(&format!("ip address add {}/32 dev weave", client.0));
         let socket = bind(&site.nodes[1].namespace, client);
@@ -291,6 +314,7 @@ impl Shop {
         });
         // The first datagram may be lost to the address resolution.
         (0..3).for_each(|_| assert!(!listener.hears_after(|| send(&socket, server))));
+        site.cluster.nodes[1].run(&format!("ip address delete {}/32 dev weave", client.0));
     }
 
     fn check_policy_beyond_the_limits(&self) {
@@ -310,56 +334,52 @@ impl Shop {
         site.run("kubectl delete networkpolicy huge");
         wait_over(n1, "policy-not-enforced");
     }
+
+    fn check_turning_off(&self) {
+        let site = &self.site;
+        site.run(&format!(
+            "kubectl -n kube-system set env daemonset/weave-net EXPECT_NPC=0; {ROLLOUT}"
+        ));
+        Listener::new(&self.db.namespace, SHUT)
+            .wait_for(&self.strangers[1].namespace, &self.db.address);
+        let tables = site.cluster.nodes[0].run("nft list tables");
+        assert!(!tables.contains("weft_policy"));
+    }
 }
 
 #[test]
-fn the_guides_policy_holds_from_the_first_packet_and_cannot_be_evaded() {
-    let Some(site) = Lab::plain().and_then(Site::new) else {
-        return;
+fn a_cluster_with_policies_passes_its_scenarios() {
+    let start = || {
+        let shop = Shop::new(Lab::plain().and_then(Site::new)?);
+        shop.check_without_policy();
+        shop.isolate_db();
+        assert!(shop.site.nodes[0].status("connections").contains("fastdp"));
+        Some(shop)
     };
-    let mut shop = Shop::open(
-        site,
-        "",
-        &["Isolate a pod", "Find out why", "Pods that route"],
-    );
-    assert!(shop.site.nodes[0].status("connections").contains("fastdp"));
-    shop.check_reports();
-    shop.check_explain();
-    shop.check();
-    shop.check_first_packet();
-    shop.check_policy_beyond_the_limits();
-    shop.check_evasions();
-    shop.check_static_pod_without_mirror();
-    shop.check_reused_address();
+    let scenarios: &[Scenario<Shop>] = &[
+        // It counts policies and blocked connections, so it comes first.
+        ("reports", Shop::check_reports),
+        ("explain", Shop::check_explain),
+        ("guide_policy", Shop::check),
+        ("first_packet", Shop::check_first_packet),
+        ("beyond_the_limits", Shop::check_policy_beyond_the_limits),
+        ("start_hook", Shop::check_start_hook),
+        ("block_of_nodes", Shop::check_block_of_nodes),
+        ("evasions", Shop::check_evasions),
+        ("second_interface", Shop::check_second_interface),
+        ("static_pod", Shop::check_static_pod_without_mirror),
+        ("reused_address", Shop::check_reused_address),
+        ("truth_tables", |shop| replay::check_sample(&shop.site)),
+        // It turns the fast datapath off.
+        ("daemon_faults", Shop::check_faults),
+        ("turning_policy_off", Shop::check_turning_off),
+    ];
+    scenarios::run(start, scenarios);
 }
 
-#[test]
-fn isolated_pods_stay_isolated_whatever_happens_to_the_daemon() {
-    let Some(site) = Lab::plain().and_then(Site::new) else {
-        return;
-    };
-    let shop = Shop::open(site, "", &["Isolate a pod"]);
-    shop.check_edges();
-    shop.check_faults();
-    shop.site.run(&format!(
-        "kubectl -n kube-system set env daemonset/weave-net EXPECT_NPC=0; {ROLLOUT}"
-    ));
-    Listener::new(&shop.db.namespace, SHUT)
-        .wait_for(&shop.strangers[1].namespace, &shop.db.address);
-    assert!(
-        !shop.site.cluster.nodes[0]
-            .run("nft list tables")
-            .contains("weft_policy")
-    );
-}
-
-#[test]
-fn no_encrypted_tunnel_skips_the_policy() {
-    let Some(site) = Lab::encrypted().and_then(Site::new) else {
-        return;
-    };
-    site.run("weft passphrase | kubectl -n kube-system create secret generic weft --from-file=passphrase=/dev/stdin");
-    let shop = Shop::open(site, "--secret weft", &["Isolate a pod"]);
+pub(super) fn no_encrypted_tunnel_skips_the_policy(site: &Rc<Site>) {
+    let shop = Shop::new(Rc::clone(site));
+    shop.isolate_db();
     for kind in ["wireguard", "sleeve"] {
         shop.site.set_flags(&format!("--encrypted-path={kind}"));
         shop.site.nodes[0].wait_status("connections", |it| {

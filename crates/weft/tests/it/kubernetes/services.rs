@@ -37,8 +37,7 @@ const CHECKS: &str = "
     outside  a2:8080       a2  *        routed through n1 to a pod elsewhere";
 
 /// Pods and Services. Servers in the pods and on node n2 answer with their name and the client's address.
-pub(super) struct Workload<'s> {
-    site: &'s Site,
+pub(super) struct Workload {
     pods: BTreeMap<&'static str, Pod>,
 }
 
@@ -89,8 +88,8 @@ fn ask(from: &Namespace, protocol: &str, to: &str, payload: &[u8]) -> Result<Str
     from.within(exchange).map_err(|error| error.to_string())
 }
 
-impl<'s> Workload<'s> {
-    pub(super) fn start(site: &'s Site) -> Self {
+impl Workload {
+    pub(super) fn start(site: &Site) -> Self {
         site.run("kubectl wait --for condition=Ready nodes --all --timeout 200s");
         let mut objects = vec![
             service("local", 9, &json!({"name": "b1"}), "Local"),
@@ -112,8 +111,16 @@ impl<'s> Workload<'s> {
         let pods = BTreeMap::from(PODS.map(|(name, _)| (name, site.pod(name))));
         pods.iter()
             .for_each(|(name, pod)| serve(name, &pod.namespace));
-        serve("n2", &site.nodes[1].namespace);
-        Self { site, pods }
+        site.node_server
+            .call_once(|| serve("n2", &site.nodes[1].namespace));
+        Self { pods }
+    }
+
+    /// Deletes the pods and Services, so that another workload can take their names.
+    pub(super) fn remove(self, site: &Site) {
+        site.run("kubectl delete pods --all; kubectl delete services --field-selector metadata.name!=kubernetes");
+        let variable = format!("POD={}", site.mark("default", ""));
+        wait_until("the pods to end", || find_process(&variable).is_none());
     }
 
     pub(super) fn pods_on_two_nodes(&self) -> [&Pod; 2] {
@@ -121,26 +128,25 @@ impl<'s> Workload<'s> {
     }
 
     /// Runs Weave Net's command in Weft's pod, as runbooks do.
-    pub(super) fn check_weave_command(&self) {
+    pub(super) fn check_weave_command(site: &Site) {
         for weave in ["weave", "/home/weave/weave"] {
             let exec = "kubectl -n kube-system exec daemonset/weave-net -c weave";
-            let status = self.site.run(&format!("{exec} -- {weave} --local status"));
+            let status = site.run(&format!("{exec} -- {weave} --local status"));
             assert!(status.contains("Service: router"), "{status}");
         }
     }
 
-    pub(super) fn check_both_modes(&self) {
-        self.check("iptables");
-        self.site
-            .cluster
+    pub(super) fn check_both_modes(&self, site: &Site) {
+        self.check(site, "iptables");
+        site.cluster
             .set_proxy_mode("nftables")
             .expect("kube-proxy restarts");
-        self.check("nftables");
+        self.check(site, "nftables");
     }
 
     /// Returns the namespace and the address of a pod or machine.
-    fn find(&self, name: &str) -> Option<(&Namespace, String)> {
-        let mut hosts = self.site.nodes.iter().chain([&self.site.outside]);
+    fn find<'a>(&'a self, site: &'a Site, name: &str) -> Option<(&'a Namespace, String)> {
+        let mut hosts = site.nodes.iter().chain([&site.outside]);
         let host = hosts
             .find(|it| it.name() == name)
             .map(|it| (&it.namespace, it.address(0)));
@@ -151,20 +157,19 @@ impl<'s> Workload<'s> {
         })
     }
 
-    fn check(&self, mode: &str) {
-        let (site, pod, outside) = (
-            self.site,
-            &self.pods["a1"].namespace,
-            &self.site.outside.namespace,
-        );
-        let address = |name: &str| self.find(name).map_or_else(|| name.to_owned(), |it| it.1);
+    fn check(&self, site: &Site, mode: &str) {
+        let (pod, outside) = (&self.pods["a1"].namespace, &site.outside.namespace);
+        let address = |name: &str| {
+            self.find(site, name)
+                .map_or_else(|| name.to_owned(), |it| it.1)
+        };
         outside.ip(&["route", "replace", "10.32.0.0/12", "via", &address("n1")]);
         for line in CHECKS.lines().skip(1) {
             let mut words = line.split([' ', ':']).filter(|word| !word.is_empty());
             let [from, host, port, server, client] =
                 [(); 5].map(|()| words.next().expect("a column"));
             let (from, to) = (
-                self.find(from).expect("a client").0,
+                self.find(site, from).expect("a client").0,
                 format!("{}:{port}", address(host)),
             );
             // Only traffic that stays within the pod network is encrypted.

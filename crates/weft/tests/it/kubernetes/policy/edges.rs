@@ -3,14 +3,8 @@
 use super::*;
 
 impl Shop {
-    pub(super) fn check_edges(&self) {
-        self.check_start_hook();
-        self.check_block_of_nodes();
-        self.check_second_interface();
-    }
-
     /// The hook of a pod that the policy admits ends only when it has reached the database on another node.
-    fn check_start_hook(&self) {
+    pub(super) fn check_start_hook(&self) {
         let (site, db) = (&self.site, &self.db);
         let listener = db
             .namespace
@@ -30,7 +24,7 @@ impl Shop {
         site.run("kubectl delete pod hooked --wait=false");
     }
 
-    fn check_block_of_nodes(&self) {
+    pub(super) fn check_block_of_nodes(&self) {
         let (site, db) = (&self.site, &self.db);
         let addresses =
             site.run("kubectl get nodes -o 'jsonpath={.items[*].status.addresses[0].address}'");
@@ -55,7 +49,7 @@ impl Shop {
     }
 
     /// The database gets a second interface, as from Multus. Its routes send everything through the first.
-    fn check_second_interface(&self) {
+    pub(super) fn check_second_interface(&self) {
         let (site, db, web) = (&self.site, &self.db, &self.web);
         let uid = site.run("kubectl get pod db -o 'jsonpath={.metadata.uid}'");
         let plugin = |command: &str| {

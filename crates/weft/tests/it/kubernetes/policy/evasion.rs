@@ -159,7 +159,7 @@ impl Shop {
         assert!(relay(&self.web) && !relay(near));
     }
 
-    pub(super) fn check_evasions(&mut self) {
+    pub(super) fn check_evasions(&self) {
         let (site, db, [near, far]) = (&self.site, &self.db, &self.strangers);
         assert_eq!(
             open_ways(far, near),
@@ -200,9 +200,7 @@ impl Shop {
         site.run("kubectl delete networkpolicy outward; kubectl label pod far role=router");
 
         site.run(
-            &self
-                .guide
-                .take("Pods that route")
+            &commands("Pods that route")
                 .replace("lb:", "default:")
                 .replace("role=router", "role=router --allow-mcast=false"),
         );

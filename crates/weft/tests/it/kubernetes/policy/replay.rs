@@ -129,52 +129,55 @@ fn wrong_verdicts(
         .collect()
 }
 
-#[test]
-fn a_cluster_gives_the_verdicts_of_a_sample_of_the_truth_tables() {
+/// Returns the background commands that set a state's labels. `known` has those already set, which need no command.
+fn patch_labels(state: &State, known: &mut BTreeMap<String, Value>) -> String {
+    let namespaces = state.namespaces.iter();
+    let namespaces = namespaces.map(|(name, labels)| (format!("namespace {name}"), labels));
+    let pods = state.pods.iter();
+    let pods = pods.map(|pod| {
+        (
+            format!("-n {} pod {}", pod.namespace, pod.name),
+            &pod.labels,
+        )
+    });
+    let mut commands = String::new();
+    for (object, labels) in namespaces.chain(pods) {
+        let patch = json!([{"op": "add", "path": "/metadata/labels", "value": labels}]);
+        if known.get(&object) != Some(&patch) {
+            commands += &format!("kubectl patch {object} --type json -p '{patch}' &\n");
+            known.insert(object, patch);
+        }
+    }
+    commands
+}
+
+/// Checks that the cluster gives the verdicts of the tables. The policies of the namespace `default` stay.
+pub(super) fn check_sample(site: &Site) {
+    const DELETE: &str =
+        "kubectl delete networkpolicies -A --field-selector metadata.namespace!=default";
     let Some(states) = tables::read() else { return };
-    let Some(site) = Lab::plain().and_then(Site::new) else {
-        return;
-    };
-    site.install("");
-    let pods = start_pods(&site, &states[0]);
+    let pods = start_pods(site, &states[0]);
     let ports = (0..pods.len()).flat_map(|pod| [(pod, 80), (pod, 81)]);
     let listeners = BTreeMap::from_iter(ports.map(|(pod, port)| {
         let socket = pods[pod]
             .namespace
             .within(|| UdpSocket::bind(("0.0.0.0", port)))
-            .unwrap();
-        socket.set_nonblocking(true).unwrap();
+            .expect("the port is free");
+        socket.set_nonblocking(true).expect("a socket");
         ((pod, port), socket)
     }));
+    let mut labels = BTreeMap::new();
     let names = |state: &State| Vec::from_iter(state.pods.iter().map(tables::Pod::key));
     for state in states
         .iter()
         .filter(|it| names(it) == names(&states[0]))
         .step_by(SAMPLE)
     {
-        let patch = |what: String, labels| {
-            format!(
-                "kubectl patch {what} --type json -p '{}' &\n",
-                json!([{"op": "add", "path": "/metadata/labels", "value": labels}])
-            )
-        };
-        let namespaces = state
-            .namespaces
-            .iter()
-            .map(|(name, labels)| patch(format!("namespace {name}"), labels));
-        let of_pods = state.pods.iter().map(|pod| {
-            patch(
-                format!("-n {} pod {}", pod.namespace, pod.name),
-                &pod.labels,
-            )
-        });
-        site.run(&format!(
-            "{}kubectl delete networkpolicies -A --all; wait",
-            String::from_iter(namespaces.chain(of_pods))
-        ));
+        let patches = patch_labels(state, &mut labels);
+        site.run(&format!("{patches}{DELETE}; wait"));
         let policies = Vec::from_iter(state.policies.iter().flatten().map(|it| {
             let (mut spec, name) = (it["spec"].clone(), |field: &str| {
-                it["metadata"][field].as_str().unwrap()
+                it["metadata"][field].as_str().expect("a name")
             });
             translate(&mut spec, state, &pods);
             policy(name("namespace"), name("name"), spec)
@@ -189,4 +192,8 @@ fn a_cluster_gives_the_verdicts_of_a_sample_of_the_truth_tables() {
             }
         });
     }
+    let namespaces = String::from_iter(states[0].namespaces.keys().map(|it| format!(" {it}")));
+    site.run(&format!(
+        "{DELETE}; for name in{namespaces}; do kubectl -n $name delete pods --all; done"
+    ));
 }
