@@ -22,7 +22,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use linux::datagrams::ServerSocket;
-use names::upstream::Condition;
+use names::upstream::ServerHealth;
 use names::{Hostname, ZoneChange};
 use report::health::{self, Kind};
 use tokio::sync::mpsc;
@@ -101,7 +101,7 @@ struct Shown {
     /// The server's addresses in the Weft network, beginning with the preferred one.
     network: Vec<IpAddr>,
     /// The upstream resolvers and their health.
-    upstream: Vec<(SocketAddr, Condition)>,
+    upstream: Vec<(SocketAddr, ServerHealth)>,
     /// Why the server cannot listen.
     trouble: Option<String>,
     /// Why there is no upstream resolver.
@@ -270,7 +270,7 @@ impl Dns {
     /// Returns the upstream resolvers in use.
     fn upstream(&self) -> Vec<String> {
         let all = self.shown().upstream.into_iter();
-        let used = all.filter(|(_, condition)| *condition != Condition::ForwardingLoop);
+        let used = all.filter(|(_, condition)| *condition != ServerHealth::ForwardingLoop);
         used.map(|(address, _)| name_of(address)).collect()
     }
 
@@ -278,7 +278,7 @@ impl Dns {
     pub fn conditions(&self) -> Vec<health::Condition> {
         let shown = self.shown();
         let loops = shown.upstream.iter();
-        let loops = loops.filter(|(_, condition)| *condition == Condition::ForwardingLoop);
+        let loops = loops.filter(|(_, condition)| *condition == ServerHealth::ForwardingLoop);
         let loops = loops.map(|(address, _)| {
             let (server, file) = (name_of(*address), self.options.resolv_conf.display());
             format!(

@@ -17,8 +17,8 @@ use host::{
     Change, Desired, EndpointId, IfaliasTag, Notice, Observed, Reconciler, Resource, differences,
 };
 use linux::bridge::BridgeError;
-use linux::firewall::Services;
-use linux::kernel::{ApplyError, FirewallInputs, Kernel, Ports};
+use linux::firewall::TrafficSettings;
+use linux::kernel::{ApplyError, FirewallConfig, FirewallInputs, Kernel};
 use linux::netlink::{LinkError, LinkKind, PORTS_MAX};
 use linux::sandbox_reconcile::Containers;
 use report::health::{Condition, Kind};
@@ -58,9 +58,9 @@ pub struct HostConfig {
     /// The bridge.
     pub bridge: host::Bridge,
     /// The ports that the firewall protects.
-    pub ports: Ports,
+    pub ports: FirewallConfig,
     /// What other programs' firewalls must pass.
-    pub services: Services,
+    pub services: TrafficSettings,
 }
 
 /// The stored form of an exposed address.
@@ -117,7 +117,10 @@ impl HostError {
 
     /// Whether another owner took the sandbox's interface while the request waited for an address.
     pub fn is_taken(&self) -> bool {
-        matches!(self, Self::Attach(linux::attach::AttachError::Taken(_)))
+        matches!(
+            self,
+            Self::Attach(linux::attach::AttachError::OwnedByOther(_))
+        )
     }
 
     /// Whether the container exited during the operation.
@@ -135,10 +138,10 @@ impl HostError {
                 A::Netns(_)
                     | A::Id(_)
                     | A::Foreign(_)
-                    | A::OtherMac(_)
+                    | A::MacMismatch(_)
                     | A::Died(_)
                     | A::Moved(_)
-                    | A::Taken(_)
+                    | A::OwnedByOther(_)
                     | A::LinkNotFound
             ),
             Self::Bridge(_)
@@ -241,7 +244,7 @@ impl Host {
         }
         let mut kernel = Kernel::new(ports, services, containers.clone());
         let gateways: Vec<IpAddr> = store.get(GATEWAYS)?.unwrap_or_default();
-        kernel.gateways.extend(gateways);
+        kernel.gateway_only_addresses.extend(gateways);
         let mut host = Self {
             store,
             desired: Desired {
@@ -459,8 +462,9 @@ impl Host {
 
     /// Gives the host an address in a subnet of the network.
     pub fn expose(&mut self, cidr: Cidr, masquerade: bool) -> Result<(), HostError> {
-        if self.kernel.gateways.remove(&cidr.address()) {
-            self.store.put_eventually(GATEWAYS, &self.kernel.gateways);
+        if self.kernel.gateway_only_addresses.remove(&cidr.address()) {
+            self.store
+                .put_eventually(GATEWAYS, &self.kernel.gateway_only_addresses);
         }
         self.add_exposed(cidr, masquerade)
     }
@@ -469,10 +473,11 @@ impl Host {
     pub fn expose_as_gateway(&mut self, cidr: Cidr) -> Result<(), HostError> {
         let exposed = &self.desired.exposed;
         self.kernel
-            .gateways
+            .gateway_only_addresses
             .retain(|it| exposed.keys().any(|cidr| cidr.address() == *it));
-        self.kernel.gateways.insert(cidr.address());
-        self.store.put(GATEWAYS, &self.kernel.gateways)?;
+        self.kernel.gateway_only_addresses.insert(cidr.address());
+        self.store
+            .put(GATEWAYS, &self.kernel.gateway_only_addresses)?;
         self.add_exposed(cidr, true)
     }
 
@@ -540,7 +545,7 @@ impl Host {
 
     /// Returns whether the firewall needs to know which addresses are allocated on this host.
     pub(crate) const fn needs_allocated(&self) -> bool {
-        self.kernel.needs_allocated()
+        self.kernel.needs_allocated_addresses()
     }
 
     /// Tells the firewall which addresses are allocated on this host. The next reconcile pass retries and reports any failure.

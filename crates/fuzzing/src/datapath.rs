@@ -14,7 +14,7 @@ use overlay::frame::compiled::{Hop, UdpPath};
 use overlay::frame::counters::Counters;
 use overlay::frame::egress::{InjectMetadata, PacketSink};
 use overlay::frame::receive::{ReceiveContext, ReceivePath};
-use overlay::frame::segment::{SuperFrame, VnetHeader};
+use overlay::frame::segment::{GsoLayout, VnetHeader};
 use overlay::kind::{Kind, NeighbourTunnels, TunnelParams};
 use overlay::mac::MacSighting;
 use overlay::mac::MacTable;
@@ -65,8 +65,8 @@ fn lane(n: usize, outbound: bool, flags: u8) -> SleeveParams {
         local_ip: None,
         mtu_bytes: if flags & 4 != 0 { 576 } else { 1414 },
         max_payload_bytes: if flags & 4 != 0 { 634 } else { 1472 },
-        stack_frag: flags & 8 != 0,
-        batches: true,
+        fragments_arrive: flags & 8 != 0,
+        allows_gso: true,
         exceeds_kernel_mtu: flags & 32 != 0,
     }
 }
@@ -251,7 +251,7 @@ impl World {
         datagram.extend(input.bytes(usize::min(garbage, input.len()))?);
         datagram.truncate(UDP_PAYLOAD_MAX_BYTES);
         let number = match input.int_in_range(0..=15)? {
-            0 => input.arbitrary::<u64>()? % tunnel.numbers_end(),
+            0 => input.arbitrary::<u64>()? % tunnel.sequence_limit(),
             1 => self.numbers[neighbour].saturating_sub(1),
             _ => {
                 self.numbers[neighbour] += 1;
@@ -335,7 +335,7 @@ impl PacketSink<Framings> for Far {
             .copied()
             .collect();
         assert!((14..=65_535 + 14).contains(&frame.len()));
-        match SuperFrame::parse(header, &frame) {
+        match GsoLayout::parse(header, &frame) {
             Ok(cut) => assert_eq!(cut.is_some(), parts.len() > 1),
             Err(error) => panic!("the kernel would refuse it: {error}"),
         }

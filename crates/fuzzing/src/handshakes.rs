@@ -16,7 +16,7 @@ use wireguard::message::{
     RESPONSE_BYTES, message_type,
 };
 use wireguard::output::{Now, Output};
-use wireguard::replay::{ReplayWindow, WINDOW};
+use wireguard::replay::{ReplayWindow, WINDOW_SIZE};
 use wireguard::session::{ReceiveError, Session};
 use wireguard::settings::Settings;
 use wireguard::shared_peer::{Endpoint, Event};
@@ -73,7 +73,7 @@ fn jump(bytes: &[u8]) {
     for &[low, high, scale] in bytes.as_chunks().0.iter().take(2000) {
         let jump = i64::from(i16::from_le_bytes([low, high])) << scale.saturating_sub(208);
         number = number.wrapping_add_signed(jump);
-        let is_too_old = taken.last() >= Some(&number.saturating_add(WINDOW));
+        let is_too_old = taken.last() >= Some(&number.saturating_add(WINDOW_SIZE));
         let is_new = number < REJECT_AFTER_MESSAGES && !is_too_old && taken.insert(number);
         assert_eq!(window.accept(number), is_new, "{number}");
     }
@@ -127,10 +127,10 @@ impl Side {
             3 - number
         );
         let mut device = Device::new([number; 32]);
-        let settings = Settings::read(&text).expect("right settings");
+        let settings = Settings::parse(&text).expect("right settings");
         device.apply(settings, at(Duration::ZERO));
         Self {
-            table: device.table(),
+            table: device.lookup_tables(),
             device,
             inbound: Inbound::default(),
         }
@@ -248,7 +248,7 @@ impl Scene {
             let mut message = vec![0; Session::message_bytes(packet.len(), 1420)];
             message[DATA_HEADER_BYTES..][..packet.len()].copy_from_slice(packet);
             if way.session.seal(&mut message) {
-                lane.note_sent(message.len(), true, self.now, &mut tell);
+                lane.record_sent(message.len(), true, self.now, &mut tell);
                 // With its padding, which a packet may claim as its own.
                 let mut padded = packet.to_vec();
                 padded.resize(message.len() - KEEPALIVE_BYTES, 0);
@@ -291,7 +291,7 @@ impl Scene {
                 .cloned()
                 .expect("a peer");
             let place = lane.endpoint();
-            inbound.begin(table);
+            inbound.begin_batch(table);
             let opened = inbound.open(table, from, &mut message, self.now, &mut tell);
             inbound.flush(self.now, &mut tell);
             match opened {

@@ -160,7 +160,7 @@ fn fragment(frame: &[u8], mtu: usize) {
     let whole = Ipv4View::new(&frame[14..]);
     let mut payload: Vec<u8> = Vec::new();
     let mut out = vec![0; mtu + 14];
-    while let Some(expected) = cut.next_bytes() {
+    while let Some(expected) = cut.next_len() {
         let length = cut
             .write_next(frame, &mut out)
             .expect("one more was announced");

@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 
 use arbitrary::{Result, Unstructured};
 use names::{
-    Add, AddressRecord, Hostname, MeshView, NamesConfig, NamesOutput, Registry, Remove, ZoneChange,
-    encode_for_weft,
+    AddName, AddressRecord, Hostname, MeshView, NamesConfig, NamesOutput, Registry, RemoveNames,
+    ZoneChange, encode_for_weft,
 };
 use wire::PeerName;
 use wire::message::Delivery;
@@ -127,7 +127,7 @@ impl Scene {
         let (container, address) = (any_container(input)?, [10, 0, 0, input.arbitrary()?].into());
         match (input.int_in_range(0..=3_u8)?, hostname) {
             (0 | 1, Some(hostname)) => {
-                let add = Add {
+                let add = AddName {
                     hostname,
                     container,
                     address,
@@ -137,7 +137,7 @@ impl Scene {
                 let _ = self.registry.add(add, now);
             }
             (2, hostname) => {
-                let which = Remove {
+                let which = RemoveNames {
                     hostname,
                     container: input.arbitrary::<bool>()?.then_some(container),
                     address: input.arbitrary::<bool>()?.then_some(address),
@@ -196,7 +196,7 @@ impl Scene {
                 }
                 NamesOutput::Persist { name, is_live } => {
                     let entries = self.registry.snapshot().entries();
-                    let is_it = |entry: &names::Entry| {
+                    let is_it = |entry: &names::RegistryEntry| {
                         entry.origin == self::name(0)
                             && entry.hostname == name.hostname
                             && entry.address == name.address

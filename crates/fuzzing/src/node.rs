@@ -388,7 +388,7 @@ fn announcement(input: &mut Unstructured<'_>) -> Result<Features> {
         announced.overlays = None;
     }
     if odd & 0x1e == 4 {
-        announced.overlays = Some(Overlay::announced(Kind::ALL));
+        announced.overlays = Some(Overlay::feature_value(Kind::ALL));
     }
     if odd & 0xe0 == 0x20 {
         announced.uid = u64::from(odd);

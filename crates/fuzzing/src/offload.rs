@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use arbitrary::{Result, Unstructured};
 use overlay::frame::gro::{GroCoalescer, MERGED_BYTES_MAX, PARTS_MAX};
-use overlay::frame::segment::{SuperFrame, VnetHeader, complete_checksum};
+use overlay::frame::segment::{GsoLayout, VnetHeader, complete_checksum};
 use wire::ethernet::{EthernetView, TcpView, UdpView, ethertype, fold, protocol, sum};
 
 use crate::frames::{Recipe, frame};
@@ -34,7 +34,7 @@ pub fn run(bytes: &[u8]) {
 fn cut_and_merge(input: &mut Unstructured<'_>, merge_udp: bool) -> Result<()> {
     let (header, mut whole, is_sound) = frame(input)?;
     assert_eq!(VnetHeader::from_bytes(&header.to_bytes()), header);
-    let pieces = match SuperFrame::parse(&header, &whole) {
+    let pieces = match GsoLayout::parse(&header, &whole) {
         Ok(Some(cut)) => pieces_of(&cut, &whole),
         Ok(None) => {
             let _ = complete_checksum(&header, &mut whole);
@@ -65,7 +65,7 @@ fn merge_and_cut(input: &mut Unstructured<'_>, merge_udp: bool) -> Result<()> {
             // Something else in between.
             0 => {
                 let (header, frame, _) = frame(input)?;
-                if SuperFrame::parse(&header, &frame) == Ok(None) {
+                if GsoLayout::parse(&header, &frame) == Ok(None) {
                     frames.push(frame);
                 }
             }
@@ -90,13 +90,13 @@ fn merge_and_cut(input: &mut Unstructured<'_>, merge_udp: bool) -> Result<()> {
 }
 
 /// Cuts a super-frame, which must lose nothing.
-fn pieces_of(cut: &SuperFrame, whole: &[u8]) -> Vec<Vec<u8>> {
-    let mut out = vec![0; cut.frame_bytes()];
+fn pieces_of(cut: &GsoLayout, whole: &[u8]) -> Vec<Vec<u8>> {
+    let mut out = vec![0; cut.max_segment_bytes()];
     let pieces: Vec<Vec<u8>> = (0..cut.count())
         .map(|index| {
             let length = cut.write(whole, index, &mut out);
-            assert_eq!(length, cut.frame_bytes_of(index));
-            assert!(length <= cut.frame_bytes());
+            assert_eq!(length, cut.segment_len(index));
+            assert!(length <= cut.max_segment_bytes());
             out[..length].to_vec()
         })
         .collect();
@@ -136,7 +136,7 @@ fn assert_merges(frames: &[Vec<u8>], merge_udp: bool) {
             );
             return out.push(whole);
         }
-        let cut = SuperFrame::parse(header, &whole).expect("we merge to what can be cut");
+        let cut = GsoLayout::parse(header, &whole).expect("we merge to what can be cut");
         let pieces = pieces_of(&cut.expect("several frames"), &whole);
         assert_eq!(pieces.len(), parts.len());
         pieces.iter().for_each(|piece| assert_valid(piece));

@@ -1,6 +1,6 @@
 //! Questions about names, from whoever can reach the port.
 
-use names::answer::{Action, Responder};
+use names::answer::{QueryAction, Responder};
 use names::zone::Zone;
 use names::{AddressRecord, Hostname, Transport, ZoneChange};
 
@@ -15,21 +15,25 @@ pub fn run(bytes: &[u8]) {
     let zone = zone();
     let mut answerer = Responder::new(1, [7; 32]);
     let reply = match answerer.answer(&zone, bytes, Transport::Datagram) {
-        Action::Reply(reply) => Some(reply.to_vec()),
-        Action::Forward { limit } => {
+        QueryAction::Reply(reply) => Some(reply.to_vec()),
+        QueryAction::Forward { limit } => {
             assert!(limit >= PLAIN_BYTES);
             None
         }
-        Action::Ignore => None,
+        QueryAction::Ignore => None,
     };
     if let Some(reply) = &reply {
         assert!(reply.len() <= DATAGRAM_BYTES_MAX);
         assert_eq!(reply[..2], bytes[..2]);
         let again = answerer.answer(&zone, reply, Transport::Datagram);
-        assert_eq!(again, Action::Ignore, "two who answer each other never end");
+        assert_eq!(
+            again,
+            QueryAction::Ignore,
+            "two who answer each other never end"
+        );
     }
     let on_stream = answerer.answer(&zone, bytes, Transport::Stream);
-    assert_eq!(matches!(on_stream, Action::Reply(_)), reply.is_some());
+    assert_eq!(matches!(on_stream, QueryAction::Reply(_)), reply.is_some());
 }
 
 /// A few names: one of many containers, some below others, one of another domain.

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use arbitrary::{Result, Unstructured};
 use names::Transport;
-use names::upstream::{DnsClient, ExchangeId, Output, PortId, Upstream};
+use names::upstream::{DnsClient, DnsForwarder, ExchangeId, ForwarderOutput, UpstreamSocketId};
 
 use crate::shell::base;
 
@@ -18,7 +18,7 @@ const PATIENCE: Duration = Duration::from_secs(5);
 /// nothing stays open.
 pub fn run(bytes: &[u8]) {
     let mut scene = Scene {
-        upstream: Upstream::new(PATIENCE, [7; 32]),
+        upstream: DnsForwarder::new(PATIENCE, [7; 32]),
         now: base(),
         open: BTreeSet::new(),
         sent: Vec::new(),
@@ -44,11 +44,11 @@ pub fn run(bytes: &[u8]) {
 }
 
 struct Scene {
-    upstream: Upstream<u32>,
+    upstream: DnsForwarder<u32>,
     now: std::time::Instant,
-    open: BTreeSet<PortId>,
+    open: BTreeSet<UpstreamSocketId>,
     /// What was asked of resolvers, and on which port.
-    sent: Vec<(PortId, Vec<u8>)>,
+    sent: Vec<(UpstreamSocketId, Vec<u8>)>,
     exchanges: Vec<(ExchangeId, Vec<u8>)>,
     /// Who waits, how much it can take, and its question's number.
     waiting: BTreeMap<u32, (usize, [u8; 2])>,
@@ -70,7 +70,7 @@ impl Scene {
                 let (exchange, question) = self.exchanges.swap_remove(at);
                 let answer = answer(input, &question)?;
                 self.upstream
-                    .handle_exchange(exchange, Some(&answer), self.now);
+                    .handle_tcp_response(exchange, Some(&answer), self.now);
             }
             _ => {
                 let millis: u16 = input.arbitrary()?;
@@ -124,21 +124,23 @@ impl Scene {
     fn drain(&mut self) {
         while let Some(output) = self.upstream.poll_output() {
             match output {
-                Output::Open { port, .. } => assert!(self.open.insert(port), "ports are new"),
-                Output::Close { port } => assert!(self.open.remove(&port), "it is open"),
-                Output::Send { port, message } => {
+                ForwarderOutput::Open { port, .. } => {
+                    assert!(self.open.insert(port), "ports are new")
+                }
+                ForwarderOutput::Close { port } => assert!(self.open.remove(&port), "it is open"),
+                ForwarderOutput::Send { port, message } => {
                     assert!(self.open.contains(&port));
                     self.sent.push((port, message));
                 }
-                Output::TcpExchange {
+                ForwarderOutput::TcpExchange {
                     exchange, message, ..
                 } => self.exchanges.push((exchange, message)),
-                Output::Reply { to, message } => {
+                ForwarderOutput::Reply { to, message } => {
                     let (limit, id) = self.waiting.remove(&to).expect("one reply for each");
                     assert!(message.len() <= limit, "{} of {limit}", message.len());
                     assert_eq!(message[..2], id);
                 }
-                Output::ConditionChanged { .. } => {}
+                ForwarderOutput::ConditionChanged { .. } => {}
             }
         }
     }

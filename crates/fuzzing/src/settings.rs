@@ -8,7 +8,7 @@ use wireguard::settings::Settings;
 
 /// What is read is done; and what is told afterwards can be set again, but for what only tells.
 pub fn run(bytes: &[u8]) {
-    let Ok(settings) = Settings::read(&String::from_utf8_lossy(bytes)) else {
+    let Ok(settings) = Settings::parse(&String::from_utf8_lossy(bytes)) else {
         return;
     };
     let now = Now {
@@ -28,6 +28,6 @@ pub fn run(bytes: &[u8]) {
         .flat_map(|line| [line, "\n"])
         .collect();
     let mut copy = Device::new([1; 32]);
-    copy.apply(Settings::read(&again).expect("what we say is right"), now);
+    copy.apply(Settings::parse(&again).expect("what we say is right"), now);
     assert_eq!(*copy.to_uapi(1, 2), *told);
 }

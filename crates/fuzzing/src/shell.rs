@@ -300,7 +300,7 @@ impl Shell {
             }
             Output::Correct(correction) => assert!(
                 correction
-                    .gone
+                    .departed_peers
                     .iter()
                     .all(|peer| !self.table.routes.knows(*peer)),
                 "only who is gone is forgotten"

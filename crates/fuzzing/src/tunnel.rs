@@ -83,9 +83,9 @@ impl Scene {
             }),
             ipsec_as: None,
             paths: None,
-            punched: None,
+            punched_port: None,
             tcp_seed: None,
-            quiet: (flags & 8 != 0).then_some(Ticks::new(now)),
+            idle_ticks: (flags & 8 != 0).then_some(Ticks::new(now)),
             local: LocalConfig {
                 port: 6783,
                 mtu_bytes: 1376,

@@ -25,7 +25,7 @@ const EXCHANGES: u32 = 2000;
 /// Has it learn so many machines behind so many peers; a packet from each, and the answer to it.
 fn fill(rig: &mut Rig, peers: u16, machines: u32) -> Vec<[Vec<u8>; 2]> {
     let crowd = crowd(peers);
-    rig.fastdp.program(tables(0, &crowd)).unwrap();
+    rig.fastdp.write_tables(tables(0, &crowd)).unwrap();
     rig.machine.send(&frame(0, 1));
     while rig.cable.waiting().is_some() {}
     let places = (1..=machines).zip(crowd.into_iter().cycle());
@@ -33,7 +33,7 @@ fn fill(rig: &mut Rig, peers: u16, machines: u32) -> Vec<[Vec<u8>; 2]> {
         .map(|(n, peer)| [packet(peer, &frame(n, 0)), frame(0, n)])
         .collect();
     flows.iter().for_each(|flow| exchange(rig, flow));
-    assert_eq!(rig.fastdp.mac_map().all().len(), flows.len() + 1);
+    assert_eq!(rig.fastdp.mac_map().entries().len(), flows.len() + 1);
     flows
 }
 

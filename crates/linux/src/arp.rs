@@ -29,7 +29,7 @@ pub(crate) fn announce(link: &Link, addresses: impl IntoIterator<Item = Ipv4Addr
 
 fn send(index: u32, frames: &[[u8; FRAME_LEN]]) -> io::Result<()> {
     let socket = Socket::new(libc::AF_PACKET.into(), libc::SOCK_RAW.into(), None)?;
-    let to = link_address(index, libc::ETH_P_ARP)?;
+    let to = packet_socket_address(index, libc::ETH_P_ARP)?;
     for frame in frames {
         socket.send_to(frame, &to)?;
     }
@@ -41,7 +41,10 @@ fn send(index: u32, frames: &[[u8; FRAME_LEN]]) -> io::Result<()> {
 }
 
 /// Returns the packet socket address for broadcasting frames of one protocol on an interface.
-pub(crate) fn link_address(index: u32, protocol: libc::c_int) -> io::Result<socket2::SockAddr> {
+pub(crate) fn packet_socket_address(
+    index: u32,
+    protocol: libc::c_int,
+) -> io::Result<socket2::SockAddr> {
     let index = i32::try_from(index).map_err(|_| io::ErrorKind::InvalidInput)?;
     // SAFETY: the storage is large enough and aligned for every socket address, all-zero bytes are a
     // valid `sockaddr_ll`, and the length written is the size of that struct.

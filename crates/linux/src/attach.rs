@@ -19,9 +19,9 @@ use crate::bridge::{BridgeError, require_bridge};
 use crate::namespace_id::{is_initial_netns, namespace_id, netns_cookie};
 use crate::netlink::{Link, LinkError, LinkProperty, Netlink, VethConfig};
 use crate::netns::{Netns, NetnsError, run_in};
-use crate::sandbox_reconcile::{self, Absence, Container, Containers};
+use crate::sandbox_reconcile::{self, Container, Containers, MissingReason};
 use crate::{arp, sysctl};
-use pair::Pair;
+use pair::VethPair;
 
 pub use crate::attach_config::AttachConfig;
 pub(crate) use pair::is_container_port;
@@ -62,7 +62,7 @@ pub struct AttachmentState {
     /// The interface's addresses, excluding IPv6 link-local ones.
     pub addresses: Vec<Cidr>,
     /// The ifalias tag of the host end, which names the owner.
-    pub label: Option<IfaliasTag>,
+    pub tag: Option<IfaliasTag>,
 }
 
 /// Why a container was not attached or detached.
@@ -92,13 +92,13 @@ pub enum AttachError {
     Foreign(String),
     /// The interface exists with another MAC address than the requested one.
     #[error("interface {0} already exists with another MAC address: delete it first")]
-    OtherMac(String),
+    MacMismatch(String),
     /// The container ended while it was being attached.
     #[error("Container {0} died")]
     Died(String),
     /// The interface now belongs to another owner.
     #[error("the namespace now belongs to {0}: try again")]
-    Taken(String),
+    OwnedByOther(String),
     /// The interface was moved to another namespace, with its address.
     #[error(
         "the container's interface is in another namespace (its host end is {0}): \
@@ -125,7 +125,7 @@ pub struct Sandbox {
 impl Sandbox {
     /// Opens a namespace. Rejects the host's own.
     pub fn enter(netns: Netns) -> Result<Self, AttachError> {
-        netns.refuse_host()?;
+        netns.ensure_not_host()?;
         let (cookie, is_first, inner) = run_in(&netns, || {
             (netns_cookie(), is_initial_netns(), Netlink::open())
         })?;
@@ -159,11 +159,15 @@ impl Sandbox {
         Ok(pair.inner.mac.map(|mac| AttachmentState {
             mac,
             addresses,
-            label,
+            tag: label,
         }))
     }
 
-    fn find(&mut self, host: &mut Netlink, interface: &str) -> Result<Option<Pair>, AttachError> {
+    fn find(
+        &mut self,
+        host: &mut Netlink,
+        interface: &str,
+    ) -> Result<Option<VethPair>, AttachError> {
         pair::find(host, &self.netns, &mut self.inner, interface)
     }
 
@@ -175,20 +179,20 @@ impl Sandbox {
         containers: &Containers,
         config: &AttachConfig,
     ) -> Result<Attached, AttachError> {
-        let _changing = containers.change(VethNames::host_ends(config)?);
+        let _changing = containers.begin_change(VethNames::host_ends(config)?);
         let mut host = Netlink::open()?;
         let bridge = require_bridge(&mut host, &config.bridge)?;
         let (pair, created) = self.find_or_create(&mut host, &bridge, config)?;
-        let known = containers.of(&pair.port, &self.netns, self.id, config);
+        let known = containers.get_or_register(&pair.port, &self.netns, self.id, config);
         let mut desired = known.lock();
-        desired.note_route(config.multicast_route);
+        desired.want_multicast_route(config.multicast_route);
         let done = self.complete(&mut host, &bridge, &pair, config, created);
         match &done {
             Ok(attached) => {
-                desired.add(&config.addresses);
-                desired.note_options(config);
-                if config.label.as_ref().is_some_and(IfaliasTag::is_managed) {
-                    desired.keep_identity(&attached.port, attached.mac);
+                desired.add_addresses(&config.addresses);
+                desired.update_options(config);
+                if config.tag.as_ref().is_some_and(IfaliasTag::is_managed) {
+                    desired.pin_port_and_mac(&attached.port, attached.mac);
                 }
             }
             Err(_) if created => {
@@ -209,10 +213,10 @@ impl Sandbox {
             if Netlink::open()?.link_by_index(index)?.is_some() {
                 continue;
             }
-            let Some(lost) = containers.at(index) else {
+            let Some(lost) = containers.by_port_index(index) else {
                 continue;
             };
-            match lost.is_in(&self.netns) {
+            match lost.is_in_netns(&self.netns) {
                 Some(true) => {}
                 Some(false) => {
                     containers.forget(index);
@@ -222,8 +226,8 @@ impl Sandbox {
             }
             let desired = lost.lock();
             // Another thread may have restored it while we waited for the lock.
-            let is_lost = containers.at(index).is_some();
-            if is_lost && !desired.addresses().is_empty() && lost.is_ours() {
+            let is_lost = containers.by_port_index(index).is_some();
+            if is_lost && !desired.addresses().is_empty() && lost.is_managed_by_weft() {
                 self.attach(containers, desired.config())?;
                 containers.forget(index);
             }
@@ -238,7 +242,7 @@ impl Sandbox {
         containers: &Containers,
         config: &AttachConfig,
     ) -> Result<(), AttachError> {
-        let _changing = containers.change(VethNames::host_ends(config)?);
+        let _changing = containers.begin_change(VethNames::host_ends(config)?);
         let mut host = Netlink::open()?;
         let bridge = require_bridge(&mut host, &config.bridge)?;
         let (pair, created) = self.find_or_create(&mut host, &bridge, config)?;
@@ -263,7 +267,7 @@ impl Sandbox {
     }
 
     /// Returns whether an interface is only a placeholder: down and without addresses.
-    fn is_bare(&mut self, pair: &Pair) -> Result<bool, LinkError> {
+    fn is_bare(&mut self, pair: &VethPair) -> Result<bool, LinkError> {
         Ok(!pair.inner.up && self.inner.addresses(&pair.inner)?.is_empty())
     }
 
@@ -273,17 +277,21 @@ impl Sandbox {
         host: &mut Netlink,
         bridge: &Link,
         config: &AttachConfig,
-    ) -> Result<(Pair, bool), AttachError> {
+    ) -> Result<(VethPair, bool), AttachError> {
         let names = VethNames::of(&config.id)?;
         if let Some(pair) = self.find(host, &config.interface)? {
-            refuse_taken(&pair.port, config.label.as_ref())?;
+            refuse_taken(&pair.port, config.tag.as_ref())?;
             let is_bare = self.is_bare(&pair)?;
             return Ok((pair, is_bare));
         }
         let links = crate::netlink::cached_links()?;
-        refuse_moved(&links, config.label.as_ref())?;
+        refuse_moved(&links, config.tag.as_ref())?;
         let is_taken = links.iter().any(|link| link.name == names.host);
-        let spare = config.spare_id.as_deref().map(VethNames::of).transpose()?;
+        let spare = config
+            .fallback_id
+            .as_deref()
+            .map(VethNames::of)
+            .transpose()?;
         let pair = match spare {
             Some(spare) if is_taken => self.create(host, &spare, config, bridge),
             Some(spare) => match self.create(host, &names, config, bridge) {
@@ -305,7 +313,7 @@ impl Sandbox {
         names: &VethNames,
         config: &AttachConfig,
         bridge: &Link,
-    ) -> Result<Pair, AttachError> {
+    ) -> Result<VethPair, AttachError> {
         let veth = VethConfig {
             name: &names.host,
             peer_name: &config.interface,
@@ -326,14 +334,14 @@ impl Sandbox {
             .transpose()?
             .flatten();
         let inner = inner.ok_or(AttachError::LinkNotFound)?;
-        Ok(Pair { inner, port })
+        Ok(VethPair { inner, port })
     }
 
     fn complete(
         &mut self,
         host: &mut Netlink,
         bridge: &Link,
-        pair: &Pair,
+        pair: &VethPair,
         config: &AttachConfig,
         created: bool,
     ) -> Result<Attached, AttachError> {
@@ -347,7 +355,7 @@ impl Sandbox {
         };
         let attached = run_in(&self.netns, || ends.configure(config, created))??;
         if self.netns.process_has_ended() {
-            let called = config.label.as_ref().map(IfaliasTag::called);
+            let called = config.tag.as_ref().map(IfaliasTag::called);
             return Err(AttachError::Died(called.unwrap_or(&config.id).to_owned()));
         }
         Ok(attached)
@@ -385,16 +393,16 @@ impl Sandbox {
         let Some(pair) = self.find(&mut Netlink::open()?, interface)? else {
             // A detach that a crash interrupted may have left the rules.
             run_in(&self.netns, || {
-                sandbox_reconcile::unguard_multicast(interface)
+                sandbox_reconcile::remove_multicast_filter(interface)
             })?;
             return Err(self.absence(containers, interface, label));
         };
-        let Pair { inner: link, port } = pair;
+        let VethPair { inner: link, port } = pair;
         // Update the desired state first, so that the reconciler does not restore the addresses.
-        let known = containers.at(port.index);
+        let known = containers.by_port_index(port.index);
         let mut desired = known.as_ref().map(Container::lock);
         if let Some(desired) = &mut desired {
-            desired.remove(addresses);
+            desired.remove_addresses(addresses);
         }
         let mut present = self.inner.addresses(&link)?;
         let is_meant = |cidr: &&Cidr| {
@@ -411,10 +419,10 @@ impl Sandbox {
         let deleted = !present.iter().any(|p| p.address().is_ipv4());
         if deleted {
             let unguard = || {
-                sandbox_reconcile::unguard_multicast(&link.name);
+                sandbox_reconcile::remove_multicast_filter(&link.name);
                 if link.name != interface {
                     // The interface had this name when it was created.
-                    sandbox_reconcile::unguard_multicast(interface);
+                    sandbox_reconcile::remove_multicast_filter(interface);
                 }
             };
             // Each step waits for an RCU grace period, so they run together. If a crash leaves the rules behind, they
@@ -432,7 +440,7 @@ impl Sandbox {
                 let desired = desired
                     .as_ref()
                     .map_or(&[][..], |desired| desired.addresses());
-                sandbox_reconcile::guard_multicast(&link, desired, &present);
+                sandbox_reconcile::filter_multicast(&link, desired, &present);
             })?;
         }
         Ok(Detached { removed, deleted })
@@ -441,7 +449,7 @@ impl Sandbox {
 
 /// Recreates the interface that had this index, if its container is still alive.
 pub(crate) fn restore(containers: &Containers, index: u32) -> Result<(), AttachError> {
-    let Some(lost) = containers.at(index) else {
+    let Some(lost) = containers.by_port_index(index) else {
         return Ok(());
     };
     let (netns, interface) = {
@@ -450,7 +458,7 @@ pub(crate) fn restore(containers: &Containers, index: u32) -> Result<(), AttachE
     };
     match netns {
         Ok(netns) => Sandbox::enter(netns)?.restore(containers, &interface),
-        Err(Absence::Ended) => {
+        Err(MissingReason::Ended) => {
             containers.forget(index);
             Ok(())
         }
@@ -467,7 +475,7 @@ struct VethNames {
 impl VethNames {
     /// Returns the possible names of the host end.
     fn host_ends(config: &AttachConfig) -> Result<Vec<String>, AttachError> {
-        let ids = std::iter::once(&config.id).chain(&config.spare_id);
+        let ids = std::iter::once(&config.id).chain(&config.fallback_id);
         ids.map(|id| Ok(Self::of(id)?.host)).collect()
     }
 
@@ -491,7 +499,7 @@ impl VethNames {
 fn refuse_taken(port: &Link, own: Option<&IfaliasTag>) -> Result<(), AttachError> {
     match (&port.label, own) {
         (Some(label), Some(own)) if label.ident() != own.ident() => {
-            Err(AttachError::Taken(label.called().to_owned()))
+            Err(AttachError::OwnedByOther(label.called().to_owned()))
         }
         _ => Ok(()),
     }
@@ -520,7 +528,7 @@ fn plug_port(
     sysctl::ignore_router_advertisements(&port.name);
     let mut changes = Vec::new();
     // Keep an existing tag: the allocator identifies the owner by it.
-    let label = config.label.as_ref().filter(|_| port.label.is_none());
+    let label = config.tag.as_ref().filter(|_| port.label.is_none());
     changes.extend(label.map(LinkProperty::IfaliasTag));
     if port.master != Some(bridge.index) || !port.up {
         changes.push(LinkProperty::Master(Some(bridge.index)));
@@ -550,7 +558,7 @@ impl Ends<'_> {
         let name = &self.link.name;
         if let Some(mac) = config.mac.filter(|mac| Some(*mac) != self.link.mac) {
             if !created {
-                return Err(AttachError::OtherMac(name.clone()));
+                return Err(AttachError::MacMismatch(name.clone()));
             }
             self.inner.change(self.link, &[LinkProperty::Mac(mac)])?;
         }
@@ -579,7 +587,7 @@ impl Ends<'_> {
             });
         };
         if created {
-            sandbox_reconcile::unguard_multicast(name);
+            sandbox_reconcile::remove_multicast_filter(name);
             return Err(error.into());
         }
         for cidr in &added {
@@ -587,7 +595,7 @@ impl Ends<'_> {
                 tracing::warn!(interface = name, %error, "cannot remove address");
             }
         }
-        sandbox_reconcile::guard_multicast(self.link, &[], &before);
+        sandbox_reconcile::filter_multicast(self.link, &[], &before);
         Err(error.into())
     }
 
@@ -605,7 +613,7 @@ impl Ends<'_> {
                 added.push(*cidr);
             }
         }
-        sandbox_reconcile::guard_multicast(self.link, &config.addresses, &present);
+        sandbox_reconcile::filter_multicast(self.link, &config.addresses, &present);
         if !self.link.up {
             self.inner.change(self.link, &[LinkProperty::Up(true)])?;
         }

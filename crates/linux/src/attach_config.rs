@@ -15,9 +15,9 @@ pub struct AttachConfig {
     /// The container's process id in decimal, or its identifier. The first 7 characters name the veth pair.
     pub id: String,
     /// The fallback for `id` if a link with that name already exists.
-    pub spare_id: Option<String>,
+    pub fallback_id: Option<String>,
     /// The owner's tag. An interface not named `ethwe` is a separate owner ([`host::EndpointId::Interface`]).
-    pub label: Option<IfaliasTag>,
+    pub tag: Option<IfaliasTag>,
     /// The interface name inside the container. The interface is still found if the container renames it.
     pub interface: String,
     /// The bridge to attach to.

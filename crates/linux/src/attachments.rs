@@ -134,7 +134,7 @@ pub fn delete_offline(owner: &ManagedId) -> Result<(), LinkError> {
         if port.peer_netns_id.is_some() && host.netns_id(netns.as_fd())? == port.peer_netns_id {
             // The rules name the interface by its index, so they do no harm if they stay.
             let _ = run_in(&netns, || {
-                crate::sandbox_reconcile::unguard_multicast(owner.interface())
+                crate::sandbox_reconcile::remove_multicast_filter(owner.interface())
             });
         }
     }

@@ -145,7 +145,7 @@ fn settle(netlink: &mut Netlink, config: &BridgeConfig, created: bool) -> Result
 /// Removes the IPv6 link-local address that the kernel generated for a bridge, and keeps it from generating another.
 /// Containers could otherwise reach a host that is not exposed.
 pub(crate) fn remove_link_local(netlink: &mut Netlink, bridge: &Link) -> Result<(), LinkError> {
-    sysctl::generate_no_addresses(&bridge.name);
+    sysctl::disable_ipv6_link_local(&bridge.name);
     for generated in netlink.generated_addresses(bridge)? {
         netlink.delete_address(bridge, generated)?;
     }

@@ -7,8 +7,8 @@ use std::time::Duration;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use socket2::{SockAddr, SockFilter, Socket};
 
-use crate::arp::link_address;
-use crate::udp::set_buffer;
+use crate::arp::packet_socket_address;
+use crate::udp::set_buffer_size;
 
 /// A filtered capture of outgoing frames. No interface becomes promiscuous.
 #[derive(Debug)]
@@ -46,9 +46,9 @@ impl Capture {
         // Without a protocol it hears nothing until it is bound, so nothing gets past the filter.
         let socket = Socket::new(libc::AF_PACKET.into(), libc::SOCK_DGRAM.into(), None)?;
         socket.attach_filter(&filter(ethertype, least_bytes, most_bytes))?;
-        set_buffer(&socket, libc::SO_RCVBUFFORCE, libc::SO_RCVBUF)?;
+        set_buffer_size(&socket, libc::SO_RCVBUFFORCE, libc::SO_RCVBUF)?;
         socket.set_nonblocking(true)?;
-        socket.bind(&link_address(index, libc::ETH_P_ALL)?)?;
+        socket.bind(&packet_socket_address(index, libc::ETH_P_ALL)?)?;
         let packet = vec![0; most_bytes.into()];
         Ok(Self { socket, packet })
     }
@@ -118,18 +118,18 @@ impl Capture {
 
 /// A send-only packet socket for whole Ethernet frames on one interface.
 #[derive(Debug)]
-pub struct Sender {
+pub struct FrameSender {
     socket: Socket,
     from: SockAddr,
 }
 
-impl Sender {
+impl FrameSender {
     /// Opens a socket for frames of this EtherType on the interface with this index.
     pub fn open(index: u32, ethertype: u16) -> io::Result<Self> {
         let socket = Socket::new(libc::AF_PACKET.into(), libc::SOCK_RAW.into(), None)?;
-        set_buffer(&socket, libc::SO_SNDBUFFORCE, libc::SO_SNDBUF)?;
+        set_buffer_size(&socket, libc::SO_SNDBUFFORCE, libc::SO_SNDBUF)?;
         socket.set_nonblocking(true)?;
-        let from = link_address(index, ethertype.into())?;
+        let from = packet_socket_address(index, ethertype.into())?;
         Ok(Self { socket, from })
     }
 

@@ -16,7 +16,7 @@ use socket2::{SockAddr, Socket};
 
 use crate::cmsg::{CONTROL_BYTES, CmsgBuffer, UdpPeer, write_control};
 use crate::inherited;
-use crate::udp::{SEND_TIMEOUT, UdpError, bound, set, set_buffer, to_socket_addr};
+use crate::udp::{SEND_TIMEOUT, UdpError, bind_udp, set_buffer_size, set_option, to_socket_addr};
 
 /// Ignores ICMP reports of the path MTU, and does not set "don't fragment" (RFC 9715, 3.1).
 const IP_PMTUDISC_OMIT: c_int = 5;
@@ -43,7 +43,7 @@ impl ServerSocket {
     }
 
     fn try_bind(address: SocketAddr) -> io::Result<Self> {
-        let socket = inherited::take_udp(address).map_or_else(|| bound(address, false), Ok)?;
+        let socket = inherited::take_udp(address).map_or_else(|| bind_udp(address, false), Ok)?;
         let (level, mtu, told) = match address {
             SocketAddr::V4(_) => (libc::IPPROTO_IP, libc::IP_MTU_DISCOVER, libc::IP_PKTINFO),
             SocketAddr::V6(_) => (
@@ -53,12 +53,12 @@ impl ServerSocket {
             ),
         };
         // Old kernels lack the option; responses then follow the path MTU.
-        let _ = set(&socket, level, mtu, IP_PMTUDISC_OMIT);
+        let _ = set_option(&socket, level, mtu, IP_PMTUDISC_OMIT);
         if address.ip().is_unspecified() {
-            set(&socket, level, told, 1)?;
+            set_option(&socket, level, told, 1)?;
         }
-        set_buffer(&socket, libc::SO_RCVBUFFORCE, libc::SO_RCVBUF)?;
-        set_buffer(&socket, libc::SO_SNDBUFFORCE, libc::SO_SNDBUF)?;
+        set_buffer_size(&socket, libc::SO_RCVBUFFORCE, libc::SO_RCVBUF)?;
+        set_buffer_size(&socket, libc::SO_SNDBUFFORCE, libc::SO_SNDBUF)?;
         socket.set_write_timeout(Some(SEND_TIMEOUT))?;
         let local = socket.local_addr()?.as_socket();
         let local = local.ok_or(io::ErrorKind::InvalidInput)?;

@@ -37,7 +37,7 @@ use values::{NO_SHORT_ID, ReversePath, Settings, key_of, number};
 pub use learning::{BpfEvents, LearnedMac, MacMap, ProxyReply};
 pub use object::FastdpError;
 pub use sizes::MAC_TABLE_SIZES;
-pub use values::{FloodRemainder, KernelNextHop, Tables};
+pub use values::{FloodRemainder, ForwardingTables, KernelNextHop};
 
 /// The eBPF object, which `cargo xtask bpf` compiles.
 static OBJECT: &[u8] = include_bytes_aligned!("../../../bpf/fastdp.o");
@@ -66,7 +66,7 @@ const COUNTERS: [&str; 17] = [
 
 /// The settings with which the fast datapath starts.
 #[derive(Debug, Clone, Copy)]
-pub struct Setup<'a> {
+pub struct FastdpSetup<'a> {
     /// The name of the VXLAN device, which is created as a bridge port.
     pub port: &'a str,
     /// The name of the TAP, which must exist.
@@ -74,9 +74,9 @@ pub struct Setup<'a> {
     /// The UDP port on which VXLAN packets are sent and received.
     pub udp_port: u16,
     /// This host's peer name.
-    pub us: PeerName,
+    pub local_peer: PeerName,
     /// Whether ARP requests and neighbour solicitations for known addresses are answered on this host.
-    pub has_arp_answers: bool,
+    pub has_proxy_arp: bool,
     /// The number of MAC addresses to remember, within [`MAC_TABLE_SIZES`]; `None` for the default.
     pub mac_table_size: Option<u32>,
     /// If set, forwarding that is inherited from the previous daemon continues only with neighbours in this range.
@@ -101,16 +101,16 @@ pub struct Fastdp {
     settings: Settings,
     /// Owns the programs and the remaining maps.
     programs: Ebpf,
-    written: Tables,
+    written: ForwardingTables,
     /// Whether the VXLAN device had a queueing discipline at the last reconciliation.
     is_shaped: bool,
 }
 
 impl Fastdp {
     /// Creates the VXLAN device in the network namespace of the calling thread, and attaches the programs to it and to
-    /// the TAP. Nothing is forwarded before [`Self::program`], unless a killed daemon with our peer name left its
+    /// the TAP. Nothing is forwarded before [`Self::write_tables`], unless a killed daemon with our peer name left its
     /// device behind: that is taken over, and forwarding continues with its tables ([`Self::tables`]).
-    pub fn start(setup: &Setup<'_>) -> Result<(Self, BpfEvents), FastdpError> {
+    pub fn start(setup: &FastdpSetup<'_>) -> Result<(Self, BpfEvents), FastdpError> {
         let is_there = Netlink::open()?.link(setup.port)?.is_some();
         let started = Self::start_on(setup);
         // What a killed daemon left may be incomplete. The failed attempt has removed it.
@@ -123,7 +123,7 @@ impl Fastdp {
         }
     }
 
-    fn start_on(setup: &Setup<'_>) -> Result<(Self, BpfEvents), FastdpError> {
+    fn start_on(setup: &FastdpSetup<'_>) -> Result<(Self, BpfEvents), FastdpError> {
         let (mut fastdp, events, is_taken_over) = Self::load(setup, take_port)?;
         let port = fastdp.port.index;
         fastdp.attach(|interface| is_taken_over && interface.index == port)?;
@@ -139,8 +139,8 @@ impl Fastdp {
 
     /// Loads programs for the device and TAP of a running daemon, whose own programs keep forwarding until
     /// [`Self::replace_programs`].
-    pub fn load_successor(setup: &Setup<'_>) -> Result<(Self, BpfEvents), FastdpError> {
-        let find = |netlink: &mut _, setup: &Setup<'_>, ours| {
+    pub fn load_successor(setup: &FastdpSetup<'_>) -> Result<(Self, BpfEvents), FastdpError> {
+        let find = |netlink: &mut _, setup: &FastdpSetup<'_>, ours| {
             let (left, link) = find_port(netlink, setup, ours)?.ok_or(FastdpError::Incompatible)?;
             Ok((Some(left), link))
         };
@@ -153,7 +153,10 @@ impl Fastdp {
     }
 
     /// Loads the programs without attaching them. The flag says whether their tables were copied from running ones.
-    fn load(setup: &Setup<'_>, get_port: GetPort) -> Result<(Self, BpfEvents, bool), FastdpError> {
+    fn load(
+        setup: &FastdpSetup<'_>,
+        get_port: GetPort,
+    ) -> Result<(Self, BpfEvents, bool), FastdpError> {
         // Before Linux 5.11 tables count as locked memory.
         let all = Rlimit {
             current: None,
@@ -194,7 +197,7 @@ impl Fastdp {
             our,
             settings,
             programs: ebpf,
-            written: Tables::default(),
+            written: ForwardingTables::default(),
             is_shaped: false,
         };
         std::mem::forget(undo);
@@ -261,7 +264,7 @@ impl Fastdp {
                 );
             }
         }
-        self.is_shaped = netlink.has_queue(&self.port)?;
+        self.is_shaped = netlink.has_qdisc(&self.port)?;
         Ok(true)
     }
 
@@ -279,19 +282,19 @@ impl Fastdp {
 
     /// Copies the tables and learned MAC addresses of the previous daemon.
     fn take_over(&mut self, left: Leftover) -> Result<(), FastdpError> {
-        self.program(left.tables)?;
+        self.write_tables(left.tables)?;
         self.mac_map.add(left.macs);
         Ok(())
     }
 
     /// Returns the forwarding tables that were last written.
-    pub const fn tables(&self) -> &Tables {
+    pub const fn tables(&self) -> &ForwardingTables {
         &self.written
     }
 
     /// Writes forwarding tables to the BPF maps. If one map is full the others are still written; the error names the
     /// first.
-    pub fn program(&mut self, tables: Tables) -> Result<(), FastdpError> {
+    pub fn write_tables(&mut self, tables: ForwardingTables) -> Result<(), FastdpError> {
         let by_number = |(peer, hop): (&PeerName, &KernelNextHop)| (number(peer.to_bytes()), *hop);
         let hops = self
             .next_hops
@@ -302,7 +305,10 @@ impl Fastdp {
             (number(origin.to_bytes()), [parent, 0, 0])
         });
         let reverse_paths = self.reverse_paths.write(reverse_paths.collect());
-        let own = tables.next_hops.get(&tables.us).map(|hop| hop.short_id);
+        let own = tables
+            .next_hops
+            .get(&tables.local_peer)
+            .map(|hop| hop.short_id);
         let short_id = own.unwrap_or(NO_SHORT_ID);
         if self.settings.short_id != short_id {
             self.settings.short_id = short_id;
@@ -341,7 +347,7 @@ impl Fastdp {
 
     /// Sets the addresses of this host's containers, so that ARP requests and neighbour solicitations for them stay
     /// local.
-    pub fn set_attached(
+    pub fn set_local_addresses(
         &mut self,
         addresses: impl Iterator<Item = IpAddr>,
     ) -> Result<(), FastdpError> {
@@ -400,16 +406,16 @@ impl Drop for Undo<'_> {
 
 /// Finds or creates the VXLAN device, and returns it with any state of the previous daemon.
 type GetPort =
-    fn(&mut Netlink, &Setup<'_>, Settings) -> Result<(Option<Leftover>, Link), FastdpError>;
+    fn(&mut Netlink, &FastdpSetup<'_>, Settings) -> Result<(Option<Leftover>, Link), FastdpError>;
 
 /// Returns the programs' settings, without the index of the VXLAN device.
-fn settings(setup: &Setup<'_>, tap: &Link) -> Settings {
+fn settings(setup: &FastdpSetup<'_>, tap: &Link) -> Settings {
     Settings {
-        us: number(setup.us.to_bytes()),
+        us: number(setup.local_peer.to_bytes()),
         port: 0,
         tap: tap.index,
         short_id: NO_SHORT_ID,
-        answers: setup.has_arp_answers.into(),
+        answers: setup.has_proxy_arp.into(),
         udp_port: setup.udp_port.into(),
         namespace: namespace(),
     }
@@ -418,7 +424,7 @@ fn settings(setup: &Setup<'_>, tap: &Link) -> Settings {
 /// Makes the port, or takes over that of a killed daemon with our name, with what it had.
 fn take_port(
     netlink: &mut Netlink,
-    setup: &Setup<'_>,
+    setup: &FastdpSetup<'_>,
     ours: Settings,
 ) -> Result<(Option<Leftover>, Link), FastdpError> {
     if let Some((left, link)) = find_port(netlink, setup, ours)? {
@@ -432,7 +438,7 @@ fn take_port(
 /// Finds the VXLAN device and state of another daemon with our peer name, if its maps are compatible.
 fn find_port(
     netlink: &mut Netlink,
-    setup: &Setup<'_>,
+    setup: &FastdpSetup<'_>,
     ours: Settings,
 ) -> Result<Option<(Leftover, Link)>, LinkError> {
     let old = netlink
@@ -440,7 +446,10 @@ fn find_port(
         .filter(|link| link.kind == LinkKind::Vxlan);
     Ok(old.and_then(|link| {
         let port = link.index;
-        Some((Leftover::find(&Settings { port, ..ours }, setup.us)?, link))
+        Some((
+            Leftover::find(&Settings { port, ..ours }, setup.local_peer)?,
+            link,
+        ))
     }))
 }
 

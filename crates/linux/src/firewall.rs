@@ -17,8 +17,8 @@ use crate::iptables::IptablesError;
 pub use nftables::interpret_rule;
 use probe::{Failure, Prober};
 use table::{Backend, Table};
-pub use traffic::Services;
-pub(crate) use traffic::Traffic;
+pub(crate) use traffic::RequiredTraffic;
+pub use traffic::TrafficSettings;
 
 /// Why a table could not be read or changed.
 #[derive(Debug, thiserror::Error)]
@@ -35,7 +35,7 @@ pub enum FirewallError {
 #[derive(Debug, Default)]
 pub(crate) struct Firewall {
     /// The traffic that the tables were last opened for.
-    traffic: Traffic,
+    traffic: RequiredTraffic,
     tables: Vec<Table>,
     /// The tables that the last attempt failed for, so that each failure is logged once.
     failed: BTreeSet<String>,
@@ -45,12 +45,12 @@ pub(crate) struct Firewall {
 
 impl Firewall {
     /// Updates Weft's rules if the traffic has changed or the tables may have, and probes.
-    pub(crate) fn reconcile(&mut self, traffic: &Traffic, may_have_changed: bool) {
+    pub(crate) fn reconcile(&mut self, traffic: &RequiredTraffic, may_have_changed: bool) {
         let is_outdated = may_have_changed || traffic.openings() != self.traffic.openings();
         self.traffic.clone_from(traffic);
         if is_outdated {
             // The remedy for blocked traffic can depend on any rule.
-            let is_thorough = self.blocked().next().is_some();
+            let is_thorough = self.blocked_traffic().next().is_some();
             self.open(is_thorough);
         }
         let mut failures = self.probe();
@@ -72,7 +72,7 @@ impl Firewall {
     }
 
     /// Describes the traffic that did not pass, with the commands that allow it.
-    pub(crate) fn blocked(&self) -> impl Iterator<Item = String> {
+    pub(crate) fn blocked_traffic(&self) -> impl Iterator<Item = String> {
         self.failures
             .iter()
             .filter_map(|failure| remedy::describe(failure, &self.traffic, &self.tables))
@@ -166,7 +166,7 @@ fn read(mut previous: Vec<Table>) -> (Vec<Table>, Vec<FirewallError>) {
     let reader = (!names.is_empty()).then(nftables::Reader::open);
     let mut reader = reader.and_then(|it| it.map_err(|error| errors.push(error.into())).ok());
     let mut of_iptables = Vec::new();
-    for program in crate::iptables::Program::in_use(&names, "filter") {
+    for program in crate::iptables::IptablesCommand::in_use(&names, "filter") {
         let name = program.nftables_name("filter");
         let source = reader.as_mut().zip(name.as_ref());
         let fingerprint = source.and_then(|(reader, name)| reader.fingerprint(name).ok());

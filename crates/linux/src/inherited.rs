@@ -94,7 +94,7 @@ pub fn listening_sockets() -> io::Result<Vec<Socket>> {
 }
 
 /// Adds these sockets to a handover message.
-pub fn hand_over<'d>(served: &'d [Socket], message: &mut FdMessage<'d>) {
+pub fn save_state<'d>(served: &'d [Socket], message: &mut FdMessage<'d>) {
     let text = |path: &PathBuf| path.to_string_lossy().into_owned();
     let of_manager = Vec::from_iter(stock().of_manager.iter().map(text));
     message.record.put(&of_manager).put(&served.len());

@@ -11,14 +11,14 @@ use std::net::Ipv4Addr;
 
 use wire::Cidr;
 
-use crate::netlink::rules_in;
+use crate::netlink::rule_count;
 pub use crate::netlink::xfrm::Association;
-use crate::netlink::xfrm::{self, Direction, Object};
+use crate::netlink::xfrm::{self, Direction, XfrmHandle};
 use crate::nft::{self, NftError};
 use crate::wireguard::NAME as WIREGUARD;
 
 /// The firewall table. The port listens for IPv6 too.
-pub(crate) const GUARD: &str = "inet weft_esp_guard";
+pub(crate) const GUARD_TABLE: &str = "inet weft_esp_guard";
 /// Its chains, with where each finds the interface and the other host's address, and what it drops. Other datagrams than of VXLAN may go to a
 /// port of that number elsewhere.
 const CHAINS: [(&str, &str, &str, &str); 2] = [
@@ -52,10 +52,10 @@ pub struct Ipsec {
 
 /// The security associations and policies of one connection. Dropping it removes them, the policies last.
 #[derive(Debug, Default)]
-pub struct SecurityAssociations(Vec<Object>);
+pub struct SecurityAssociations(Vec<XfrmHandle>);
 
 /// Tests whether the kernel accepts a security association, with one that matches no packet.
-pub fn probe() -> Result<(), IpsecError> {
+pub fn check_support() -> Result<(), IpsecError> {
     let here = Ipv4Addr::LOCALHOST;
     let trial = Association {
         from: here,
@@ -68,8 +68,8 @@ pub fn probe() -> Result<(), IpsecError> {
 
 impl Ipsec {
     /// Blocks plaintext on the port, except with `trusted` subnets, until [`remove_all`].
-    pub fn guard(udp_port: u16, trusted: &[Cidr]) -> Result<Self, IpsecError> {
-        let mut guard = nft::replacing(GUARD);
+    pub fn block_plaintext(udp_port: u16, trusted: &[Cidr]) -> Result<Self, IpsecError> {
+        let mut guard = nft::begin_replacement(GUARD_TABLE);
         for (chain, interface, other, is_clear) in CHAINS {
             let _ = writeln!(
                 guard,
@@ -111,19 +111,19 @@ impl Ipsec {
 
     /// Takes ownership of all associations and policies that the previous daemon installed.
     pub fn inherit(&self) -> Result<SecurityAssociations, IpsecError> {
-        Ok(SecurityAssociations(xfrm::objects()?))
+        Ok(SecurityAssociations(xfrm::weft_handles()?))
     }
 
     /// Moves one connection's associations and policies out of `all`, if they are complete. Their sequence numbers
     /// continue.
-    pub fn find(
+    pub fn take_existing(
         &self,
         all: &mut SecurityAssociations,
         inward: &Association<'_>,
         outward: &Association<'_>,
     ) -> Option<SecurityAssociations> {
-        let [a, b] = inward.objects(Direction::In, self.udp_port);
-        let [c, d] = outward.objects(Direction::Out, self.udp_port);
+        let [a, b] = inward.handles(Direction::In, self.udp_port);
+        let [c, d] = outward.handles(Direction::Out, self.udp_port);
         let wanted = vec![a, c, b, d];
         wanted.iter().all(|object| all.0.contains(object)).then(|| {
             all.0.retain(|object| !wanted.contains(object));
@@ -138,11 +138,11 @@ impl Ipsec {
         seals: impl Iterator<Item = &'s SecurityAssociations>,
     ) -> Result<bool, IpsecError> {
         for (chain, ..) in CHAINS {
-            if rules_in(GUARD, chain)? == 0 {
+            if rule_count(GUARD_TABLE, chain)? == 0 {
                 nft::load(&self.guard)?;
             }
         }
-        let there = BTreeSet::from_iter(xfrm::objects()?);
+        let there = BTreeSet::from_iter(xfrm::weft_handles()?);
         Ok(seals
             .flat_map(|associations| &associations.0)
             .all(|object| there.contains(object)))
@@ -159,22 +159,24 @@ impl Drop for SecurityAssociations {
 
 /// Returns whether a Weft daemon, running or killed, has IPsec state in this namespace.
 pub fn is_installed() -> bool {
-    is_guarded() || xfrm::objects().is_ok_and(|objects| !objects.is_empty())
+    is_guarded() || xfrm::weft_handles().is_ok_and(|objects| !objects.is_empty())
 }
 
 /// Returns whether the firewall table exists. A failed query counts as no table.
 fn is_guarded() -> bool {
     CHAINS
         .iter()
-        .any(|(chain, ..)| rules_in(GUARD, chain).is_ok_and(|rules| rules > 0))
+        .any(|(chain, ..)| rule_count(GUARD_TABLE, chain).is_ok_and(|rules| rules > 0))
 }
 
 /// Removes the IPsec state of any Weft daemon from this namespace. Forwarding must already have stopped.
 pub fn remove_all() -> Result<(), IpsecError> {
     // A host that has never used IPsec may lack the kernel support or the permission to list it.
     if is_installed() {
-        xfrm::objects()?.iter().try_for_each(Object::remove)?;
-        nft::remove_guard(GUARD)?;
+        xfrm::weft_handles()?
+            .iter()
+            .try_for_each(XfrmHandle::remove)?;
+        nft::remove_guard_table(GUARD_TABLE)?;
     }
     Ok(())
 }

@@ -29,12 +29,12 @@ pub enum IptablesError {
 
 /// One of the four forms of iptables.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Program {
+pub(crate) struct IptablesCommand {
     pub(crate) is_ipv6: bool,
     is_legacy: bool,
 }
 
-impl Program {
+impl IptablesCommand {
     pub(crate) const ALL: [Self; 4] = [
         Self {
             is_ipv6: false,
@@ -142,7 +142,7 @@ pub fn remove_weave_rules(bridge: &str, kept_ports: &[&str]) -> Result<(), Iptab
     let nftables = netlink::tables().unwrap_or_default();
     let mut listings = Vec::new();
     for table in ["filter", "nat", "mangle"] {
-        for program in Program::in_use(&nftables, table)
+        for program in IptablesCommand::in_use(&nftables, table)
             .into_iter()
             .filter(|program| !program.is_ipv6)
         {
@@ -179,7 +179,7 @@ pub fn remove_weave_rules(bridge: &str, kept_ports: &[&str]) -> Result<(), Iptab
 
 /// Returns whether Weave Net's policy controller has written its base rules, and its router sends packets to them.
 pub fn has_weave_policy_rules() -> bool {
-    let programs = Program::in_use(&netlink::tables().unwrap_or_default(), "filter");
+    let programs = IptablesCommand::in_use(&netlink::tables().unwrap_or_default(), "filter");
     let mut listings = programs
         .into_iter()
         .filter_map(|it| it.list("filter").ok()?);
@@ -238,12 +238,12 @@ fn weave_chains(listing: &str) -> Vec<String> {
 }
 
 fn rule_of(line: &str) -> Option<(String, Rule)> {
-    let mut words = words(line.strip_prefix("-A ")?);
+    let mut words = split_words(line.strip_prefix("-A ")?);
     (words.len() > 1).then(|| (words.remove(0), words))
 }
 
 /// Splits a line as a shell would, as far as `iptables -S` quotes: double quotes and backslashes.
-pub(crate) fn words(line: &str) -> Vec<String> {
+pub(crate) fn split_words(line: &str) -> Vec<String> {
     let (mut words, mut word, mut quoted, mut begun) = (Vec::new(), String::new(), false, false);
     let mut characters = line.chars();
     while let Some(c) = characters.next() {
@@ -270,7 +270,7 @@ pub(crate) fn words(line: &str) -> Vec<String> {
 
 /// Returns whether iptables-legacy is in use. The kernel sends no notifications of its changes.
 pub fn has_legacy_tables() -> bool {
-    Program::ALL
+    IptablesCommand::ALL
         .iter()
         .any(|program| program.is_legacy && !program.legacy_tables().is_empty())
 }
@@ -297,10 +297,10 @@ mod tests {
     #[test]
     fn words_are_split_as_the_listing_quotes_them() {
         assert_eq!(
-            words(r#"-A X --comment "a \"b\" c" -j Y"#),
+            split_words(r#"-A X --comment "a \"b\" c" -j Y"#),
             ["-A", "X", "--comment", "a \"b\" c", "-j", "Y"]
         );
-        assert_eq!(words(r#"  "" a  "#), ["", "a"]);
+        assert_eq!(split_words(r#"  "" a  "#), ["", "a"]);
     }
 
     #[test]

@@ -11,25 +11,23 @@ use wire::Cidr;
 
 use crate::attach::{self, AttachError};
 use crate::bridge::{self, BridgeConfig, BridgeError, require_bridge};
-use crate::firewall::{Firewall, Services, Traffic};
-use crate::netlink::{
-    Fingerprint, LinkError, LinkProperty, Netlink, check_name, generated_address,
-};
+use crate::firewall::{Firewall, RequiredTraffic, TrafficSettings};
+use crate::netlink::{Fingerprint, LinkError, LinkProperty, Netlink, check_name, eui64_link_local};
 use crate::nft::{self, BlockedPorts, Exposed, HostRules, NftError};
 use crate::sandbox_reconcile::{Containers, RepairError};
 use crate::{expose, sysctl};
 
 /// The settings that Weft's firewall table needs besides [`Desired`].
 #[derive(Clone, Debug)]
-pub struct Ports {
+pub struct FirewallConfig {
     /// Docker's bridge, whose containers must not reach ours through the host; `None` if it uses ours.
     pub docker_bridge: Option<String>,
     /// Port of the control API, if it listens on TCP.
-    pub control: u16,
+    pub control_port: u16,
     /// TCP ports that containers must not reach.
-    pub tcp: BTreeSet<u16>,
+    pub blocked_tcp: BTreeSet<u16>,
     /// UDP ports that containers must not reach.
-    pub udp: BTreeSet<u16>,
+    pub blocked_udp: BTreeSet<u16>,
     /// Whether connections to published ports keep their client's address.
     pub preserves_client_ip: bool,
 }
@@ -42,7 +40,7 @@ pub struct FirewallInputs {
     /// The addresses that certainly belong to peers. A bridge that leads to one of them is not blocked.
     pub confirmed_peers: BTreeSet<IpAddr>,
     /// The bridges of Docker networks whose names do not show that they are Docker's.
-    pub engine_bridges: BTreeSet<String>,
+    pub docker_bridges: BTreeSet<String>,
     /// The bridges that Docker Engine has been asked about; `None` means all. Newer ones are guarded like Docker's.
     pub examined_bridges: Option<BTreeSet<String>>,
 }
@@ -51,8 +49,8 @@ pub struct FirewallInputs {
 #[derive(Debug)]
 pub struct Kernel {
     /// The exposed addresses that only serve as gateways, and admit no connection from other networks.
-    pub gateways: BTreeSet<IpAddr>,
-    ports: Ports,
+    pub gateway_only_addresses: BTreeSet<IpAddr>,
+    ports: FirewallConfig,
     inputs: FirewallInputs,
     /// Whether the previous daemon's firewall is still in place. It is kept until the [`FirewallInputs`] are known.
     is_inherited: bool,
@@ -64,9 +62,9 @@ pub struct Kernel {
     allocated: Option<BTreeSet<Ipv4Addr>>,
     /// What the last look at the firewall found.
     table: Rules,
-    services: Services,
+    services: TrafficSettings,
     /// What other programs' firewalls must pass, as of the last look.
-    traffic: Traffic,
+    traffic: RequiredTraffic,
     firewall: Firewall,
     /// Docker's bridge as it was last seen, by its index.
     docker_index: Option<u32>,
@@ -95,19 +93,19 @@ pub enum ApplyError {
 
 impl Kernel {
     /// Creates the state for a host with these containers. The firewall is first read by [`Self::observe`].
-    pub fn new(ports: Ports, services: Services, containers: Containers) -> Self {
+    pub fn new(ports: FirewallConfig, services: TrafficSettings, containers: Containers) -> Self {
         let rules = HostRules {
             bridge: String::new(),
-            control_port: ports.control,
+            control_port: ports.control_port,
             docker_bridge: None,
-            guarded: BlockedPorts::default(),
+            blocked_ports: BlockedPorts::default(),
             exposed: Vec::new(),
-            bridged: BTreeSet::new(),
+            attached_bridge_subnets: BTreeSet::new(),
             preserves_client_ip: ports.preserves_client_ip,
             allocation_subnet: services.subnet,
         };
         Self {
-            gateways: BTreeSet::new(),
+            gateway_only_addresses: BTreeSet::new(),
             ports,
             inputs: FirewallInputs::default(),
             is_inherited: crate::inherited::is_handover_pending(),
@@ -115,7 +113,7 @@ impl Kernel {
             allocated: None,
             rules,
             services,
-            traffic: Traffic::default(),
+            traffic: RequiredTraffic::default(),
             firewall: Firewall::default(),
             table: Rules::Unseen,
             docker_index: None,
@@ -136,7 +134,7 @@ impl Kernel {
         let FirewallInputs {
             peers,
             confirmed_peers: sure,
-            engine_bridges,
+            docker_bridges: engine_bridges,
             examined_bridges,
         } = &self.inputs;
         let ways: BTreeSet<u32> = sure
@@ -164,11 +162,11 @@ impl Kernel {
             }
         }
         BlockedPorts {
-            from,
-            other_bridges: Some(others)
+            source_interfaces: from,
+            exempt_bridges: Some(others)
                 .filter(|all| all.iter().all(|name| check_name(name).is_ok())),
-            tcp: self.ports.tcp.clone(),
-            udp: self.ports.udp.clone(),
+            tcp: self.ports.blocked_tcp.clone(),
+            udp: self.ports.blocked_udp.clone(),
             peers: peers.clone(),
         }
     }
@@ -200,9 +198,9 @@ impl Kernel {
     /// needed.
     pub fn observe(&mut self, desired: &Desired, firewall: bool) -> Result<Observed, LinkError> {
         let mut netlink = Netlink::open()?;
-        let mut changing = self.containers.changing();
+        let mut changing = self.containers.ports_being_changed();
         let links = crate::netlink::cached_links()?;
-        changing.extend(self.containers.changing());
+        changing.extend(self.containers.ports_being_changed());
         let bridge = &desired.bridge.name;
         let mut addresses = Vec::new();
         for link in links.iter().filter(|link| link.kind == LinkKind::Bridge) {
@@ -210,13 +208,13 @@ impl Kernel {
         }
         let rules = HostRules {
             bridge: bridge.clone(),
-            control_port: self.ports.control,
+            control_port: self.ports.control_port,
             docker_bridge: self.ports.docker_bridge.clone(),
-            guarded: self.guarded(&mut netlink, bridge, &links),
-            exposed: exposed(desired, &self.gateways),
+            blocked_ports: self.guarded(&mut netlink, bridge, &links),
+            exposed: exposed(desired, &self.gateway_only_addresses),
             preserves_client_ip: self.ports.preserves_client_ip,
             allocation_subnet: self.services.subnet,
-            bridged: crate::bridge_link::subnets(&links, &addresses),
+            attached_bridge_subnets: crate::bridge_link::subnets(&links, &addresses),
         };
         let is_news = self.rules != rules;
         self.rules = rules;
@@ -228,7 +226,7 @@ impl Kernel {
             link.is_some_and(|link| link.index == *index) && !is_link_local(cidr)
         });
         let exposed = own.map(|(_, cidr)| *cidr).collect();
-        let generated = link.and_then(|link| Some((link.index, generated_address(link.mac?))));
+        let generated = link.and_then(|link| Some((link.index, eui64_link_local(link.mac?))));
         let is_self_addressed = addresses
             .iter()
             .any(|(index, cidr)| Some((*index, cidr.address())) == generated);
@@ -244,9 +242,10 @@ impl Kernel {
         };
         let bridges = (
             self.ports.docker_bridge.as_deref(),
-            &self.rules.guarded.from,
+            &self.rules.blocked_ports.source_interfaces,
         );
-        self.traffic = Traffic::new((desired, &observed), self.services, bridges, &addresses);
+        self.traffic =
+            RequiredTraffic::new((desired, &observed), self.services, bridges, &addresses);
         Ok(observed)
     }
 
@@ -262,7 +261,7 @@ impl Kernel {
     }
 
     /// Returns whether the table has a set of the addresses that are allocated on this host.
-    pub const fn needs_allocated(&self) -> bool {
+    pub const fn needs_allocated_addresses(&self) -> bool {
         self.rules.has_allocated_set()
     }
 
@@ -288,7 +287,7 @@ impl Kernel {
 
     /// Describes the traffic that those firewalls block.
     pub fn blocked_traffic(&self) -> impl Iterator<Item = String> {
-        self.firewall.blocked()
+        self.firewall.blocked_traffic()
     }
 
     /// Returns whether the bridge is still the link in `observed`, or is still missing.

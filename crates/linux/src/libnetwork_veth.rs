@@ -56,7 +56,7 @@ impl LibnetworkVeth {
     }
 
     /// Returns the name of the container's end before Docker Engine moves it.
-    pub fn guest(&self) -> &str {
+    pub fn container_end_name(&self) -> &str {
         &self.guest
     }
 
@@ -124,13 +124,13 @@ impl LibnetworkVeth {
     }
 
     /// Returns the host end's ifalias tag, if the pair exists and has one.
-    pub fn label(&self) -> Result<Option<IfaliasTag>, AttachError> {
+    pub fn tag(&self) -> Result<Option<IfaliasTag>, AttachError> {
         let port = Netlink::open()?.link(&self.port)?;
         Ok(port.and_then(|port| port.label))
     }
 
     /// Sets the host end's ifalias tag.
-    pub fn set_label(&self, label: &IfaliasTag) -> Result<(), AttachError> {
+    pub fn set_tag(&self, label: &IfaliasTag) -> Result<(), AttachError> {
         let mut netlink = Netlink::open()?;
         let port = netlink.require_link(&self.port)?;
         Ok(netlink.change(&port, &[LinkProperty::IfaliasTag(label)])?)

@@ -18,7 +18,7 @@ pub struct WatchedNetns {
     /// Its unique id.
     pub id: NamespaceId,
     /// The host's number for it.
-    pub number: i32,
+    pub nsid: i32,
     /// The path at which it is looked for first.
     pub path: String,
 }
@@ -29,7 +29,7 @@ impl WatchedNetns {
         let sandbox = Sandbox::enter(netns)?;
         Ok(Self {
             id: sandbox.id(),
-            number: Netlink::open()?.assign_netns_id(sandbox.netns().as_fd())?,
+            nsid: Netlink::open()?.assign_netns_id(sandbox.netns().as_fd())?,
             path: sandbox.netns().label().to_owned(),
         })
     }
@@ -37,12 +37,12 @@ impl WatchedNetns {
     /// Returns whether the namespace has certainly ended.
     pub fn has_ended(&self) -> Result<bool, AttachError> {
         let mut host = Netlink::open()?;
-        if self.id.boot() != boot_id() || !host.has_netns(self.number)? {
+        if self.id.boot() != boot_id() || !host.has_netns(self.nsid)? {
             return Ok(true);
         }
         let mut has_number = |netns: &Netns| {
             let number = host.netns_id(netns.as_fd());
-            number.is_ok_and(|number| number == Some(self.number))
+            number.is_ok_and(|number| number == Some(self.nsid))
         };
         let at_path = Netns::open(&self.path).ok().filter(&mut has_number);
         let found = at_path.or_else(|| {

@@ -32,5 +32,5 @@ pub use socket::{LinkError, Netlink, PORTS_MAX, check_name};
 pub use static_route::StaticRoute;
 pub use watch::{Notifications, Watch};
 
-pub(crate) use address::generated_address;
-pub(crate) use nftables::{rules_in, tables};
+pub(crate) use address::eui64_link_local;
+pub(crate) use nftables::{rule_count, tables};

@@ -24,7 +24,7 @@ pub(crate) use all::namespaces;
 #[derive(Debug)]
 pub struct Netns {
     file: File,
-    identity: Identity,
+    identity: NetnsInode,
     label: String,
     process: Option<OwnedFd>,
     pid: Option<u32>,
@@ -34,7 +34,7 @@ pub struct Netns {
 /// namespace and its interfaces alive after the container exits.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NetnsLocator {
-    identity: Identity,
+    identity: NetnsInode,
     label: String,
     pid: Option<u32>,
 }
@@ -59,24 +59,24 @@ impl NetnsLocator {
             (None, name) if name.contains('/') => return false,
             (None, name) => std::fs::symlink_metadata(Path::new(NETNS_DIR).join(name)),
         };
-        let Identity { device, inode } = self.identity;
+        let NetnsInode { device, inode } = self.identity;
         file.is_ok_and(|file| (file.dev(), file.ino()) == (device, inode))
     }
 
     /// Returns the namespace's identity.
-    pub fn identity(&self) -> Identity {
+    pub fn identity(&self) -> NetnsInode {
         self.identity
     }
 }
 
 /// The device and inode of a namespace's handle, which distinguish it from all other live namespaces.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Identity {
+pub struct NetnsInode {
     device: u64,
     inode: u64,
 }
 
-impl Identity {
+impl NetnsInode {
     /// Returns the inode number, which `lsns` shows.
     pub const fn inode(self) -> u64 {
         self.inode
@@ -216,7 +216,7 @@ impl Netns {
         if !is_netns(&file) {
             return Err(NetnsError::NotNetns(label));
         }
-        let identity = Identity {
+        let identity = NetnsInode {
             device: metadata.dev(),
             inode: metadata.ino(),
         };
@@ -230,7 +230,7 @@ impl Netns {
     }
 
     /// Returns the namespace's identity.
-    pub fn identity(&self) -> Identity {
+    pub fn identity(&self) -> NetnsInode {
         self.identity
     }
 
@@ -262,7 +262,7 @@ impl Netns {
     }
 
     /// Fails if this is the caller's own namespace or that of process 1.
-    pub fn refuse_host(&self) -> Result<(), NetnsError> {
+    pub fn ensure_not_host(&self) -> Result<(), NetnsError> {
         let is_own = Self::current()?.identity == self.identity;
         // The first process may be out of sight; then only our own namespace is the host's.
         let is_first = Self::of_process(1).is_ok_and(|n| n.identity == self.identity);
@@ -346,7 +346,7 @@ mod tests {
     #[test]
     fn our_own_namespace_is_the_hosts() {
         let own = Netns::of_process(std::process::id()).unwrap();
-        assert!(matches!(own.refuse_host(), Err(NetnsError::Host)));
+        assert!(matches!(own.ensure_not_host(), Err(NetnsError::Host)));
         assert_eq!(own.identity(), Netns::current().unwrap().identity());
         assert!(!own.process_has_ended());
     }

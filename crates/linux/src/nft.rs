@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use wire::Cidr;
 
 use crate::netlink::nftables::{Nftables, Transaction};
-use crate::netlink::{Fingerprint, rules_in};
+use crate::netlink::{Fingerprint, rule_count};
 use crate::program;
 
 /// Everything the host's own table should contain.
@@ -27,11 +27,11 @@ pub struct HostRules {
     /// Docker's own bridge, unless it is ours: its containers must not reach the container network through the host.
     pub docker_bridge: Option<String>,
     /// The ports of this host and of its peers that containers must not reach.
-    pub guarded: BlockedPorts,
+    pub blocked_ports: BlockedPorts,
     /// The subnets the host is exposed to.
     pub exposed: Vec<Exposed>,
     /// The IPv4 subnets of the bridges that `attach-bridge` has connected.
-    pub bridged: BTreeSet<Cidr>,
+    pub attached_bridge_subnets: BTreeSet<Cidr>,
     /// Whether connections from other machines that were translated to a container's address keep their source address.
     pub preserves_client_ip: bool,
     /// The subnet that this host allocates addresses from. In it, `preserves_client_ip` applies only to the addresses
@@ -44,9 +44,9 @@ pub struct HostRules {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct BlockedPorts {
     /// The interfaces on which packets from containers arrive.
-    pub from: BTreeSet<String>,
+    pub source_interfaces: BTreeSet<String>,
     /// The bridges that are known to have no containers. If given, every other bridge is guarded, even before Weft has seen it.
-    pub other_bridges: Option<BTreeSet<String>>,
+    pub exempt_bridges: Option<BTreeSet<String>>,
     /// The blocked TCP ports of this host, on any address.
     pub tcp: BTreeSet<u16>,
     /// The blocked UDP ports of this host, on any address.
@@ -58,8 +58,9 @@ pub struct BlockedPorts {
 impl BlockedPorts {
     /// Returns the matches for packets from containers: from the known bridges, and from any that is not ruled out.
     fn sources(&self) -> impl Iterator<Item = String> {
-        let known = (!self.from.is_empty()).then(|| format!("iifname {}", names(&self.from)));
-        let unknown = self.other_bridges.iter().map(|others| {
+        let known = (!self.source_interfaces.is_empty())
+            .then(|| format!("iifname {}", names(&self.source_interfaces)));
+        let unknown = self.exempt_bridges.iter().map(|others| {
             let except = (!others.is_empty()).then(|| format!(" iifname != {}", names(others)));
             format!("meta iifkind \"bridge\"{}", except.unwrap_or_default())
         });
@@ -95,7 +96,7 @@ pub enum NftError {
 impl HostRules {
     /// The transaction that makes the host's table contain exactly these rules.
     pub fn render(&self) -> String {
-        let mut text = replacing(HOST_TABLE);
+        let mut text = begin_replacement(HOST_TABLE);
         if self.has_allocated_set() {
             // With `type` instead of `typeof`, nft 1.1.2 and later would create a set that crashes older versions.
             writeln!(text, "\tset {ALLOCATED} {{ typeof ip daddr; }}")
@@ -131,9 +132,9 @@ impl HostRules {
             ),
         );
         // These rules avoid `ct state` too.
-        let BlockedPorts { tcp, udp, .. } = &self.guarded;
+        let BlockedPorts { tcp, udp, .. } = &self.blocked_ports;
         for (protocol, ports) in [("tcp", tcp), ("udp", udp)] {
-            for from in self.guarded.sources().filter(|_| !ports.is_empty()) {
+            for from in self.blocked_ports.sources().filter(|_| !ports.is_empty()) {
                 let ports = set(ports);
                 rule(text, format_args!("{from} {protocol} dport {ports} drop"));
             }
@@ -155,7 +156,7 @@ impl HostRules {
             );
         }
         self.render_gateways(text);
-        let peers = &self.guarded.peers;
+        let peers = &self.blocked_ports.peers;
         for (family, is_of) in [
             ("ip", SocketAddr::is_ipv4 as fn(&SocketAddr) -> bool),
             ("ip6", SocketAddr::is_ipv6),
@@ -166,7 +167,7 @@ impl HostRules {
             let pairs = peers.flat_map(|peer| ports(peer).map(|port| (peer.ip(), port)));
             let pairs: BTreeSet<String> =
                 pairs.map(|(ip, port)| format!("{ip} . {port}")).collect();
-            for from in self.guarded.sources().filter(|_| !pairs.is_empty()) {
+            for from in self.blocked_ports.sources().filter(|_| !pairs.is_empty()) {
                 let pairs = set(&pairs);
                 let transport = "meta l4proto { tcp, udp }";
                 rule(
@@ -200,7 +201,7 @@ impl HostRules {
     /// Docker masquerades traffic from its subnet that leaves by any other bridge. Only the first translation of a
     /// connection counts, so translating the source address to itself prevents that.
     fn render_bridged(&self, text: &mut String) {
-        if self.bridged.is_empty() {
+        if self.attached_bridge_subnets.is_empty() {
             return;
         }
         open_chain(
@@ -209,7 +210,7 @@ impl HostRules {
             "type nat hook postrouting priority 99; policy accept;",
         );
         let bridge = &self.bridge;
-        for subnet in &self.bridged {
+        for subnet in &self.attached_bridge_subnets {
             rule(
                 text,
                 format_args!("oifname \"{bridge}\" ip saddr {subnet} snat ip to ip saddr"),
@@ -334,7 +335,7 @@ pub fn remove() -> Result<(), NftError> {
 
 /// Removes the table that guarded a tunnel. If `nft` is missing the table stays, which is harmless: it only drops
 /// traffic of the kernel's tunnels, and those that need the table cannot be set up without `nft`.
-pub(crate) fn remove_guard(table: &str) -> Result<(), NftError> {
+pub(crate) fn remove_guard_table(table: &str) -> Result<(), NftError> {
     match load(&removing(table)) {
         Err(error @ NftError::Missing) => {
             tracing::warn!(table, %error, "cannot remove nftables table");
@@ -354,7 +355,7 @@ fn fingerprint() -> io::Result<Fingerprint> {
 /// subnets stay isolated on the shared switch.
 ///
 /// The rules match the interface by index, because a container could rename it to text that `nft` would interpret.
-pub(crate) fn render_multicast_guard(
+pub(crate) fn render_multicast_filter(
     interface: &str,
     index: u32,
     subnets: &BTreeSet<Cidr>,
@@ -381,13 +382,13 @@ pub(crate) fn render_multicast_guard(
     text
 }
 
-/// Whether a container's namespace has the rules of [`render_multicast_guard`].
-pub(crate) fn is_guarded(interface: &str) -> io::Result<bool> {
-    Ok(rules_in(&guard_table(interface), "input")? > 0)
+/// Whether a container's namespace has the rules of [`render_multicast_filter`].
+pub(crate) fn has_multicast_filter(interface: &str) -> io::Result<bool> {
+    Ok(rule_count(&guard_table(interface), "input")? > 0)
 }
 
-/// The transaction that removes what [`render_multicast_guard`] made.
-pub(crate) fn remove_multicast_guard(interface: &str) -> String {
+/// The transaction that removes what [`render_multicast_filter`] made.
+pub(crate) fn render_filter_removal(interface: &str) -> String {
     removing(&guard_table(interface))
 }
 
@@ -471,7 +472,7 @@ fn removing(table: &str) -> String {
     format!("add table {table}\ndelete table {table}\n")
 }
 
-pub(crate) fn replacing(table: &str) -> String {
+pub(crate) fn begin_replacement(table: &str) -> String {
     format!("{}table {table} {{\n", removing(table))
 }
 
@@ -521,9 +522,9 @@ mod tests {
             bridge: "weave".to_owned(),
             control_port: 6784,
             docker_bridge: Some("docker0".to_owned()),
-            guarded,
+            blocked_ports: guarded,
             exposed,
-            bridged: BTreeSet::new(),
+            attached_bridge_subnets: BTreeSet::new(),
             preserves_client_ip: false,
             allocation_subnet: None,
         }
@@ -533,8 +534,8 @@ mod tests {
     fn host_rules_render_to_the_golden_text() {
         let peers = ["10.0.0.2:6783", "10.0.0.3:7000", "[fd01::2]:6783"];
         let guarded = BlockedPorts {
-            from: ["weave", "docker0"].map(str::to_owned).into(),
-            other_bridges: None,
+            source_interfaces: ["weave", "docker0"].map(str::to_owned).into(),
+            exempt_bridges: None,
             tcp: [6782, 6783, 6784].into(),
             udp: [6783, 6784].into(),
             peers: peers.map(|peer| peer.parse().unwrap()).into(),
@@ -559,7 +560,7 @@ mod tests {
     #[test]
     fn a_multicast_guard_renders_to_the_golden_text() {
         let subnets = ["10.2.2.0/24", "10.2.1.0/24", "fd00::/64"].map(|s| s.parse().unwrap());
-        let text = render_multicast_guard("ethwe", 7, &BTreeSet::from(subnets));
+        let text = render_multicast_filter("ethwe", 7, &BTreeSet::from(subnets));
         assert_eq!(text, include_str!("../testdata/multicast_guard.nft"));
     }
 

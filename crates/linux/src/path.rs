@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use socket2::{SockFilter, Socket};
 
-use crate::arp::link_address;
+use crate::arp::packet_socket_address;
 
 /// The number of bytes that are read of each frame: its headers, and those that an ICMP error quotes.
 const HEAD_BYTES: usize = 128;
@@ -56,7 +56,7 @@ pub struct TcpAckState {
     /// The time since the last acknowledgement was accepted, even a duplicate one.
     pub since_acknowledgement: Duration,
     /// The number of received segments without data, including rejected ones. It wraps.
-    pub bare_segments: u32,
+    pub segments_without_data: u32,
 }
 
 impl TcpAckState {
@@ -67,7 +67,7 @@ impl TcpAckState {
             unacknowledged: words[UNACKNOWLEDGED],
             since_write: Duration::from_millis(words[SINCE_WRITE].into()),
             since_acknowledgement: Duration::from_millis(words[SINCE_ACKNOWLEDGEMENT].into()),
-            bare_segments: words[SEGMENTS_IN].wrapping_sub(words[DATA_SEGMENTS_IN]),
+            segments_without_data: words[SEGMENTS_IN].wrapping_sub(words[DATA_SEGMENTS_IN]),
         })
     }
 }
@@ -105,7 +105,7 @@ impl FrameSockets {
                 SockFilter::new(libc::BPF_RET as u16, 0, 0, 0),
             ])?;
             socket.set_nonblocking(true)?;
-            socket.bind(&link_address(index, protocol)?)?;
+            socket.bind(&packet_socket_address(index, protocol)?)?;
             Ok::<_, io::Error>(socket)
         };
         // The destination of a packet; lengths of addresses and operation of ARP.
@@ -141,7 +141,7 @@ impl FrameSockets {
 }
 
 /// Prepares a connection that carries frames. Little data waits in it unsent, and it fails soon when nothing is acknowledged.
-pub fn prepare_tunnel(stream: &std::net::TcpStream) -> io::Result<()> {
+pub fn configure_tcp_tunnel(stream: &std::net::TcpStream) -> io::Result<()> {
     const UNSENT_BYTES_MAX: u32 = 256 << 10;
     let socket = socket2::SockRef::from(stream);
     let keepalive = socket2::TcpKeepalive::new()

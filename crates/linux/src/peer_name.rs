@@ -21,9 +21,9 @@ const MACHINE_ID_BYTES_MAX: usize = 4 << 10;
 #[derive(Clone, Debug)]
 pub struct PeerNameSources {
     /// Named by the user.
-    pub given: Option<MacAddr>,
+    pub configured: Option<MacAddr>,
     /// The name of an earlier run.
-    pub remembered: Option<StoredName>,
+    pub stored: Option<StoredName>,
     /// Hardware address of the existing bridge.
     pub bridge: Option<MacAddr>,
     /// What identifies the machine.
@@ -84,12 +84,12 @@ pub enum PeerNameError {
 impl PeerNameSources {
     /// Chooses the name from the first source that has one.
     pub fn choose(&self) -> Result<ChosenName, PeerNameError> {
-        let remembered = self.remembered.map(|remembered| remembered.name);
-        let is_ours = self.remembered.is_some_and(|known| self.is_ours(known));
+        let remembered = self.stored.map(|remembered| remembered.name);
+        let is_ours = self.stored.is_some_and(|known| self.is_ours(known));
         let old_style = self.identity.old_style_name();
         let kept = remembered.filter(|_| is_ours);
         let old_style = remembered.filter(|name| old_style == Some(*name));
-        let name = match self.given.or(kept).or(self.bridge).or(old_style) {
+        let name = match self.configured.or(kept).or(self.bridge).or(old_style) {
             Some(name) => name,
             None if self.identity.is_absent() => MacAddr::local_unicast(self.random),
             None => {
@@ -201,8 +201,8 @@ mod tests {
 
     fn sources() -> PeerNameSources {
         PeerNameSources {
-            given: None,
-            remembered: None,
+            configured: None,
+            stored: None,
             bridge: None,
             identity: MachineIdentity {
                 machine_id: Some(b"0123456789abcdef0123456789abcdef\n".to_vec()),
@@ -276,8 +276,8 @@ mod tests {
         ];
         for (given, remembered, bridge, (name, is_copy)) in table {
             let sources = PeerNameSources {
-                given: given.map(mac),
-                remembered: remembered.map(|(name, machine)| StoredName {
+                configured: given.map(mac),
+                stored: remembered.map(|(name, machine)| StoredName {
                     name: mac(name),
                     machine: machine.map(mac),
                     node: None,
@@ -303,7 +303,7 @@ mod tests {
             });
             let sources = PeerNameSources {
                 node: node_fingerprint(node),
-                remembered,
+                stored: remembered,
                 ..sources()
             };
             sources.choose().unwrap()
@@ -322,7 +322,7 @@ mod tests {
         for machine in [None, Some(mac(ELSEWHERE))] {
             let name = mac(KNOWN);
             let sources = PeerNameSources {
-                remembered: Some(StoredName {
+                stored: Some(StoredName {
                     name,
                     machine,
                     node: None,

@@ -27,7 +27,7 @@ enum Content {
 impl PolicyTables {
     /// Starts watching the tables, without changing them.
     pub fn open() -> io::Result<Self> {
-        let watch = Watch::own_firewall().map_err(io::Error::other)?;
+        let watch = Watch::local_firewall().map_err(io::Error::other)?;
         let content = if has_rules() {
             Content::Inherited
         } else {
@@ -116,12 +116,12 @@ impl PolicyTables {
 fn has_rules() -> bool {
     let chains = [("inet", "ingress_forward"), ("bridge", "prerouting")];
     chains.iter().all(|(family, chain)| {
-        netlink::rules_in(&format!("{family} {TABLE}"), chain).is_ok_and(|count| count > 0)
+        netlink::rule_count(&format!("{family} {TABLE}"), chain).is_ok_and(|count| count > 0)
     })
 }
 
 /// Returns whether a table, given as `FAMILY NAME`, is one of network policy.
-pub(crate) fn is_own(table: &str) -> bool {
+pub(crate) fn is_policy_table(table: &str) -> bool {
     let name = table.split_once(' ').map(|(_, name)| name);
     name.is_some_and(|name| [TABLE, SPARE_TABLE].contains(&name))
 }
@@ -129,7 +129,7 @@ pub(crate) fn is_own(table: &str) -> bool {
 /// Removes the tables, if there are any.
 pub fn remove() -> Result<(), NftError> {
     let tables = netlink::tables().unwrap_or_default();
-    let own = tables.iter().filter(|table| is_own(table));
+    let own = tables.iter().filter(|table| is_policy_table(table));
     let script = String::from_iter(own.map(|table| format!("delete table {table}\n")));
     if script.is_empty() {
         return Ok(());

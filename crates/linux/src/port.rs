@@ -15,8 +15,8 @@ use socket2::{SockAddr, Socket};
 
 use crate::cmsg::{CONTROL_BYTES, CmsgBuffer, UdpPeer, put_cmsg, write_control};
 use crate::udp::{
-    SEND_TIMEOUT, UDP_GRO, UdpError, bound, is_batch_refused, message, set, set_buffer,
-    to_socket_addr,
+    SEND_TIMEOUT, UDP_GRO, UdpError, bind_udp, is_batch_refused, new_msghdr, set_buffer_size,
+    set_option, to_socket_addr,
 };
 
 /// How often another port is tried if the chosen one is free only in IPv4.
@@ -24,7 +24,7 @@ const DRAWS: usize = 100;
 
 /// A UDP port that is bound in IPv4 and IPv6.
 #[derive(Debug)]
-pub struct Port {
+pub struct UdpPort {
     /// One for each thread that receives; none where the host does not speak that protocol.
     v4: Vec<Socket>,
     v6: Vec<Socket>,
@@ -46,7 +46,7 @@ pub struct ReceivedBatch {
     pub ecn: u8,
 }
 
-impl Port {
+impl UdpPort {
     /// Binds the port on all addresses in the calling thread's namespace, for `threads` receivers. Port 0 picks a free
     /// one.
     pub fn bind(number: u16, threads: usize) -> Result<Self, UdpError> {
@@ -153,7 +153,7 @@ fn open_all(address: SocketAddr, threads: usize) -> Result<Vec<Socket>, UdpError
         let first = open(address, false)?;
         let mut all = vec![first];
         if threads > 1 {
-            set(&all[0], libc::SOL_SOCKET, libc::SO_REUSEPORT, 1)?;
+            set_option(&all[0], libc::SOL_SOCKET, libc::SO_REUSEPORT, 1)?;
             let address = all[0].local_addr()?.as_socket().unwrap_or(address);
             while all.len() < threads {
                 all.push(open(address, true)?);
@@ -168,7 +168,7 @@ fn open_all(address: SocketAddr, threads: usize) -> Result<Vec<Socket>, UdpError
 }
 
 fn open(address: SocketAddr, is_shared: bool) -> io::Result<Socket> {
-    let socket = bound(address, is_shared)?;
+    let socket = bind_udp(address, is_shared)?;
     let (level, options) = if address.is_ipv4() {
         let never = (libc::IP_MTU_DISCOVER, libc::IP_PMTUDISC_DONT);
         (
@@ -181,12 +181,12 @@ fn open(address: SocketAddr, is_shared: bool) -> io::Result<Socket> {
         (libc::IPPROTO_IPV6, [never, told[0], told[1]])
     };
     for (option, value) in options {
-        set(&socket, level, option, value)?;
+        set_option(&socket, level, option, value)?;
     }
     // A kernel without GRO delivers datagrams one by one.
-    let _ = set(&socket, libc::SOL_UDP, UDP_GRO, 1);
-    set_buffer(&socket, libc::SO_RCVBUFFORCE, libc::SO_RCVBUF)?;
-    set_buffer(&socket, libc::SO_SNDBUFFORCE, libc::SO_SNDBUF)?;
+    let _ = set_option(&socket, libc::SOL_UDP, UDP_GRO, 1);
+    set_buffer_size(&socket, libc::SO_RCVBUFFORCE, libc::SO_RCVBUF)?;
+    set_buffer_size(&socket, libc::SO_SNDBUFFORCE, libc::SO_SNDBUF)?;
     socket.set_write_timeout(Some(SEND_TIMEOUT))?;
     Ok(socket)
 }
@@ -203,7 +203,7 @@ fn transmit(
         iov_base: bytes.as_ptr().cast_mut().cast(),
         iov_len: bytes.len(),
     };
-    let mut message = message(&mut part);
+    let mut message = new_msghdr(&mut part);
     message.msg_name = address.as_ptr().cast_mut().cast();
     message.msg_namelen = address.len();
     let cut = (bytes.len() > datagram_bytes).then(|| u16::try_from(datagram_bytes));
@@ -239,7 +239,7 @@ pub fn receive(socket: BorrowedFd<'_>, buffer: &mut [u8]) -> io::Result<Received
         iov_base: buffer.as_mut_ptr().cast(),
         iov_len: buffer.len(),
     };
-    let mut message = message(&mut part);
+    let mut message = new_msghdr(&mut part);
     message.msg_name = from.as_mut_ptr().cast();
     message.msg_namelen = size_of::<sockaddr_storage>() as socklen_t;
     message.msg_control = (&raw mut control).cast();
@@ -306,7 +306,7 @@ unsafe fn read_control(message: &libc::msghdr, batch: &mut ReceivedBatch) {
 mod tests {
     use super::*;
 
-    fn take(port: &Port) -> Option<(Vec<u8>, ReceivedBatch)> {
+    fn take(port: &UdpPort) -> Option<(Vec<u8>, ReceivedBatch)> {
         let mut buffer = vec![0; 65_536];
         port.sockets(0).find_map(|socket| {
             let batch = receive(socket, &mut buffer).ok()?;
@@ -316,13 +316,13 @@ mod tests {
 
     #[test]
     fn batches_arrive_with_the_address_they_came_to_and_what_the_way_said() {
-        let [one, other] = [(); 2].map(|()| Port::bind(0, 1).expect("a free port"));
+        let [one, other] = [(); 2].map(|()| UdpPort::bind(0, 1).expect("a free port"));
         for (ip, ecn) in [("127.0.0.5", 2), ("::1", 1), ("127.0.0.1", 0)] {
             let ip: IpAddr = ip.parse().expect("an address");
             if ip.is_ipv6() && !crate::udp::has_ipv6() {
                 continue;
             }
-            let to = |port: &Port| UdpPeer {
+            let to = |port: &UdpPort| UdpPeer {
                 address: SocketAddr::new(ip, port.number()),
                 local: Some(ip),
             };
@@ -340,7 +340,7 @@ mod tests {
 
     #[test]
     fn all_of_one_sender_arrives_at_the_sockets_of_one_thread() {
-        let port = Port::bind(0, 4).expect("a free port");
+        let port = UdpPort::bind(0, 4).expect("a free port");
         let to = SocketAddr::new(Ipv4Addr::LOCALHOST.into(), port.number());
         for _ in 0..64 {
             let sender = std::net::UdpSocket::bind("127.0.0.1:0").expect("a free port");
@@ -360,13 +360,13 @@ mod tests {
             busy += usize::from(!heard.is_empty());
         }
         assert!(busy > 1);
-        let error = Port::bind(port.number(), 4).expect_err("taken");
+        let error = UdpPort::bind(port.number(), 4).expect_err("taken");
         assert_eq!(error.source.kind(), io::ErrorKind::AddrInUse);
     }
 
     #[test]
     fn a_source_address_that_is_gone_keeps_nothing_from_being_sent() {
-        let port = Port::bind(0, 1).expect("a free port");
+        let port = UdpPort::bind(0, 1).expect("a free port");
         let to = UdpPeer {
             address: SocketAddr::new(Ipv4Addr::LOCALHOST.into(), port.number()),
             local: Some("192.0.2.77".parse().expect("an address")),
@@ -377,8 +377,8 @@ mod tests {
 
     #[test]
     fn a_taken_number_is_an_error_that_names_it() {
-        let port = Port::bind(0, 1).expect("a free port");
-        let error = Port::bind(port.number(), 1).expect_err("taken");
+        let port = UdpPort::bind(0, 1).expect("a free port");
+        let error = UdpPort::bind(port.number(), 1).expect_err("taken");
         assert!(
             error.to_string().contains(&port.number().to_string()),
             "{error}"

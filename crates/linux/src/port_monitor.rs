@@ -12,7 +12,7 @@ use crate::attach::is_container_port;
 use crate::attachments::Attachment;
 use crate::netlink::{Link, LinkError, LinkKind, Netlink, Watch, cached_links};
 use crate::netns::{NetnsLocator, namespaces};
-use crate::sandbox_reconcile::{CROWD, Containers};
+use crate::sandbox_reconcile::{Containers, MANY_ADDRESSES};
 
 /// How many batches of notifications one poll reads before it treats every peer as changed.
 const BATCHES_MAX: usize = 16;
@@ -54,7 +54,7 @@ impl PortMonitor {
         Self {
             bridge,
             containers,
-            watch: Watch::links().ok().filter(Watch::hears_other_namespaces),
+            watch: Watch::links().ok().filter(Watch::covers_other_namespaces),
             ports: BTreeMap::new(),
             has_bridge: false,
         }
@@ -186,7 +186,7 @@ impl PortMonitor {
 impl Seen {
     fn is_due(&self, reading: Reading) -> bool {
         let peer = self.port.as_ref().and_then(|port| port.peer.as_ref());
-        let is_crowded = peer.is_some_and(|peer| peer.addresses.len() > CROWD);
+        let is_crowded = peer.is_some_and(|peer| peer.addresses.len() > MANY_ADDRESSES);
         self.is_stale && (reading == Reading::Exact || !is_crowded)
     }
 }

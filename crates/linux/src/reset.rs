@@ -9,7 +9,7 @@ use crate::iptables::{self, IptablesError};
 use crate::netlink::{LinkError, Netlink};
 use crate::netns::run_in;
 use crate::nft::{self, NftError};
-use crate::sandbox_reconcile::unguard_multicast;
+use crate::sandbox_reconcile::remove_multicast_filter;
 use crate::weave::{self, WeaveError};
 use crate::wireguard::{self, WireguardError};
 
@@ -49,7 +49,7 @@ pub fn reset(bridge: &str, own_links: &[&str]) -> Vec<ResetError> {
     // Interfaces inside containers go with their host ends; the rules beside them do not.
     for attachment in find_attachments(bridge).unwrap_or_default() {
         let inside = run_in(&attachment.netns, || {
-            unguard_multicast(&attachment.interface)
+            remove_multicast_filter(&attachment.interface)
         });
         if let Err(error) = inside {
             tracing::debug!(%error, "container gone before its rules were removed");

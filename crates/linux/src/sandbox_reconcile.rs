@@ -20,7 +20,7 @@ use crate::nft::{self, NftError};
 /// The maximum number of subnets whose multicast one container may receive.
 const SUBNETS_MAX: usize = 256;
 /// The number of addresses above which a container is expensive to inspect.
-pub(crate) const CROWD: usize = 1024;
+pub(crate) const MANY_ADDRESSES: usize = 1024;
 
 /// The containers attached to this host. Clones share state.
 #[derive(Clone, Debug, Default)]
@@ -32,12 +32,12 @@ pub struct Containers {
 
 /// A guard that stops the reconciler from repairing these host ends until it is dropped.
 #[derive(Debug)]
-pub(crate) struct Changing {
+pub(crate) struct ChangeGuard {
     names: Vec<String>,
     all: Arc<Mutex<Vec<String>>>,
 }
 
-impl Drop for Changing {
+impl Drop for ChangeGuard {
     fn drop(&mut self) {
         let mut all = self.all.lock().unwrap_or_else(PoisonError::into_inner);
         for name in &self.names {
@@ -79,7 +79,7 @@ pub(crate) struct DesiredSandbox {
 }
 
 impl DesiredSandbox {
-    pub(crate) fn add(&mut self, addresses: &[Cidr]) {
+    pub(crate) fn add_addresses(&mut self, addresses: &[Cidr]) {
         for cidr in addresses {
             if !self.has(cidr) {
                 self.config.addresses.push(*cidr);
@@ -87,25 +87,25 @@ impl DesiredSandbox {
         }
     }
 
-    pub(crate) fn remove(&mut self, addresses: &[Cidr]) {
+    pub(crate) fn remove_addresses(&mut self, addresses: &[Cidr]) {
         let is_meant = |cidr: &Cidr| addresses.iter().any(|a| a.address() == cidr.address());
         self.config.addresses.retain(|cidr| !is_meant(cidr));
     }
 
-    pub(crate) fn note_route(&mut self, has_route: bool) {
+    pub(crate) fn want_multicast_route(&mut self, has_route: bool) {
         self.config.multicast_route |= has_route;
     }
 
     /// Takes over the options of a repeated request.
-    pub(crate) fn note_options(&mut self, config: &AttachConfig) {
+    pub(crate) fn update_options(&mut self, config: &AttachConfig) {
         self.config.routes.clone_from(&config.routes);
         self.config.hairpin = config.hairpin;
     }
 
     /// Makes a recreated interface have this host end and this MAC address, by which policy rules know it.
-    pub(crate) fn keep_identity(&mut self, port: &str, mac: MacAddr) {
+    pub(crate) fn pin_port_and_mac(&mut self, port: &str, mac: MacAddr) {
         self.config.id = port.strip_prefix(PORT_PREFIX).unwrap_or(port).to_owned();
-        (self.config.spare_id, self.config.mac) = (None, Some(mac));
+        (self.config.fallback_id, self.config.mac) = (None, Some(mac));
     }
 
     pub(crate) fn addresses(&self) -> &[Cidr] {
@@ -133,29 +133,29 @@ impl Container {
     }
 
     /// Returns whether Weft manages the interface. Docker Engine manages those of its own networks.
-    pub(crate) fn is_ours(&self) -> bool {
+    pub(crate) fn is_managed_by_weft(&self) -> bool {
         self.port.starts_with(PORT_PREFIX)
     }
 
     /// Returns the container's namespace, if its identity can be verified.
-    pub(crate) fn netns(&self, desired: &mut DesiredSandbox) -> Result<Netns, Absence> {
-        let netns = follow(&mut desired.locator).ok_or(Absence::Ended)?;
-        match self.is_in(&netns) {
+    pub(crate) fn netns(&self, desired: &mut DesiredSandbox) -> Result<Netns, MissingReason> {
+        let netns = follow(&mut desired.locator).ok_or(MissingReason::Ended)?;
+        match self.is_in_netns(&netns) {
             Some(true) => Ok(netns),
-            Some(false) => Err(Absence::Ended),
-            None => Err(Absence::Unclear),
+            Some(false) => Err(MissingReason::Ended),
+            None => Err(MissingReason::Unknown),
         }
     }
 
     /// Returns whether `netns` is really this container's namespace, or `None` if that cannot be determined. A matching
     /// handle is no proof, because handles are reused as soon as a namespace ends.
-    pub(crate) fn is_in(&self, netns: &Netns) -> Option<bool> {
+    pub(crate) fn is_in_netns(&self, netns: &Netns) -> Option<bool> {
         let (id, interface) = &self.place;
         let look = || match (id, netns_cookie()) {
             (NamespaceId::Cookie { .. }, None) => None,
             // The multicast rules outlive the interface, so they identify the namespace.
             (NamespaceId::Inode { .. }, None) if namespace_id(netns, None) == *id => {
-                nft::is_guarded(interface).ok()
+                nft::has_multicast_filter(interface).ok()
             }
             (_, cookie) => Some(namespace_id(netns, cookie) == *id),
         };
@@ -163,56 +163,56 @@ impl Container {
     }
 
     /// Returns why the host end is missing.
-    fn absence(&self, host: &mut Netlink, index: u32) -> Result<Absence, LinkError> {
+    fn absence(&self, host: &mut Netlink, index: u32) -> Result<MissingReason, LinkError> {
         if host.link_by_index(index)?.is_some() {
             // The link was created after the scan.
-            return Ok(Absence::Unclear);
+            return Ok(MissingReason::Unknown);
         }
         let Ok(mut desired) = self.desired.try_lock() else {
-            return Ok(Absence::Unclear);
+            return Ok(MissingReason::Unknown);
         };
-        let is_kept = self.is_ours() && !desired.addresses().is_empty();
+        let is_kept = self.is_managed_by_weft() && !desired.addresses().is_empty();
         let netns_id = self.netns_id.filter(|_| is_kept);
         let lives = netns_id.map(|id| host.has_netns(id)).transpose()?;
         if lives != Some(true) {
-            return Ok(Absence::Ended);
+            return Ok(MissingReason::Ended);
         }
         // The nsid may have been reused.
         Ok(self
             .netns(&mut desired)
-            .map_or_else(|why| why, |_| Absence::Lost))
+            .map_or_else(|why| why, |_| MissingReason::Deleted))
     }
 }
 
 /// Why a container's interface is missing.
-pub(crate) enum Absence {
+pub(crate) enum MissingReason {
     /// The container exited, or no interface is expected.
     Ended,
     /// The interface was deleted externally.
-    Lost,
+    Deleted,
     /// Undetermined; the interface may be about to appear.
-    Unclear,
+    Unknown,
 }
 
 impl Containers {
     /// Marks these host ends as being created or changed until the guard is dropped.
-    pub(crate) fn change(&self, names: Vec<String>) -> Changing {
+    pub(crate) fn begin_change(&self, names: Vec<String>) -> ChangeGuard {
         let all = Arc::clone(&self.changing);
         let mut changing = all.lock().unwrap_or_else(PoisonError::into_inner);
         changing.extend_from_slice(&names);
         drop(changing);
-        Changing { names, all }
+        ChangeGuard { names, all }
     }
 
     /// Returns the host ends that are being changed.
-    pub(crate) fn changing(&self) -> BTreeSet<String> {
+    pub(crate) fn ports_being_changed(&self) -> BTreeSet<String> {
         let changing = self.changing.lock();
         let changing = changing.unwrap_or_else(PoisonError::into_inner);
         changing.iter().cloned().collect()
     }
 
     /// Returns the container behind a host end. An unknown one is registered with `config`, but without addresses.
-    pub(crate) fn of(
+    pub(crate) fn get_or_register(
         &self,
         port: &Link,
         netns: &Netns,
@@ -232,7 +232,7 @@ impl Containers {
             })),
             place: (id, config.interface.clone()),
             port: port.name.clone(),
-            label: config.label.clone(),
+            label: config.tag.clone(),
             netns_id: port.peer_netns_id,
             seen: None,
             changes: 0,
@@ -243,7 +243,7 @@ impl Containers {
     }
 
     /// Returns the container behind a host end, if it is known.
-    pub(crate) fn at(&self, index: u32) -> Option<Container> {
+    pub(crate) fn by_port_index(&self, index: u32) -> Option<Container> {
         self.lock().get(&index).cloned()
     }
 
@@ -265,10 +265,10 @@ impl Containers {
     /// Adopts a container that was attached before this process started. `config` describes its interface and lists the
     /// addresses that were assigned to it.
     pub fn adopt(&self, port: &Link, netns: &Netns, id: NamespaceId, config: &AttachConfig) {
-        let container = self.of(port, netns, id, config);
+        let container = self.get_or_register(port, netns, id, config);
         let mut desired = container.lock();
-        desired.add(&config.addresses);
-        desired.note_route(config.multicast_route);
+        desired.add_addresses(&config.addresses);
+        desired.want_multicast_route(config.multicast_route);
         desired.is_adopted = true;
     }
 
@@ -287,12 +287,19 @@ impl Containers {
 
     /// Opens the namespace behind a host end, if the container is known and its namespace can be found.
     pub fn netns_behind(&self, port: &Link) -> Option<Netns> {
-        follow(&mut self.at(port.index)?.lock().locator)
+        follow(&mut self.by_port_index(port.index)?.lock().locator)
     }
 
     /// Returns how the namespace behind a host end was last opened, unless its container is being changed.
     pub(crate) fn locator_of(&self, index: u32) -> Option<NetnsLocator> {
-        Some(self.at(index)?.desired.try_lock().ok()?.locator.clone())
+        Some(
+            self.by_port_index(index)?
+                .desired
+                .try_lock()
+                .ok()?
+                .locator
+                .clone(),
+        )
     }
 
     /// Returns the owner ids of all known containers.
@@ -358,10 +365,10 @@ impl Containers {
         for (index, container) in &mut known {
             let Some(port) = ports.get(index) else {
                 match container.absence(host, *index) {
-                    Ok(Absence::Lost) => drop(lost.insert(*index, container.port.clone())),
-                    Ok(Absence::Ended) => drop(ended.insert(*index)),
+                    Ok(MissingReason::Deleted) => drop(lost.insert(*index, container.port.clone())),
+                    Ok(MissingReason::Ended) => drop(ended.insert(*index)),
                     // Leave it for a later scan.
-                    Ok(Absence::Unclear) | Err(_) => {}
+                    Ok(MissingReason::Unknown) | Err(_) => {}
                 }
                 continue;
             };
@@ -477,7 +484,7 @@ fn observe_inside(desired: &mut DesiredSandbox, port: &Link) -> Option<(Inside, 
     let look = || {
         let mut inner = Netlink::open().ok()?;
         let link = far_end(&mut inner, port).ok()??;
-        let guard = match nft::is_guarded(&link.name) {
+        let guard = match nft::has_multicast_filter(&link.name) {
             Ok(true) => Rules::InPlace,
             Ok(false) => Rules::Missing,
             Err(error) => {
@@ -486,7 +493,7 @@ fn observe_inside(desired: &mut DesiredSandbox, port: &Link) -> Option<(Inside, 
             }
         };
         let all = inner.all_addresses().ok()?;
-        let is_crowded = all.len() > CROWD;
+        let is_crowded = all.len() > MANY_ADDRESSES;
         let own = all.into_iter().filter(|(index, _)| *index == link.index);
         let addresses = own.map(|(_, cidr)| cidr).collect();
         // The route cannot exist while the interface is down, and another of Weft's interfaces may have it.
@@ -512,7 +519,7 @@ fn observe_inside(desired: &mut DesiredSandbox, port: &Link) -> Option<(Inside, 
 
 /// Restricts the interface to multicast from its own subnets: first the desired ones, then those of `present`. Without
 /// these rules subnets receive each other's multicast, which is no reason to reject a container.
-pub(crate) fn guard_multicast(link: &Link, desired: &[Cidr], present: &[Cidr]) {
+pub(crate) fn filter_multicast(link: &Link, desired: &[Cidr], present: &[Cidr]) {
     warn_unless(load_guard(link, desired, present), &link.name);
 }
 
@@ -524,16 +531,13 @@ fn load_guard(link: &Link, desired: &[Cidr], present: &[Cidr]) -> Result<(), Nft
         }
         subnets.insert(cidr.network());
     }
-    let rules = nft::render_multicast_guard(&link.name, link.index, &subnets);
+    let rules = nft::render_multicast_filter(&link.name, link.index, &subnets);
     // External changes to the table may block the load, so retry after deleting it.
-    nft::load(&rules).or_else(|_| nft::load(&(nft::remove_multicast_guard(&link.name) + &rules)))
+    nft::load(&rules).or_else(|_| nft::load(&(nft::render_filter_removal(&link.name) + &rules)))
 }
 
-pub(crate) fn unguard_multicast(interface: &str) {
-    warn_unless(
-        nft::load(&nft::remove_multicast_guard(interface)),
-        interface,
-    );
+pub(crate) fn remove_multicast_filter(interface: &str) {
+    warn_unless(nft::load(&nft::render_filter_removal(interface)), interface);
 }
 
 fn warn_unless(done: Result<(), NftError>, interface: &str) {
@@ -560,8 +564,8 @@ mod tests {
         let addresses = ["10.32.0.1/12", "10.32.0.2/12"].map(|text| text.parse().expect("valid"));
         let config = AttachConfig {
             id: "1".to_owned(),
-            spare_id: None,
-            label: Some(IfaliasTag::new(
+            fallback_id: None,
+            tag: Some(IfaliasTag::new(
                 &EndpointId::Container("web".to_owned()),
                 "web",
             )),
@@ -594,7 +598,7 @@ mod tests {
         containers.release("web", None);
         assert_eq!(kept(&containers), 0);
         containers.forget(port.index);
-        assert!(containers.desired().is_empty() && containers.at(port.index).is_none());
+        assert!(containers.desired().is_empty() && containers.by_port_index(port.index).is_none());
     }
 
     #[test]
@@ -610,10 +614,11 @@ mod tests {
     #[test]
     fn a_host_end_is_being_changed_until_the_last_who_does_is_done() {
         let containers = Containers::default();
-        let [first, second] = [(); 2].map(|()| containers.change(vec!["vethwepl1".to_owned()]));
+        let [first, second] =
+            [(); 2].map(|()| containers.begin_change(vec!["vethwepl1".to_owned()]));
         drop(first);
-        assert_eq!(containers.changing().len(), 1);
+        assert_eq!(containers.ports_being_changed().len(), 1);
         drop(second);
-        assert!(containers.changing().is_empty());
+        assert!(containers.ports_being_changed().is_empty());
     }
 }

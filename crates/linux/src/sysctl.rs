@@ -12,7 +12,7 @@ pub(crate) fn ignore_router_advertisements(interface: &str) {
 }
 
 /// Keeps the kernel from giving the interface an IPv6 address by itself.
-pub(crate) fn generate_no_addresses(interface: &str) {
+pub(crate) fn disable_ipv6_link_local(interface: &str) {
     set("ipv6/conf", interface, "addr_gen_mode", 1);
 }
 

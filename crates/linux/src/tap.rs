@@ -211,13 +211,13 @@ impl Tap {
     }
 
     /// Adds the queue to a handover message. The link lasts as long as either process has it open.
-    pub fn hand_over<'d>(&'d self, message: &mut FdMessage<'d>) {
+    pub fn save_state<'d>(&'d self, message: &mut FdMessage<'d>) {
         message.record.put(&self.takes_udp);
         message.push_fd(&self.file);
     }
 
     /// Takes a queue from a handover message.
-    pub fn resume(reader: &mut FdMessageReader<'_>) -> Option<Self> {
+    pub fn from_handover(reader: &mut FdMessageReader<'_>) -> Option<Self> {
         Some(Self {
             takes_udp: reader.record.take()?,
             file: reader.pop_fd()?,
@@ -225,7 +225,7 @@ impl Tap {
     }
 
     /// Returns whether the device supports UDP segmentation offload, for both writing and reading.
-    pub const fn takes_udp_super_frames(&self) -> bool {
+    pub const fn supports_udp_gso(&self) -> bool {
         self.takes_udp
     }
 

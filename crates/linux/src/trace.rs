@@ -10,7 +10,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use socket2::{Domain, Protocol, SockFilter, Socket, Type};
 use wire::ethernet::{MacAddr, checksum, ethertype, protocol};
 
-use crate::arp::link_address;
+use crate::arp::packet_socket_address;
 
 /// The bits that the source ports of one token have in common.
 pub const TOKEN_MASK: u16 = !3;
@@ -28,13 +28,13 @@ const SMALL_BYTES_MAX: u16 = 128;
 
 /// A kind of probe.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Probe {
+pub enum ProbeType {
     /// ARP.
     Arp,
     /// A small echo.
     Echo,
     /// A large echo.
-    Large,
+    LargeEcho,
     /// TCP or UDP.
     Port,
 }
@@ -45,7 +45,7 @@ pub struct RecordedProbe {
     /// The index of the interface.
     pub interface: u32,
     /// Its kind.
-    pub probe: Probe,
+    pub probe: ProbeType,
     /// Its source address.
     pub from: Ipv4Addr,
     /// Its destination MAC address.
@@ -67,7 +67,7 @@ impl Recorder {
         let socket = Socket::new(libc::AF_PACKET.into(), Type::RAW, None)?;
         socket.attach_filter(&filter(ends, token, offset.into()))?;
         socket.set_nonblocking(true)?;
-        socket.bind(&link_address(0, libc::ETH_P_ALL)?)?;
+        socket.bind(&packet_socket_address(0, libc::ETH_P_ALL)?)?;
         Ok(Self {
             socket,
             ends,
@@ -107,11 +107,11 @@ fn classify(
     let (probe, from) = match (half(12), frame[23]) {
         // The destination's own request is not its reply.
         (ethertype::ARP, _) if (half(20) == 1) != (ip(28) == ends[0]) => return None,
-        (ethertype::ARP, _) => (Probe::Arp, ip(28)),
+        (ethertype::ARP, _) => (ProbeType::Arp, ip(28)),
         (_, protocol::ICMP) if half(38) != token => return None,
-        (_, protocol::ICMP) if half(16) > SMALL_BYTES_MAX => (Probe::Large, ip(26)),
-        (_, protocol::ICMP) => (Probe::Echo, ip(26)),
-        _ if [34, 36].iter().any(|at| half(*at) & TOKEN_MASK == token) => (Probe::Port, ip(26)),
+        (_, protocol::ICMP) if half(16) > SMALL_BYTES_MAX => (ProbeType::LargeEcho, ip(26)),
+        (_, protocol::ICMP) => (ProbeType::Echo, ip(26)),
+        _ if [34, 36].iter().any(|at| half(*at) & TOKEN_MASK == token) => (ProbeType::Port, ip(26)),
         _ => return None,
     };
     let to_mac = MacAddr(*frame.first_chunk()?);
@@ -183,9 +183,9 @@ pub struct Replies {
     /// Whether any echo was answered.
     pub echo: bool,
     /// Whether the large echo was answered.
-    pub large: bool,
+    pub large_echo: bool,
     /// Whether the probed port is open; `None` if nothing came back.
-    pub port: Option<bool>,
+    pub is_port_open: Option<bool>,
 }
 
 /// Sends probes through ordinary sockets, so that they meet the routes and the firewall that a program would meet.
@@ -239,7 +239,7 @@ impl Prober {
     }
 
     /// Opens a TCP connection or sends an empty UDP datagram, from the next source port.
-    pub fn try_port(&mut self, port: u16, is_udp: bool) -> io::Result<()> {
+    pub fn probe_port(&mut self, port: u16, is_udp: bool) -> io::Result<()> {
         let kind = if is_udp { Type::DGRAM } else { Type::STREAM };
         let socket = Socket::new(Domain::IPV4, kind.nonblocking(), None)?;
         let source = self.token | (self.ports.len() as u16 & !TOKEN_MASK);
@@ -247,7 +247,7 @@ impl Prober {
         match socket.connect(&SocketAddr::from((self.ends[1], port)).into()) {
             Ok(()) if is_udp => drop(socket.send(&[])),
             Err(error) if error.kind() == ErrorKind::ConnectionRefused => {
-                self.replies.port = Some(false)
+                self.replies.is_port_open = Some(false)
             }
             Ok(()) | Err(_) => {}
         }
@@ -266,11 +266,11 @@ impl Prober {
             let is_ours = head[44..48] == self.ends[1].octets()
                 && u16::from_be_bytes([head[48], head[49]]) & TOKEN_MASK == self.token;
             if head[20] == UNREACHABLE && REFUSALS.contains(&head[21]) && is_ours {
-                self.replies.port.get_or_insert(false);
+                self.replies.is_port_open.get_or_insert(false);
             }
             if head[12..16] == self.ends[1].octets() && head[20] == 0 {
                 let is_large = u16::from_be_bytes([head[2], head[3]]) > SMALL_BYTES_MAX;
-                self.replies.large |= is_large;
+                self.replies.large_echo |= is_large;
                 self.replies.echo = true;
             }
         }
@@ -281,7 +281,7 @@ impl Prober {
                 Ok(bytes) if bytes > 0 || !is_tcp => Some(true),
                 Ok(_) | Err(_) => (is_tcp && socket.peer_addr().is_ok()).then_some(true),
             };
-            self.replies.port = self.replies.port.or(is_open);
+            self.replies.is_port_open = self.replies.is_port_open.or(is_open);
         }
         self.replies
     }
@@ -289,9 +289,9 @@ impl Prober {
 
 /// Records marked UDP datagrams that this host's firewall lets in, whether a program listens or not.
 #[derive(Debug)]
-pub struct Listener(Vec<(Socket, u32)>);
+pub struct UdpProbeListener(Vec<(Socket, u32)>);
 
-impl Listener {
+impl UdpProbeListener {
     /// Begins to record datagrams whose payload is the token, over both IP versions where the host has them.
     pub fn open(token: u16) -> io::Result<Self> {
         let open = |domain, header: u32| {

@@ -5,7 +5,7 @@ use std::io;
 use wire::PeerName;
 use wire::ethernet::MacAddr;
 
-use crate::fastdp::{Fastdp, Setup, prepare_tap};
+use crate::fastdp::{Fastdp, FastdpSetup, prepare_tap};
 use crate::netlink::{Netlink, VethConfig};
 use crate::tap::{Layer, Tap};
 
@@ -72,12 +72,12 @@ pub fn run(with_fastdp: bool) -> io::Result<Vec<MissingFeature>> {
 }
 
 fn try_fastdp() -> Option<String> {
-    let setup = Setup {
+    let setup = FastdpSetup {
         port: "port",
         tap: "tap",
         udp_port: 6784,
-        us: PeerName::from_u64(1),
-        has_arp_answers: true,
+        local_peer: PeerName::from_u64(1),
+        has_proxy_arp: true,
         mac_table_size: None,
         keep_only_range: None,
     };

@@ -69,12 +69,12 @@ pub enum Fragmentation {
     /// It may be fragmented on the way.
     Allowed,
     /// "Don't fragment"; refused beyond the path MTU the kernel knows.
-    Refused,
-    /// Like `Refused`, and no kernel on the path coalesces it with others. On IPv4 it has no UDP checksum for that; on
+    DontFragment,
+    /// Like `DontFragment`, and no kernel on the path coalesces it with others. On IPv4 it has no UDP checksum for that; on
     /// IPv6, which requires one, its hop limit differs from that of its neighbours.
-    RefusedUnmerged,
+    DontFragmentNoGro,
     /// "Don't fragment"; refused beyond the interface's MTU only, whatever routers once said.
-    RefusedByInterface,
+    DontFragmentIgnorePmtu,
 }
 
 impl Fragmentation {
@@ -82,8 +82,8 @@ impl Fragmentation {
     const fn discover(self) -> c_int {
         match self {
             Self::Allowed => libc::IP_PMTUDISC_DONT,
-            Self::Refused | Self::RefusedUnmerged => libc::IP_PMTUDISC_DO,
-            Self::RefusedByInterface => libc::IP_PMTUDISC_PROBE,
+            Self::DontFragment | Self::DontFragmentNoGro => libc::IP_PMTUDISC_DO,
+            Self::DontFragmentIgnorePmtu => libc::IP_PMTUDISC_PROBE,
         }
     }
 }
@@ -113,41 +113,41 @@ impl UdpSocketGroup {
 
     fn try_bind(address: SocketAddr, threads: usize) -> io::Result<Self> {
         // Sockets with `SO_REUSEPORT` do not conflict with those of another process of the same user; a plain one does.
-        drop(bound(address, false)?);
-        let first = bound(address, true)?;
+        drop(bind_udp(address, false)?);
+        let first = bind_udp(address, true)?;
         attach_distributor(&first, address.is_ipv4(), threads)?;
-        let takes_batches = set(&first, libc::SOL_UDP, UDP_SEGMENT, 0).is_ok();
+        let takes_batches = set_option(&first, libc::SOL_UDP, UDP_SEGMENT, 0).is_ok();
         let local = first
             .local_addr()?
             .as_socket()
             .ok_or(io::ErrorKind::InvalidInput)?;
         let mut df = vec![first];
         while df.len() < threads {
-            df.push(bound(local, true)?);
+            df.push(bind_udp(local, true)?);
         }
-        let non_df = bound(local, true)?;
-        let probing = bound(local, true)?;
-        let unmerged = bound(local, true)?;
+        let non_df = bind_udp(local, true)?;
+        let probing = bind_udp(local, true)?;
+        let unmerged = bind_udp(local, true)?;
         for socket in df.iter().chain([&non_df, &probing, &unmerged]) {
-            if set(socket, libc::SOL_UDP, UDP_GRO, 1).is_err() {
+            if set_option(socket, libc::SOL_UDP, UDP_GRO, 1).is_err() {
                 tracing::warn!("kernel without UDP receive offload; throughput will be low");
                 break;
             }
         }
         for (socket, fragmentation) in [
-            (&df[0], Fragmentation::Refused),
+            (&df[0], Fragmentation::DontFragment),
             (&non_df, Fragmentation::Allowed),
-            (&probing, Fragmentation::RefusedByInterface),
-            (&unmerged, Fragmentation::RefusedUnmerged),
+            (&probing, Fragmentation::DontFragmentIgnorePmtu),
+            (&unmerged, Fragmentation::DontFragmentNoGro),
         ] {
             prepare_sender(socket, address.is_ipv4(), fragmentation)?;
         }
         if address.is_ipv4() {
             // Receive offload leaves datagrams without a checksum alone.
-            set(&unmerged, libc::SOL_SOCKET, libc::SO_NO_CHECK, 1)?;
+            set_option(&unmerged, libc::SOL_SOCKET, libc::SO_NO_CHECK, 1)?;
         }
         for socket in &df {
-            set_buffer(socket, libc::SO_RCVBUFFORCE, libc::SO_RCVBUF)?;
+            set_buffer_size(socket, libc::SO_RCVBUFFORCE, libc::SO_RCVBUF)?;
         }
         Ok(Self {
             unwatched: unwatched(&df[0], local),
@@ -162,14 +162,14 @@ impl UdpSocketGroup {
     }
 
     /// Binds all sockets to an interface, so that nothing leaves by another one, whatever the routes say.
-    pub(crate) fn confine_to(&mut self, index: u32) -> io::Result<()> {
+    pub(crate) fn bind_to_interface(&mut self, index: u32) -> io::Result<()> {
         self.unwatched = None;
         let mut all = self
             .df
             .iter()
             .chain([&self.non_df, &self.probing, &self.unmerged]);
         all.try_for_each(|of| {
-            set(
+            set_option(
                 of,
                 libc::SOL_SOCKET,
                 libc::SO_BINDTOIFINDEX,
@@ -218,12 +218,12 @@ impl UdpSocketGroup {
         let to = SockAddr::from(peer.address);
         let socket = match fragmentation {
             Fragmentation::Allowed => &self.non_df,
-            Fragmentation::Refused => self.unwatched.as_ref().unwrap_or(&self.df[0]),
-            Fragmentation::RefusedByInterface => &self.probing,
-            Fragmentation::RefusedUnmerged => &self.unmerged,
+            Fragmentation::DontFragment => self.unwatched.as_ref().unwrap_or(&self.df[0]),
+            Fragmentation::DontFragmentIgnorePmtu => &self.probing,
+            Fragmentation::DontFragmentNoGro => &self.unmerged,
         };
         let is_batch = bytes.len() > datagram_bytes;
-        let is_unlike = fragmentation == Fragmentation::RefusedUnmerged && peer.address.is_ipv6();
+        let is_unlike = fragmentation == Fragmentation::DontFragmentNoGro && peer.address.is_ipv6();
         if !is_batch && local.is_none() && !is_unlike {
             // The short way into the kernel: no lists and no control messages to copy.
             return socket
@@ -234,7 +234,7 @@ impl UdpSocketGroup {
             iov_base: bytes.as_ptr().cast_mut().cast(),
             iov_len: bytes.len(),
         };
-        let mut message = message(&mut part);
+        let mut message = new_msghdr(&mut part);
         message.msg_name = to.as_ptr().cast_mut().cast();
         message.msg_namelen = to.len();
         if is_batch && !self.takes_batches {
@@ -307,7 +307,7 @@ pub fn receive(socket: BorrowedFd<'_>, buffer: &mut [u8]) -> io::Result<Received
         iov_base: buffer.as_mut_ptr().cast(),
         iov_len: buffer.len(),
     };
-    let mut message = message(&mut part);
+    let mut message = new_msghdr(&mut part);
     message.msg_name = from.as_mut_ptr().cast();
     message.msg_namelen = size_of::<sockaddr_storage>() as socklen_t;
     message.msg_control = control.0.as_mut_ptr().cast();
@@ -360,22 +360,22 @@ fn unwatched(first: &Socket, local: SocketAddr) -> Option<Socket> {
     if first.device().ok()?.is_some() {
         return None;
     }
-    let socket = bound(local, true).ok()?;
-    prepare_sender(&socket, local.is_ipv4(), Fragmentation::Refused).ok()?;
+    let socket = bind_udp(local, true).ok()?;
+    prepare_sender(&socket, local.is_ipv4(), Fragmentation::DontFragment).ok()?;
     // A lack of GRO has already been logged.
-    let _ = set(&socket, libc::SOL_UDP, UDP_GRO, 1);
+    let _ = set_option(&socket, libc::SOL_UDP, UDP_GRO, 1);
     Some(socket)
 }
 
 fn prepare_sender(socket: &Socket, is_ipv4: bool, how: Fragmentation) -> io::Result<()> {
     set_fragmentation(socket, is_ipv4, how)?;
-    set_buffer(socket, libc::SO_SNDBUFFORCE, libc::SO_SNDBUF)?;
+    set_buffer_size(socket, libc::SO_SNDBUFFORCE, libc::SO_SNDBUF)?;
     socket.set_write_timeout(Some(SEND_TIMEOUT))
 }
 
 fn set_fragmentation(socket: &Socket, is_ipv4: bool, how: Fragmentation) -> io::Result<()> {
     if is_ipv4 {
-        return set(
+        return set_option(
             socket,
             libc::IPPROTO_IP,
             libc::IP_MTU_DISCOVER,
@@ -383,11 +383,11 @@ fn set_fragmentation(socket: &Socket, is_ipv4: bool, how: Fragmentation) -> io::
         );
     }
     if how == Fragmentation::Allowed {
-        set(socket, libc::IPPROTO_IPV6, libc::IPV6_MTU, IPV6_PIECE_BYTES)?;
+        set_option(socket, libc::IPPROTO_IPV6, libc::IPV6_MTU, IPV6_PIECE_BYTES)?;
     } else {
-        set(socket, libc::IPPROTO_IPV6, IPV6_DONTFRAG, 1)?;
+        set_option(socket, libc::IPPROTO_IPV6, IPV6_DONTFRAG, 1)?;
     }
-    set(
+    set_option(
         socket,
         libc::IPPROTO_IPV6,
         libc::IPV6_MTU_DISCOVER,
@@ -395,14 +395,14 @@ fn set_fragmentation(socket: &Socket, is_ipv4: bool, how: Fragmentation) -> io::
     )
 }
 
-pub(crate) fn bound(address: SocketAddr, is_shared: bool) -> io::Result<Socket> {
+pub(crate) fn bind_udp(address: SocketAddr, is_shared: bool) -> io::Result<Socket> {
     let domain = Domain::for_address(address);
     let socket = Socket::new(domain, Type::DGRAM, Some(Protocol::UDP))?;
     if address.is_ipv6() {
         socket.set_only_v6(true)?;
     }
     if is_shared {
-        set(&socket, libc::SOL_SOCKET, libc::SO_REUSEPORT, 1)?;
+        set_option(&socket, libc::SOL_SOCKET, libc::SO_REUSEPORT, 1)?;
     }
     socket.bind(&address.into())?;
     Ok(socket)
@@ -460,12 +460,17 @@ fn distributor(is_ipv4: bool, threads: usize) -> Vec<libc::sock_filter> {
     code
 }
 
-pub(crate) fn set_buffer(socket: &Socket, force: c_int, ask: c_int) -> io::Result<()> {
-    set(socket, libc::SOL_SOCKET, force, SOCKET_BUFFER_BYTES)
-        .or_else(|_| set(socket, libc::SOL_SOCKET, ask, SOCKET_BUFFER_BYTES))
+pub(crate) fn set_buffer_size(socket: &Socket, force: c_int, ask: c_int) -> io::Result<()> {
+    set_option(socket, libc::SOL_SOCKET, force, SOCKET_BUFFER_BYTES)
+        .or_else(|_| set_option(socket, libc::SOL_SOCKET, ask, SOCKET_BUFFER_BYTES))
 }
 
-pub(crate) fn set(socket: &Socket, level: c_int, option: c_int, value: c_int) -> io::Result<()> {
+pub(crate) fn set_option(
+    socket: &Socket,
+    level: c_int,
+    option: c_int,
+    value: c_int,
+) -> io::Result<()> {
     set_raw(socket, level, option, &value)
 }
 
@@ -488,7 +493,7 @@ fn set_raw<T>(socket: &Socket, level: c_int, option: c_int, value: &T) -> io::Re
 }
 
 /// Returns a `msghdr` with one buffer, and no address or control messages.
-pub(crate) fn message(part: &mut libc::iovec) -> msghdr {
+pub(crate) fn new_msghdr(part: &mut libc::iovec) -> msghdr {
     // SAFETY: all-zero is a valid `msghdr`: null pointers and zero lengths.
     let mut message: msghdr = unsafe { std::mem::zeroed() };
     message.msg_iov = part;
@@ -540,7 +545,7 @@ pub(crate) fn to_socket_addr(storage: &sockaddr_storage) -> Option<SocketAddr> {
 /// Whether this host can use IPv6 at all.
 pub fn has_ipv6() -> bool {
     let any = SocketAddr::new(IpAddr::V6(Ipv6Addr::UNSPECIFIED), 0);
-    bound(any, false).is_ok()
+    bind_udp(any, false).is_ok()
 }
 
 #[cfg(test)]

@@ -125,7 +125,7 @@ impl Switch {
     }
 
     /// Removes the datapath and the router's port, leaving only a bridge with the containers on it.
-    pub fn clear(&self) -> Result<(), WeaveError> {
+    pub fn reduce_to_bridge(&self) -> Result<(), WeaveError> {
         let mut netlink = Netlink::open()?;
         for link in netlink.links()? {
             let is_its = is_datapath(&link) && Some(&link.name) == self.datapath.as_ref();
@@ -204,17 +204,17 @@ pub fn port_of_container(id: &str) -> String {
 }
 
 /// Returns whether the kernel supports Open vSwitch.
-pub fn can_have_datapaths() -> bool {
+pub fn supports_openvswitch() -> bool {
     openvswitch::is_supported()
 }
 
 /// Removes Weave Net's security associations, policies and firewall rules, except the rules that allow DNS queries from
 /// containers. Its forwarding must already have stopped.
-pub fn remove_protections(bridge: &str) -> Result<(), WeaveError> {
-    match xfrm::weave_objects() {
+pub fn remove_ipsec_and_rules(bridge: &str) -> Result<(), WeaveError> {
+    match xfrm::weave_handles() {
         Ok(objects) => objects
             .iter()
-            .try_for_each(xfrm::Object::remove)
+            .try_for_each(xfrm::XfrmHandle::remove)
             .map_err(WeaveError::Ipsec)?,
         Err(error) if error.raw_os_error() == Some(libc::EPROTONOSUPPORT) => {}
         Err(error) => return Err(WeaveError::Ipsec(error)),

@@ -14,7 +14,7 @@ use wire::Cidr;
 
 use crate::netlink::wireguard::Family;
 pub use crate::netlink::wireguard::{PeerStatus, PeerUpdate, PrivateKey};
-use crate::netlink::{Link, LinkError, LinkKind, LinkProperty, Netlink, Watch, rules_in};
+use crate::netlink::{Link, LinkError, LinkKind, LinkProperty, Netlink, Watch, rule_count};
 use crate::nft::{self, NftError};
 use crate::udp::UdpSocketGroup;
 
@@ -23,7 +23,7 @@ pub const NAME: &str = "weft-wg";
 /// The interface's MTU in bytes, which is all that a datagram can hold. Each path's own MTU is discovered separately.
 pub const MTU_BYTES: usize = 65_440;
 
-pub(crate) const GUARD: &str = "inet weft_wireguard_guard";
+pub(crate) const GUARD_TABLE: &str = "inet weft_wireguard_guard";
 const CHAINS: [&str; 3] = ["input", "forward", "output"];
 /// A route to all of this says only that such addresses are on some link (RFC 3927).
 const LINK_LOCAL: (Ipv4Addr, u8) = (Ipv4Addr::new(169, 254, 0, 0), 16);
@@ -57,7 +57,7 @@ pub enum WireguardError {
 
 /// The ports and address range of the WireGuard interface.
 #[derive(Debug, Clone, Copy)]
-pub struct Setup {
+pub struct InterfaceConfig {
     /// WireGuard's UDP port.
     pub port: u16,
     /// The range of all peers' tunnel addresses.
@@ -68,7 +68,7 @@ pub struct Setup {
 
 /// The kernel WireGuard interface. Forwarding to it must stop before it is [removed](remove_all).
 pub struct Interface {
-    setup: Setup,
+    setup: InterfaceConfig,
     private_key: PrivateKey,
     family: Family,
     link: Link,
@@ -86,7 +86,10 @@ pub fn is_supported() -> bool {
 impl Interface {
     /// Creates the interface without peers, and UDP sockets that can send only through it. On error it leaves nothing
     /// behind.
-    pub fn create(setup: Setup, key: PrivateKey) -> Result<(Self, UdpSocketGroup), WireguardError> {
+    pub fn create(
+        setup: InterfaceConfig,
+        key: PrivateKey,
+    ) -> Result<(Self, UdpSocketGroup), WireguardError> {
         remove_all()?;
         let create = || {
             let (mut netlink, family) = (Netlink::open()?, Family::find()?);
@@ -104,7 +107,7 @@ impl Interface {
 
     /// Takes over the interface that a killed daemon left with the same port and range, with its key, peers and
     /// sessions.
-    pub fn adopt(setup: Setup) -> Result<Option<(Self, UdpSocketGroup)>, WireguardError> {
+    pub fn adopt(setup: InterfaceConfig) -> Result<Option<(Self, UdpSocketGroup)>, WireguardError> {
         let mut netlink = Netlink::open()?;
         let Some(link) = ours(&mut netlink)? else {
             return Ok(None);
@@ -120,7 +123,7 @@ impl Interface {
     }
 
     fn complete(
-        setup: Setup,
+        setup: InterfaceConfig,
         private_key: PrivateKey,
         family: Family,
         link: Link,
@@ -143,7 +146,7 @@ impl Interface {
         interface.reconcile()?;
         let any = SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), 0);
         let mut sockets = UdpSocketGroup::bind(any, 1).map_err(|error| error.source)?;
-        sockets.confine_to(interface.link.index)?;
+        sockets.bind_to_interface(interface.link.index)?;
         Ok((interface, sockets))
     }
 
@@ -220,8 +223,8 @@ impl Interface {
     }
 
     /// Applies changes to the interface's peers, in order.
-    pub fn change(&self, changes: &[PeerUpdate<'_>]) -> Result<(), WireguardError> {
-        Ok(self.family.change(self.link.index, changes)?)
+    pub fn update_peers(&self, changes: &[PeerUpdate<'_>]) -> Result<(), WireguardError> {
+        Ok(self.family.update_peers(self.link.index, changes)?)
     }
 
     /// Lists the interface's peers.
@@ -263,7 +266,7 @@ fn is_in_the_way(route: Cidr, range: Cidr) -> bool {
 }
 
 /// The transaction that makes the table.
-fn guard(setup: &Setup) -> String {
+fn guard(setup: &InterfaceConfig) -> String {
     let (range, vxlan) = (setup.range, format!("udp dport {}", setup.vxlan_port));
     let rules = [
         format!(
@@ -276,12 +279,16 @@ fn guard(setup: &Setup) -> String {
     let chains = CHAINS.into_iter().zip(rules).map(|(chain, rules)| {
         format!("chain {chain} {{ type filter hook {chain} priority 0; {rules}; }}\n")
     });
-    format!("{}{}}}\n", nft::replacing(GUARD), String::from_iter(chains))
+    format!(
+        "{}{}}}\n",
+        nft::begin_replacement(GUARD_TABLE),
+        String::from_iter(chains)
+    )
 }
 
 /// Returns whether a chain of the firewall table has rules. A failed query counts as none.
 fn has_rules(chain: &str) -> bool {
-    rules_in(GUARD, chain).is_ok_and(|rules| rules > 0)
+    rule_count(GUARD_TABLE, chain).is_ok_and(|rules| rules > 0)
 }
 
 /// Returns whether a Weft daemon, running or killed, has the interface in this namespace.
@@ -306,7 +313,7 @@ pub fn remove_all() -> Result<(), WireguardError> {
         netlink.delete_unreachable_route(fence)?;
     }
     if CHAINS.into_iter().any(has_rules) {
-        nft::remove_guard(GUARD)?;
+        nft::remove_guard_table(GUARD_TABLE)?;
     }
     Ok(())
 }

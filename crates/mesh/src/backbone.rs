@@ -58,7 +58,7 @@ impl HashRings {
     }
 
     /// Returns the peers that a member wants links to. Those that have failed stay wanted, so that they are tried again.
-    pub(crate) fn wanted(&self, us: PeerName, view: &impl MemberView) -> BTreeSet<PeerName> {
+    pub(crate) fn wanted_peers(&self, us: PeerName, view: &impl MemberView) -> BTreeSet<PeerName> {
         let mut wanted = BTreeSet::new();
         for (ring, order) in self.0.iter().enumerate() {
             let (before, after) =
@@ -145,7 +145,7 @@ impl SpanningForest {
     }
 
     /// Returns whether a link between two peers is in the forest, or would join two of its trees.
-    pub(crate) fn needs(&mut self, one: usize, other: usize) -> bool {
+    pub(crate) fn needs_link(&mut self, one: usize, other: usize) -> bool {
         self.root(one) != self.root(other)
             || self
                 .links

@@ -30,9 +30,9 @@ use wire::{LinkId, canonical};
 use crate::status::TargetCounts;
 use target::{INTERVAL_MIN, State};
 
-pub(crate) use attempt::{Attempt, CloseReason, ExpectedPeer};
+pub(crate) use attempt::{CloseReason, DialAttempt, ExpectedPeer};
 pub use direct::DirectPeer;
-pub(crate) use target::Target;
+pub(crate) use target::DialTarget;
 
 /// A connection that ended later than this after its attempt was due counts as good.
 const GOOD_AFTER: Duration = Duration::from_secs(60);
@@ -70,7 +70,7 @@ pub(crate) struct DialScheduler {
     direct: BTreeMap<String, Vec<SocketAddr>>,
     /// Addresses to dial once: neighbours of the previous process or of stale links, until they are dialled or connect.
     former: BTreeMap<SocketAddr, ExpectedPeer>,
-    targets: BTreeMap<SocketAddr, Target>,
+    targets: BTreeMap<SocketAddr, DialTarget>,
     /// The remote address and start time of each connection.
     connections: BTreeMap<LinkId, (SocketAddr, Instant)>,
     terminations: u64,
@@ -117,7 +117,7 @@ impl DialScheduler {
         let target = self
             .targets
             .entry(address)
-            .or_insert_with(|| Target::new(now));
+            .or_insert_with(|| DialTarget::new(now));
         if matches!(target.state, State::Waiting | State::Suspended) {
             target.retry_now(now);
             self.former.insert(address, expected);
@@ -180,7 +180,7 @@ impl DialScheduler {
             let target = self
                 .targets
                 .entry(remote)
-                .or_insert_with(|| Target::new(now));
+                .or_insert_with(|| DialTarget::new(now));
             target.fast_retry_until = Some(now + FAST_RETRY_FOR);
         }
         let Some(target) = self.targets.get_mut(&remote) else {
@@ -196,7 +196,7 @@ impl DialScheduler {
         target.error = Some(error.into());
         match reason {
             CloseReason::SelfConnection => target.due = None,
-            CloseReason::Unused => *target = Target::new(now),
+            CloseReason::Unused => *target = DialTarget::new(now),
             CloseReason::NameCollision => target.due = Some(now + COLLISION_INTERVAL),
             CloseReason::Stale(name) | CloseReason::PassphraseRemoved(name) => {
                 target.retry_now(now);
@@ -245,7 +245,7 @@ impl DialScheduler {
     }
 
     /// Returns a copy of all targets, sorted by address.
-    pub(crate) fn snapshot(&self) -> Vec<(SocketAddr, Target)> {
+    pub(crate) fn snapshot(&self) -> Vec<(SocketAddr, DialTarget)> {
         let targets = self.targets.iter();
         targets
             .map(|(address, target)| (*address, target.clone()))

@@ -27,7 +27,7 @@ pub const INSIDE_OVERLAY: &str = "the path to this address leads through Weft's 
 
 /// Why a connection failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Cause {
+pub enum FailureCause {
     /// The passphrases differ.
     WrongPassphrase,
     /// Only this host has a passphrase.
@@ -46,9 +46,9 @@ pub enum Cause {
     Unreachable,
 }
 
-impl Cause {
+impl FailureCause {
     /// Classifies the error that the status shows for a connection.
-    pub fn of(error: &str) -> Option<Self> {
+    pub fn from_error(error: &str) -> Option<Self> {
         if error.ends_with(WRONG_PASSPHRASE) || error.ends_with(PROBABLY_WRONG_PASSPHRASE) {
             Some(Self::WrongPassphrase)
         } else if error == HandshakeError::PlaintextOffered.to_string() {
@@ -72,24 +72,26 @@ impl Cause {
 
 /// The hosts whose inbound connections were recently rejected, each with the period in which that is reported.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Rejections(BTreeMap<IpAddr, (Cause, Range<Instant>)>);
+pub(crate) struct Rejections(BTreeMap<IpAddr, (FailureCause, Range<Instant>)>);
 
 impl Rejections {
     /// Records a failed handshake, if its cause is a common one.
     pub(crate) fn record(&mut self, remote: SocketAddr, error: &str, now: Instant) {
         // Introductions lead to such paths by themselves, and the operator has nothing to fix.
-        if let Some(cause) = Cause::of(error).filter(|cause| *cause != Cause::InsideOverlay) {
+        if let Some(cause) =
+            FailureCause::from_error(error).filter(|cause| *cause != FailureCause::InsideOverlay)
+        {
             self.insert(remote, cause, now);
         }
     }
 
     /// Records that a host was rejected, and evicts the oldest record if there are too many.
-    pub(crate) fn insert(&mut self, remote: SocketAddr, cause: Cause, now: Instant) {
+    pub(crate) fn insert(&mut self, remote: SocketAddr, cause: FailureCause, now: Instant) {
         let known = self
             .0
             .get(&remote.ip())
             .filter(|(_, period)| now < period.end);
-        let first = if cause == Cause::WrongPassphrase {
+        let first = if cause == FailureCause::WrongPassphrase {
             now + GRACE
         } else {
             now
@@ -109,7 +111,7 @@ impl Rejections {
     }
 
     /// Returns the hosts whose rejection is currently reported, each with its cause.
-    pub(crate) fn recent(&self, now: Instant) -> Vec<(IpAddr, Cause)> {
+    pub(crate) fn recent(&self, now: Instant) -> Vec<(IpAddr, FailureCause)> {
         let recent = self
             .0
             .iter()
@@ -130,7 +132,7 @@ mod tests {
             rejections.record(([10, 0, 0, host], 1).into(), WRONG_PASSPHRASE, now);
             rejections.record(([10, 0, 1, host], 1).into(), "EOF", now);
         }
-        let expected = (0..16).map(|host| ([10, 0, 0, host].into(), Cause::WrongPassphrase));
+        let expected = (0..16).map(|host| ([10, 0, 0, host].into(), FailureCause::WrongPassphrase));
         assert_eq!(rejections.recent(now + GRACE), Vec::from_iter(expected));
         assert_eq!(rejections.recent(now + MEMORY), []);
     }

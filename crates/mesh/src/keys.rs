@@ -33,7 +33,7 @@ impl KeySource {
 
     /// Returns the private key and connection id of the next link, and erases the state that they came from. Predicting
     /// them takes both that state and the seed.
-    pub(crate) fn draw(&mut self, seed: LinkSeed) -> (Zeroizing<[u8; SEED_BYTES]>, u64) {
+    pub(crate) fn next_key(&mut self, seed: LinkSeed) -> (Zeroizing<[u8; SEED_BYTES]>, u64) {
         for (own, fresh) in self.state.iter_mut().zip(seed.0.iter()) {
             *own ^= fresh;
         }
@@ -65,17 +65,17 @@ mod tests {
     #[test]
     fn keys_differ_though_the_seed_of_the_link_is_the_same() {
         let (mut a, mut b) = (source(), source());
-        let drawn: BTreeSet<_> = (0..100).map(|_| *a.draw(seed(1)).0).collect();
+        let drawn: BTreeSet<_> = (0..100).map(|_| *a.next_key(seed(1)).0).collect();
         assert_eq!(drawn.len(), 100);
-        assert!((0..100).all(|_| drawn.contains(&*b.draw(seed(1)).0)));
+        assert!((0..100).all(|_| drawn.contains(&*b.next_key(seed(1)).0)));
     }
 
     #[test]
     fn keys_differ_for_ever_after_one_other_seed() {
         let (mut a, mut b) = (source(), source());
-        let (one, other) = (a.draw(seed(1)), b.draw(seed(2)));
+        let (one, other) = (a.next_key(seed(1)), b.next_key(seed(2)));
         assert!(one.0 != other.0 && one.1 != other.1);
-        let (one, other) = (a.draw(seed(3)), b.draw(seed(3)));
+        let (one, other) = (a.next_key(seed(3)), b.next_key(seed(3)));
         assert!(one.0 != other.0 && one.1 != other.1);
     }
 
@@ -92,7 +92,7 @@ mod tests {
                 bytes
             };
             let [key, left] = [next(), next()];
-            assert_eq!(*source.draw(seed(0)).0, key);
+            assert_eq!(*source.next_key(seed(0)).0, key);
             assert_eq!(*source.state, left);
         }
     }

@@ -44,7 +44,7 @@ pub(crate) const CONGESTED_BYTES: usize = 4 << 20;
 /// The name prefix of the channels that only Weft peers receive.
 const WEFT_CHANNELS: &str = "weft-";
 /// The capability of peers that understand topology deltas.
-pub(crate) const DELTA: &str = "delta";
+pub(crate) const DELTA_CAPABILITY: &str = "delta";
 
 /// Returns whether a channel is only for Weft peers, and never sent to Weave Net.
 pub(crate) fn is_weft_channel(channel: &str) -> bool {
@@ -58,7 +58,7 @@ pub(crate) struct Link {
     /// Which peers are acceptable at the other end.
     pub(crate) expected: ExpectedPeer,
     /// The id of the passphrase that authenticates the link.
-    pub(crate) passphrase: Option<Arc<str>>,
+    pub(crate) passphrase_id: Option<Arc<str>>,
     pub(crate) phase: Phase,
     /// When the link times out unless more arrives.
     pub(crate) deadline: Instant,
@@ -120,24 +120,24 @@ pub(crate) struct ReadyLink {
     /// Whether the check of the peer name lets its messages through.
     pub(crate) admission: Admission,
     /// The age of our claim to our peer name, as announced in the handshake.
-    pub(crate) our_age: Option<Age>,
+    pub(crate) name_claim_age: Option<Age>,
     /// How many messages have arrived.
-    pub(crate) received: u64,
+    pub(crate) received_count: u64,
     /// What each end needs the link for, and whether the topology lists it.
     pub(crate) listing: Listing,
     /// Whether the overlay reports a working tunnel.
     pub(crate) is_established: bool,
     pub(crate) heartbeat_at: Instant,
     /// When the overlay reported that the tunnel, which had worked, stopped working.
-    pub(crate) blocked_at: Option<Instant>,
+    pub(crate) tunnel_failed_at: Option<Instant>,
     /// Where the peer's sleeve datagrams come from.
     pub(crate) udp_address: Option<SocketAddr>,
     /// The peer's UDP port, if the link was made by NAT hole punching (a TCP simultaneous open).
     pub(crate) punched_port: Option<u16>,
     /// The peer's connection limit, if it has said that it closes the link because of that limit.
-    pub(crate) reached_limit: Option<u32>,
+    pub(crate) remote_conn_limit: Option<u32>,
     /// The state for sending the IPAM ring as diffs.
-    pub(crate) differences: RingDiffState,
+    pub(crate) ring_diffs: RingDiffState,
 }
 
 impl ReadyLink {
@@ -165,14 +165,14 @@ impl ReadyLink {
             features: Arc::new(features),
             is_connection: false,
             admission: Admission::Open,
-            our_age: Age::announced(&our_features),
-            received: 0,
+            name_claim_age: Age::announced(&our_features),
+            received_count: 0,
             heartbeat_at: now + HEARTBEAT_INTERVAL,
-            blocked_at: None,
+            tunnel_failed_at: None,
             udp_address: None,
             punched_port: None,
-            reached_limit: None,
-            differences: RingDiffState::default(),
+            remote_conn_limit: None,
+            ring_diffs: RingDiffState::default(),
         }
     }
 
@@ -188,7 +188,7 @@ impl ReadyLink {
     }
 
     /// Returns whether both ends are Weft peers and the remote one announced this capability.
-    pub(crate) fn understands(&self, word: &str) -> bool {
+    pub(crate) fn has_capability(&self, word: &str) -> bool {
         let weft = self.features.weft.as_ref().filter(|_| self.between_wefts);
         weft.is_some_and(|weft| weft.has(word))
     }
@@ -200,7 +200,7 @@ impl ReadyLink {
 }
 
 /// A message received on a link.
-pub(crate) struct Received {
+pub(crate) struct ReceivedMessage {
     pub(crate) message: Result<Message, MessageError>,
     /// The encoded bytes of a unicast, which is relayed unchanged.
     pub(crate) raw: Option<Vec<u8>>,
@@ -208,7 +208,7 @@ pub(crate) struct Received {
     pub(crate) is_large_ring: bool,
 }
 
-impl Received {
+impl ReceivedMessage {
     pub(crate) fn decode(bytes: Cow<'_, [u8]>) -> Self {
         let message = Message::decode(&bytes);
         let is_unicast = matches!(message, Ok(Message::GossipUnicast { .. }));
@@ -217,7 +217,7 @@ impl Received {
                 Message::GossipNeighbour { channel, .. }
                 | Message::GossipUnicast { channel, .. }
                 | Message::GossipBroadcast { channel, .. },
-            ) => differences::applies(channel, bytes.len()),
+            ) => differences::is_sent_as_diff(channel, bytes.len()),
             Ok(_) | Err(_) => false,
         };
         Self {
@@ -240,7 +240,7 @@ impl Link {
             local: addresses.0,
             remote: addresses.1,
             expected,
-            passphrase: handshake.passphrase(),
+            passphrase_id: handshake.passphrase_id(),
             phase: Phase::Handshake(Box::new(handshake)),
             deadline: now + HEADER_DEADLINE,
             outbox: Outbox::default(),
@@ -266,7 +266,10 @@ impl Link {
     }
 
     /// Returns the next message, or `None` until more bytes arrive. Each message restarts the read timeout.
-    pub(crate) fn next_message(&mut self, now: Instant) -> Result<Option<Received>, SessionError> {
+    pub(crate) fn next_message(
+        &mut self,
+        now: Instant,
+    ) -> Result<Option<ReceivedMessage>, SessionError> {
         let Phase::ReadyLink(ready) = &mut self.phase else {
             return Ok(None);
         };
@@ -276,34 +279,34 @@ impl Link {
         let Some(bytes) = ready.session.next_message()? else {
             return Ok(None);
         };
-        ready.received += 1;
+        ready.received_count += 1;
         if self.rejection.is_none() {
             self.deadline = now + READ_DEADLINE;
         }
-        Ok(Some(Received::decode(bytes)))
+        Ok(Some(ReceivedMessage::decode(bytes)))
     }
 
     /// Returns when the link times out or needs a heartbeat, whichever is first.
-    pub(crate) fn due(&self) -> Instant {
+    pub(crate) fn next_deadline(&self) -> Instant {
         let heartbeat = self.ready().map(|ready| ready.heartbeat_at);
         heartbeat.map_or(self.deadline, |at| at.min(self.deadline))
     }
 
     /// Returns the time since the last message, or since the end of the handshake.
-    pub(crate) fn silence(&self, now: Instant) -> Duration {
+    pub(crate) fn idle_time(&self, now: Instant) -> Duration {
         (now + READ_DEADLINE).saturating_duration_since(self.deadline)
     }
 
     /// Returns whether the tunnel has stopped working and no message has arrived since, so that both TCP and UDP are
     /// silent.
-    pub(crate) fn is_silent_since_blocked(&self, now: Instant) -> bool {
-        let blocked_at = self.ready().and_then(|link| link.blocked_at);
-        blocked_at.is_some_and(|at| self.silence(now) > now.saturating_duration_since(at))
+    pub(crate) fn is_silent_since_tunnel_failed(&self, now: Instant) -> bool {
+        let blocked_at = self.ready().and_then(|link| link.tunnel_failed_at);
+        blocked_at.is_some_and(|at| self.idle_time(now) > now.saturating_duration_since(at))
     }
 
     /// Returns whether the other end is probably gone, although the link has not reached its deadline.
     pub(crate) fn seems_dead(&self, now: Instant) -> bool {
-        self.silence(now) > SILENCE_MAX || self.is_silent_since_blocked(now)
+        self.idle_time(now) > SILENCE_MAX || self.is_silent_since_tunnel_failed(now)
     }
 
     /// Returns the link's label for log lines.

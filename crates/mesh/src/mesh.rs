@@ -45,7 +45,7 @@ use wire::{LinkId, PeerName};
 
 use crate::dial_scheduler::{CloseReason, DialScheduler};
 use crate::keys::{KeySource, LinkSeed};
-use crate::link::Received;
+use crate::link::ReceivedMessage;
 use crate::peers::{PeerTable, SHORT_IDS};
 use crate::{Credentials, ExtendedChannel, MeshConfig, MeshOutput, SecondaryPassphrase};
 use dials::Dials;
@@ -193,7 +193,7 @@ impl Mesh {
             LinkProgress::Joined { is_news } => {
                 self.gossip().sync_new_link(link, is_news);
                 self.rotation.note_links(now);
-                self.topology.contest_short_id(now, &mut self.rng);
+                self.topology.resolve_short_id_conflict(now, &mut self.rng);
                 self.receive_all(link, now);
             }
             LinkProgress::RejectedAtLimit => {
@@ -451,7 +451,7 @@ impl Mesh {
             TimerKind::NameClaim => self.claim.expire_copy(now),
             TimerKind::Routes => self.calculate_routes(now),
             TimerKind::Collection => self.topology.collect_as_due(now, rng, outputs),
-            TimerKind::ShortId => self.topology.contest_short_id(now, rng),
+            TimerKind::ShortId => self.topology.resolve_short_id_conflict(now, rng),
             TimerKind::Announcement => self.gossip().announce(),
             TimerKind::Deltas => self.gossip().tend_deltas(now),
             TimerKind::Gossip => self.gossip().gossip_full_state(now),
@@ -505,8 +505,14 @@ impl Mesh {
     }
 
     /// A message arrived.
-    fn receive(&mut self, id: LinkId, received: Received, now: Instant) -> Result<(), Malformed> {
-        let Some(Received { message, raw, .. }) = self.gossip().expand(id, received, now) else {
+    fn receive(
+        &mut self,
+        id: LinkId,
+        received: ReceivedMessage,
+        now: Instant,
+    ) -> Result<(), Malformed> {
+        let Some(ReceivedMessage { message, raw, .. }) = self.gossip().expand(id, received, now)
+        else {
             return Ok(());
         };
         if let Some(remote) = self.table.rejected_peer(id) {

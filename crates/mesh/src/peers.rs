@@ -22,7 +22,7 @@ mod shortid;
 mod table;
 
 pub(crate) use conflicts::GossipSource;
-pub(crate) use entry::{Adjacency, NICKNAME_BYTES_MAX, Peer, peer_label, truncated};
+pub(crate) use entry::{Adjacency, NICKNAME_BYTES_MAX, PeerEntry, peer_label, truncated};
 pub(crate) use exchange::DeltaResult;
 pub(crate) use graph::{AdjacencyLists, Graph};
 pub(crate) use history::{ChangedEntries, EntryVersion};

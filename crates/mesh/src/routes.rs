@@ -23,14 +23,14 @@ pub(crate) struct Routes {
 
 impl Routes {
     pub(crate) fn calculate(graph: Arc<Graph>) -> Self {
-        let edges = graph.working();
-        let neighbours = Vec::from_iter(edges.neighbours_of(graph.us));
+        let edges = graph.mutually_established();
+        let neighbours = Vec::from_iter(edges.neighbours_of(graph.own_index));
         let floods = neighbours
             .chunks(64)
-            .map(|group| (group.to_vec(), floods(edges, graph.us, group)));
+            .map(|group| (group.to_vec(), floods(edges, graph.own_index, group)));
         Self {
             floods: floods.collect(),
-            parents: parents(edges, graph.us),
+            parents: parents(edges, graph.own_index),
             unicast: next_hops(&graph, edges, |_| true),
             graph,
         }
@@ -154,9 +154,9 @@ pub(crate) fn next_hops(
     may_relay: impl Fn(usize) -> bool,
 ) -> BTreeMap<PeerName, PeerName> {
     let mut hops = vec![None; graph.names.len()];
-    hops[graph.us] = Some(PeerName::UNKNOWN);
-    edges.search(graph.us, |finder, found| {
-        hops[found] = if finder == graph.us {
+    hops[graph.own_index] = Some(PeerName::UNKNOWN);
+    edges.breadth_first(graph.own_index, |finder, found| {
+        hops[found] = if finder == graph.own_index {
             Some(graph.names[found])
         } else {
             hops[finder]
@@ -178,13 +178,13 @@ pub(crate) fn next_hops(
 pub(crate) fn gossip_broadcast(graph: &Graph, origin: PeerName) -> Vec<PeerName> {
     let (mut copies, mut reached) = (Vec::new(), Vec::from_iter(graph.index(origin)));
     let working = graph
-        .is_member
+        .is_backbone_member
         .iter()
         .all(|it| *it)
-        .then(|| graph.working());
+        .then(|| graph.mutually_established());
     for edges in working.into_iter().chain([&graph.listed]) {
-        edges.search_from_all(reached.clone(), |finder, found| {
-            copies.extend((finder == graph.us).then(|| graph.names[found]));
+        edges.breadth_first_from_all(reached.clone(), |finder, found| {
+            copies.extend((finder == graph.own_index).then(|| graph.names[found]));
             reached.push(found);
             true
         });
@@ -196,7 +196,7 @@ pub(crate) fn gossip_broadcast(graph: &Graph, origin: PeerName) -> Vec<PeerName>
 pub(crate) fn has_established_route(graph: &Graph, to: PeerName) -> bool {
     graph
         .index(to)
-        .is_some_and(|to| graph.working().reached_from(graph.us)[to])
+        .is_some_and(|to| graph.mutually_established().reachable_from(graph.own_index)[to])
 }
 
 #[cfg(test)]

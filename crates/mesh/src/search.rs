@@ -28,10 +28,10 @@ const TRIED_MEMORY: Duration = Duration::from_hours(24);
 
 /// The searches for a direct path, one for each wanted peer without an established connection.
 #[derive(Debug)]
-pub(crate) struct PathSearches {
+pub(crate) struct NatTraversals {
     /// This host's addresses. Without any, no search runs.
     pub(crate) addresses: Vec<IpAddr>,
-    by_peer: BTreeMap<PeerName, PathSearch>,
+    by_peer: BTreeMap<PeerName, NatTraversal>,
     /// A lower bound of the time at which the next search is due.
     due: Option<Instant>,
     budget: TokenBucket,
@@ -39,13 +39,13 @@ pub(crate) struct PathSearches {
 
 /// The state of the search for a direct path to one peer.
 #[derive(Debug, Clone)]
-pub(crate) struct PathSearch {
+pub(crate) struct NatTraversal {
     due: Instant,
     /// The attempts so far, whichever peer began them.
     pub(crate) attempts: u32,
     followed_at: Option<Instant>,
     /// The source port for hole punching in our offer that awaits its reply.
-    pub(crate) offered: Option<u16>,
+    pub(crate) offered_port: Option<u16>,
     /// The remote addresses of the last two simultaneous opens, each with the peer's UDP port behind it. There are two at
     /// once if the peers' offers cross.
     punched: [Option<(SocketAddr, u16)>; 2],
@@ -56,7 +56,7 @@ pub(crate) struct PathSearch {
     pub(crate) reason: RelayReason,
 }
 
-impl PathSearches {
+impl NatTraversals {
     pub(crate) fn new(now: Instant) -> Self {
         Self {
             addresses: Vec::new(),
@@ -75,7 +75,7 @@ impl PathSearches {
     ) {
         let mut before = std::mem::take(&mut self.by_peer);
         let search = |peer| {
-            let new = || PathSearch::new(now + FIRST_WAIT + stagger(us, peer));
+            let new = || NatTraversal::new(now + FIRST_WAIT + stagger(us, peer));
             (peer, before.remove(&peer).unwrap_or_else(new))
         };
         self.by_peer = peers.map(search).collect();
@@ -86,10 +86,10 @@ impl PathSearches {
     pub(crate) fn begin(&mut self, us: PeerName, peer: PeerName, now: Instant) {
         self.by_peer
             .entry(peer)
-            .or_insert_with(|| PathSearch::new(now + FIRST_WAIT + stagger(us, peer)));
+            .or_insert_with(|| NatTraversal::new(now + FIRST_WAIT + stagger(us, peer)));
     }
 
-    pub(crate) fn get_mut(&mut self, peer: PeerName) -> Option<&mut PathSearch> {
+    pub(crate) fn get_mut(&mut self, peer: PeerName) -> Option<&mut NatTraversal> {
         self.by_peer.get_mut(&peer)
     }
 
@@ -119,9 +119,9 @@ impl PathSearches {
     }
 
     /// Returns whether to take part in an attempt that a peer has begun. If so, it counts as an attempt of ours.
-    pub(crate) fn admit_offer(&mut self, us: PeerName, peer: PeerName, now: Instant) -> bool {
+    pub(crate) fn accept_offer(&mut self, us: PeerName, peer: PeerName, now: Instant) -> bool {
         let search = self.by_peer.get_mut(&peer);
-        let is_rested = |search: &&mut PathSearch| {
+        let is_rested = |search: &&mut NatTraversal| {
             search
                 .followed_at
                 .is_none_or(|at| now >= at + OFFER_INTERVAL_MIN)
@@ -160,7 +160,7 @@ impl PathSearches {
     }
 
     /// Returns the UDP port of a peer, if a link to this address of it is a simultaneous open.
-    pub(crate) fn punched(&self, peer: PeerName, remote: SocketAddr) -> Option<u16> {
+    pub(crate) fn punched_udp_port(&self, peer: PeerName, remote: SocketAddr) -> Option<u16> {
         let mut punched = self.by_peer.get(&peer)?.punched.into_iter().flatten();
         punched.find_map(|(address, udp_port)| (address == remote).then_some(udp_port))
     }
@@ -175,13 +175,13 @@ impl PathSearches {
     }
 }
 
-impl PathSearch {
+impl NatTraversal {
     fn new(due: Instant) -> Self {
         Self {
             due,
             attempts: 0,
             followed_at: None,
-            offered: None,
+            offered_port: None,
             punched: [None; 2],
             tried: BTreeMap::new(),
             forget_at: due + TRIED_MEMORY,
@@ -228,13 +228,13 @@ mod tests {
     #[test]
     fn both_simultaneous_opens_of_crossing_offers_are_recognised() {
         let (now, peer) = (crate::testing::base(), PeerName::from_u64(2));
-        let mut searches = PathSearches::new(now);
+        let mut searches = NatTraversals::new(now);
         searches.begin(PeerName::from_u64(1), peer, now);
         let remotes = [20_001, 20_002].map(|port| SocketAddr::from(([192, 0, 2, 2], port)));
         for remote in remotes {
             searches.get_mut(peer).unwrap().note_punch(remote, 6783);
         }
-        let ports = remotes.map(|remote| searches.punched(peer, remote));
+        let ports = remotes.map(|remote| searches.punched_udp_port(peer, remote));
         assert_eq!(ports, [Some(6783); 2]);
     }
 }

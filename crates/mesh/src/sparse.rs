@@ -62,10 +62,10 @@ pub(crate) struct SparseState {
     /// The peers that have asked for a link, and when.
     invitations: BTreeMap<PeerName, Instant>,
     /// The wanted peers without an established link, and since when.
-    pub(crate) sought: BTreeMap<PeerName, Instant>,
+    pub(crate) wanted_since: BTreeMap<PeerName, Instant>,
     /// The wanted peers that are due to be dialled.
-    pub(crate) dialled: Vec<PeerName>,
-    pub(crate) healing: PartitionRepair,
+    pub(crate) to_dial: Vec<PeerName>,
+    pub(crate) repair: PartitionRepair,
     own_budget: TokenBucket,
     invitation_budget: TokenBucket,
     reviewed_at: Instant,
@@ -83,9 +83,9 @@ impl SparseState {
             backbone: BTreeSet::new(),
             traffic: BTreeMap::new(),
             invitations: BTreeMap::new(),
-            sought: BTreeMap::new(),
-            dialled: Vec::new(),
-            healing: PartitionRepair::default(),
+            wanted_since: BTreeMap::new(),
+            to_dial: Vec::new(),
+            repair: PartitionRepair::default(),
             own_budget: TokenBucket::with_rate(BURST, DIAL_INTERVAL, now),
             invitation_budget: TokenBucket::with_rate(BURST, DIAL_INTERVAL, now),
             reviewed_at: now,
@@ -110,7 +110,7 @@ impl SparseState {
 
     /// Returns when the links are next to be reviewed.
     pub(crate) fn due(&self) -> Option<Instant> {
-        let due = self.due.into_iter().chain(self.healing.due()).min()?;
+        let due = self.due.into_iter().chain(self.repair.due()).min()?;
         Some(due.max(self.reviewed_at + REVIEW_INTERVAL))
     }
 
@@ -141,9 +141,9 @@ impl SparseState {
 
     /// Records a request for a link from a peer that cannot dial us. Returns whether the peer is now wanted because of
     /// it.
-    pub(crate) fn invite(&mut self, peer: PeerName, now: Instant) -> bool {
+    pub(crate) fn accept_link_request(&mut self, peer: PeerName, now: Instant) -> bool {
         let is_admitted = self.is_sparse()
-            && !self.sought.contains_key(&peer)
+            && !self.wanted_since.contains_key(&peer)
             && self.invitation_budget.take(now).is_ok();
         if is_admitted {
             self.invitations.insert(peer, now);
@@ -179,15 +179,15 @@ impl SparseState {
         if let Some(until) = paused_until.filter(|_| self.mode == Mode::Small) {
             self.review_by(until);
         }
-        self.dialled.clear();
+        self.to_dial.clear();
         if !self.is_sparse() {
             self.backbone.clear();
-            self.sought.clear();
+            self.wanted_since.clear();
         }
     }
 
     /// Chooses the peers to link to in a sparse mesh. `room` is the number of further unlisted links that are allowed.
-    pub(crate) fn choose(
+    pub(crate) fn choose_peers(
         &mut self,
         peers: &PeerTable,
         members: &[PeerName],
@@ -203,12 +203,13 @@ impl SparseState {
                 CONNECTING
             }
         };
-        let before = std::mem::take(&mut self.sought);
+        let before = std::mem::take(&mut self.wanted_since);
         let failed = before
             .iter()
             .filter(|(peer, since)| lacks_link(peer) && **since + patience(peer) <= now);
         let failed = failed.map(|(peer, _)| *peer).collect();
-        self.backbone = HashRings::new(members).wanted(peers.us(), &TableView { peers, failed });
+        self.backbone =
+            HashRings::new(members).wanted_peers(peers.own_name(), &TableView { peers, failed });
 
         let asking = self.backbone.iter().chain(self.invitations.keys());
         let mut wanted = BTreeSet::from_iter(asking.copied().filter(lacks_link));
@@ -224,14 +225,14 @@ impl SparseState {
         }
         for peer in wanted {
             let since = before.get(&peer).copied().unwrap_or(now);
-            self.sought.insert(peer, since);
+            self.wanted_since.insert(peer, since);
             self.check_deadline(since + patience(&peer), now);
             // Nobody knows of a newcomer yet, so it dials at once.
-            if peers.us() < peer
+            if peers.own_name() < peer
                 || connected.len() <= 1
                 || self.check_deadline(since + STAGGER, now)
             {
-                self.dialled.push(peer);
+                self.to_dial.push(peer);
             }
         }
         let idle = self.traffic.values().map(|at| *at + IDLE_TIMEOUT);
@@ -265,7 +266,7 @@ impl MemberView for TableView<'_> {
             .into_iter()
             .flat_map(|entry| &entry.adjacencies);
         links
-            .filter(|(name, link)| link.established && self.peers.is_member(**name))
+            .filter(|(name, link)| link.established && self.peers.is_backbone_member(**name))
             .map(|(name, _)| *name)
             .collect()
     }

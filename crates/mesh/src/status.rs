@@ -7,7 +7,7 @@ use std::time::Duration;
 use wire::topology::PeerSummary;
 use wire::{LinkId, PeerName};
 
-use crate::failure::Cause;
+use crate::failure::FailureCause;
 
 /// Everything `status` and `report` print about the mesh.
 #[derive(Debug, Clone, Default)]
@@ -52,7 +52,7 @@ pub struct MeshStatus {
     /// The addresses of each direct peer.
     pub resolved: BTreeMap<String, Vec<SocketAddr>>,
     /// The hosts that recently tried to connect and were rejected.
-    pub rejected: Vec<(IpAddr, Cause)>,
+    pub rejected: Vec<(IpAddr, FailureCause)>,
     /// The number of links that have ended, not counting unused links and those to ourselves.
     pub termination_count: u64,
     /// Trusted subnets, as text.
@@ -86,7 +86,7 @@ pub enum RelayReason {
 
 impl RelayReason {
     /// Returns the stable word that the status shows.
-    pub const fn word(self) -> &'static str {
+    pub const fn as_str(self) -> &'static str {
         match self {
             Self::Searching => "searching",
             Self::NoDirectPath => "no-direct-path",
@@ -157,14 +157,14 @@ pub enum TargetState {
 }
 
 /// Returns the error of a dial that was given up because nothing at all came back.
-pub fn no_answer(address: SocketAddr) -> String {
+pub fn no_answer_error(address: SocketAddr) -> String {
     format!("no answer from {address}")
 }
 
-/// Returns the error text of a dial. A [`no_answer`] error, which took a timeout to arise, gets the time until the next
+/// Returns the error text of a dial. A [`no_answer_error`] error, which took a timeout to arise, gets the time until the next
 /// attempt appended.
-pub fn with_next_try(address: SocketAddr, error: &str, wait: Option<Duration>) -> String {
-    match wait.filter(|_| error == no_answer(address)) {
+pub fn with_retry_time(address: SocketAddr, error: &str, wait: Option<Duration>) -> String {
+    match wait.filter(|_| error == no_answer_error(address)) {
         Some(wait) => format!("{error}, next try in {} s", wait.as_millis().div_ceil(1000)),
         None => error.to_owned(),
     }
@@ -225,7 +225,7 @@ pub struct Footprint {
     /// Connections listed in all entries of the peer table.
     pub adjacencies: usize,
     /// Topology entries that are contradicted or refused.
-    pub doubts: usize,
+    pub entry_conflicts: usize,
     /// Remembered earlier incarnations of peers.
     pub superseded: usize,
     /// Gossip channels that are only relayed.
@@ -260,7 +260,7 @@ impl Footprint {
             ("discovered_targets", self.discovered_targets),
             ("peers", self.peers),
             ("adjacencies", self.adjacencies),
-            ("doubts", self.doubts),
+            ("doubts", self.entry_conflicts),
             ("superseded", self.superseded),
             ("surrogates", self.surrogates),
             ("remembered_payloads", self.remembered_payloads),

@@ -15,7 +15,7 @@ use crate::message::{
     DATAGRAM_BYTES_MAX, Query, QueryError, QueryType, Reply, ResponseCode, Transport, ZoneName,
     write_failure, write_query_error,
 };
-use crate::zone::{Found, Zone, is_octet, reverse_address};
+use crate::zone::{Zone, ZoneLookup, is_octet, reverse_address};
 
 /// The smallest size of an A record in bytes: a compressed name, type, class, TTL, length and address.
 const ADDRESS_BYTES: usize = 16;
@@ -34,7 +34,7 @@ pub struct Responder {
 
 /// What to do with a DNS query.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Action<'a> {
+pub enum QueryAction<'a> {
     /// Send this response.
     Reply(&'a [u8]),
     /// Forward the query to an upstream resolver.
@@ -74,32 +74,32 @@ impl Responder {
             reply: Vec::new(),
             shuffled: Vec::new(),
             reverse: NameKey::from_text(reverse),
-            reverse_zone: ZoneName::at(&reverse_zone),
+            reverse_zone: ZoneName::from_hostname(&reverse_zone),
             root: ZoneName::root(),
         }
     }
 
     /// Answers a DNS message from the zone, or says to forward or ignore it.
-    pub fn answer(&mut self, zone: &Zone, message: &[u8], transport: Transport) -> Action<'_> {
-        let query = match Query::read(message) {
+    pub fn answer(&mut self, zone: &Zone, message: &[u8], transport: Transport) -> QueryAction<'_> {
+        let query = match Query::parse(message) {
             Ok(query) => query,
             Err(error) => return self.refuse(message, error),
         };
         let kind = query.query_type();
         if kind == QueryType::Transfer {
             write_failure(message, ResponseCode::Refused, "", &mut self.reply);
-            return Action::Reply(&self.reply);
+            return QueryAction::Reply(&self.reply);
         }
         let limit = match transport {
-            Transport::Datagram => query.limit(transport).min(DATAGRAM_BYTES_MAX),
-            Transport::Stream => query.limit(transport),
+            Transport::Datagram => query.response_limit(transport).min(DATAGRAM_BYTES_MAX),
+            Transport::Stream => query.response_limit(transport),
         };
         let key = query.key();
         let subject = self.subject(zone, key.as_bytes());
         let is_ours = match subject {
             // In a delegation query, a single label such as `com` means a top-level domain.
             Subject::Name { below, is_whole } => {
-                let is_known = || !matches!(zone.find(below), Found::Nothing);
+                let is_known = || !matches!(zone.find(below), ZoneLookup::NxDomain);
                 is_whole || kind != QueryType::Delegation || is_known()
             }
             Subject::Address(address) => zone.name_of(address).is_some(),
@@ -107,7 +107,7 @@ impl Responder {
             Subject::Elsewhere => false,
         };
         if !is_ours {
-            return Action::Forward { limit };
+            return QueryAction::Forward { limit };
         }
         let reply = Reply::begin(&query, self.ttl_secs, limit, &mut self.reply);
         match subject {
@@ -118,12 +118,12 @@ impl Responder {
                     &self.root
                 };
                 match (zone.find(below), kind) {
-                    (Found::Addresses(addresses), QueryType::A) => {
+                    (ZoneLookup::Addresses(addresses), QueryType::A) => {
                         let most = limit / ADDRESS_BYTES + 1;
                         let chosen = shuffle(addresses, most, &mut self.shuffled, &mut self.rng);
                         reply.finish_with_addresses(chosen);
                     }
-                    (Found::Nothing, _) => reply.finish_empty(ResponseCode::NxDomain, own),
+                    (ZoneLookup::NxDomain, _) => reply.finish_empty(ResponseCode::NxDomain, own),
                     (_, QueryType::Soa) if below.is_empty() => reply.finish_with_soa(own),
                     (_, _) => reply.finish_empty(ResponseCode::NoError, own),
                 }
@@ -136,14 +136,14 @@ impl Responder {
                 reply.finish_empty(ResponseCode::NxDomain, &self.reverse_zone);
             }
         }
-        Action::Reply(&self.reply)
+        QueryAction::Reply(&self.reply)
     }
 
-    fn refuse(&mut self, message: &[u8], error: QueryError) -> Action<'_> {
+    fn refuse(&mut self, message: &[u8], error: QueryError) -> QueryAction<'_> {
         if write_query_error(message, error, &mut self.reply) {
-            Action::Reply(&self.reply)
+            QueryAction::Reply(&self.reply)
         } else {
-            Action::Ignore
+            QueryAction::Ignore
         }
     }
 

@@ -11,7 +11,7 @@ use tracing::{info, warn};
 use wire::PeerName;
 
 /// The clock skew that Weave Net tolerates, in seconds.
-pub(crate) const WINDOW_SECS: u64 = 900;
+pub(crate) const SKEW_MAX_SECS: u64 = 900;
 
 /// A peer whose clock is far from ours.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -48,7 +48,7 @@ impl Clock {
 
     /// Sets the wall clock, and adjusts the stored offsets.
     pub(crate) fn set(&mut self, unix_time: Duration, now: Instant) {
-        let step = whole_secs(unix_time).saturating_sub(self.unix(now));
+        let step = whole_secs(unix_time).saturating_sub(self.unix_secs(now));
         self.known = (now, whole_secs(unix_time));
         for ahead in self.weave_offsets.values_mut() {
             *ahead = ahead.saturating_sub(step);
@@ -56,7 +56,7 @@ impl Clock {
     }
 
     /// Returns our time in Unix seconds.
-    pub(crate) fn unix(&self, now: Instant) -> i64 {
+    pub(crate) fn unix_secs(&self, now: Instant) -> i64 {
         let (then, unix) = self.known;
         unix.saturating_add(whole_secs(now.saturating_duration_since(then)))
     }
@@ -66,12 +66,12 @@ impl Clock {
     pub(crate) fn weave_time(&self, now: Instant) -> i64 {
         let mut ahead: Vec<i64> = self.weave_offsets.values().copied().collect();
         ahead.sort_unstable();
-        let agrees = |ahead: &i64| ahead.unsigned_abs() <= WINDOW_SECS / 2;
+        let agrees = |ahead: &i64| ahead.unsigned_abs() <= SKEW_MAX_SECS / 2;
         let correction = match ahead.get(ahead.len() / 2) {
             Some(median) if !ahead.iter().any(agrees) => *median,
             _ => 0,
         };
-        self.unix(now).saturating_add(correction).max(1)
+        self.unix_secs(now).saturating_add(correction).max(1)
     }
 
     /// Returns whether we know the time of any Weave Net neighbour.
@@ -86,16 +86,16 @@ impl Clock {
 
     /// Records the time of a Weave Net neighbour.
     pub(crate) fn observe_weave_clock(&mut self, peer: PeerName, theirs: i64, now: Instant) {
-        let ahead = theirs.saturating_sub(self.unix(now));
+        let ahead = theirs.saturating_sub(self.unix_secs(now));
         self.weave_offsets.insert(peer, ahead);
         self.observe_clock(peer, theirs, now);
     }
 
     /// Records the time of any neighbour, and logs a warning once if it is far from ours.
     pub(crate) fn observe_clock(&mut self, peer: PeerName, theirs: i64, now: Instant) {
-        let ours = self.unix(now);
+        let ours = self.unix_secs(now);
         let ahead = theirs.saturating_sub(ours);
-        if ahead.unsigned_abs() <= WINDOW_SECS {
+        if ahead.unsigned_abs() <= SKEW_MAX_SECS {
             self.agreeing.insert(peer);
             if self.skewed.remove(&peer).is_some() {
                 info!(%peer, "the peer's clock is in sync again");
@@ -105,7 +105,7 @@ impl Clock {
         self.agreeing.remove(&peer);
         let skew = ClockSkew { peer, theirs, ours };
         if self.skewed.insert(peer, skew).is_none() {
-            let (secs, limit) = (ahead.unsigned_abs(), WINDOW_SECS);
+            let (secs, limit) = (ahead.unsigned_abs(), SKEW_MAX_SECS);
             warn!(
                 %peer,
                 theirs,
@@ -160,7 +160,7 @@ mod tests {
         assert_eq!(clock.weave_time(now), NOON);
         let later = now + Duration::from_secs(5);
         assert_eq!(
-            (clock.weave_time(later), clock.unix(later)),
+            (clock.weave_time(later), clock.unix_secs(later)),
             (NOON + 5, NOON + 5)
         );
         clock.retain(|name| name == peer(1));

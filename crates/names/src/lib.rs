@@ -27,10 +27,11 @@ pub use hostname::{BadHostname, Hostname};
 pub use message::{Lookup, LookupError, Transport};
 pub use output::{CAPABILITY, CHANNEL, NamesOutput, WEFT_CHANNEL};
 pub use registry::{
-    ENTRIES_MAX, MeshView, NamesConfig, PEER_ENTRIES_MAX, Registry, UNSEEN_MAX, encode_for_weft,
+    ENTRIES_MAX, MeshView, NamesConfig, PEER_ENTRIES_MAX, Registry, UNREACHABLE_ENTRIES_MAX,
+    encode_for_weft,
 };
-pub use request::{Add, AddError, Remove, Retain, Suspend};
-pub use snapshot::{Entry, NamesCounts, NamesSnapshot};
+pub use request::{AddError, AddName, RemoveNames, RetainNames, SuspendNames};
+pub use snapshot::{NamesCounts, NamesSnapshot, RegistryEntry};
 
 #[cfg(test)]
 mod testing;

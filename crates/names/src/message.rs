@@ -28,7 +28,7 @@ pub(crate) const NO_EDNS_BYTES_MAX: usize = 512;
 pub(crate) const DATAGRAM_BYTES_MAX: usize = 4096;
 /// The UDP payload size that our responses advertise, in bytes. It holds the longest name many times, and is never
 /// fragmented.
-pub(crate) const QUERY_BYTES_MAX: u16 = 1232;
+pub(crate) const EDNS_PAYLOAD_BYTES: u16 = 1232;
 /// The largest DNS message in bytes, given the two-byte length prefix on TCP.
 pub(crate) const MESSAGE_BYTES_MAX: usize = 65_535;
 /// An OPT record without options, bytes.
@@ -100,11 +100,11 @@ pub(crate) enum ResponseCode {
     /// NXDOMAIN: the name does not exist.
     NxDomain,
     /// FORMERR: the query is malformed.
-    Malformed,
+    FormErr,
     /// SERVFAIL: the query could not be resolved.
     ServFail,
     /// NOTIMP: the operation is not implemented.
-    Unsupported,
+    NotImp,
     /// REFUSED: the operation is not allowed for any client.
     Refused,
 }
@@ -114,9 +114,9 @@ impl ResponseCode {
         match self {
             Self::NoError => Rcode::NOERROR,
             Self::NxDomain => Rcode::NXDOMAIN,
-            Self::Malformed => Rcode::FORMERR,
+            Self::FormErr => Rcode::FORMERR,
             Self::ServFail => Rcode::SERVFAIL,
-            Self::Unsupported => Rcode::NOTIMP,
+            Self::NotImp => Rcode::NOTIMP,
             Self::Refused => Rcode::REFUSED,
         }
     }
@@ -124,7 +124,7 @@ impl ResponseCode {
 
 impl<'a> Query<'a> {
     /// Parses an untrusted message as a query.
-    pub(crate) fn read(bytes: &'a [u8]) -> Result<Self, QueryError> {
+    pub(crate) fn parse(bytes: &'a [u8]) -> Result<Self, QueryError> {
         let message = Message::from_slice(bytes).map_err(|_| QueryError::NotAQuery)?;
         if message.header().qr() {
             return Err(QueryError::NotAQuery);
@@ -171,7 +171,7 @@ impl<'a> Query<'a> {
     }
 
     /// Returns the largest response that the client accepts, in bytes.
-    pub(crate) fn limit(&self, transport: Transport) -> usize {
+    pub(crate) fn response_limit(&self, transport: Transport) -> usize {
         match (transport, self.edns) {
             (Transport::Stream, _) => MESSAGE_BYTES_MAX,
             (Transport::Datagram, None) => NO_EDNS_BYTES_MAX,
@@ -279,7 +279,7 @@ impl ZoneName {
     }
 
     /// Returns the name of the zone whose apex is `name`.
-    pub(crate) fn at(name: &Hostname) -> Self {
+    pub(crate) fn from_hostname(name: &Hostname) -> Self {
         Self(wire_name(name))
     }
 
@@ -317,7 +317,7 @@ pub(crate) fn write_failure(
     let mut additional = answers.additional();
     additional.header_mut().set_rcode(outcome.code());
     additional.header_mut().set_ra(true);
-    let edns = Query::read(message.as_slice())
+    let edns = Query::parse(message.as_slice())
         .ok()
         .and_then(|query| query.edns);
     end(edns, additional, NO_EDNS_BYTES_MAX, reason);
@@ -328,8 +328,8 @@ pub(crate) fn write_query_error(message: &[u8], error: QueryError, bytes: &mut V
     bytes.clear();
     let outcome = match error {
         QueryError::NotAQuery => return false,
-        QueryError::Malformed => ResponseCode::Malformed,
-        QueryError::Unsupported => ResponseCode::Unsupported,
+        QueryError::Malformed => ResponseCode::FormErr,
+        QueryError::Unsupported => ResponseCode::NotImp,
         QueryError::BadEdnsVersion => ResponseCode::NoError,
     };
     let Ok(message) = Message::from_slice(message) else {
@@ -347,7 +347,7 @@ pub(crate) fn write_query_error(message: &[u8], error: QueryError, bytes: &mut V
     if error == QueryError::BadEdnsVersion {
         // The OPT record fits, because the message has nothing else.
         let _ = reply.additional().opt(|opt| {
-            opt.set_udp_payload_size(QUERY_BYTES_MAX);
+            opt.set_udp_payload_size(EDNS_PAYLOAD_BYTES);
             opt.set_rcode(OptRcode::BADVERS);
             Ok(())
         });
@@ -377,7 +377,7 @@ fn end(
     additional.set_push_limit(exclusive(limit));
     let reason = reason.get(..REASON_BYTES_MAX).unwrap_or(reason);
     let _ = additional.opt(|opt| {
-        opt.set_udp_payload_size(QUERY_BYTES_MAX);
+        opt.set_udp_payload_size(EDNS_PAYLOAD_BYTES);
         opt.set_dnssec_ok(edns.dnssec_ok);
         if reason.is_empty() {
             return Ok(());

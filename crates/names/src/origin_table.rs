@@ -147,7 +147,7 @@ impl OriginTable {
     }
 
     /// Returns a shared, copy-on-write reference to the entries.
-    pub(crate) fn share(&self) -> Arc<Entries> {
+    pub(crate) fn snapshot(&self) -> Arc<Entries> {
         Arc::clone(&self.entries)
     }
 
@@ -166,7 +166,7 @@ impl OriginTable {
     }
 
     /// Returns the entries, live or deleted, that equal `key` apart from the case of the name.
-    pub(crate) fn spellings<'a>(
+    pub(crate) fn case_variants<'a>(
         &'a self,
         key: &'a EntryKey,
     ) -> impl Iterator<Item = (&'a EntryKey, &'a EntryState)> {
@@ -177,8 +177,8 @@ impl OriginTable {
     }
 
     /// Returns whether any spelling of the entry is live.
-    pub(crate) fn has(&self, key: &EntryKey) -> bool {
-        self.spellings(key)
+    pub(crate) fn is_live(&self, key: &EntryKey) -> bool {
+        self.case_variants(key)
             .any(|(_, state)| state.revision.is_live())
     }
 
@@ -212,7 +212,7 @@ impl OriginTable {
         revision: Revision,
         now: Secs,
     ) -> Option<ZoneChange> {
-        let lived = self.has(&key);
+        let lived = self.is_live(&key);
         let state = EntryState {
             revision,
             digest: digest(&key, revision.version),
@@ -228,7 +228,7 @@ impl OriginTable {
             self.live += 1;
             self.hash = self.hash.wrapping_add(state.digest);
         }
-        match (lived, self.has(&key)) {
+        match (lived, self.is_live(&key)) {
             (false, true) => Some(ZoneChange::Added(key.live())),
             (true, false) => Some(ZoneChange::Removed(key.live())),
             _ => None,
@@ -236,7 +236,7 @@ impl OriginTable {
     }
 
     /// Returns every live record, once for each container that has it.
-    pub(crate) fn names(&self) -> impl Iterator<Item = AddressRecord> {
+    pub(crate) fn address_records(&self) -> impl Iterator<Item = AddressRecord> {
         let mut last: Option<&EntryKey> = None;
         let live = self.live().map(|(key, _)| key);
         let distinct = live.filter(move |key| {

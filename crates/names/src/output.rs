@@ -3,7 +3,7 @@
 use wire::PeerName;
 use wire::nameserver::Entry;
 
-use crate::{Add, ZoneChange};
+use crate::{AddName, ZoneChange};
 
 /// Weave Net's gossip channel for names (docs/protocol/dns.md 3).
 pub const CHANNEL: &str = "nameserver";
@@ -20,7 +20,7 @@ pub enum NamesOutput {
     /// Store a manually added name on disk, or delete it there.
     Persist {
         /// The name.
-        name: Add,
+        name: AddName,
         /// Whether to store the name rather than delete it.
         is_live: bool,
     },

@@ -24,7 +24,8 @@ use wire::nameserver;
 use crate::clock::Clock;
 use crate::origin_table::{EntryKey, OriginTable, Revision, Secs};
 use crate::{
-    Add, AddError, Hostname, NamesCounts, NamesOutput, NamesSnapshot, Remove, Retain, ZoneChange,
+    AddError, AddName, Hostname, NamesCounts, NamesOutput, NamesSnapshot, RemoveNames, RetainNames,
+    ZoneChange,
 };
 use compare::AntiEntropy;
 
@@ -35,7 +36,7 @@ pub const PEER_ENTRIES_MAX: usize = 1 << 17;
 /// The limit on entries from other peers, including tombstones. Our own entries do not count.
 pub const ENTRIES_MAX: usize = 1 << 18;
 /// The limit on entries received for peers that are not reachable, and so may not exist.
-pub const UNSEEN_MAX: usize = 1 << 15;
+pub const UNREACHABLE_ENTRIES_MAX: usize = 1 << 15;
 /// The limit on origin tables.
 const TABLES_MAX: usize = 4096;
 /// Longest id of a container, bytes; those of Docker have 64.
@@ -200,8 +201,8 @@ impl Registry {
     /// # Errors
     ///
     /// If the name is outside our domain, the container id is too long, or this peer has too many names.
-    pub fn add(&mut self, add: Add, now: Instant) -> Result<(), AddError> {
-        let Add {
+    pub fn add(&mut self, add: AddName, now: Instant) -> Result<(), AddError> {
+        let AddName {
             hostname,
             container,
             address,
@@ -223,14 +224,15 @@ impl Registry {
             container: container.into(),
             address,
         };
-        if self.add_suspended(&key)? || self.tables[&self.us].table.has(&key) {
+        if self.add_suspended(&key)? || self.tables[&self.us].table.is_live(&key) {
             self.remember(&key, is_manual);
             return Ok(());
         }
         let own = &self.tables[&self.us].table;
         // The first spelling is kept, because Weave Net mishandles two spellings of one entry.
         let revived = own.get(&key).map(|state| (key.clone(), state));
-        let revived = revived.or_else(|| own.spellings(&key).next().map(|(k, s)| (k.clone(), s)));
+        let revived =
+            revived.or_else(|| own.case_variants(&key).next().map(|(k, s)| (k.clone(), s)));
         let (key, version) = match revived {
             Some((key, dead)) => (key, dead.revision.version + 1),
             None if own.live_count() >= PEER_ENTRIES_MAX => {
@@ -251,8 +253,8 @@ impl Registry {
     }
 
     /// Deletes our own names that match, and returns how many there were.
-    pub fn remove(&mut self, which: &Remove, now: Instant) -> usize {
-        let Remove {
+    pub fn remove(&mut self, which: &RemoveNames, now: Instant) -> usize {
+        let RemoveNames {
             hostname,
             container,
             address,
@@ -277,7 +279,7 @@ impl Registry {
     }
 
     /// Deletes the outdated names of a container's address.
-    pub fn retain(&mut self, which: &Retain, now: Instant) {
+    pub fn retain(&mut self, which: &RetainNames, now: Instant) {
         let live = self.tables[&self.us]
             .table
             .live()
@@ -292,7 +294,7 @@ impl Registry {
         let outdated: Vec<Registration> =
             live.chain(suspended.cloned()).filter(is_outdated).collect();
         for (hostname, container, address) in outdated {
-            let remove = Remove {
+            let remove = RemoveNames {
                 hostname: Some(hostname),
                 container: Some(container.to_string()),
                 address: Some(address),
@@ -352,7 +354,7 @@ impl Registry {
             let incarnation = self.mesh.peers.get(name).copied().unwrap_or_default();
             match held.hidden_since {
                 None if incarnation == 0 => {
-                    let names = held.table.names();
+                    let names = held.table.address_records();
                     self.changes.extend(names.map(ZoneChange::Removed));
                     held.hidden_since = Some(secs);
                     info!("[nameserver {us}] peer {name} gone");
@@ -371,7 +373,7 @@ impl Registry {
                         held.table.merge(key, revision, secs);
                     }
                     self.entries += held.table.len();
-                    let names = held.table.names();
+                    let names = held.table.address_records();
                     self.changes.extend(names.map(ZoneChange::Added));
                 }
                 None | Some(_) => {}
@@ -430,7 +432,7 @@ impl Registry {
 
     /// Returns a snapshot of the names of all reachable peers, for the status.
     pub fn snapshot(&self) -> NamesSnapshot {
-        let tables = self.seen().map(|(name, table)| (name, table.share()));
+        let tables = self.seen().map(|(name, table)| (name, table.snapshot()));
         NamesSnapshot {
             domain: self.domain.clone(),
             tables: tables.collect(),
@@ -447,7 +449,7 @@ impl Registry {
     }
 
     /// Returns the number of stored entries, including tombstones and those of hidden peers.
-    pub fn footprint(&self) -> usize {
+    pub fn entry_count(&self) -> usize {
         self.entries
     }
 
@@ -484,7 +486,7 @@ impl Registry {
         let meant: Vec<_> = meant
             .map(|(key, state)| (key.clone(), state.revision.version + 1))
             .collect();
-        let tombstone = self.clock.unix(now).max(1);
+        let tombstone = self.clock.unix_secs(now).max(1);
         for (key, version) in &meant {
             self.change_own(
                 key.clone(),
@@ -502,7 +504,7 @@ impl Registry {
     fn change_own(&mut self, key: EntryKey, revision: Revision, now: Instant) {
         self.unsent.push(to_wire(self.us, &key, revision));
         self.put(self.us, key.clone(), revision, now);
-        let is_dead = !self.tables[&self.us].table.has(&key);
+        let is_dead = !self.tables[&self.us].table.is_live(&key);
         let suspended = self.suspended.get(&key.container);
         let is_suspended = suspended.is_some_and(|names| names.contains(&registration(&key)));
         if is_dead && !is_suspended && self.manual.remove(&registration(&key)) {
@@ -518,7 +520,7 @@ impl Registry {
     }
 
     fn persist(&mut self, key: EntryKey, is_live: bool) {
-        let name = Add {
+        let name = AddName {
             hostname: key.hostname,
             container: key.container.to_string(),
             address: key.address,
@@ -617,7 +619,7 @@ impl Registry {
                 Some(held) => held.table.live_count() < PEER_ENTRIES_MAX,
                 None => registry.tables.len() < TABLES_MAX,
             };
-            let is_crowded = is_unseen && registry.unseen >= UNSEEN_MAX;
+            let is_crowded = is_unseen && registry.unseen >= UNREACHABLE_ENTRIES_MAX;
             has_place && !is_crowded && registry.entries_of_others() < ENTRIES_MAX
         };
         if is_free(self) {

@@ -6,7 +6,7 @@ use crate::Hostname;
 
 /// Registers an address of a container under a name.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Add {
+pub struct AddName {
     /// The name.
     pub hostname: Hostname,
     /// The container's id, or a word that begins with `weave:`.
@@ -20,7 +20,7 @@ pub struct Add {
 
 /// Deletes our own entries that match all given fields. With no field given, it deletes all of them.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Remove {
+pub struct RemoveNames {
     /// The name, in whatever case.
     pub hostname: Option<Hostname>,
     /// The container's id.
@@ -31,7 +31,7 @@ pub struct Remove {
 
 /// Deletes the names of a container's address, except the listed ones and those that were added manually.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Retain {
+pub struct RetainNames {
     /// The container's id.
     pub container: String,
     /// The address.
@@ -42,7 +42,7 @@ pub struct Retain {
 
 /// Takes all present and future names of a container out of DNS without forgetting them, or puts them back.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Suspend {
+pub struct SuspendNames {
     /// The container's id.
     pub container: String,
     /// Whether the names are out of DNS.

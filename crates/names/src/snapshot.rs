@@ -11,7 +11,7 @@ use crate::origin_table::Entries;
 
 /// One entry of the table all peers share.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Entry {
+pub struct RegistryEntry {
     /// The name.
     pub hostname: Hostname,
     /// The peer that registered it.
@@ -56,11 +56,11 @@ impl NamesSnapshot {
 
     /// Returns all entries of reachable peers, including unexpired tombstones, sorted by lower-case name, origin,
     /// container and address.
-    pub fn entries(&self) -> Vec<Entry> {
+    pub fn entries(&self) -> Vec<RegistryEntry> {
         let tables = self.tables.iter();
         let all = tables.flat_map(|(origin, entries)| {
             let told = entries.iter().filter(|(_, state)| !state.is_expired);
-            told.map(|(key, state)| Entry {
+            told.map(|(key, state)| RegistryEntry {
                 hostname: key.hostname.clone(),
                 origin: *origin,
                 container: Arc::clone(&key.container),
@@ -69,7 +69,7 @@ impl NamesSnapshot {
                 tombstone: state.revision.tombstone,
             })
         });
-        let mut all: Vec<Entry> = all.collect();
+        let mut all: Vec<RegistryEntry> = all.collect();
         // The sort is stable, so entries with the same name and origin keep their table's order.
         all.sort_by(|one, two| (&one.hostname, one.origin).cmp(&(&two.hostname, two.origin)));
         all

@@ -30,10 +30,10 @@ use rand::rngs::StdRng;
 use crate::message::{
     self, MESSAGE_BYTES_MAX, ResponseCode, ResponseKind, Transport, write_failure,
 };
-pub use ports::PortId;
+pub use ports::UpstreamSocketId;
 use ports::{Ports, Purpose};
 use servers::Servers;
-pub use servers::{Condition, SERVERS_MAX};
+pub use servers::{SERVERS_MAX, ServerHealth};
 
 /// The limit on client queries that wait for a response. One client address can have half of them, a little over
 /// 10,000.
@@ -67,25 +67,25 @@ pub struct ExchangeId(u64);
 
 /// An action for the forwarder's caller.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Output<R> {
+pub enum ForwarderOutput<R> {
     /// Open a UDP socket on a random port, connected to this server.
     Open {
         /// The id of the new socket.
-        port: PortId,
+        port: UpstreamSocketId,
         /// The server.
         server: SocketAddr,
     },
     /// Send a datagram on a socket.
     Send {
         /// The socket.
-        port: PortId,
+        port: UpstreamSocketId,
         /// The DNS query.
         message: Vec<u8>,
     },
     /// Close the socket.
     Close {
         /// The socket.
-        port: PortId,
+        port: UpstreamSocketId,
     },
     /// Send a query over a new TCP connection, and close that after the response.
     TcpExchange {
@@ -108,7 +108,7 @@ pub enum Output<R> {
         /// The server.
         server: SocketAddr,
         /// The new condition.
-        condition: Condition,
+        condition: ServerHealth,
     },
 }
 
@@ -147,7 +147,7 @@ struct QuerySlot {
 
 /// Forwards DNS queries to upstream resolvers. `R` is the caller's handle for replying to a client.
 #[derive(Debug)]
-pub struct Upstream<R> {
+pub struct DnsForwarder<R> {
     timeout: Duration,
     rng: StdRng,
     servers: Servers,
@@ -162,10 +162,10 @@ pub struct Upstream<R> {
     held: BTreeMap<IpAddr, usize>,
     held_count: usize,
     sweep_at: Option<Instant>,
-    outputs: VecDeque<Output<R>>,
+    outputs: VecDeque<ForwarderOutput<R>>,
 }
 
-impl<R: Clone + PartialEq> Upstream<R> {
+impl<R: Clone + PartialEq> DnsForwarder<R> {
     /// Creates a forwarder without servers. `timeout` is how long clients usually wait. They get SERVFAIL after 90% of
     /// it, so that it arrives in time.
     pub fn new(timeout: Duration, seed: [u8; 32]) -> Self {
@@ -193,7 +193,7 @@ impl<R: Clone + PartialEq> Upstream<R> {
     }
 
     /// Returns each server with its condition.
-    pub fn servers(&self) -> impl Iterator<Item = (SocketAddr, Condition)> + '_ {
+    pub fn servers(&self) -> impl Iterator<Item = (SocketAddr, ServerHealth)> + '_ {
         self.servers.conditions()
     }
 
@@ -208,7 +208,7 @@ impl<R: Clone + PartialEq> Upstream<R> {
             return;
         };
         if let Some(server) = self.servers.take_probe(message) {
-            self.notice(server, Condition::ForwardingLoop);
+            self.notice(server, ServerHealth::ForwardingLoop);
             return self.fail(Waiting { client, id: *id }, message, "");
         }
         self.look_for_loops(now);
@@ -263,7 +263,7 @@ impl<R: Clone + PartialEq> Upstream<R> {
     }
 
     /// Handles a datagram that arrived on an upstream socket.
-    pub fn handle_response(&mut self, port: PortId, message: &[u8], now: Instant) {
+    pub fn handle_response(&mut self, port: UpstreamSocketId, message: &[u8], now: Instant) {
         let Some(id) = message.first_chunk().copied().map(u16::from_be_bytes) else {
             return;
         };
@@ -286,18 +286,18 @@ impl<R: Clone + PartialEq> Upstream<R> {
             }
             Purpose::Probe => {
                 if self.servers.note_probe_answer(server) {
-                    self.notice(server, Condition::Responsive);
+                    self.notice(server, ServerHealth::Responsive);
                 }
             }
         }
     }
 
     /// Handles a socket that could not be opened, or that got an ICMP error.
-    pub fn handle_port_failure(&mut self, port: PortId, now: Instant) {
+    pub fn handle_port_failure(&mut self, port: UpstreamSocketId, now: Instant) {
         let Some((server, purposes)) = self.ports.remove(port) else {
             return;
         };
-        self.outputs.push_back(Output::Close { port });
+        self.outputs.push_back(ForwarderOutput::Close { port });
         self.miss(server, now);
         for purpose in purposes {
             if let Purpose::Query(slot) = purpose {
@@ -308,7 +308,12 @@ impl<R: Clone + PartialEq> Upstream<R> {
     }
 
     /// Handles the end of a TCP exchange. `answer` is `None` if it failed.
-    pub fn handle_exchange(&mut self, exchange: ExchangeId, answer: Option<&[u8]>, now: Instant) {
+    pub fn handle_tcp_response(
+        &mut self,
+        exchange: ExchangeId,
+        answer: Option<&[u8]>,
+        now: Instant,
+    ) {
         let Some((slot, server)) = self.exchanges.remove(&exchange) else {
             return;
         };
@@ -373,7 +378,7 @@ impl<R: Clone + PartialEq> Upstream<R> {
     }
 
     /// Returns the next output for the caller to carry out.
-    pub fn poll_output(&mut self) -> Option<Output<R>> {
+    pub fn poll_output(&mut self) -> Option<ForwarderOutput<R>> {
         self.outputs.pop_front()
     }
 
@@ -460,7 +465,8 @@ impl<R: Clone + PartialEq> Upstream<R> {
             .ports
             .take(server, purpose, now, &mut self.rng, &mut self.outputs);
         message[..2].copy_from_slice(&id.to_be_bytes());
-        self.outputs.push_back(Output::Send { port, message });
+        self.outputs
+            .push_back(ForwarderOutput::Send { port, message });
         self.sweep_at.get_or_insert(now + SWEEP_EVERY);
     }
 
@@ -469,7 +475,7 @@ impl<R: Clone + PartialEq> Upstream<R> {
         let exchange = ExchangeId(self.next_exchange);
         self.next_exchange += 1;
         self.exchanges.insert(exchange, (slot, server));
-        self.outputs.push_back(Output::TcpExchange {
+        self.outputs.push_back(ForwarderOutput::TcpExchange {
             exchange,
             server,
             message,
@@ -543,7 +549,8 @@ impl<R: Clone + PartialEq> Upstream<R> {
         for Waiting { client, id } in question.waiting {
             let message = message::relay(answer, id, client.limit.min(MESSAGE_BYTES_MAX));
             let to = client.reply_to;
-            self.outputs.push_back(Output::Reply { to, message });
+            self.outputs
+                .push_back(ForwarderOutput::Reply { to, message });
         }
     }
 
@@ -553,13 +560,14 @@ impl<R: Clone + PartialEq> Upstream<R> {
         if let Some(id) = message.first_chunk_mut() {
             *id = waiting.id;
             let to = waiting.client.reply_to;
-            self.outputs.push_back(Output::Reply { to, message });
+            self.outputs
+                .push_back(ForwarderOutput::Reply { to, message });
         }
     }
 
     fn hear_from(&mut self, server: SocketAddr) {
         if self.servers.note_answer(server) {
-            self.notice(server, Condition::Responsive);
+            self.notice(server, ServerHealth::Responsive);
         }
     }
 
@@ -576,12 +584,12 @@ impl<R: Clone + PartialEq> Upstream<R> {
 
     fn miss(&mut self, server: SocketAddr, now: Instant) {
         if self.servers.note_silence(server, now) {
-            self.notice(server, Condition::Unresponsive);
+            self.notice(server, ServerHealth::Unresponsive);
         }
     }
 
-    fn notice(&mut self, server: SocketAddr, condition: Condition) {
-        let notice = Output::ConditionChanged { server, condition };
+    fn notice(&mut self, server: SocketAddr, condition: ServerHealth) {
+        let notice = ForwarderOutput::ConditionChanged { server, condition };
         self.outputs.push_back(notice);
     }
 
@@ -591,7 +599,7 @@ impl<R: Clone + PartialEq> Upstream<R> {
         while let Some((server, message, is_well)) = self.servers.take_due_probe(now, &mut self.rng)
         {
             if is_well {
-                self.notice(server, Condition::Responsive);
+                self.notice(server, ServerHealth::Responsive);
             }
             self.send(server, message, Purpose::Probe, now);
         }

@@ -30,13 +30,13 @@ pub struct Zone {
 
 /// The result of looking a name up in the zone.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Found<'a> {
+pub(crate) enum ZoneLookup<'a> {
     /// The name has these addresses, at least one.
     Addresses(&'a [Ipv4Addr]),
     /// The name exists without addresses: it is the apex, or has names below it.
     Empty,
     /// The name does not exist.
-    Nothing,
+    NxDomain,
 }
 
 impl Zone {
@@ -44,7 +44,7 @@ impl Zone {
     pub fn new(domain: Hostname) -> Self {
         let domain_key = NameKey::from_text(domain.folded()).as_bytes().into();
         Self {
-            soa_name: ZoneName::at(&domain),
+            soa_name: ZoneName::from_hostname(&domain),
             domain,
             domain_key,
             addresses: HashMap::new(),
@@ -122,16 +122,16 @@ impl Zone {
     }
 
     /// Looks up a name, given as the part of its key below the domain.
-    pub(crate) fn find(&self, below: &[u8]) -> Found<'_> {
+    pub(crate) fn find(&self, below: &[u8]) -> ZoneLookup<'_> {
         if let Some(addresses) = self.addresses.get(below) {
-            return Found::Addresses(addresses);
+            return ZoneLookup::Addresses(addresses);
         }
         let behind = (Bound::Excluded(below), Bound::Unbounded);
         let next = self.order.range::<[u8], _>(behind).next();
         if below.is_empty() || next.is_some_and(|next| next.starts_with(below)) {
-            Found::Empty
+            ZoneLookup::Empty
         } else {
-            Found::Nothing
+            ZoneLookup::NxDomain
         }
     }
 

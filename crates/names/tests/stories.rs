@@ -6,8 +6,8 @@ use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 
 use names::{
-    Add, AddError, ENTRIES_MAX, Hostname, MeshView, NamesConfig, NamesOutput, Registry, Remove,
-    UNSEEN_MAX, ZoneChange,
+    AddError, AddName, ENTRIES_MAX, Hostname, MeshView, NamesConfig, NamesOutput, Registry,
+    RemoveNames, UNREACHABLE_ENTRIES_MAX, ZoneChange,
 };
 use serde_json::Value as Json;
 use wire::PeerName;
@@ -108,7 +108,7 @@ impl Story {
     }
 
     fn give(&mut self, hostname: &str, container: &str) {
-        let add = Add {
+        let add = AddName {
             hostname: Hostname::parse(hostname).unwrap(),
             container: container.to_owned(),
             address: Ipv4Addr::new(10, 32, 0, 1),
@@ -119,7 +119,7 @@ impl Story {
     }
 
     fn add(&mut self, hostname: &str, container: &str, last: u8) -> Result<(), AddError> {
-        let add = Add {
+        let add = AddName {
             hostname: Hostname::parse(hostname).unwrap(),
             container: container.to_owned(),
             address: Ipv4Addr::new(10, 32, 0, last),
@@ -130,7 +130,7 @@ impl Story {
         added
     }
 
-    fn remove(&mut self, which: &Remove) -> usize {
+    fn remove(&mut self, which: &RemoveNames) -> usize {
         let count = self.registry.remove(which, self.now);
         self.listen();
         count
@@ -230,31 +230,31 @@ fn what_originals_told_each_other_is_understood_and_told_on_in_the_same_words() 
 #[test]
 fn names_are_removed_by_any_part_of_what_they_were_registered_with() {
     let cases = [
-        (Remove::default(), 4),
+        (RemoveNames::default(), 4),
         (
-            Remove {
+            RemoveNames {
                 container: Some("a".to_owned()),
-                ..Remove::default()
+                ..RemoveNames::default()
             },
             3,
         ),
         (
-            Remove {
+            RemoveNames {
                 container: Some("a".to_owned()),
                 address: Some(Ipv4Addr::new(10, 32, 0, 1)),
-                ..Remove::default()
+                ..RemoveNames::default()
             },
             2,
         ),
         (
-            Remove {
+            RemoveNames {
                 hostname: hostname("WEB.weave.local"),
-                ..Remove::default()
+                ..RemoveNames::default()
             },
             3,
         ),
         (
-            Remove {
+            RemoveNames {
                 hostname: hostname("web.weave.local"),
                 container: Some("a".to_owned()),
                 address: Some(Ipv4Addr::new(10, 32, 0, 2)),
@@ -262,9 +262,9 @@ fn names_are_removed_by_any_part_of_what_they_were_registered_with() {
             1,
         ),
         (
-            Remove {
+            RemoveNames {
                 hostname: hostname("nobody.weave.local"),
-                ..Remove::default()
+                ..RemoveNames::default()
             },
             0,
         ),
@@ -291,7 +291,7 @@ fn a_name_is_one_however_it_is_spelled_and_keeps_its_first_spelling() {
     story.add("Web.weave.local", "a", 1).unwrap();
     story.add("web.weave.LOCAL.", "a", 1).unwrap();
     assert_eq!(story.take_told(), ["+Web.weave.local. 10.32.0.1"]);
-    story.remove(&Remove::default());
+    story.remove(&RemoveNames::default());
     story.add("WEB.weave.local", "a", 1).unwrap();
     let spelled = |entry: &Entry| (entry.hostname.clone(), entry.version);
     let told: Vec<_> = story.broadcast.iter().map(spelled).collect();
@@ -370,7 +370,7 @@ fn who_missed_a_deletion_for_long_is_told_of_it() {
     let mut story = Story::begin();
     story.hear(vec![entry(3, "web.weave.local.", 1, NOON)]);
     story.add("ours.weave.local", "c1", 1).unwrap();
-    story.remove(&Remove::default());
+    story.remove(&RemoveNames::default());
     // A Weave Net peer goes on telling it, so that it is not forgotten.
     for _ in 0..4 {
         story.pass(HOUR / 2);
@@ -506,7 +506,7 @@ fn what_makes_no_sense_is_ignored_and_what_is_too_much_is_not_kept() {
         },
     ];
     story.hear(nonsense.into());
-    assert_eq!((story.registry.footprint(), story.told.len()), (0, 0));
+    assert_eq!((story.registry.entry_count(), story.told.len()), (0, 0));
     // Peers nobody knows.
     for batch in 0..10 {
         let strangers = (0..1000).map(|n| entry(1000 * (batch + 1) + n, "web.weave.local.", 0, 0));
@@ -517,9 +517,9 @@ fn what_makes_no_sense_is_ignored_and_what_is_too_much_is_not_kept() {
             .handle_weft_gossip(delivery, &payload, story.now);
         story.listen();
     }
-    assert!(story.registry.footprint() <= 4096 && story.told.is_empty());
+    assert!(story.registry.entry_count() <= 4096 && story.told.is_empty());
     story.pass(HOUR);
-    assert_eq!(story.registry.footprint(), 0, "they never came");
+    assert_eq!(story.registry.entry_count(), 0, "they never came");
 }
 
 #[test]
@@ -532,7 +532,7 @@ fn names_of_peers_that_do_not_exist_leave_room_for_those_of_others_and_ours() {
         story.hear(names.clone());
         story.hear(names);
     }
-    assert!(story.registry.footprint() <= UNSEEN_MAX && story.told.is_empty());
+    assert!(story.registry.entry_count() <= UNREACHABLE_ENTRIES_MAX && story.told.is_empty());
     story.hear(vec![entry(3, "theirs.weave.local.", 0, 0)]);
     story.add("ours.weave.local", "c1", 2).unwrap();
     assert_eq!(
@@ -581,7 +581,7 @@ fn what_others_forge_of_our_names_does_not_make_us_say_what_nobody_believes() {
     story.pass(3 * HOUR);
     story.add("db.weave.local", "c1", 1).unwrap();
     story.add("new.weave.local", "c1", 1).unwrap();
-    assert_eq!(story.remove(&Remove::default()), 3);
+    assert_eq!(story.remove(&RemoveNames::default()), 3);
     assert!(story.broadcast.iter().all(|entry| entry.version < 1 << 40));
 }
 
@@ -606,7 +606,7 @@ fn a_name_that_somebody_gave_is_remembered_as_long_as_it_lives() {
 fn suspended_names_return_with_the_changes_made_meanwhile() {
     let mut story = Story::begin();
     let suspend = |story: &mut Story, is_suspended| {
-        let which = names::Suspend {
+        let which = names::SuspendNames {
             container: "web".to_owned(),
             is_suspended,
         };
@@ -626,7 +626,7 @@ fn suspended_names_return_with_the_changes_made_meanwhile() {
     story.told.clear();
     story.give("brief.weave.local", "web");
     story.add("new.weave.local", "web", 1).unwrap();
-    let retain = names::Retain {
+    let retain = names::RetainNames {
         container: "web".to_owned(),
         address: Ipv4Addr::new(10, 32, 0, 1),
         hostnames: vec![Hostname::parse("new.weave.local").unwrap()],
@@ -634,9 +634,9 @@ fn suspended_names_return_with_the_changes_made_meanwhile() {
     story.registry.retain(&retain, story.now);
     let hostname = Hostname::parse("brief.weave.local").ok();
     assert_eq!(
-        story.remove(&Remove {
+        story.remove(&RemoveNames {
             hostname,
-            ..Remove::default()
+            ..RemoveNames::default()
         }),
         1
     );

@@ -149,7 +149,7 @@ impl Allocation {
     pub(crate) fn tell(&mut self, mesh: &mut Mesh, now: Instant) -> bool {
         let mut is_news = false;
         if std::mem::take(&mut self.targets_stale) {
-            self.ipam.handle_targets(mesh.active_targets());
+            self.ipam.handle_targets(mesh.direct_peer_count());
         }
         if std::mem::take(&mut self.peers_stale) {
             let known = self

@@ -73,7 +73,7 @@ pub struct Running(pub BTreeSet<String>);
 
 /// Registers a name for an address that its holder was given, unless the holder has ended or left meanwhile.
 #[derive(Debug)]
-pub struct Register(pub names::Add);
+pub struct Register(pub names::AddName);
 
 /// Sends a test through the tunnel of a connection. The reply comes at once; what becomes of it, the tunnel's status says.
 #[derive(Debug)]
@@ -111,16 +111,16 @@ pub enum Command {
     Container(Container),
     /// See [`Running`].
     Running(BTreeSet<String>),
-    /// See [`names::Add`].
-    AddName(names::Add),
+    /// See [`names::AddName`].
+    AddName(names::AddName),
     /// See [`Register`].
-    Register(names::Add),
-    /// See [`names::Remove`].
-    RemoveNames(names::Remove),
-    /// See [`names::Retain`].
-    RetainNames(names::Retain),
-    /// See [`names::Suspend`].
-    SuspendNames(names::Suspend),
+    Register(names::AddName),
+    /// See [`names::RemoveNames`].
+    RemoveNames(names::RemoveNames),
+    /// See [`names::RetainNames`].
+    RetainNames(names::RetainNames),
+    /// See [`names::SuspendNames`].
+    SuspendNames(names::SuspendNames),
     /// See [`TestTunnel`].
     TestTunnel(LinkId),
     /// See [`RotateKeys`].
@@ -307,11 +307,11 @@ impl Ask for Register {
     }
 
     fn read(reply: Reply) -> Option<Self::Reply> {
-        names::Add::read(reply)
+        names::AddName::read(reply)
     }
 }
 
-impl Ask for names::Add {
+impl Ask for names::AddName {
     type Reply = Result<(), names::AddError>;
 
     fn command(self) -> Command {
@@ -327,7 +327,7 @@ impl Ask for names::Add {
 }
 
 /// The reply is how many there were.
-impl Ask for names::Remove {
+impl Ask for names::RemoveNames {
     type Reply = Result<usize, names::AddError>;
 
     fn command(self) -> Command {
@@ -342,7 +342,7 @@ impl Ask for names::Remove {
     }
 }
 
-impl Ask for names::Retain {
+impl Ask for names::RetainNames {
     type Reply = ();
 
     fn command(self) -> Command {
@@ -354,7 +354,7 @@ impl Ask for names::Retain {
     }
 }
 
-impl Ask for names::Suspend {
+impl Ask for names::SuspendNames {
     type Reply = ();
 
     fn command(self) -> Command {

@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use mesh::Mesh;
 use overlay::Overlay;
-use overlay::kind::Probe;
-use overlay::mac::{MacCorrection, MacSighting};
+use overlay::kind::ProbeRequest;
+use overlay::mac::{MacFlush, MacSighting};
 use overlay::table::{ForwardingTable, Routes};
 use wire::PeerName;
 
@@ -23,7 +23,7 @@ pub(crate) struct Forwarding {
     short_ids_stale: bool,
     table_stale: bool,
     /// To be sent once the table that knows their tunnels is published.
-    probes: Vec<Probe>,
+    probes: Vec<ProbeRequest>,
     /// Peers at which the data plane may believe addresses to be, and that are gone.
     gone: BTreeSet<PeerName>,
 }
@@ -64,7 +64,7 @@ impl Forwarding {
     }
 
     /// A tunnel wants a special frame sent.
-    pub(crate) fn probe(&mut self, probe: Probe) {
+    pub(crate) fn probe(&mut self, probe: ProbeRequest) {
         self.probes.push(probe);
     }
 
@@ -89,7 +89,9 @@ impl Forwarding {
         // Behind the table by which nothing more is learned there.
         if !self.gone.is_empty() {
             let gone = std::mem::take(&mut self.gone);
-            turn.push(Output::Correct(MacCorrection { gone }));
+            turn.push(Output::Correct(MacFlush {
+                departed_peers: gone,
+            }));
         }
         // A later part of the same input may have ended a tunnel.
         let probes = self.probes.drain(..);
@@ -131,15 +133,15 @@ impl Forwarding {
 
 fn routes(mesh: &Mesh, us: PeerName) -> Routes {
     let peers: Vec<_> = mesh.peers().collect();
-    let mut unicast = mesh.unicast_established().clone();
+    let mut unicast = mesh.unicast_routes().clone();
     unicast.remove(&us);
     let broadcast = peers.iter().filter_map(|&origin| {
-        let copies = mesh.broadcast_established(origin);
+        let copies = mesh.broadcast_next_hops(origin);
         (!copies.is_empty()).then_some((origin, copies))
     });
     let parents = peers
         .iter()
-        .filter_map(|&origin| Some((origin, mesh.parent_established(origin)?)));
+        .filter_map(|&origin| Some((origin, mesh.reverse_path_neighbour(origin)?)));
     Routes {
         broadcast: broadcast.collect(),
         parents: parents.collect(),

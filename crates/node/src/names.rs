@@ -4,8 +4,8 @@ use std::time::{Duration, Instant};
 
 use mesh::{ExtendedChannel, GossipContent, Mesh, MeshOutput};
 use names::{
-    Add, AddError, CAPABILITY, CHANNEL, MeshView, NamesConfig, NamesOutput, Registry, Remove,
-    Retain, Suspend, WEFT_CHANNEL, ZoneChange, encode_for_weft,
+    AddError, AddName, CAPABILITY, CHANNEL, MeshView, NamesConfig, NamesOutput, Registry,
+    RemoveNames, RetainNames, SuspendNames, WEFT_CHANNEL, ZoneChange, encode_for_weft,
 };
 use tracing::debug;
 use wire::handover::Reader;
@@ -65,19 +65,19 @@ impl Names {
         self.registry.handle_container_gone(ident, now);
     }
 
-    pub(crate) fn add(&mut self, add: Add, now: Instant) -> Result<usize, AddError> {
+    pub(crate) fn add(&mut self, add: AddName, now: Instant) -> Result<usize, AddError> {
         self.registry.add(add, now).map(|()| 1)
     }
 
-    pub(crate) fn remove(&mut self, which: &Remove, now: Instant) -> usize {
+    pub(crate) fn remove(&mut self, which: &RemoveNames, now: Instant) -> usize {
         self.registry.remove(which, now)
     }
 
-    pub(crate) fn retain(&mut self, which: &Retain, now: Instant) {
+    pub(crate) fn retain(&mut self, which: &RetainNames, now: Instant) {
         self.registry.retain(which, now);
     }
 
-    pub(crate) fn suspend(&mut self, which: &Suspend, now: Instant) {
+    pub(crate) fn suspend(&mut self, which: &SuspendNames, now: Instant) {
         self.registry.suspend(which, now);
     }
 

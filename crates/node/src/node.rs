@@ -142,8 +142,8 @@ impl Node {
             .is_some()
             .then_some(Capability::Renewal);
         let always = [Capability::Quiet];
-        let capabilities = capabilities.with(&renews.into_iter().chain(always).collect());
-        mesh_config.overlays = Overlay::announced(&kinds);
+        let capabilities = capabilities.union(&renews.into_iter().chain(always).collect());
+        mesh_config.overlays = Overlay::feature_value(&kinds);
         mesh_config.weft_capabilities = capabilities.words();
         let of_names = [CAPABILITY, wire::names::RUNS_CAPABILITY].map(str::to_owned);
         let of_names = of_names.into_iter().filter(|_| names.is_some());
@@ -315,7 +315,7 @@ impl Node {
             ipam: self.ipam().map(Ipam::snapshot),
             names: self.names().map(Registry::snapshot),
             namesake: self.mesh.duplicate_peer().cloned(),
-            has_refused_copy: self.mesh.has_refused_copy(),
+            has_refused_copy: self.mesh.has_refused_duplicate(),
         }
     }
 
@@ -331,7 +331,7 @@ impl Node {
             wrong_passphrases: mesh.wrong_passphrases,
             ipam: self.ipam().map(Ipam::counts),
             names: self.names().map(Registry::counts),
-            has_clone: self.mesh.duplicate_peer().is_some() || self.mesh.has_refused_copy(),
+            has_clone: self.mesh.duplicate_peer().is_some() || self.mesh.has_refused_duplicate(),
             addresses: mesh.addresses,
             sure: mesh.confirmed_ips,
             told: mesh.target_ips,
@@ -361,7 +361,7 @@ impl Node {
                 .as_ref()
                 .and_then(Allocation::first_limit_exceeded)
         };
-        let names = self.names().map_or(0, Registry::footprint);
+        let names = self.names().map_or(0, Registry::entry_count);
         let of_names = || (names > NAMES_MAX).then_some(("names", names, NAMES_MAX));
         excess
             .or_else(of_tunnels)
@@ -370,7 +370,7 @@ impl Node {
     }
 
     /// Whether the address is its holder's; without allocation that is not known.
-    fn holds(&self, add: &names::Add) -> bool {
+    fn holds(&self, add: &names::AddName) -> bool {
         self.allocation.as_ref().is_none_or(|allocation| {
             let mut owned = allocation.ipam().owned(&add.container).into_iter();
             owned.any(|cidr| cidr.address() == add.address)

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use ipam::rows::RowWrite;
 use names::ZoneChange;
-use overlay::kind::Probe;
-use overlay::mac::MacCorrection;
+use overlay::kind::ProbeRequest;
+use overlay::mac::MacFlush;
 use overlay::table::ForwardingTable;
 use overlay::tunnel::StreamRequest;
 use wire::{LinkId, PeerName};
@@ -54,9 +54,9 @@ pub enum Output {
     /// Publish to the data plane.
     Program(Arc<ForwardingTable>),
     /// Correct what the data plane learned.
-    Correct(MacCorrection),
+    Correct(MacFlush),
     /// Have the data plane send a special frame, after the `Program` queued before it.
-    Probe(Probe),
+    Probe(ProbeRequest),
     /// Names came or went: whoever answers questions wants to know.
     Names(Vec<ZoneChange>),
     /// A diagnostic query, or the reply to one, has come from this peer.
@@ -82,7 +82,7 @@ pub enum Record {
     /// A name that somebody gave to an address.
     Name {
         /// It.
-        name: names::Add,
+        name: names::AddName,
         /// Whether it is to be remembered, rather than forgotten.
         is_live: bool,
     },

@@ -82,7 +82,7 @@ impl NodeSnapshot {
     pub fn status(&self, now: Instant) -> NodeStatus {
         let mut unicast = self.routes.unicast.clone();
         unicast.insert(self.us, PeerName::UNKNOWN);
-        let copies = |origin| self.routes.copies(origin).to_vec();
+        let copies = |origin| self.routes.flood_targets(origin).to_vec();
         self.status_with(self.mesh.status(&unicast, copies, now))
     }
 

@@ -146,7 +146,7 @@ impl Tunnels {
 
     /// Those of a connection, for the process that goes on with it.
     pub(crate) fn hand_over(&self, link: LinkId, now: Instant) -> Option<Writer> {
-        self.overlay.hand_over(link, now)
+        self.overlay.save_connection(link, now)
     }
 
     /// A connection goes on with the tunnels and keys that it had there, if it can.
@@ -191,7 +191,7 @@ impl Tunnels {
             capabilities,
             offer,
             overlays: connection.features.overlays,
-            punched: connection.punched_port,
+            punched_port: connection.punched_port,
         }
     }
 

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 use overlay::frame::segment::VnetHeader;
-use overlay::frame::send_mode::Limits;
+use overlay::frame::send_mode::TunnelLimits;
 use overlay::protection::Protection;
 use support::{BEHIND_MAX, Buffers, Host, ip_frame, name, super_frame};
 use wire::ethernet::MacAddr;
@@ -64,7 +64,7 @@ fn super_frames(criterion: &mut Criterion) {
         });
         bench_super_frame(criterion, kind, &mut hosts);
     }
-    let limits = Limits {
+    let limits = TunnelLimits {
         mtu_bytes: 1388,
         may_be_fragmented: true,
         routers_fragment: true,

@@ -59,13 +59,13 @@ impl Capabilities {
     }
 
     /// Returns the intersection of the two sets.
-    pub fn common(&self, theirs: &Self) -> Self {
+    pub fn intersection(&self, theirs: &Self) -> Self {
         self.0.intersection(&theirs.0).copied().collect()
     }
 
     /// Returns the union of the two sets.
     #[must_use]
-    pub fn with(&self, others: &Self) -> Self {
+    pub fn union(&self, others: &Self) -> Self {
         self.0.union(&others.0).copied().collect()
     }
 
@@ -100,7 +100,7 @@ mod tests {
 
     fn agreed(ours: &str, theirs: &str) -> Cipher {
         let ours = Capabilities::from_words(&words(ours));
-        ours.common(&Capabilities::from_words(&words(theirs)))
+        ours.intersection(&Capabilities::from_words(&words(theirs)))
             .cipher()
     }
 

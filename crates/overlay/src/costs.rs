@@ -45,7 +45,7 @@ const NOW: Now = Now {
 /// Returns a closure that encrypts and decrypts one sleeve packet with this cipher on each call.
 pub fn sleeve_workload(cipher: Cipher) -> impl FnMut() {
     let protection = Protection::Sealed(Arc::new(SessionKey::from_bytes([1; 32])), cipher);
-    let [near, far] = [true, false].map(|outbound| SleeveTunnel::keyed(&protection, outbound));
+    let [near, far] = [true, false].map(|outbound| SleeveTunnel::from_keys(&protection, outbound));
     let framing = SleeveFraming {
         us: ENVELOPE.origin,
     };
@@ -61,7 +61,7 @@ pub fn sleeve_workload(cipher: Cipher) -> impl FnMut() {
 pub fn wireguard_workload() -> impl FnMut() {
     let keys = [1, 2].map(|byte| PrivateKey::from_bytes(&[byte; 32]).public());
     let mut devices = [1, 2].map(|byte| {
-        let mut peer = PeerSettings::of(keys[usize::from(2 - byte)]);
+        let mut peer = PeerSettings::new(keys[usize::from(2 - byte)]);
         peer.endpoint = Some(FROM.address);
         peer.allowed_ips
             .extend(Prefix::new(FROM.address.ip(), 32).zip(Some(true)));
@@ -81,16 +81,19 @@ pub fn wireguard_workload() -> impl FnMut() {
         }
     }
     let tunnel = WireguardTunnel {
-        sealer: Encryptor::Engine(devices[0].shared_peer(&keys[1]).expect("it is a peer")),
+        encryptor: Encryptor::Userspace(devices[0].shared_peer(&keys[1]).expect("it is a peer")),
         ends: [(ENVELOPE.origin, 1), (ENVELOPE.destination, 2)],
         local_ip: *PLACE.ip(),
         remote: PLACE,
         endpoint: FROM.address,
-        room_bytes: DATAGRAM_BYTES,
+        inner_mtu_bytes: DATAGRAM_BYTES,
     };
-    let (framing, table) = (WireguardFraming::new(&BTreeMap::new()), devices[1].table());
+    let (framing, table) = (
+        WireguardFraming::new(&BTreeMap::new()),
+        devices[1].lookup_tables(),
+    );
     let (mut inbound, mut buffer) = (Inbound::default(), [0; DATAGRAM_BYTES]);
-    inbound.begin(&table);
+    inbound.begin_batch(&table);
     move || {
         let datagram = seal(&framing, &tunnel, &mut buffer);
         let packet = inbound.open(&table, FROM, datagram, NOW.uptime, &mut |_| true);
@@ -106,8 +109,8 @@ fn seal<'b, F: Framing>(framing: &F, tunnel: &F::Tunnel, buffer: &'b mut [u8]) -
     let datagram =
         &mut buffer[..layout.head_bytes + body_bytes + F::tail_bytes(tunnel, body_bytes)];
     let (head, rest) = datagram[layout.head_bytes..].split_at_mut(layout.frame_head_bytes);
-    let (bytes, cut) = (&rest[..FRAME_BYTES], None);
-    framing.write_frame_head(tunnel, ENVELOPE, head, WrittenFrame { bytes, cut });
+    let (bytes, gso_layout) = (&rest[..FRAME_BYTES], None);
+    framing.write_frame_head(tunnel, ENVELOPE, head, WrittenFrame { bytes, gso_layout });
     assert!(
         framing.seal(tunnel, true, datagram),
         "it has a key and numbers"

@@ -33,7 +33,7 @@ use wire::handover::{Reader, Writer};
 use crate::capabilities::Capability;
 use crate::liveness::{RttTimer, TunnelLiveness};
 use crate::protection::{Cipher, Protection};
-use crate::starvation::{LATE, RECOVERY};
+use crate::starvation::{LATE_THRESHOLD, RECOVERY_TIME};
 use crate::ticks::FULL_PROBE_INTERVAL;
 use crate::tunnel::{Direction, Signal, TunnelConfig, TunnelOutput, Unusable};
 
@@ -191,10 +191,10 @@ impl Fastdp {
     pub fn new(mut config: TunnelConfig) -> Result<Self, Unusable> {
         if let Protection::Renewed(ring, _) = &config.protection {
             // The IPsec key lives as long as the link, so it must not reveal the keys of sleeve's traffic.
-            let key = PairSecret::first(&ring.sealing.key).key("esp");
+            let key = PairSecret::first(&ring.encrypt_key.key).key("esp");
             config.protection = Protection::Sealed(Arc::new(key), Cipher::AesGcm);
         }
-        if config.punched.is_some() {
+        if config.punched_port.is_some() {
             return Err(Unusable::Punched);
         }
         let remote = canonical(config.remote_address);
@@ -244,7 +244,7 @@ impl Fastdp {
     }
 
     /// Serialises the tunnel's state and IPsec parameters for the next process in a handover.
-    pub(crate) fn hand_over(&self, out: &mut Writer) {
+    pub(crate) fn save_state(&self, out: &mut Writer) {
         let key = self.config.protection.key();
         let encoded =
             |of: Option<Announcement>| of.as_ref().map(Announcement::encode).unwrap_or_default();
@@ -324,7 +324,7 @@ impl Fastdp {
     }
 
     /// Sends a heartbeat, which is small while the tunnel is idle, unless one is under way. Returns whether it did.
-    pub fn send_small_probe(&mut self, now: Instant) -> bool {
+    pub fn send_liveness_probe(&mut self, now: Instant) -> bool {
         let is_wanted = self.awaits_nothing() && self.small_until.is_some();
         if is_wanted {
             self.send_heartbeat(now);
@@ -333,7 +333,7 @@ impl Fastdp {
     }
 
     /// Sends a full-size heartbeat because the path may be lost, unless one is already in flight.
-    pub fn suspect(&mut self, now: Instant) {
+    pub fn recheck_path(&mut self, now: Instant) {
         self.small_until = None;
         if self.awaits_nothing() {
             self.send_heartbeat(now);
@@ -341,9 +341,9 @@ impl Fastdp {
     }
 
     /// Makes the next [`Self::handle_timeout`] send a heartbeat instead of giving up. Called after CPU starvation.
-    pub fn postpone_verdicts(&mut self, now: Instant) {
-        if self.hold_at.is_some_and(|at| now > at + LATE) {
-            self.hold_at = Some(now + RECOVERY);
+    pub fn postpone_failure(&mut self, now: Instant) {
+        if self.hold_at.is_some_and(|at| now > at + LATE_THRESHOLD) {
+            self.hold_at = Some(now + RECOVERY_TIME);
         }
         if self.established {
             self.unanswered = self.unanswered.min(UNANSWERED_MAX - 1);
@@ -422,18 +422,18 @@ impl Fastdp {
     }
 
     fn handle_answer(&mut self, now: Instant) {
-        let quiet = self.config.quiet.filter(|_| !self.lacks_acks());
+        let quiet = self.config.idle_ticks.filter(|_| !self.lacks_acks());
         // Answers come in order, and do not say which heartbeat they are for.
-        if !self.stopwatch.handle_small_answer(now) {
-            self.stopwatch.handle_answer(self.packet_bytes(), now);
+        if !self.stopwatch.record_liveness_ack(now) {
+            self.stopwatch.record_ack(self.packet_bytes(), now);
             let idle = quiet.filter(|_| !self.is_busy);
-            self.small_until = idle.map(|ticks| ticks.within(now, FULL_PROBE_INTERVAL));
+            self.small_until = idle.map(|ticks| ticks.last_within(now, FULL_PROBE_INTERVAL));
         }
         self.was_acknowledged = true;
         self.unanswered = 0;
         self.heartbeat_at = Some(match (std::mem::take(&mut self.is_busy), quiet) {
             (true, _) => now + BUSY_HEARTBEAT,
-            (false, Some(ticks)) => ticks.within(now, SLOW_HEARTBEAT),
+            (false, Some(ticks)) => ticks.last_within(now, SLOW_HEARTBEAT),
             (false, None) => now + SLOW_HEARTBEAT,
         });
         self.say_established();
@@ -517,17 +517,17 @@ impl Fastdp {
         self.unanswered = self.unanswered.saturating_add(1);
         self.heartbeat_at = Some(now + wait);
         if is_small {
-            self.stopwatch.handle_small_probe(now);
+            self.stopwatch.record_liveness_probe(now);
             self.send_probe(SMALL_HEARTBEAT_BYTES);
         } else {
-            self.stopwatch.forget_small_probe();
+            self.stopwatch.forget_liveness_probe();
             self.probe(now);
         }
     }
 
     fn probe(&mut self, now: Instant) {
         if !self.lacks_acks() {
-            self.stopwatch.handle_test(self.packet_bytes(), now);
+            self.stopwatch.record_probe(self.packet_bytes(), now);
         }
         self.send_probe(self.config.local.mtu_bytes);
     }
@@ -564,9 +564,9 @@ mod tests {
             protection: Protection::Clear,
             ipsec_as: None,
             paths: None,
-            punched: None,
+            punched_port: None,
             tcp_seed: None,
-            quiet: None,
+            idle_ticks: None,
             local: LocalConfig {
                 port: 6783,
                 mtu_bytes: 1376,

@@ -12,7 +12,7 @@ use wire::{LinkId, PeerName};
 use crate::frame::compiled::{ActivityFlags, CompiledTable, Hop, UdpPath};
 use crate::frame::counters::{DropReason, LinkCounters};
 use crate::frame::fib::Fib;
-use crate::frame::send_mode::Limits;
+use crate::frame::send_mode::TunnelLimits;
 use crate::kind::{Kind, TunnelParams};
 use crate::routes::Routes;
 use crate::sleeve::framing::{SequenceState, SleeveFraming, SleeveTunnel};
@@ -20,7 +20,7 @@ use crate::sleeve::params::SleeveParams;
 use crate::table::{ForwardingTable, Neighbour};
 use crate::wireguard::WireguardParams;
 use crate::wireguard::framing::{
-    Encryptor, INNER_BYTES, VXLAN_PAYLOAD_BYTES, WireguardFraming, WireguardTunnel,
+    Encryptor, INNER_OVERHEAD_BYTES, VXLAN_OVERHEAD_BYTES, WireguardFraming, WireguardTunnel,
 };
 
 pub use decoders::{HandshakeHandler, SleeveDecoder, WireguardDecoder};
@@ -128,7 +128,7 @@ impl TableCompiler {
     pub fn compile_with(
         &mut self,
         table: &ForwardingTable,
-        sealer: &dyn Fn(LinkId) -> Option<Encryptor>,
+        encryptor: &dyn Fn(LinkId) -> Option<Encryptor>,
     ) -> ThreadTable {
         let (fib, short_ids) = self.fib(table);
         let mut names = HashMap::new();
@@ -156,7 +156,7 @@ impl TableCompiler {
                 let mut first = hop(neighbour, params, by_sleeve, &tunnel.1);
                 let second = neighbour.tunnels.wireguard().and_then(|params| {
                     let by_wireguard =
-                        wireguard_tunnel(table.us, neighbour, params, &short_ids, sealer)?;
+                        wireguard_tunnel(table.us, neighbour, params, &short_ids, encryptor)?;
                     names.insert(params.pairing.key, neighbour.remote);
                     Some(wireguard_hop(neighbour, params, by_wireguard, &tunnel.1))
                 });
@@ -216,16 +216,16 @@ fn hop(
         from: params.local_ip.filter(|ip| ip.is_ipv4() == to.is_ipv4()),
         max_payload_bytes: params.max_payload_bytes,
         exceeds_kernel_mtu: params.exceeds_kernel_mtu,
-        takes_batches: params.batches,
+        allows_gso: params.allows_gso,
     });
     Hop {
         link: neighbour.link,
         remote: neighbour.remote,
         is_chosen: neighbour.chosen == Some(tunnel.kind()),
         tunnel: Arc::new(tunnel),
-        limits: Limits {
+        limits: TunnelLimits {
             mtu_bytes: params.mtu_bytes,
-            may_be_fragmented: params.stack_frag,
+            may_be_fragmented: params.fragments_arrive,
             routers_fragment: path.is_some_and(|path| path.to.is_ipv4()),
         },
         path,
@@ -241,7 +241,7 @@ fn wireguard_tunnel(
     neighbour: &Neighbour,
     params: &WireguardParams,
     short_ids: &WireguardFraming,
-    sealer: &dyn Fn(LinkId) -> Option<Encryptor>,
+    encryptor: &dyn Fn(LinkId) -> Option<Encryptor>,
 ) -> Option<WireguardTunnel> {
     let (ours, theirs) = (
         short_ids.short_id(us)?,
@@ -249,12 +249,12 @@ fn wireguard_tunnel(
     );
     let (range, port) = (params.pairing.range, Kind::Fastdp.port(params.pairing.port));
     Some(WireguardTunnel {
-        sealer: sealer(neighbour.link)?,
+        encryptor: encryptor(neighbour.link)?,
         ends: [(us, ours), (neighbour.remote, theirs)],
         local_ip: range.address(ours),
         remote: SocketAddrV4::new(range.address(theirs), port),
         endpoint: params.endpoint,
-        room_bytes: params.path.mtu_bytes + INNER_BYTES,
+        inner_mtu_bytes: params.path.mtu_bytes + INNER_OVERHEAD_BYTES,
     })
 }
 
@@ -264,15 +264,15 @@ fn wireguard_hop(
     tunnel: WireguardTunnel,
     link_counters: &Arc<LinkCounters>,
 ) -> Hop<Framings> {
-    let path = match tunnel.sealer {
-        Encryptor::Engine(_) => params.path.clone(),
+    let path = match tunnel.encryptor {
+        Encryptor::Userspace(_) => params.path.clone(),
         // The threads send into the kernel's interface, which segments batches itself.
         Encryptor::Kernel => SleeveParams {
             remote_address: params.path.remote_address.map(|_| tunnel.remote.into()),
             local_ip: None,
-            max_payload_bytes: params.path.mtu_bytes + VXLAN_PAYLOAD_BYTES,
+            max_payload_bytes: params.path.mtu_bytes + VXLAN_OVERHEAD_BYTES,
             exceeds_kernel_mtu: false,
-            batches: true,
+            allows_gso: true,
             ..params.path.clone()
         },
     };

@@ -58,7 +58,7 @@ pub enum FloodRemainder {
 
 /// The flood list for the frames of one origin.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Flood {
+pub struct FloodList {
     /// The copies that the eBPF programs send: each neighbour's short id and VXLAN endpoint.
     pub copies: Vec<(u16, VxlanEndpoint)>,
     /// The copies that are left to the threads.
@@ -75,7 +75,7 @@ pub struct KernelTable {
     /// The owner of each short id.
     pub short_ids: BTreeMap<u16, PeerName>,
     /// The flood list of each origin that has one.
-    pub floods: BTreeMap<PeerName, Flood>,
+    pub floods: BTreeMap<PeerName, FloodList>,
     /// For each origin, the neighbour whose frames pass the reverse-path check.
     pub parents: BTreeMap<PeerName, PeerName>,
     /// The source addresses from which VXLAN packets are accepted, each with its neighbour.
@@ -182,7 +182,7 @@ fn inside(
 fn flood<'i>(
     is_numbered: bool,
     hops: impl Iterator<Item = (Option<&'i u16>, KernelNextHop)>,
-) -> Flood {
+) -> FloodList {
     let mut copies = Vec::new();
     let mut rest = FloodRemainder::Nothing;
     for (short_id, way) in hops {
@@ -198,7 +198,7 @@ fn flood<'i>(
         copies.clear();
         rest = FloodRemainder::All;
     }
-    Flood {
+    FloodList {
         copies,
         remainder: rest,
     }
@@ -236,9 +236,9 @@ mod tests {
             protection: Protection::Clear,
             ipsec_as: None,
             paths: None,
-            punched: None,
+            punched_port: None,
             tcp_seed: None,
-            quiet: None,
+            idle_ticks: None,
             local: LocalConfig {
                 port: 6783,
                 mtu_bytes: 1376,
@@ -327,7 +327,7 @@ mod tests {
     fn each_copy_of_a_flood_is_made_once() {
         let mut table = table();
         let kernel = KernelTable::new(&table);
-        let ours = Flood {
+        let ours = FloodList {
             copies: vec![(2, vxlan(ip(2)))],
             remainder: FloodRemainder::Some,
         };

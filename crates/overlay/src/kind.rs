@@ -161,17 +161,17 @@ impl TunnelParams {
         match self {
             Self::Sleeve(params)
             | Self::Tcp(params)
-            | Self::Wireguard(WireguardParams { path: params, .. }) => params.stack_frag,
+            | Self::Wireguard(WireguardParams { path: params, .. }) => params.fragments_arrive,
             Self::Fastdp(_) => false,
         }
     }
 
     /// Returns whether datagrams may be sent in GSO batches.
-    pub const fn takes_batches(&self) -> bool {
+    pub const fn allows_gso(&self) -> bool {
         match self {
             Self::Sleeve(params)
             | Self::Tcp(params)
-            | Self::Wireguard(WireguardParams { path: params, .. }) => params.batches,
+            | Self::Wireguard(WireguardParams { path: params, .. }) => params.allows_gso,
             Self::Fastdp(_) => true,
         }
     }
@@ -252,16 +252,16 @@ impl FromIterator<TunnelParams> for NeighbourTunnels {
 /// A request to send a heartbeat or probe through one tunnel, whether or not that carries traffic. The data plane knows
 /// the tunnel from a snapshot published earlier.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Probe {
+pub struct ProbeRequest {
     /// The link whose tunnel is probed.
     pub link: LinkId,
     /// The probe, whose variant selects the tunnel.
-    pub probe: ProbeKind,
+    pub probe: TunnelProbe,
 }
 
 /// A heartbeat or probe, tagged with the kind of tunnel that sends it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ProbeKind {
+pub enum TunnelProbe {
     /// For a sleeve tunnel.
     Sleeve(SleeveProbe),
     /// For a fast datapath tunnel.
@@ -272,7 +272,7 @@ pub enum ProbeKind {
     Tcp(SleeveProbe),
 }
 
-impl ProbeKind {
+impl TunnelProbe {
     /// Returns the kind of tunnel.
     pub const fn kind(self) -> Kind {
         match self {
@@ -284,8 +284,8 @@ impl ProbeKind {
     }
 
     /// Wraps the probe with the link to send it on.
-    pub const fn on(self, link: LinkId) -> Probe {
-        Probe { link, probe: self }
+    pub const fn on(self, link: LinkId) -> ProbeRequest {
+        ProbeRequest { link, probe: self }
     }
 
     /// Returns the event that the peer's data plane reports when the probe arrives from this address.
@@ -418,8 +418,8 @@ impl TunnelEventKind {
 
 impl SleeveProbe {
     /// Wraps the probe with the link to send it on.
-    pub const fn on(self, link: LinkId) -> Probe {
-        ProbeKind::Sleeve(self).on(link)
+    pub const fn on(self, link: LinkId) -> ProbeRequest {
+        TunnelProbe::Sleeve(self).on(link)
     }
 }
 
@@ -480,7 +480,7 @@ mod tests {
             let event = TunnelEventKind::from_signal(kind, heard, from).unwrap();
             assert_eq!(event.kind(), kind);
         }
-        let probe = ProbeKind::Fastdp(FastdpProbe {
+        let probe = TunnelProbe::Fastdp(FastdpProbe {
             connection_uid: 7,
             mtu_bytes: 1376,
         });

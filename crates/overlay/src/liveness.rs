@@ -14,7 +14,7 @@ pub struct RoundTrip {
     /// When the probe was sent.
     pub sent_at: Instant,
     /// The time until its acknowledgement arrived.
-    pub took: Duration,
+    pub duration: Duration,
     /// The size in bytes of the underlay IP packet that carried the probe.
     pub packet_bytes: usize,
 }
@@ -25,7 +25,7 @@ pub struct TunnelLiveness {
     /// When the peer's last heartbeat or probe arrived.
     pub heard_at: Option<Instant>,
     /// When the peer last acknowledged one of our probes, of any size.
-    pub answered_at: Option<Instant>,
+    pub acked_at: Option<Instant>,
     /// The newest full-size probe that was timed.
     pub round_trip: Option<RoundTrip>,
     /// The newest round-trip time, of a probe of any size.
@@ -56,7 +56,7 @@ struct Series {
 
 impl RttTimer {
     /// Records that a probe was sent in an IP packet of this size.
-    pub(crate) fn handle_test(&mut self, packet_bytes: usize, now: Instant) {
+    pub(crate) fn record_probe(&mut self, packet_bytes: usize, now: Instant) {
         let goes_on = |series: &&mut Series| {
             series.packet_bytes == packet_bytes
                 && series.took.is_none()
@@ -77,28 +77,28 @@ impl RttTimer {
     }
 
     /// Records that a small probe was sent.
-    pub(crate) const fn handle_small_probe(&mut self, now: Instant) {
+    pub(crate) const fn record_liveness_probe(&mut self, now: Instant) {
         self.small_at = Some(now);
     }
 
     /// Treats the pending small probe as lost.
-    pub(crate) const fn forget_small_probe(&mut self) {
+    pub(crate) const fn forget_liveness_probe(&mut self) {
         self.small_at = None;
     }
 
     /// Records an acknowledgement that may be the small probe's. Returns whether one was pending.
-    pub(crate) fn handle_small_answer(&mut self, now: Instant) -> bool {
+    pub(crate) fn record_liveness_ack(&mut self, now: Instant) -> bool {
         let Some(sent_at) = self.small_at.take() else {
             return false;
         };
-        self.liveness.answered_at = Some(now);
+        self.liveness.acked_at = Some(now);
         self.liveness.rtt = Some(now.saturating_duration_since(sent_at));
         true
     }
 
     /// Records the acknowledgement of a probe of this size.
-    pub(crate) fn handle_answer(&mut self, packet_bytes: usize, now: Instant) {
-        self.liveness.answered_at = Some(now);
+    pub(crate) fn record_ack(&mut self, packet_bytes: usize, now: Instant) {
+        self.liveness.acked_at = Some(now);
         let series = self.series.as_mut();
         let Some(series) = series.filter(|series| series.packet_bytes == packet_bytes) else {
             return;
@@ -109,7 +109,7 @@ impl RttTimer {
         if series.unanswered == 0 {
             self.liveness.round_trip = Some(RoundTrip {
                 sent_at: series.first_at,
-                took,
+                duration: took,
                 packet_bytes,
             });
             self.liveness.rtt = Some(took);
@@ -146,12 +146,12 @@ mod tests {
         let at = |millis: &u64| base + Duration::from_millis(*millis);
         let mut watch = RttTimer::default();
         for now in tests.iter().map(at) {
-            watch.handle_test(1500, now);
-            watch.handle_answer(576, now);
+            watch.record_probe(1500, now);
+            watch.record_ack(576, now);
         }
         for now in answers.iter().map(at) {
-            watch.handle_answer(1500, now);
+            watch.record_ack(1500, now);
         }
-        Some(watch.liveness.round_trip?.took.as_millis())
+        Some(watch.liveness.round_trip?.duration.as_millis())
     }
 }

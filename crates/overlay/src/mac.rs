@@ -1,7 +1,7 @@
 //! The MAC learning table: the peer at which each MAC address was last seen (docs/protocol/sleeve.md 9).
 //!
 //! The data plane owns the table and learns into it directly. The control plane receives new entries in batches
-//! ([`MacSighting`]) and sends corrections ([`MacCorrection`]); it never replaces the table.
+//! ([`MacSighting`]) and sends corrections ([`MacFlush`]); it never replaces the table.
 //!
 //! Time is coarse monotonic milliseconds from the caller. When the table is full, the least recently refreshed entry is
 //! evicted.
@@ -67,9 +67,9 @@ pub struct MacSighting {
 
 /// An incremental correction of the MAC table from the control plane.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct MacCorrection {
+pub struct MacFlush {
     /// Peers that have left, whose addresses are to be removed.
-    pub gone: BTreeSet<PeerName>,
+    pub departed_peers: BTreeSet<PeerName>,
 }
 
 /// One entry of the MAC table, for reports.
@@ -150,7 +150,7 @@ impl MacTable {
     }
 
     /// Returns whether `claim` with these arguments would change anything.
-    pub fn is_claim_due(&self, mac: MacAddr, is_announced: bool, now_millis: u64) -> bool {
+    pub fn is_local_move_due(&self, mac: MacAddr, is_announced: bool, now_millis: u64) -> bool {
         let record = self.records.get(&mac);
         record.is_some_and(|record| match record.claimed_millis {
             _ if is_announced && record.heeds_announcement(now_millis) => true,
@@ -162,14 +162,14 @@ impl MacTable {
     /// Records that a frame from `mac`, which is known at another peer, was captured locally. Returns the previous peer
     /// if the address has now moved. One [announcement](is_announcement) is enough, because a looped one would have
     /// [renewed](Self::renew) the entry first.
-    pub fn claim(
+    pub fn record_local_move(
         &mut self,
         mac: MacAddr,
         us: PeerName,
         is_announced: bool,
         now_millis: u64,
     ) -> Option<PeerName> {
-        if !self.is_claim_due(mac, is_announced, now_millis) {
+        if !self.is_local_move_due(mac, is_announced, now_millis) {
             return None;
         }
         let record = self.records.get_mut(&mac)?;
@@ -195,7 +195,7 @@ impl MacTable {
     }
 
     /// Returns whether an announcement of an address was recorded just now.
-    pub fn is_fresh(&self, mac: MacAddr, now_millis: u64) -> bool {
+    pub fn was_just_announced(&self, mac: MacAddr, now_millis: u64) -> bool {
         let record = self.records.get(&mac);
         record.is_some_and(|record| is_within(FRESH_MILLIS, record.announced_millis, now_millis))
     }
@@ -263,8 +263,8 @@ impl MacTable {
     }
 
     /// Removes the addresses of peers that have left.
-    pub fn correct(&mut self, correction: &MacCorrection) {
-        let gone = &correction.gone;
+    pub fn flush(&mut self, correction: &MacFlush) {
+        let gone = &correction.departed_peers;
         self.records
             .retain(|_, record| !gone.contains(&record.peer));
         let records = &self.records;
@@ -326,7 +326,7 @@ mod tests {
             for now in (100_000..200_000).step_by(every) {
                 table.renew(mac(1), A, is_announced, now);
                 for late in [0, 99, 399] {
-                    let claim = table.claim(mac(1), B, is_announced, now + late);
+                    let claim = table.record_local_move(mac(1), B, is_announced, now + late);
                     assert_eq!(claim, None, "{now} + {late}");
                 }
             }
@@ -339,7 +339,7 @@ mod tests {
         let mut table = MacTable::new();
         table.learn(mac(1), A, 100_000);
         let steals = (200_000..210_000).step_by(10).filter(|now| {
-            let is_stolen = table.claim(mac(1), B, true, *now).is_some();
+            let is_stolen = table.record_local_move(mac(1), B, true, *now).is_some();
             table.learn(mac(1), A, now + 5);
             is_stolen
         });
@@ -354,7 +354,7 @@ mod tests {
         table.renew(mac(1), A, false, 100_000);
         let frames = (0..=5000).step_by(usize::try_from(every).unwrap());
         let mut moves = frames.filter(|at| {
-            let claim = table.claim(mac(1), B, is_announced, 100_000 + silent + at);
+            let claim = table.record_local_move(mac(1), B, is_announced, 100_000 + silent + at);
             claim.inspect(|from| assert_eq!(*from, A)).is_some()
         });
         let moved = moves.next();
@@ -457,7 +457,9 @@ mod tests {
         table.learn(mac(1), A, 0);
         table.learn(mac(2), B, 0);
         let gone = BTreeSet::from([A]);
-        table.correct(&MacCorrection { gone });
+        table.flush(&MacFlush {
+            departed_peers: gone,
+        });
         assert_eq!(table.lookup(mac(1)), None);
         assert_eq!(table.lookup(mac(2)), Some(B));
         assert_eq!(table.by_age.len(), 1);

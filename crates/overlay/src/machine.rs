@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use wire::handover::{Reader, Writer};
 
 use crate::fastdp::Fastdp;
-use crate::kind::{Kind, ProbeKind, TunnelEventKind, TunnelParams};
+use crate::kind::{Kind, TunnelEventKind, TunnelParams, TunnelProbe};
 use crate::liveness::TunnelLiveness;
 use crate::offer::EncryptedPath;
 use crate::protection::Protection;
@@ -26,7 +26,7 @@ pub struct Ranking {
     /// The kind that is started only when all more preferred ones are blocked.
     pub reserve: Option<Kind>,
     /// The hold-down time: how long a recovered tunnel must work before it is preferred to another working one.
-    pub probation: Option<Duration>,
+    pub hold_down: Option<Duration>,
 }
 
 impl Ranking {
@@ -38,7 +38,7 @@ impl Ranking {
             return Self {
                 kinds,
                 reserve: None,
-                probation: None,
+                hold_down: None,
             };
         };
         kinds.retain(|kind| *kind != Kind::Fastdp || config.ipsec_as.is_some());
@@ -51,13 +51,13 @@ impl Ranking {
             kinds,
             // The keys of IPsec live as long as the link.
             reserve: Some(Kind::Fastdp),
-            probation: Some(PROBATION),
+            hold_down: Some(PROBATION),
         }
     }
 }
 
 /// The output of a tunnel's state machine, of any kind.
-pub type MachineOutput = TunnelOutput<ProbeKind>;
+pub type MachineOutput = TunnelOutput<TunnelProbe>;
 
 /// The state machine of one tunnel, of any kind.
 #[derive(Debug)]
@@ -97,12 +97,12 @@ impl TunnelStateMachine {
     }
 
     /// Serialises the tunnel's state for the next process in a handover.
-    pub(crate) fn hand_over(&self) -> Writer {
+    pub(crate) fn save_state(&self) -> Writer {
         let mut out = Writer::default();
         match self {
-            Self::Sleeve(sleeve) => sleeve.hand_over(&mut out),
-            Self::Wireguard(wireguard) => wireguard.hand_over(&mut out),
-            Self::Fastdp(fastdp) => fastdp.hand_over(&mut out),
+            Self::Sleeve(sleeve) => sleeve.save_state(&mut out),
+            Self::Wireguard(wireguard) => wireguard.save_state(&mut out),
+            Self::Fastdp(fastdp) => fastdp.save_state(&mut out),
             Self::Tcp(_) => {}
         }
         out
@@ -159,31 +159,31 @@ impl TunnelStateMachine {
     }
 
     /// Sends a small probe, unless another probe is under way or due before `next_tick`. Returns whether it did.
-    pub fn send_small_probe(&mut self, next_tick: Instant, now: Instant) -> bool {
+    pub fn send_liveness_probe(&mut self, next_tick: Instant, now: Instant) -> bool {
         match self {
-            Self::Sleeve(sleeve) => sleeve.send_small_probe(next_tick, now),
-            Self::Wireguard(wireguard) => wireguard.prober.send_small_probe(next_tick, now),
-            Self::Fastdp(fastdp) => fastdp.send_small_probe(now),
-            Self::Tcp(tcp) => tcp.send_small_probe(now),
+            Self::Sleeve(sleeve) => sleeve.send_liveness_probe(next_tick, now),
+            Self::Wireguard(wireguard) => wireguard.prober.send_liveness_probe(next_tick, now),
+            Self::Fastdp(fastdp) => fastdp.send_liveness_probe(now),
+            Self::Tcp(tcp) => tcp.send_liveness_probe(now),
         }
     }
 
     /// Probes the path now because it may be lost. The result is reported as an output.
-    pub fn suspect(&mut self, now: Instant) {
+    pub fn recheck_path(&mut self, now: Instant) {
         match self {
-            Self::Sleeve(sleeve) => sleeve.suspect(now),
-            Self::Wireguard(wireguard) => wireguard.prober.suspect(now),
-            Self::Fastdp(fastdp) => fastdp.suspect(now),
+            Self::Sleeve(sleeve) => sleeve.recheck_path(now),
+            Self::Wireguard(wireguard) => wireguard.prober.recheck_path(now),
+            Self::Fastdp(fastdp) => fastdp.recheck_path(now),
             Self::Tcp(_) => {}
         }
     }
 
     /// Makes the next [`Self::handle_timeout`] probe again instead of giving up. Called after CPU starvation.
-    pub fn postpone_verdicts(&mut self, now: Instant) {
+    pub fn postpone_failure(&mut self, now: Instant) {
         match self {
-            Self::Sleeve(sleeve) => sleeve.postpone_verdicts(now),
-            Self::Wireguard(wireguard) => wireguard.prober.postpone_verdicts(now),
-            Self::Fastdp(fastdp) => fastdp.postpone_verdicts(now),
+            Self::Sleeve(sleeve) => sleeve.postpone_failure(now),
+            Self::Wireguard(wireguard) => wireguard.prober.postpone_failure(now),
+            Self::Fastdp(fastdp) => fastdp.postpone_failure(now),
             Self::Tcp(_) => {}
         }
     }
@@ -289,25 +289,25 @@ impl TunnelStateMachine {
         match self {
             Self::Sleeve(sleeve) => {
                 let output = sleeve.poll_output()?;
-                Some(output.map_probe(ProbeKind::Sleeve))
+                Some(output.map_probe(TunnelProbe::Sleeve))
             }
             Self::Wireguard(wireguard) => {
                 let output = wireguard.poll_output()?;
-                Some(output.map_probe(ProbeKind::Wireguard))
+                Some(output.map_probe(TunnelProbe::Wireguard))
             }
             Self::Fastdp(fastdp) => {
                 let output = fastdp.poll_output()?;
-                Some(output.map_probe(ProbeKind::Fastdp))
+                Some(output.map_probe(TunnelProbe::Fastdp))
             }
-            Self::Tcp(tcp) => Some(tcp.poll_output()?.map_probe(ProbeKind::Tcp)),
+            Self::Tcp(tcp) => Some(tcp.poll_output()?.map_probe(TunnelProbe::Tcp)),
         }
     }
 
     /// Returns whether the path delivers single datagrams but drops GSO batches.
-    pub fn refuses_batches(&self) -> bool {
+    pub fn drops_gso_batches(&self) -> bool {
         match self {
-            Self::Sleeve(sleeve) => sleeve.refuses_batches(),
-            Self::Wireguard(wireguard) => wireguard.prober.refuses_batches(),
+            Self::Sleeve(sleeve) => sleeve.drops_gso_batches(),
+            Self::Wireguard(wireguard) => wireguard.prober.drops_gso_batches(),
             Self::Fastdp(_) | Self::Tcp(_) => false,
         }
     }

@@ -109,7 +109,7 @@ impl fmt::Display for TunnelRange {
 
 /// The CPU time that a host needs to encrypt and decrypt one full-size packet, in nanoseconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Costs {
+pub struct CryptoCosts {
     /// The time with userspace WireGuard.
     pub wireguard_ns: u32,
     /// The time with sleeve and AES-256-GCM.
@@ -118,7 +118,7 @@ pub struct Costs {
     pub secretbox_ns: u32,
 }
 
-impl Costs {
+impl CryptoCosts {
     const fn sleeve_ns(self, cipher: Cipher) -> u32 {
         match cipher {
             Cipher::AesGcm => self.aes_gcm_ns,
@@ -129,7 +129,7 @@ impl Costs {
 
 /// A host's WireGuard interface, as announced to its peers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Interface {
+pub struct WireguardInterface {
     /// The static public key, which lives as long as the daemon.
     pub key: PublicKey,
     /// Whether it is kernel WireGuard rather than userspace WireGuard.
@@ -144,11 +144,11 @@ pub struct PathOffer {
     /// The path that the operator requested, if any.
     pub preference: Option<EncryptedPath>,
     /// The measured CPU cost of each path on that host.
-    pub costs: Costs,
+    pub costs: CryptoCosts,
     /// The router port, from which the other ports are derived.
     pub port: u16,
     /// The host's WireGuard interface, if it has one.
-    pub interface: Option<Interface>,
+    pub interface: Option<WireguardInterface>,
 }
 
 impl PathOffer {
@@ -158,14 +158,14 @@ impl PathOffer {
         let mut fields = word.split(':');
         let preference = EncryptedPath::from_name(fields.next()?);
         let mut number = || fields.next()?.parse::<u32>().ok();
-        let costs = Costs {
+        let costs = CryptoCosts {
             wireguard_ns: number()?,
             aes_gcm_ns: number()?,
             secretbox_ns: number()?,
         };
         let port = number()?.try_into().ok()?;
         let interface = match fields.next()? {
-            whose @ ("kernel" | "userspace") => Some(Interface {
+            whose @ ("kernel" | "userspace") => Some(WireguardInterface {
                 is_kernel: whose == "kernel",
                 range: fields.next()?.parse().ok()?,
                 key: PublicKey(*from_hex(fields.next()?)?),
@@ -183,7 +183,7 @@ impl PathOffer {
     /// Encodes the offer as a word of the `Weft` feature.
     pub fn word(&self) -> String {
         let preference = self.preference.map_or(AUTO, EncryptedPath::name);
-        let Costs {
+        let CryptoCosts {
             wireguard_ns,
             aes_gcm_ns,
             secretbox_ns,

@@ -14,12 +14,12 @@ use wire::message::OverlayControl;
 use wire::{LinkId, PeerName};
 
 use crate::capabilities::{Capabilities, Capability};
-use crate::kind::{Kind, Probe, TunnelEvent, TunnelParams};
+use crate::kind::{Kind, ProbeRequest, TunnelEvent, TunnelParams};
 use crate::liveness::TunnelLiveness;
 use crate::offer::{NegotiatedPaths, PathOffer};
 use crate::protection::{Cipher, Protection};
 use crate::renewal::{KeyStatus, Renewal, RenewalConfig, RenewalOutput};
-use crate::selector::{KEYS_INDEX, PathSelector, Reason, SelectorError, SelectorOutput};
+use crate::selector::{KEYS_INDEX, PathSelector, SelectionReason, SelectorError, SelectorOutput};
 use crate::starvation::Starvation;
 use crate::table::Neighbour;
 use crate::ticks::Ticks;
@@ -54,7 +54,7 @@ pub struct ConnectionParams {
     /// Overlay names the other end announced; `None` for compatibility mode.
     pub overlays: Option<Vec<String>>,
     /// The peer's sleeve port, if the link was made by NAT hole punching (TCP simultaneous open).
-    pub punched: Option<u16>,
+    pub punched_port: Option<u16>,
 }
 
 /// This host's settings and random source for key renewal.
@@ -112,7 +112,7 @@ pub enum OverlayOutput {
         error: SelectorError,
     },
     /// Send a heartbeat or probe, after publishing earlier changes.
-    Probe(Probe),
+    Probe(ProbeRequest),
     /// Open or close the TCP connection of a TCP tunnel.
     Stream {
         /// The connection that the tunnel belongs to.
@@ -142,13 +142,13 @@ pub struct TunnelStatus {
     /// Overlay MTU, in bytes; 0 if there is no tunnel.
     pub mtu_bytes: usize,
     /// Why this tunnel was selected.
-    pub reason: Reason,
+    pub reason: SelectionReason,
     /// Whether the path delivers single datagrams but drops GSO batches.
-    pub refuses_batches: bool,
+    pub drops_gso_batches: bool,
     /// When the peer was last heard, and the round-trip time.
     pub liveness: TunnelLiveness,
     /// The name of the tunnel that the round-trip time is for: the one in use, unless that gets no acknowledgements.
-    pub tested: &'static str,
+    pub rtt_tunnel: &'static str,
 }
 
 struct Connection {
@@ -225,7 +225,7 @@ impl Overlay {
     }
 
     /// Returns the value of the `Overlays` handshake feature for these kinds.
-    pub fn announced(kinds: &[Kind]) -> Vec<String> {
+    pub fn feature_value(kinds: &[Kind]) -> Vec<String> {
         kinds.iter().map(|kind| kind.name().to_owned()).collect()
     }
 
@@ -255,7 +255,7 @@ impl Overlay {
 
     /// Serialises a connection for the next process, or returns `None` during a key renewal. The record starts with the
     /// connection's key, if any, which [`Self::read_handover_key`] reads.
-    pub fn hand_over(&self, link: LinkId, now: Instant) -> Option<Writer> {
+    pub fn save_connection(&self, link: LinkId, now: Instant) -> Option<Writer> {
         let Connection {
             selector,
             renewal,
@@ -265,14 +265,14 @@ impl Overlay {
         let mut out = Writer::default();
         match renewal {
             Some(renewal) if !renewal.is_idle() => return None,
-            Some(renewal) => renewal.hand_over(out.bytes(renewal.secret()), now),
+            Some(renewal) => renewal.save_state(out.bytes(renewal.secret()), now),
             None => drop(out.bytes(key.as_ref().map_or(&[], |key| key.expose_bytes()))),
         }
-        selector.hand_over(&mut out);
+        selector.save_state(&mut out);
         Some(out)
     }
 
-    /// Reads the key at the start of a record that [`Self::hand_over`] wrote.
+    /// Reads the key at the start of a record that [`Self::save_connection`] wrote.
     pub fn read_handover_key(from: &mut Reader<'_>) -> Option<Arc<SessionKey>> {
         Some(Arc::new(SessionKey::from_bytes(*from.key()?)))
     }
@@ -301,7 +301,7 @@ impl Overlay {
         renewal: Option<Renewal>,
         now: Instant,
     ) -> Result<Connection, SelectorError> {
-        let common = self.capabilities.common(&params.capabilities);
+        let common = self.capabilities.intersection(&params.capabilities);
         let key = params.key.clone().filter(|_| renewal.is_none());
         let offers = self.offer.zip(params.offer).filter(|_| renewal.is_some());
         let paths =
@@ -315,12 +315,13 @@ impl Overlay {
         let theirs = params.overlays.as_deref();
         let theirs = theirs.filter(|_| !self.kinds.is_empty());
         // Nobody can dial the router port behind a simultaneous open.
-        let has_tcp =
-            common.contains(Capability::TcpTunnel) && theirs.is_some() && params.punched.is_none();
+        let has_tcp = common.contains(Capability::TcpTunnel)
+            && theirs.is_some()
+            && params.punched_port.is_none();
         let config = TunnelConfig {
-            punched: params.punched,
+            punched_port: params.punched_port,
             tcp_seed: has_tcp.then(|| *self.keying.entropy.draw()),
-            quiet: common.contains(Capability::Quiet).then_some(ticks),
+            idle_ticks: common.contains(Capability::Quiet).then_some(ticks),
             remote_label: params.remote_label,
             remote_address: params.remote_address,
             local_ip: params.local_ip,
@@ -356,7 +357,7 @@ impl Overlay {
     /// Creates the key renewal of an encrypted connection, if both ends support it and index their control messages.
     /// Weft peers that support renewal link with protocol version 3 or not at all.
     fn renewal(&self, params: &ConnectionParams, now: Instant) -> Option<Renewal> {
-        let common = self.capabilities.common(&params.capabilities);
+        let common = self.capabilities.intersection(&params.capabilities);
         let has_indices = params.overlays.is_some() && !self.kinds.is_empty();
         let key = params.key.as_ref();
         let key = key.filter(|_| has_indices && common.contains(Capability::Renewal))?;
@@ -454,7 +455,7 @@ impl Overlay {
         for link in due {
             let connection = self.connections.get_mut(&link).expect("collected just now");
             if self.starvation.is_recent(now) {
-                connection.selector.postpone_verdicts(now);
+                connection.selector.postpone_failure(now);
             }
             connection.selector.handle_timeout(now);
             if let Some(renewal) = &mut connection.renewal {
@@ -549,7 +550,7 @@ impl Overlay {
                     OverlayOutput::SendControlLater { link, control }
                 }
                 SelectorOutput::Probe(probe) if registered => {
-                    OverlayOutput::Probe(Probe { link, probe })
+                    OverlayOutput::Probe(ProbeRequest { link, probe })
                 }
                 SelectorOutput::Changed if registered => OverlayOutput::NeighboursChanged,
                 SelectorOutput::Stream(request) if registered => {
@@ -591,7 +592,7 @@ impl Connection {
             serial: self.serial,
             remote: self.remote,
             tunnels: self.selector.tunnels(),
-            chosen: self.selector.best(),
+            chosen: self.selector.active_kind(),
         };
         let published = self.published.take().filter(|last| **last == neighbour);
         let published = published.unwrap_or_else(|| Arc::new(neighbour));
@@ -606,7 +607,7 @@ impl Connection {
         TunnelStatus {
             link,
             remote: self.remote,
-            name: self.selector.best().map_or("none", Kind::name),
+            name: self.selector.active_kind().map_or("none", Kind::name),
             cipher: carrier.as_ref().and_then(TunnelParams::cipher_name),
             keys: self
                 .renewal
@@ -616,9 +617,9 @@ impl Connection {
             paths: self.paths,
             mtu_bytes: carrier.as_ref().map_or(0, TunnelParams::mtu_bytes),
             reason: self.selector.reason(),
-            refuses_batches: self.selector.refuses_batches(),
+            drops_gso_batches: self.selector.drops_gso_batches(),
             liveness: self.selector.liveness(),
-            tested: self.selector.tested().map_or("none", Kind::name),
+            rtt_tunnel: self.selector.rtt_kind().map_or("none", Kind::name),
         }
     }
 }

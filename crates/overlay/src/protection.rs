@@ -40,9 +40,9 @@ pub enum Protection {
 /// The keys that a connection has at one moment.
 pub struct KeyRing {
     /// The key that encrypts outgoing datagrams.
-    pub sealing: KeyWithId,
+    pub encrypt_key: KeyWithId,
     /// The keys that may decrypt incoming datagrams, newest first.
-    pub opening: Vec<KeyWithId>,
+    pub decrypt_keys: Vec<KeyWithId>,
     /// The pre-shared key for WireGuard's handshakes.
     pub preshared: Preshared,
 }
@@ -79,18 +79,18 @@ impl Protection {
         match self {
             Self::Clear => None,
             Self::Sealed(key, _) => Some(key),
-            Self::Renewed(ring, _) => Some(&ring.sealing.key),
+            Self::Renewed(ring, _) => Some(&ring.encrypt_key.key),
         }
     }
 
     /// Returns whether a datagram sent with this key (`None`: unencrypted) is accepted. It is meant for simulations,
     /// and does not compare in constant time.
-    pub fn opens(&self, theirs: Option<&Arc<SessionKey>>) -> bool {
+    pub fn accepts_key(&self, theirs: Option<&Arc<SessionKey>>) -> bool {
         let theirs = theirs.map(|key| key.expose_bytes());
         match self {
             Self::Clear | Self::Sealed(..) => self.key().map(|key| key.expose_bytes()) == theirs,
             Self::Renewed(ring, _) => ring
-                .opening
+                .decrypt_keys
                 .iter()
                 .any(|ours| Some(ours.key.expose_bytes()) == theirs),
         }

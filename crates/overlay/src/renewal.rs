@@ -70,7 +70,7 @@ pub struct KeyStatus {
     /// Renewals that both ends have completed.
     pub renewals: u64,
     /// The value that `renewals` will have once all running and requested renewals are complete.
-    pub awaited: u64,
+    pub renewals_target: u64,
     /// When the last renewal completed, or else when the link was made.
     pub since: Instant,
 }
@@ -122,7 +122,7 @@ impl Renewal {
             old: VecDeque::new(),
             status: KeyStatus {
                 renewals: 0,
-                awaited: 0,
+                renewals_target: 0,
                 since: now,
             },
             due: Some(now + config.wait()),
@@ -142,10 +142,10 @@ impl Renewal {
     }
 
     /// Serialises the state other than the secret. No renewal may be in progress.
-    pub(crate) fn hand_over(&self, out: &mut Writer, now: Instant) {
+    pub(crate) fn save_state(&self, out: &mut Writer, now: Instant) {
         let KeyStatus {
             renewals,
-            awaited,
+            renewals_target: awaited,
             since,
         } = self.status;
         out.put(&(renewals, awaited))
@@ -158,13 +158,13 @@ impl Renewal {
         }
     }
 
-    /// Restores the state that [`Self::hand_over`] wrote.
+    /// Restores the state that [`Self::save_state`] wrote.
     pub(crate) fn resume(&mut self, from: &mut Reader<'_>, now: Instant) -> Option<()> {
         let (renewals, awaited): (u64, u64) = from.take()?;
         let since = now.checked_sub(from.take::<Duration>()?.min(KEY_LIFE))?;
         self.status = KeyStatus {
             renewals,
-            awaited,
+            renewals_target: awaited,
             since,
         };
         (self.newest.id, self.preshared.number) = (renewals.to_le_bytes()[0], renewals);
@@ -194,8 +194,8 @@ impl Renewal {
             .unwrap_or(&self.newest);
         let old = self.old.iter().rev().map(|(_, key)| key);
         let ring = KeyRing {
-            sealing: sealing.clone(),
-            opening: [&self.newest]
+            encrypt_key: sealing.clone(),
+            decrypt_keys: [&self.newest]
                 .into_iter()
                 .chain(last)
                 .chain(old)
@@ -213,7 +213,7 @@ impl Renewal {
     /// Requests a renewal with fresh randomness. One that is already in progress does not count.
     pub(crate) fn request(&mut self, now: Instant) {
         let is_under_way = !matches!(self.stage, Stage::Nothing);
-        self.status.awaited = self.status.renewals + 1 + u64::from(is_under_way);
+        self.status.renewals_target = self.status.renewals + 1 + u64::from(is_under_way);
         if !is_under_way {
             self.due = Some(self.soonest(now));
         }
@@ -332,7 +332,7 @@ impl Renewal {
         self.old.push_back((now + OVERLAP, last));
         self.status.renewals += 1;
         self.status.since = now;
-        let is_wanted = self.status.awaited > self.status.renewals;
+        let is_wanted = self.status.renewals_target > self.status.renewals;
         self.due = Some(if is_wanted {
             self.soonest(now)
         } else {

@@ -32,7 +32,7 @@ impl Routes {
     }
 
     /// Returns the neighbours that get a copy of a broadcast of this origin.
-    pub fn copies(&self, origin: PeerName) -> &[PeerName] {
+    pub fn flood_targets(&self, origin: PeerName) -> &[PeerName] {
         self.broadcast.get(&origin).map_or(&[], Vec::as_slice)
     }
 }

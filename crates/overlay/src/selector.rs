@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use tracing::{info, warn};
 use wire::message::OverlayControl;
 
-use crate::kind::{Kind, NeighbourTunnels, ProbeKind, TunnelEventKind, TunnelParams};
+use crate::kind::{Kind, NeighbourTunnels, TunnelEventKind, TunnelParams, TunnelProbe};
 use crate::liveness::TunnelLiveness;
 use crate::machine::{MachineOutput, Ranking, TunnelStateMachine};
 use crate::protection::Protection;
@@ -47,9 +47,9 @@ pub enum SelectorError {
 
 /// The state that one tunnel of a connection has reported.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Health {
+pub struct TunnelHealth {
     /// The tunnel has not failed permanently.
-    pub working: bool,
+    pub is_alive: bool,
     /// The tunnel cannot carry traffic for now.
     pub on_hold: bool,
     /// The tunnel works in both directions.
@@ -57,7 +57,7 @@ pub struct Health {
     /// The direction in which datagrams do not get through, if any.
     pub blocked: Option<Direction>,
     /// The tunnel has recovered from a loss, but is still in its hold-down time.
-    pub on_probation: bool,
+    pub in_hold_down: bool,
 }
 
 /// Returns the kinds that both ends support, in our order, or an error if there is none.
@@ -78,12 +78,12 @@ pub fn common_kinds(ours: &[Kind], theirs: &[String]) -> Result<Vec<Kind>, Selec
 
 /// Returns the index of the tunnel to use: the first established one, those on probation last, or else the first usable
 /// one.
-pub fn choose(health: &[Health]) -> Option<usize> {
-    let usable = |h: &Health| h.working && !h.on_hold;
-    let established = |h: &Health| usable(h) && h.established;
+pub fn choose_tunnel(health: &[TunnelHealth]) -> Option<usize> {
+    let usable = |h: &TunnelHealth| h.is_alive && !h.on_hold;
+    let established = |h: &TunnelHealth| usable(h) && h.established;
     let trusted = health
         .iter()
-        .position(|h| established(h) && !h.on_probation);
+        .position(|h| established(h) && !h.in_hold_down);
     trusted
         .or_else(|| health.iter().position(established))
         .or_else(|| health.iter().position(usable))
@@ -91,7 +91,7 @@ pub fn choose(health: &[Health]) -> Option<usize> {
 
 /// Why a tunnel was selected. It is displayed as a stable word for people and scripts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Reason {
+pub enum SelectionReason {
     /// No tunnel can carry traffic.
     NoWorkingTunnel,
     /// No tunnel is established yet; the selected one is being tried.
@@ -109,18 +109,18 @@ pub enum Reason {
     /// The selected tunnel is the preferred one.
     Preferred,
     /// The preferred kind has failed permanently.
-    Unusable(Kind),
+    PreferredUnusable(Kind),
     /// The preferred kind cannot carry traffic for now.
-    OnHold(Kind),
+    PreferredOnHold(Kind),
     /// The preferred kind is not established yet.
-    Unestablished(Kind),
+    PreferredPending(Kind),
     /// The preferred kind worked, but is now blocked.
-    Lost(Kind),
+    PreferredBlocked(Kind),
     /// The preferred kind works again, but is still in its hold-down time.
-    Recovering(Kind),
+    PreferredRecovering(Kind),
 }
 
-impl fmt::Display for Reason {
+impl fmt::Display for SelectionReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::NoWorkingTunnel => f.write_str("no-working-tunnel"),
@@ -131,47 +131,51 @@ impl fmt::Display for Reason {
             Self::Compatibility => f.write_str("compatibility"),
             Self::OnlyCommon => f.write_str("only-common"),
             Self::Preferred => f.write_str("preferred"),
-            Self::Unusable(kind) => write!(f, "{}-unusable", kind.name()),
-            Self::OnHold(kind) => write!(f, "{}-on-hold", kind.name()),
-            Self::Unestablished(kind) => write!(f, "{}-not-established", kind.name()),
-            Self::Lost(kind) => write!(f, "{}-blocked", kind.name()),
-            Self::Recovering(kind) => write!(f, "{}-recovering", kind.name()),
+            Self::PreferredUnusable(kind) => write!(f, "{}-unusable", kind.name()),
+            Self::PreferredOnHold(kind) => write!(f, "{}-on-hold", kind.name()),
+            Self::PreferredPending(kind) => write!(f, "{}-not-established", kind.name()),
+            Self::PreferredBlocked(kind) => write!(f, "{}-blocked", kind.name()),
+            Self::PreferredRecovering(kind) => write!(f, "{}-recovering", kind.name()),
         }
     }
 }
 
-/// Returns the reason for the result of [`choose`].
-pub fn reason(kinds: &[Kind], health: &[Health], chosen: Option<usize>) -> Reason {
+/// Returns the reason for the result of [`choose_tunnel`].
+pub fn selection_reason(
+    kinds: &[Kind],
+    health: &[TunnelHealth],
+    chosen: Option<usize>,
+) -> SelectionReason {
     let Some(chosen) = chosen else {
-        return Reason::NoWorkingTunnel;
+        return SelectionReason::NoWorkingTunnel;
     };
     if !health[chosen].established || kinds[chosen] == Kind::Tcp {
         // Sleeve, the last kind over UDP, tells directions apart best.
         return match health.iter().rev().find_map(|health| health.blocked) {
-            None => Reason::NotEstablished,
-            Some(Direction::Outward) => Reason::BlockedOut,
-            Some(Direction::Inward) => Reason::BlockedIn,
-            Some(Direction::Both) => Reason::Blocked,
+            None => SelectionReason::NotEstablished,
+            Some(Direction::Outward) => SelectionReason::BlockedOut,
+            Some(Direction::Inward) => SelectionReason::BlockedIn,
+            Some(Direction::Both) => SelectionReason::Blocked,
         };
     }
     match (
         kinds.iter().filter(|kind| **kind != Kind::Tcp).count(),
         chosen,
     ) {
-        (1, _) => Reason::OnlyCommon,
-        (_, 0) => Reason::Preferred,
+        (1, _) => SelectionReason::OnlyCommon,
+        (_, 0) => SelectionReason::Preferred,
         _ => why_not(kinds[0], health[0]),
     }
 }
 
 /// Returns why the preferred kind does not carry traffic.
-const fn why_not(kind: Kind, health: Health) -> Reason {
-    match (health.working, health.on_hold, health.blocked) {
-        (false, ..) => Reason::Unusable(kind),
-        (true, true, _) => Reason::OnHold(kind),
-        (true, false, None) if health.on_probation => Reason::Recovering(kind),
-        (true, false, None) => Reason::Unestablished(kind),
-        (true, false, Some(_)) => Reason::Lost(kind),
+const fn why_not(kind: Kind, health: TunnelHealth) -> SelectionReason {
+    match (health.is_alive, health.on_hold, health.blocked) {
+        (false, ..) => SelectionReason::PreferredUnusable(kind),
+        (true, true, _) => SelectionReason::PreferredOnHold(kind),
+        (true, false, None) if health.in_hold_down => SelectionReason::PreferredRecovering(kind),
+        (true, false, None) => SelectionReason::PreferredPending(kind),
+        (true, false, Some(_)) => SelectionReason::PreferredBlocked(kind),
     }
 }
 
@@ -183,7 +187,7 @@ pub enum SelectorOutput {
     /// Send this control message once earlier changes have been published.
     ControlLater(OverlayControl),
     /// Send this probe through the tunnel of its kind.
-    Probe(ProbeKind),
+    Probe(TunnelProbe),
     /// Open or close the TCP connection of the TCP tunnel.
     Stream(StreamRequest),
     /// A tunnel works, and none did before.
@@ -202,7 +206,7 @@ struct Entry {
     kind: Kind,
     /// Its place in that list, by which messages name it; `None` in compatibility mode.
     index: Option<u8>,
-    health: Health,
+    health: TunnelHealth,
     /// When its probation ends.
     trusted_at: Option<Instant>,
     /// Whether it waits to be needed before it begins.
@@ -266,9 +270,9 @@ impl PathSelector {
             compatibility: theirs.is_none(),
             indices,
             entries: ranking.kinds.iter().map(entry).collect(),
-            probation: ranking.probation,
+            probation: ranking.hold_down,
             best: None,
-            idle: config.quiet.map(IdleWatch::new),
+            idle: config.idle_ticks.map(IdleWatch::new),
             established: false,
             failed: false,
             outputs: VecDeque::new(),
@@ -351,7 +355,7 @@ impl PathSelector {
         let others = || pulses().find_map(|liveness| liveness.round_trip);
         TunnelLiveness {
             heard_at: pulses().filter_map(|liveness| liveness.heard_at).max(),
-            answered_at: own.answered_at,
+            acked_at: own.acked_at,
             round_trip: own.round_trip.or_else(others),
             rtt: own
                 .rtt
@@ -360,14 +364,14 @@ impl PathSelector {
     }
 
     /// Returns the kind of tunnel whose round-trip time [`Self::liveness`] reports.
-    pub fn tested(&self) -> Option<Kind> {
+    pub fn rtt_kind(&self) -> Option<Kind> {
         self.probed_index().map(|index| self.entries[index].kind)
     }
 
     /// Makes the next [`Self::handle_timeout`] probe again instead of giving up. Called after CPU starvation.
-    pub fn postpone_verdicts(&mut self, now: Instant) {
+    pub fn postpone_failure(&mut self, now: Instant) {
         self.idle.iter_mut().for_each(IdleWatch::forget_probe);
-        self.each_machine(now, |machine| machine.postpone_verdicts(now));
+        self.each_machine(now, |machine| machine.postpone_failure(now));
     }
 
     /// Runs the timers that have expired.
@@ -378,7 +382,7 @@ impl PathSelector {
         if let Some((idle, chosen)) = self.idle.as_mut().zip(chosen)
             && idle.handle_timeout(chosen, now)
         {
-            self.each_machine(now, |machine| machine.suspect(now));
+            self.each_machine(now, |machine| machine.recheck_path(now));
         }
         self.each_machine(now, |machine| machine.handle_timeout(now));
         let is_over = |entry: &mut Entry| entry.trusted_at.take_if(|at| *at <= now).is_some();
@@ -421,9 +425,9 @@ impl PathSelector {
     }
 
     /// Returns whether the selected tunnel delivers single datagrams but drops GSO batches.
-    pub fn refuses_batches(&self) -> bool {
+    pub fn drops_gso_batches(&self) -> bool {
         self.chosen()
-            .is_some_and(TunnelStateMachine::refuses_batches)
+            .is_some_and(TunnelStateMachine::drops_gso_batches)
     }
 
     /// Returns where the peer's sleeve datagrams come from.
@@ -432,15 +436,15 @@ impl PathSelector {
     }
 
     /// Returns the kind of the selected tunnel.
-    pub fn best(&self) -> Option<Kind> {
+    pub fn active_kind(&self) -> Option<Kind> {
         self.best.map(|best| self.entries[best].kind)
     }
 
     /// Returns why the selected tunnel was chosen.
-    pub fn reason(&self) -> Reason {
-        let reason = reason(&self.kinds(), &self.health(), self.best);
-        if self.compatibility && reason == Reason::OnlyCommon {
-            Reason::Compatibility
+    pub fn reason(&self) -> SelectionReason {
+        let reason = selection_reason(&self.kinds(), &self.health(), self.best);
+        if self.compatibility && reason == SelectionReason::OnlyCommon {
+            SelectionReason::Compatibility
         } else {
             reason
         }
@@ -465,7 +469,7 @@ impl PathSelector {
 
     /// Returns the health of each tunnel. One without acknowledgements cannot detect a lost path or a lower MTU, so it
     /// inherits those findings from the others.
-    fn health(&self) -> Vec<Health> {
+    fn health(&self) -> Vec<TunnelHealth> {
         let mut entries = self.entries.iter();
         let lost = entries.find(|entry| entry.has_worked && entry.health.blocked.is_some());
         let lost = lost.map(|entry| entry.health);
@@ -474,10 +478,10 @@ impl PathSelector {
             .filter_map(TunnelStateMachine::path_mtu_bytes)
             .max();
         let judge = |entry: &Entry| {
-            let health = Health {
+            let health = TunnelHealth {
                 on_hold: entry.health.on_hold || entry.is_in_reserve,
                 // Any other tunnel that works is better than the last resort, even on probation.
-                on_probation: entry.trusted_at.is_some() || entry.is_last_resort(),
+                in_hold_down: entry.trusted_at.is_some() || entry.is_last_resort(),
                 ..entry.health
             };
             let Some(machine) = entry
@@ -489,11 +493,12 @@ impl PathSelector {
             };
             // Either end may have ended the other tunnel alone, which then never reports recovery. While that tunnel
             // lives and only our direction is lost, hearing the peer proves nothing.
-            let stands = |lost: &Health| lost.working && lost.blocked == Some(Direction::Outward);
+            let stands =
+                |lost: &TunnelHealth| lost.is_alive && lost.blocked == Some(Direction::Outward);
             let lost = lost.filter(|lost| stands(lost) || !entry.is_heard);
             let lost = lost.and_then(|lost| lost.blocked);
             let is_narrow = path_mtu_bytes < machine.packet_bytes() && path_mtu_bytes.is_some();
-            Health {
+            TunnelHealth {
                 established: health.established && lost.is_none(),
                 blocked: health.blocked.or(lost),
                 on_hold: health.on_hold || is_narrow,
@@ -520,7 +525,7 @@ impl PathSelector {
     /// Turns what the machines say into outputs and, if their health changed, a new choice.
     fn drain_machines(&mut self, now: Instant) {
         for index in 0..self.entries.len() {
-            let is_out = |entry: &Entry| !entry.health.working || entry.health.blocked.is_some();
+            let is_out = |entry: &Entry| !entry.health.is_alive || entry.health.blocked.is_some();
             if self.entries[index].is_in_reserve && self.entries[..index].iter().all(is_out) {
                 self.entries[index].begin(now);
             }
@@ -626,7 +631,7 @@ impl PathSelector {
 
     fn follow_failed(&mut self, index: usize, why: String) {
         let entry = &mut self.entries[index];
-        (entry.health.working, entry.health.established) = (false, false);
+        (entry.health.is_alive, entry.health.established) = (false, false);
         let (peer, overlay) = (&self.remote_label, entry.kind.name());
         warn!(peer, overlay, error = why, "overlay failed");
         self.choose_or_fail(Some(why));
@@ -647,7 +652,7 @@ impl PathSelector {
     }
 
     fn choose_again(&mut self) {
-        let best = choose(&self.health());
+        let best = choose_tunnel(&self.health());
         if let Some(best) = best {
             // Nothing better is available, so end its probation: another tunnel must not take over merely because it
             // recovered first.
@@ -657,7 +662,7 @@ impl PathSelector {
             return;
         }
         self.best = best;
-        if let Some(kind) = self.best() {
+        if let Some(kind) = self.active_kind() {
             let peer = &self.remote_label;
             info!(
                 peer,
@@ -730,9 +735,9 @@ fn prepare(kind: Kind, index: Option<u8>, is_in_reserve: bool, config: &TunnelCo
         index,
         trusted_at: None,
         is_in_reserve,
-        health: Health {
-            working: machine.is_ok(),
-            ..Health::default()
+        health: TunnelHealth {
+            is_alive: machine.is_ok(),
+            ..TunnelHealth::default()
         },
         has_worked: false,
         is_heard: false,

@@ -35,10 +35,10 @@ use wire::ethernet::ETHERNET_HEADER_BYTES as ETHERNET_BYTES;
 
 use crate::liveness::{RttTimer, TunnelLiveness};
 use crate::protection::Protection;
-use crate::sleeve::batches::{BatchProber, BatchTest};
+use crate::sleeve::batches::{BatchProbe, BatchProber};
 use crate::sleeve::params::{SleeveEvent, SleeveParams, SleeveProbe, SpecialKind};
 use crate::sleeve::pmtu::{PathMtu, PmtuOutput};
-use crate::starvation::{LATE, RECOVERY};
+use crate::starvation::{LATE_THRESHOLD, RECOVERY_TIME};
 use crate::ticks::TICK;
 use crate::tunnel::{Direction, TunnelConfig, TunnelOutput};
 
@@ -156,7 +156,7 @@ impl Sleeve {
     pub(crate) fn with_pmtu(config: TunnelConfig, pmtu: PathMtu, overlay: &'static str) -> Self {
         let remote = canonical(config.remote_address);
         let punched = config
-            .punched
+            .punched_port
             .map(|port| SocketAddr::new(remote.ip(), port));
         Self {
             overlay,
@@ -165,7 +165,7 @@ impl Sleeve {
             directions: Directions::default(),
             was_acknowledged: false,
             stack_frag: false,
-            pmtu: pmtu.quiet(config.quiet),
+            pmtu: pmtu.with_idle_ticks(config.idle_ticks),
             batches: BatchProber::default(),
             needs_batches: false,
             heartbeat_at: None,
@@ -285,11 +285,11 @@ impl Sleeve {
                     self.handle_answer(now);
                     let mtu = usize::from(u16::from_be_bytes([*high, *low]));
                     let packet_bytes = self.pmtu.packet_bytes(mtu);
-                    self.stopwatch.handle_answer(packet_bytes, now);
-                    if mtu + ETHERNET_BYTES == pmtu::SMALL_PROBE_BYTES {
-                        self.stopwatch.handle_small_answer(now);
+                    self.stopwatch.record_ack(packet_bytes, now);
+                    if mtu + ETHERNET_BYTES == pmtu::LIVENESS_PROBE_BYTES {
+                        self.stopwatch.record_liveness_ack(now);
                     }
-                    if self.batches.handle_answer(mtu, now) {
+                    if self.batches.handle_ack(mtu, now) {
                         self.outputs.push_back(SleeveOutput::Changed);
                     }
                     self.pmtu.handle_ack(mtu, now);
@@ -312,11 +312,11 @@ impl Sleeve {
         if !self.is_live() {
             return;
         }
-        let frame_bytes = pmtu::SMALL_PROBE_BYTES;
+        let frame_bytes = pmtu::LIVENESS_PROBE_BYTES;
         self.send_probe(SleeveProbe::MtuTest { frame_bytes });
-        if let Some(size) = self.pmtu.full_size() {
+        if let Some(size) = self.pmtu.full_probe_size() {
             self.stopwatch
-                .handle_test(self.pmtu.packet_bytes(size), now);
+                .record_probe(self.pmtu.packet_bytes(size), now);
             let frame_bytes = size + ETHERNET_BYTES;
             self.send_probe(SleeveProbe::MtuTest { frame_bytes });
         }
@@ -334,13 +334,13 @@ impl Sleeve {
     }
 
     /// Makes the next [`Self::handle_timeout`] probe again instead of giving up. Called after CPU starvation.
-    pub fn postpone_verdicts(&mut self, now: Instant) {
+    pub fn postpone_failure(&mut self, now: Instant) {
         if !self.is_live() || self.is_on_hold() {
             return;
         }
         // Only if this very timer is late, so that a daemon that is always starved still drops a dead path.
-        if self.dead_at.is_some_and(|at| now > at + LATE) {
-            self.dead_at = Some(now + RECOVERY);
+        if self.dead_at.is_some_and(|at| now > at + LATE_THRESHOLD) {
+            self.dead_at = Some(now + RECOVERY_TIME);
         }
         if self.blocked_at.is_some_and(|at| at <= now) {
             self.blocked_at = Some(now + ASK_WAIT);
@@ -348,12 +348,12 @@ impl Sleeve {
         if self.directions.inward {
             self.asked = self.asked.min(ASK_ATTEMPTS - 1);
         }
-        self.stopwatch.forget_small_probe();
-        self.pmtu.postpone_verdict();
-        self.batches.postpone_verdict();
+        self.stopwatch.forget_liveness_probe();
+        self.pmtu.postpone_failure();
+        self.batches.postpone_failure();
         if self.silent_at.is_some_and(|at| at <= now) {
             self.silent_at = Some(now + ANSWER_TIME);
-            self.suspect(now);
+            self.recheck_path(now);
         }
     }
 
@@ -371,8 +371,8 @@ impl Sleeve {
         if let Some(at) = self.heartbeat_at.filter(|at| *at <= now) {
             self.send_heartbeat();
             let interval = self.next_heartbeat_interval();
-            self.heartbeat_at = Some(match self.config.quiet {
-                Some(ticks) if interval >= TICK => ticks.within(now, interval),
+            self.heartbeat_at = Some(match self.config.idle_ticks {
+                Some(ticks) if interval >= TICK => ticks.last_within(now, interval),
                 Some(_) | None => next_tick(at, interval, now),
             });
         }
@@ -453,9 +453,9 @@ impl Sleeve {
             local_ip: self.config.local_ip,
             mtu_bytes: self.pmtu.mtu_bytes(),
             max_payload_bytes: self.pmtu.max_payload_bytes(),
-            exceeds_kernel_mtu: self.pmtu.exceeds_kernel(),
-            stack_frag: self.stack_frag && self.pmtu.kernel_may_fragment(),
-            batches: self.batches.are_carried(),
+            exceeds_kernel_mtu: self.pmtu.exceeds_kernel_mtu(),
+            fragments_arrive: self.stack_frag && self.pmtu.kernel_may_fragment(),
+            allows_gso: self.batches.allows_gso(),
         }
     }
 
@@ -483,17 +483,17 @@ impl Sleeve {
     }
 
     /// Returns whether probes showed a larger path MTU than the one that the kernel has cached.
-    pub fn exceeds_kernel(&self) -> bool {
-        self.pmtu.exceeds_kernel()
+    pub fn exceeds_kernel_mtu(&self) -> bool {
+        self.pmtu.exceeds_kernel_mtu()
     }
 
     /// Returns whether the path delivers single datagrams but drops GSO batches.
-    pub fn refuses_batches(&self) -> bool {
-        self.batches.are_refused()
+    pub fn drops_gso_batches(&self) -> bool {
+        self.batches.drops_gso_batches()
     }
 
     /// Returns whether IP fragmentation was seen to work end to end since the last test.
-    pub fn stack_frag(&self) -> bool {
+    pub fn fragments_arrive(&self) -> bool {
         self.stack_frag
     }
 
@@ -575,7 +575,7 @@ impl Sleeve {
         let is_recent = |at: &Instant| now.saturating_duration_since(*at) < pmtu::ROUND_TIME;
         if let Some(at) = self.answered_at.filter(is_recent) {
             self.silent_at = Some((at + pmtu::ROUND_TIME).max(now + ANSWER_TIME));
-            self.pmtu.suspect(now);
+            self.pmtu.recheck_path(now);
         } else {
             self.lose_way_out();
         }
@@ -586,7 +586,7 @@ impl Sleeve {
         self.silent_at = None;
         // Only by a heartbeat does the peer learn where we are now.
         self.send_heartbeat();
-        self.batches.reset_verdict();
+        self.batches.reset();
         if self.directions.out {
             self.directions.out = false;
             self.say_directions();
@@ -656,10 +656,10 @@ impl Sleeve {
             .unwrap_or_else(|| canonical(self.config.remote_address));
         self.address = Some(address);
         self.silent_at = None;
-        self.batches.reset_verdict();
+        self.batches.reset();
         self.outputs.push_back(SleeveOutput::Changed);
         if same_family(reference.ip(), address.ip()) {
-            self.pmtu.suspect(now);
+            self.pmtu.recheck_path(now);
         } else {
             self.pmtu = self.pmtu.for_address(address.ip());
             if self.was_acknowledged {
@@ -680,7 +680,7 @@ impl Sleeve {
         }
         if self.is_quiet() {
             // For a tunnel that stands by, this is the only sign that its datagrams are lost.
-            self.pmtu.suspect(now);
+            self.pmtu.recheck_path(now);
         } else {
             let next = now + FRAGMENTATION_TEST_INTERVAL;
             self.fragmentation_test_at.get_or_insert(next);
@@ -699,9 +699,9 @@ impl Sleeve {
                 }
                 PmtuOutput::Test { frame_bytes } => {
                     let size = frame_bytes - ETHERNET_BYTES;
-                    if self.pmtu.confirms(size) {
+                    if self.pmtu.is_confirming(size) {
                         self.stopwatch
-                            .handle_test(self.pmtu.packet_bytes(size), now);
+                            .record_probe(self.pmtu.packet_bytes(size), now);
                     }
                     self.send_probe(SleeveProbe::MtuTest { frame_bytes });
                 }
@@ -718,17 +718,18 @@ impl Sleeve {
             }
         }
         self.test_fragments_if_needed(now);
-        if self.directions.out && self.batches.are_untried() && self.is_ready_for_batch_test() {
+        if self.directions.out && self.batches.needs_first_probe() && self.is_ready_for_batch_test()
+        {
             let (mtu, payload) = (self.pmtu.mtu_bytes(), self.pmtu.max_payload_bytes());
             let test = self.batches.start(mtu, payload, now);
             self.try_batches(test);
-            if self.batches.are_carried() {
+            if self.batches.allows_gso() {
                 self.outputs.push_back(SleeveOutput::Changed);
             }
         }
     }
 
-    fn try_batches(&mut self, test: Option<BatchTest>) {
+    fn try_batches(&mut self, test: Option<BatchProbe>) {
         if let Some(test) = test {
             self.needs_batches = false;
             self.send_probe(SleeveProbe::Batch(test));

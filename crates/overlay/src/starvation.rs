@@ -4,9 +4,9 @@
 use std::time::{Duration, Instant};
 
 /// A timer that is handled this late shows that the daemon was kept from running.
-pub const LATE: Duration = Duration::from_millis(250);
+pub const LATE_THRESHOLD: Duration = Duration::from_millis(250);
 /// How long timers must be punctual again before a path may be declared blocked.
-pub const RECOVERY: Duration = Duration::from_millis(2500);
+pub const RECOVERY_TIME: Duration = Duration::from_millis(2500);
 
 /// When timers were last handled late.
 #[derive(Debug, Default)]
@@ -17,13 +17,13 @@ pub(crate) struct Starvation {
 impl Starvation {
     /// Records that the daemon runs at `now`, while its earliest timer is `due`.
     pub(crate) fn observe(&mut self, due: Option<Instant>, now: Instant) {
-        if due.is_some_and(|due| now > due + LATE) {
+        if due.is_some_and(|due| now > due + LATE_THRESHOLD) {
             self.late_at = Some(now);
         }
     }
 
     /// Returns whether the daemon is starved, or was until a moment ago.
     pub(crate) fn is_recent(&self, now: Instant) -> bool {
-        self.late_at.is_some_and(|at| now < at + RECOVERY)
+        self.late_at.is_some_and(|at| now < at + RECOVERY_TIME)
     }
 }

@@ -23,7 +23,7 @@ use wire::sleeve::UDP_PAYLOAD_MAX_BYTES;
 use crate::liveness::{RttTimer, TunnelLiveness};
 use crate::protection::Protection;
 use crate::sleeve::params::{SleeveParams, SleeveProbe};
-use crate::sleeve::pmtu::{SMALL_PROBE_BYTES, overhead_bytes};
+use crate::sleeve::pmtu::{LIVENESS_PROBE_BYTES, overhead_bytes};
 use crate::tunnel::{Direction, StreamRequest, Token, TunnelConfig, TunnelOutput};
 
 /// The largest overlay IP packet, in bytes. With sleeve's headers it fits a record.
@@ -118,8 +118,8 @@ impl Tcp {
             (TAG_NEED, [is_needed], _) => self.needs[1] = *is_needed != 0,
             (TAG_TOKEN, _, true) => self.handle_token(body, now),
             (TAG_OPEN, _, true) => self.has_stream[1] = true,
-            (TAG_ANSWER, [0], _) => self.stopwatch.handle_answer(self.probe_bytes(), now),
-            (TAG_ANSWER, _, _) => drop(self.stopwatch.handle_small_answer(now)),
+            (TAG_ANSWER, [0], _) => self.stopwatch.record_ack(self.probe_bytes(), now),
+            (TAG_ANSWER, _, _) => drop(self.stopwatch.record_liveness_ack(now)),
             _ => {}
         }
         self.follow_stream(now);
@@ -136,8 +136,10 @@ impl Tcp {
             TcpEvent::Closed => self.has_stream[0] = false,
             TcpEvent::Probe(frame_bytes) => {
                 self.stopwatch.liveness.heard_at = Some(now);
-                return self
-                    .send_control(TAG_ANSWER, vec![(frame_bytes == SMALL_PROBE_BYTES).into()]);
+                return self.send_control(
+                    TAG_ANSWER,
+                    vec![(frame_bytes == LIVENESS_PROBE_BYTES).into()],
+                );
             }
         }
         // The other end forgets it in a handover.
@@ -148,16 +150,16 @@ impl Tcp {
     /// Sends a probe as large as the bridge's frames, if the tunnel works.
     pub fn probe_now(&mut self, now: Instant) {
         if self.established {
-            self.stopwatch.handle_test(self.probe_bytes(), now);
+            self.stopwatch.record_probe(self.probe_bytes(), now);
             self.send_probe(self.config.local.mtu_bytes.min(MTU_BYTES) + ETHERNET_BYTES);
         }
     }
 
     /// Sends a small probe if the tunnel works. Returns whether it did.
-    pub fn send_small_probe(&mut self, now: Instant) -> bool {
+    pub fn send_liveness_probe(&mut self, now: Instant) -> bool {
         if self.established {
-            self.stopwatch.handle_small_probe(now);
-            self.send_probe(SMALL_PROBE_BYTES);
+            self.stopwatch.record_liveness_probe(now);
+            self.send_probe(LIVENESS_PROBE_BYTES);
         }
         self.established
     }
@@ -213,8 +215,8 @@ impl Tcp {
             mtu_bytes: MTU_BYTES,
             max_payload_bytes: UDP_PAYLOAD_MAX_BYTES,
             exceeds_kernel_mtu: false,
-            stack_frag: false,
-            batches: true,
+            fragments_arrive: false,
+            allows_gso: true,
         }
     }
 

@@ -30,7 +30,7 @@ pub(crate) fn vectors(text: &str, kind: &str) -> Vec<serde_json::Value> {
 
 /// A TCP or UDP GSO frame as a kernel with these offloads hands it over: partial checksum.
 #[derive(Debug, Clone)]
-pub(crate) struct SuperFrameSpec {
+pub(crate) struct GsoFrameSpec {
     pub(crate) is_ipv4: bool,
     pub(crate) is_tcp: bool,
     pub(crate) tcp_flags: u8,
@@ -41,7 +41,7 @@ pub(crate) struct SuperFrameSpec {
     pub(crate) id: u16,
 }
 
-impl SuperFrameSpec {
+impl GsoFrameSpec {
     /// Header for the TAP and the frame.
     pub(crate) fn build(&self) -> (VnetHeader, Vec<u8>) {
         let mut transport = [0x1f, 0x90, 0xc3, 0x50].to_vec();

@@ -22,7 +22,7 @@ impl Ticks {
 
     /// Returns the last tick that is at most `interval` after `from`. It is later than `from` if the interval is at least
     /// [`TICK`].
-    pub fn within(self, from: Instant, interval: Duration) -> Instant {
+    pub fn last_within(self, from: Instant, interval: Duration) -> Instant {
         let secs = (from + interval)
             .saturating_duration_since(self.first)
             .as_secs();
@@ -46,7 +46,7 @@ mod tests {
             (4999, 1, 5000),
             (5003, 2, 15_000),
         ] {
-            assert_eq!(ticks.within(at(from), TICK * interval), at(expected));
+            assert_eq!(ticks.last_within(at(from), TICK * interval), at(expected));
         }
     }
 }

@@ -43,9 +43,9 @@ pub struct TunnelConfig {
     /// The negotiated encrypted path and WireGuard parameters, between Weft peers that encrypt.
     pub paths: Option<NegotiatedPaths>,
     /// The shared timer ticks, if both ends reduce the probing of idle tunnels (`Capability::Quiet`).
-    pub quiet: Option<Ticks>,
+    pub idle_ticks: Option<Ticks>,
     /// The peer's sleeve port, if the link was made by NAT hole punching. Both ends then send first.
-    pub punched: Option<u16>,
+    pub punched_port: Option<u16>,
     /// The seed for the TCP tunnel's tokens, if the connection may have that tunnel.
     pub tcp_seed: Option<[u8; 32]>,
 }

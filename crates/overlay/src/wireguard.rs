@@ -39,7 +39,7 @@ pub const fn port(router_port: u16) -> u16 {
 
 /// Returns the encapsulation overhead in bytes towards this address, without padding.
 pub fn overhead_bytes(remote: IpAddr) -> usize {
-    underlay_header_bytes(remote) + framing::MESSAGE_BYTES + framing::INNER_BYTES
+    underlay_header_bytes(remote) + framing::MESSAGE_OVERHEAD_BYTES + framing::INNER_OVERHEAD_BYTES
 }
 
 /// The parameters that the data plane needs to reach one neighbour over WireGuard.
@@ -59,7 +59,7 @@ pub struct WireguardParams {
     /// Whether both ends are behind NAT, so that both must send first.
     pub is_punched: bool,
     /// How often the tunnel was put on hold after a minute of silence. Each time, its WireGuard peer is recreated.
-    pub holds: u32,
+    pub hold_count: u32,
 }
 
 impl WireguardParams {
@@ -68,7 +68,7 @@ impl WireguardParams {
         let Protection::Renewed(ring, _) = &self.path.protection else {
             return None;
         };
-        let is_common = u64::from(ring.sealing.id) == ring.preshared.number % 256;
+        let is_common = u64::from(ring.encrypt_key.id) == ring.preshared.number % 256;
         Some((&ring.preshared, is_common))
     }
 
@@ -118,12 +118,14 @@ impl Wireguard {
             (pairing.port, Stage::Owing)
         };
         // The port of a simultaneous open says nothing about the others.
-        endpoint.set_port(port(config.punched.map_or(router_port, |_| pairing.port)));
+        endpoint.set_port(port(
+            config.punched_port.map_or(router_port, |_| pairing.port),
+        ));
         let pmtu = PathMtu::with_overhead(endpoint.ip(), overhead_bytes(endpoint.ip()));
         let has_programs = pairing.is_kernel && pairing.port == config.local.port;
         let of_path = TunnelConfig {
             remote_address: endpoint,
-            punched: config.punched.map(|_| endpoint.port()),
+            punched_port: config.punched_port.map(|_| endpoint.port()),
             ..config.clone()
         };
         Ok(Self {
@@ -133,15 +135,15 @@ impl Wireguard {
             endpoint,
             programs_mtu_bytes: has_programs.then_some(config.local.mtu_bytes),
             stage,
-            is_punched: config.punched.is_some(),
+            is_punched: config.punched_port.is_some(),
             holds: 0,
             owes_change: false,
         })
     }
 
     /// Serialises the tunnel's state for the next process in a handover.
-    pub(crate) fn hand_over(&self, out: &mut Writer) {
-        self.prober.hand_over(out);
+    pub(crate) fn save_state(&self, out: &mut Writer) {
+        self.prober.save_state(out);
         out.put(&(self.stage == Stage::Ready));
     }
 
@@ -191,7 +193,7 @@ impl Wireguard {
         WireguardParams {
             uses_ebpf: self.programs_mtu_bytes.is_some_and(fits),
             is_punched: self.is_punched,
-            holds: self.holds,
+            hold_count: self.holds,
             path,
             uid: self.uid,
             pairing: self.pairing,

@@ -95,7 +95,7 @@ impl WireguardPeers {
 
     /// Compares with the peers that the interface really has. Missing ones are configured again by the next update.
     /// Returns the foreign ones.
-    pub fn compare(&mut self, there: &BTreeSet<PublicKey>) -> Vec<PublicKey> {
+    pub fn reconcile(&mut self, there: &BTreeSet<PublicKey>) -> Vec<PublicKey> {
         self.keep(|_, peer| there.contains(&peer.key));
         let others = there.difference(&self.keys).copied();
         others
@@ -104,12 +104,12 @@ impl WireguardPeers {
     }
 
     /// Forgets updates that the interface rejected, so that those peers are configured again in full.
-    pub fn retract(&mut self, changes: &PeerDiffs) {
+    pub fn forget_rejected(&mut self, changes: &PeerDiffs) {
         self.keep(|link, _| changes.changed.iter().all(|change| change.link != link));
     }
 
     /// Returns the updates that remove the lingering peers whose addresses are no longer served.
-    pub fn release(&mut self, is_served: impl Fn(Ipv4Addr) -> bool) -> PeerDiffs {
+    pub fn expire_lingering(&mut self, is_served: impl Fn(Ipv4Addr) -> bool) -> PeerDiffs {
         let over = self.lingering.extract_if(.., |_, ip| !is_served(*ip));
         PeerDiffs {
             removed: over.map(|(key, _)| key).collect(),
@@ -131,7 +131,7 @@ impl WireguardPeers {
                 changes.removed.push(gone.key);
             }
         }
-        let stuck = self.keep(|link, peer| peer.holds == tunnels[&link].1.holds);
+        let stuck = self.keep(|link, peer| peer.holds == tunnels[&link].1.hold_count);
         changes.removed.extend(stuck.iter().map(|peer| peer.key));
         let short_ids = table.routes.short_ids_by_name();
         for (link, (remote, params)) in tunnels {
@@ -143,7 +143,7 @@ impl WireguardPeers {
         self.are_handed_over = false;
         let taken = changes.changed.iter().filter_map(|of| of.address?);
         let taken: BTreeSet<Ipv4Addr> = taken.collect();
-        let ousted = self.release(|address| !taken.contains(&address));
+        let ousted = self.expire_lingering(|address| !taken.contains(&address));
         changes.removed.extend(ousted.removed);
         changes
     }
@@ -195,7 +195,7 @@ impl WireguardPeers {
             key,
             address,
             is_between_kernels,
-            holds: params.holds,
+            holds: params.hold_count,
             number,
             common,
         };
@@ -225,7 +225,7 @@ impl PeerDiffs {
     pub fn settings(&self) -> Settings {
         let removed = self.removed.iter().map(|key| PeerSettings {
             remove: true,
-            ..PeerSettings::of(*key)
+            ..PeerSettings::new(*key)
         });
         Settings {
             peers: removed
@@ -248,7 +248,7 @@ impl PeerDiff {
             preshared: preshared.map(|key| PresharedKey(Box::new((*key.expose_bytes()).into()))),
             replace_allowed_ips: self.address.is_some(),
             allowed_ips: allowed.map(|prefix| (prefix, true)).into_iter().collect(),
-            ..PeerSettings::of(self.key)
+            ..PeerSettings::new(self.key)
         }
     }
 }

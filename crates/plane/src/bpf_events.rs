@@ -32,43 +32,49 @@ const INQUIRIES_MAX: usize = 128;
 /// Starts the thread, which uses the last waker. If that fails, all other threads are stopped.
 pub(crate) fn spawn(
     shared: &Arc<Shared>,
-    news: BpfEvents,
+    bpf_events: BpfEvents,
     port: PacketIo,
 ) -> io::Result<JoinHandle<()>> {
     let own = Arc::clone(shared);
     let thread = Builder::new().name(NAME.to_owned());
     let spawned =
-        thread.spawn(move || own.stop(run_catching_panics(NAME, || hear(&own, news, port))));
+        thread.spawn(move || own.stop(run_catching_panics(NAME, || hear(&own, bpf_events, port))));
     spawned.inspect_err(|_| shared.stop(StopReason::Stopped))
 }
 
-fn hear(shared: &Shared, mut news: BpfEvents, mut port: PacketIo) -> io::Result<()> {
+fn hear(shared: &Shared, mut bpf_events: BpfEvents, mut port: PacketIo) -> io::Result<()> {
     let us = shared.table.load().us();
     let mut send = |what: FrameAction, frame: &[u8]| {
         let envelope = Envelope {
             origin: us,
             destination: us,
         };
-        let label = FrameMetadata {
+        let metadata = FrameMetadata {
             action: what,
             envelope,
             address: None,
         };
         let whole = 0..frame.len();
-        port.inject_to_ebpf(&label, &VnetHeader::default(), frame, &[whole]);
+        port.inject_to_ebpf(&metadata, &VnetHeader::default(), frame, &[whole]);
     };
     let mut inquiries: Vec<ProxyArpCheck> = Vec::new();
     while !shared.is_stopped() {
         if inquiries.is_empty() {
-            wait(shared, Some(&news))?;
+            wait(shared, Some(&bpf_events))?;
         }
-        for LearnedMac { mac, peer, was_at } in news.learned_macs() {
+        for LearnedMac {
+            mac,
+            peer,
+            previous_peer: was_at,
+        } in bpf_events.learned_macs()
+        {
             tracing::debug!(%mac, %peer, was_at = was_at.map(tracing::field::display), "discovered remote MAC");
-            shared.events.learned(MacSighting { mac, peer });
+            shared.events.report_mac(MacSighting { mac, peer });
         }
-        news.destinations()
-            .for_each(|peer| shared.events.sent_to(peer));
-        for peer in news.busy_neighbours() {
+        bpf_events
+            .destination_peers()
+            .for_each(|peer| shared.events.report_sent_to(peer));
+        for peer in bpf_events.busy_neighbours() {
             if let Some(link) = shared
                 .kernel
                 .as_ref()
@@ -79,11 +85,12 @@ fn hear(shared: &Shared, mut news: BpfEvents, mut port: PacketIo) -> io::Result<
         }
         let now = clock::now();
         inquiries.retain_mut(|one| {
-            now < one.due || one.advance(news.owner_since(&one.answer), now, &mut send)
+            now < one.due || one.advance(bpf_events.mac_claimed_since(&one.reply), now, &mut send)
         });
         let room = INQUIRIES_MAX - inquiries.len();
         inquiries.extend(
-            news.proxy_replies()
+            bpf_events
+                .proxy_replies()
                 .take(room)
                 .map(|answer| ProxyArpCheck::begin(answer, now, &mut send)),
         );
@@ -93,15 +100,17 @@ fn hear(shared: &Shared, mut news: BpfEvents, mut port: PacketIo) -> io::Result<
 }
 
 /// Waits for events if `news` is given, otherwise for [`PAUSE`]. Shutdown ends either wait.
-fn wait(shared: &Shared, news: Option<&BpfEvents>) -> io::Result<()> {
+fn wait(shared: &Shared, bpf_events: Option<&BpfEvents>) -> io::Result<()> {
     let waker = shared.wakers.last().map(AsFd::as_fd);
     let all = waker
         .into_iter()
-        .chain(news.into_iter().flat_map(BpfEvents::descriptors));
+        .chain(bpf_events.into_iter().flat_map(BpfEvents::descriptors));
     let mut all: Vec<_> = all
         .map(|fd| PollFd::from_borrowed_fd(fd, PollFlags::IN))
         .collect();
-    let pause = Timespec::try_from(PAUSE).ok().filter(|_| news.is_none());
+    let pause = Timespec::try_from(PAUSE)
+        .ok()
+        .filter(|_| bpf_events.is_none());
     match poll(&mut all, pause.as_ref()) {
         Ok(_) | Err(rustix::io::Errno::INTR) => Ok(()),
         Err(error) => Err(error.into()),

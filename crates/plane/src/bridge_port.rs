@@ -12,7 +12,7 @@ pub const FALLBACK_TAP_NAME: &str = "weft-tap";
 
 /// The name of the TAP behind the eBPF programs, when the VXLAN device is the bridge port. Sleeve's frames pass through
 /// it.
-pub const SLEEVE_NAME: &str = "weft-sleeve";
+pub const SLEEVE_TAP_NAME: &str = "weft-sleeve";
 
 /// A bridge port that the data plane needs. The owner of the bridge attaches it, with the bridge's MTU and GSO limit,
 /// and attaches it again if it is removed.

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use overlay::costs::{sleeve_workload, wireguard_workload};
-use overlay::offer::Costs;
+use overlay::offer::CryptoCosts;
 use overlay::protection::Cipher;
 
 use crate::clock;
@@ -14,7 +14,7 @@ const RUNS: usize = 20;
 const PACKETS: u32 = 32;
 
 /// Measures the cost of each path, which takes a few milliseconds. The paths alternate, so that all see the same load.
-pub fn measure_costs() -> Costs {
+pub fn measure_costs() -> CryptoCosts {
     let mut trials: [(&mut dyn FnMut(), Duration); 3] = [
         (&mut wireguard_workload(), Duration::MAX),
         (&mut sleeve_workload(Cipher::AesGcm), Duration::MAX),
@@ -29,7 +29,7 @@ pub fn measure_costs() -> Costs {
     }
     let [wireguard_ns, aes_gcm_ns, secretbox_ns] =
         trials.map(|(_, least)| (least / PACKETS).as_nanos().try_into().unwrap_or(u32::MAX));
-    Costs {
+    CryptoCosts {
         wireguard_ns,
         aes_gcm_ns,
         secretbox_ns,

@@ -94,7 +94,7 @@ impl Sender {
     }
 
     /// Reports a learned MAC address. Until the next read, only the first for each peer is kept.
-    pub(crate) fn learned(&self, sighting: MacSighting) {
+    pub(crate) fn report_mac(&self, sighting: MacSighting) {
         let mut state = lock(&self.0);
         if state.ended.is_none() && !state.learned.contains_key(&sighting.peer) {
             state.learned.insert(sighting.peer, sighting.mac);
@@ -103,7 +103,7 @@ impl Sender {
     }
 
     /// Notes that containers of this host send to a peer.
-    pub(crate) fn sent_to(&self, peer: PeerName) {
+    pub(crate) fn report_sent_to(&self, peer: PeerName) {
         let mut state = lock(&self.0);
         if state.ended.is_none() && state.destinations.insert(peer) {
             wake_reader(state);
@@ -111,7 +111,7 @@ impl Sender {
     }
 
     /// Reports that the data plane has stopped. The first reason given is kept.
-    pub(crate) fn end(&self, why: StopReason) {
+    pub(crate) fn report_stop(&self, why: StopReason) {
         let mut state = lock(&self.0);
         if state.ended.is_none() {
             state.ended = Some(why);
@@ -217,9 +217,9 @@ mod tests {
             peer: PeerName::from_u64(peer),
         };
         for n in 0..100 {
-            sender.learned(sighting(n, 1));
+            sender.report_mac(sighting(n, 1));
         }
-        sender.learned(sighting(7, 2));
+        sender.report_mac(sighting(7, 2));
         assert!(sender.send(event(1)) && sender.send(event(2)));
         assert_eq!(events.try_next().unwrap(), Some(told(1)));
         assert_eq!(events.try_next().unwrap(), Some(told(2)));
@@ -244,11 +244,11 @@ mod tests {
     fn end_comes_out_behind_the_events_before_it_and_the_first_reason_stays() {
         let (sender, mut events) = queue(2);
         sender.send(event(1));
-        sender.end(StopReason::Panicked {
+        sender.report_stop(StopReason::Panicked {
             thread: "weft-tx",
             message: "index out of bounds".to_owned(),
         });
-        sender.end(StopReason::Stopped);
+        sender.report_stop(StopReason::Stopped);
         assert!(!sender.send(event(2)), "nothing comes behind the end");
         assert_eq!(events.try_next().unwrap(), Some(told(1)));
         let ended = events.try_next().unwrap_err();
@@ -275,7 +275,7 @@ mod tests {
             assert_eq!(got, told(n));
         }
         assert!(events.poll_next(&mut context).is_pending());
-        sender.end(StopReason::Stopped);
+        sender.report_stop(StopReason::Stopped);
         assert_eq!(woken.0.load(Ordering::Relaxed), 2);
         let Poll::Ready(Err(StopReason::Stopped)) = events.poll_next(&mut context) else {
             panic!("the end is not there");

@@ -47,8 +47,8 @@ pub(crate) enum FrameAction {
 
 /// The remote end of a probe.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Address {
-    pub(crate) ip: IpAddr,
+pub(crate) struct ProbeEndpoint {
+    pub(crate) remote: IpAddr,
     /// The local address that the remote end expects.
     pub(crate) local: Option<IpAddr>,
     /// Whether packets to it have UDP checksums.
@@ -61,7 +61,7 @@ pub(crate) struct FrameMetadata {
     pub(crate) action: FrameAction,
     pub(crate) envelope: Envelope,
     /// The remote end, if the frame is a probe.
-    pub(crate) address: Option<Address>,
+    pub(crate) address: Option<ProbeEndpoint>,
 }
 
 impl FrameMetadata {
@@ -76,8 +76,8 @@ impl FrameMetadata {
                 .get_mut(TAG_AT..METADATA_BYTES + TAG_AT + TAG_BYTES)?
                 .rotate_left(TAG_BYTES);
         }
-        let (label, frame) = bytes.split_first_chunk_mut()?;
-        Some((Self::parse(label)?, frame))
+        let (metadata, frame) = bytes.split_first_chunk_mut()?;
+        Some((Self::parse(metadata)?, frame))
     }
 
     fn parse(bytes: &[u8; METADATA_BYTES]) -> Option<Self> {
@@ -102,8 +102,8 @@ impl FrameMetadata {
                 origin: name(4),
                 destination: name(10),
             },
-            address: (action == FrameAction::Probe).then_some(Address {
-                ip,
+            address: (action == FrameAction::Probe).then_some(ProbeEndpoint {
+                remote: ip,
                 local: None,
                 has_checksums: word(16) & HAS_NO_CHECKSUM == 0,
             }),
@@ -126,10 +126,10 @@ impl FrameMetadata {
         if !address.has_checksums {
             how |= HAS_NO_CHECKSUM;
         }
-        if address.ip.is_ipv6() {
+        if address.remote.is_ipv6() {
             how |= IS_IPV6;
         }
-        bytes[22..38].copy_from_slice(&key(address.ip));
+        bytes[22..38].copy_from_slice(&key(address.remote));
         if let Some(local) = address.local {
             bytes[38..].copy_from_slice(&key(local));
         }
@@ -179,8 +179,8 @@ mod tests {
                 origin: PeerName::from_u64(0x0102_0304_0506),
                 destination: PeerName::from_u64(0x0a0b_0c0d_0e0f),
             },
-            address: Some(Address {
-                ip: ip.parse().expect("an address"),
+            address: Some(ProbeEndpoint {
+                remote: ip.parse().expect("an address"),
                 local: None,
                 has_checksums,
             }),
@@ -189,12 +189,12 @@ mod tests {
 
     #[test]
     fn a_label_is_read_as_it_was_written() {
-        for label in [label("10.1.2.3", false), label("fd00::7:1", true)] {
-            let bytes = label.write([8, 6]);
+        for metadata in [label("10.1.2.3", false), label("fd00::7:1", true)] {
+            let bytes = metadata.write([8, 6]);
             assert_eq!(bytes[..4], [8, 0, 8, 6], "ARP is moved as IPv4");
             let (_, rest) = bytes.split_first_chunk::<2>().expect("longer");
             let rest: &[u8; METADATA_BYTES] = rest.try_into().expect("the rest");
-            assert_eq!(FrameMetadata::parse(rest), Some(label));
+            assert_eq!(FrameMetadata::parse(rest), Some(metadata));
         }
         assert_eq!(label("10.1.2.3", true).write(IPV6)[..2], IPV6);
         assert_eq!(FrameMetadata::parse(&[0; METADATA_BYTES]), None);

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
-use linux::fastdp::{FloodRemainder, KernelNextHop, Tables};
+use linux::fastdp::{FloodRemainder, ForwardingTables, KernelNextHop};
 use wire::{Cidr, PeerName};
 
 /// How long stale routes, neighbours and short ids are kept.
@@ -21,11 +21,11 @@ const TRIAL: Duration = Duration::from_secs(1);
 /// The control plane's latest tables, and the stale entries that are added to them.
 #[derive(Debug, Default)]
 pub(crate) struct GracefulRestart {
-    current: Tables,
+    current: ForwardingTables,
     /// Peers whose connection the kernel must not carry in clear, with their addresses.
     refused: BTreeMap<PeerName, Option<IpAddr>>,
     /// The tunnel addresses of kernel WireGuard. Traffic to them is encrypted.
-    pub(crate) tunnels: Option<Cidr>,
+    pub(crate) tunnel_range: Option<Cidr>,
     /// Neighbours that announced their stop.
     departing: BTreeSet<PeerName>,
     /// Neighbours whose connection has ended, and until when their packets are accepted.
@@ -63,7 +63,7 @@ struct HoldDown {
 
 impl GracefulRestart {
     /// Continues with the tables that a killed daemon left.
-    pub(crate) fn from_tables(left: &Tables) -> Self {
+    pub(crate) fn from_tables(left: &ForwardingTables) -> Self {
         Self {
             current: left.clone(),
             ..Self::default()
@@ -74,10 +74,10 @@ impl GracefulRestart {
     /// lead to a peer in `refused`.
     pub(crate) fn update(
         &mut self,
-        tables: Tables,
+        tables: ForwardingTables,
         refused: BTreeMap<PeerName, Option<IpAddr>>,
         now: Instant,
-    ) -> Tables {
+    ) -> ForwardingTables {
         let before = std::mem::replace(&mut self.current, tables);
         self.refused = refused;
         for (ip, peer) in &before.neighbours {
@@ -97,7 +97,7 @@ impl GracefulRestart {
         self.refresh(now)
     }
 
-    fn keep_withdrawn_routes(&mut self, before: &Tables, now: Instant) {
+    fn keep_withdrawn_routes(&mut self, before: &ForwardingTables, now: Instant) {
         self.changed.retain(|_, since| now < *since + CONVERGENCE);
         for (destination, way) in &before.next_hops {
             let next_hop = way.vxlan_address();
@@ -135,7 +135,7 @@ impl GracefulRestart {
     }
 
     /// Returns the tables for the kernel as of now.
-    pub(crate) fn refresh(&mut self, now: Instant) -> Tables {
+    pub(crate) fn refresh(&mut self, now: Instant) -> ForwardingTables {
         self.expire(now);
         let mut tables = self.current.clone();
         let ids = self.ids.iter().map(|(id, (peer, _))| (*id, *peer));
@@ -167,7 +167,10 @@ impl GracefulRestart {
         // A neighbour that is gone gets only our own floods. It may get those of others from another peer.
         if !copies.is_empty() {
             let nobody = || (Vec::new(), FloodRemainder::Nothing);
-            let flood = tables.floods.entry(tables.us).or_insert_with(nobody);
+            let flood = tables
+                .floods
+                .entry(tables.local_peer)
+                .or_insert_with(nobody);
             flood.0.extend(copies);
         }
         tables
@@ -228,7 +231,8 @@ impl GracefulRestart {
     }
 
     fn is_tunnel(&self, ip: IpAddr) -> bool {
-        self.tunnels.is_some_and(|tunnels| tunnels.contains(ip))
+        self.tunnel_range
+            .is_some_and(|tunnels| tunnels.contains(ip))
     }
 }
 
@@ -257,7 +261,7 @@ impl StaleRoute {
 }
 
 /// Returns where the kernel sends frames for a peer, if it does that itself.
-fn next_hop_of(tables: &Tables, destination: &PeerName) -> Option<IpAddr> {
+fn next_hop_of(tables: &ForwardingTables, destination: &PeerName) -> Option<IpAddr> {
     tables.next_hops.get(destination)?.vxlan_address()
 }
 
@@ -275,13 +279,13 @@ mod tests {
     }
 
     fn by_vxlan(id: u16) -> KernelNextHop {
-        KernelNextHop::by_vxlan(id, ip(), None, true)
+        KernelNextHop::via_vxlan(id, ip(), None, true)
     }
 
     /// One neighbour, and one behind it.
-    fn both(own_id: u16) -> Tables {
-        Tables {
-            us: US,
+    fn both(own_id: u16) -> ForwardingTables {
+        ForwardingTables {
+            local_peer: US,
             next_hops: [
                 (US, KernelNextHop::unreachable(Some(own_id))),
                 (OTHER, by_vxlan(20)),
@@ -295,12 +299,12 @@ mod tests {
         }
     }
 
-    fn alone(own_id: u16) -> Tables {
-        Tables {
-            us: US,
+    fn alone(own_id: u16) -> ForwardingTables {
+        ForwardingTables {
+            local_peer: US,
             next_hops: [(US, KernelNextHop::unreachable(Some(own_id)))].into(),
             short_ids: [(own_id, US)].into(),
-            ..Tables::default()
+            ..ForwardingTables::default()
         }
     }
 
@@ -324,7 +328,7 @@ mod tests {
     }
 
     /// `OTHER` is no neighbour, and seems to be reachable through `BEHIND`.
-    fn relayed() -> Tables {
+    fn relayed() -> ForwardingTables {
         let relay = IpAddr::from([192, 0, 2, 3]);
         let mut tables = both(10);
         tables.neighbours = [(relay, BEHIND)].into();
@@ -333,12 +337,12 @@ mod tests {
         for (peer, id) in [(OTHER, 20), (BEHIND, 30)] {
             tables
                 .next_hops
-                .insert(peer, KernelNextHop::by_vxlan(id, relay, None, true));
+                .insert(peer, KernelNextHop::via_vxlan(id, relay, None, true));
         }
         tables
     }
 
-    fn without_other(mut tables: Tables) -> Tables {
+    fn without_other(mut tables: ForwardingTables) -> ForwardingTables {
         tables.next_hops.remove(&OTHER);
         tables.parents.remove(&OTHER);
         tables
@@ -381,7 +385,7 @@ mod tests {
         let (now, moved) = (base(), IpAddr::from([192, 0, 2, 9]));
         let mut graceful_restart = GracefulRestart::from_tables(&both(10));
         graceful_restart.update(alone(10), NOBODY, now);
-        let (mut tables, way) = (alone(10), KernelNextHop::by_vxlan(20, moved, None, true));
+        let (mut tables, way) = (alone(10), KernelNextHop::via_vxlan(20, moved, None, true));
         tables.neighbours.insert(moved, OTHER);
         tables.next_hops.insert(OTHER, way);
         assert_eq!(
@@ -411,7 +415,7 @@ mod tests {
         let mut untried = both(10);
         untried
             .next_hops
-            .insert(OTHER, KernelNextHop::by_daemon(Some(20)));
+            .insert(OTHER, KernelNextHop::via_daemon(Some(20)));
         assert_eq!(
             graceful_restart
                 .update(untried.clone(), NOBODY, now)
@@ -460,7 +464,7 @@ mod tests {
     fn who_is_reached_inside_wireguard_is_served_whatever_connection_comes_until_its_farewell() {
         let (now, refused) = (base(), BTreeMap::from([(OTHER, None)]));
         let mut graceful_restart = GracefulRestart {
-            tunnels: Cidr::new(ip(), 20),
+            tunnel_range: Cidr::new(ip(), 20),
             ..GracefulRestart::default()
         };
         graceful_restart.update(both(10), refused.clone(), now);
@@ -474,14 +478,14 @@ mod tests {
     fn who_seems_to_be_reached_by_a_relay_keeps_its_keys_for_ten_seconds() {
         let now = base();
         let mut graceful_restart = GracefulRestart {
-            tunnels: Cidr::new(ip(), 20),
+            tunnel_range: Cidr::new(ip(), 20),
             ..GracefulRestart::default()
         };
         graceful_restart.update(both(10), NOBODY, now);
         let mut relayed = alone(10);
         relayed
             .next_hops
-            .insert(OTHER, KernelNextHop::by_daemon(Some(20)));
+            .insert(OTHER, KernelNextHop::via_daemon(Some(20)));
         graceful_restart.update(relayed, NOBODY, now);
         assert_eq!(Vec::from_iter(graceful_restart.keyed_addresses()), [ip()]);
         graceful_restart.refresh(now + CONVERGENCE);
@@ -493,7 +497,7 @@ mod tests {
     #[test]
     fn a_daemon_goes_on_with_what_the_killed_one_had() {
         let now = base();
-        let left = Tables {
+        let left = ForwardingTables {
             floods: BTreeMap::new(),
             ..both(10)
         };

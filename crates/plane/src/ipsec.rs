@@ -99,7 +99,7 @@ impl IpsecAssociations {
                 && let Some(esp) = params.esp
             {
                 let find = |inward: &Association<'_>, outward: &Association<'_>| {
-                    ipsec.find(&mut all, inward, outward)
+                    ipsec.take_existing(&mut all, inward, outward)
                 };
                 let found = with_associations(params, esp, table.us, neighbour.remote, find);
                 self.tried.insert(neighbour.link, found.flatten());

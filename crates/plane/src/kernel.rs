@@ -8,7 +8,8 @@ use std::time::{Duration, Instant};
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use linux::fastdp::{
-    BpfEvents, Fastdp, FastdpError, FloodRemainder, KernelNextHop, MacMap, NeighbourStats, Tables,
+    BpfEvents, Fastdp, FastdpError, FloodRemainder, ForwardingTables, KernelNextHop, MacMap,
+    NeighbourStats,
 };
 use linux::inherited;
 use linux::ipsec::Ipsec;
@@ -31,7 +32,7 @@ use wire::{Cidr, LinkId, PeerName};
 
 use crate::clock;
 use crate::events::{Sender, StopReason, lock};
-use crate::frame_metadata::{Address, FrameAction, FrameMetadata};
+use crate::frame_metadata::{FrameAction, FrameMetadata, ProbeEndpoint};
 use crate::graceful_restart::GracefulRestart;
 use crate::ipsec::{IpsecAssociations, needs_ipsec};
 
@@ -73,7 +74,7 @@ struct State {
 
 impl KernelDatapath {
     /// Wraps loaded eBPF programs, which so far forward only by the previous daemon's tables.
-    pub(crate) fn of((fastdp, news): (Fastdp, BpfEvents)) -> (Self, BpfEvents) {
+    pub(crate) fn new((fastdp, bpf_events): (Fastdp, BpfEvents)) -> (Self, BpfEvents) {
         let places = fastdp.mac_map();
         let state = State {
             graceful_restart: GracefulRestart::from_tables(fastdp.tables()),
@@ -91,7 +92,7 @@ impl KernelDatapath {
             garbled: Mutex::default(),
             refusal: ArcSwapOption::empty(),
         };
-        (kernel, news)
+        (kernel, bpf_events)
     }
 
     /// Sets the IPsec handle for encrypted tunnels. Call before the first table.
@@ -101,7 +102,7 @@ impl KernelDatapath {
 
     /// Sets the tunnel addresses of kernel WireGuard. Call before the first table.
     pub(crate) fn set_tunnel_range(&self, range: Cidr) {
-        lock(&self.state).graceful_restart.tunnels = Some(range);
+        lock(&self.state).graceful_restart.tunnel_range = Some(range);
     }
 
     /// Returns the addresses of present and recent neighbours whose keys are still needed.
@@ -155,7 +156,7 @@ impl KernelDatapath {
     pub(crate) fn short_id(&self) -> Option<u16> {
         let state = lock(&self.state);
         let tables = state.fastdp.tables();
-        tables.next_hops.get(&tables.us)?.short_id()
+        tables.next_hops.get(&tables.local_peer)?.short_id()
     }
 
     /// Returns when [`Self::refresh`] must be called next.
@@ -216,14 +217,14 @@ impl KernelDatapath {
         let neighbour = table.neighbour(link).filter(|_| !self.is_suspended())?;
         let params = neighbour.tunnels.fastdp()?;
         state.uids.insert(neighbour.remote, probe.connection_uid);
-        let label = label(table.us, neighbour)?;
+        let metadata = label(table.us, neighbour)?;
         let FastdpProbe {
             connection_uid,
             mtu_bytes,
         } = probe;
         if !params.has_checksums {
             return Some((
-                label,
+                metadata,
                 VnetHeader::default(),
                 heartbeat_frame(connection_uid, mtu_bytes),
             ));
@@ -235,21 +236,21 @@ impl KernelDatapath {
             ..VnetHeader::default()
         };
         Some((
-            label,
+            metadata,
             offload,
             wrapped_heartbeat_frame(connection_uid, mtu_bytes),
         ))
     }
 
     /// Builds a farewell (shutdown notice) and its metadata for each Weft neighbour.
-    pub(crate) fn farewells(&self) -> Vec<(FrameMetadata, Vec<u8>)> {
+    pub(crate) fn shutdown_notices(&self) -> Vec<(FrameMetadata, Vec<u8>)> {
         let state = lock(&self.state);
         let farewell = |(peer, uid): (&PeerName, &u64)| {
             let neighbour = state.table.neighbours.get(peer)?;
-            let label = label_inside(&state, neighbour);
-            let label = label.or_else(|| self::label(state.table.us, neighbour))?;
-            let is_weft = label.address?.has_checksums;
-            is_weft.then(|| (label, farewell_frame(*uid)))
+            let metadata = label_inside(&state, neighbour);
+            let metadata = metadata.or_else(|| self::label(state.table.us, neighbour))?;
+            let is_weft = metadata.address?.has_checksums;
+            is_weft.then(|| (metadata, farewell_frame(*uid)))
         };
         state.uids.iter().filter_map(farewell).collect()
     }
@@ -258,16 +259,16 @@ impl KernelDatapath {
     /// neighbour.
     pub(crate) fn handle_probe(
         &self,
-        label: &FrameMetadata,
+        metadata: &FrameMetadata,
         header: &VnetHeader,
         frame: &mut [u8],
     ) -> Option<overlay::kind::TunnelEvent> {
         if let Some(uid) = parse_farewell(frame) {
-            lock(&self.farewells).insert(label.envelope.origin, uid);
+            lock(&self.farewells).insert(metadata.envelope.origin, uid);
             return None;
         }
         let table = self.table.load();
-        if let Some((link, params)) = by_wireguard(&table, label) {
+        if let Some((link, params)) = by_wireguard(&table, metadata) {
             let FrameKind::Special(kind) = WireguardFraming::classify(frame) else {
                 return None;
             };
@@ -282,8 +283,8 @@ impl KernelDatapath {
         complete_checksum(header, frame).ok()?;
         let (connection_uid, is_right) =
             parse_wrapped_heartbeat(frame).or_else(|| Some((parse_heartbeat(frame)?, true)))?;
-        let neighbour = table.neighbours.get(&label.envelope.origin)?;
-        let ip = label.address?.ip;
+        let neighbour = table.neighbours.get(&metadata.envelope.origin)?;
+        let ip = metadata.address?.remote;
         let heard = FastdpEvent::Heard {
             from: SocketAddr::new(ip, 0),
             connection_uid,
@@ -299,7 +300,7 @@ impl KernelDatapath {
     }
 
     /// Returns the problems that keep neighbours off the fast datapath, one line each, for the operator.
-    pub(crate) fn troubles(&self) -> Vec<String> {
+    pub(crate) fn problems(&self) -> Vec<String> {
         let (table, links) = (self.table.load(), lock(&self.garbled).clone());
         let neighbours = links.into_iter().filter_map(|link| table.neighbour(link));
         let own = lock(&self.state).fastdp.health_problem();
@@ -315,8 +316,8 @@ impl KernelDatapath {
     }
 
     /// Sets the IP addresses of local containers, so that ARP and ND requests for them are not flooded.
-    pub(crate) fn set_attached(&self, addresses: impl Iterator<Item = IpAddr>) {
-        if let Err(error) = lock(&self.state).fastdp.set_attached(addresses) {
+    pub(crate) fn set_local_addresses(&self, addresses: impl Iterator<Item = IpAddr>) {
+        if let Err(error) = lock(&self.state).fastdp.set_local_addresses(addresses) {
             tracing::debug!(%error, "questions for some addresses of this host go to all others");
         }
     }
@@ -356,10 +357,10 @@ impl KernelDatapath {
 
     /// Returns each known MAC address with the peer where it was last seen, and how long ago.
     pub(crate) fn macs(&self) -> Vec<(MacAddr, PeerName, Duration)> {
-        let mut all = self.macs.all();
+        let mut all = self.macs.entries();
         let state = lock(&self.state);
-        let Tables {
-            us,
+        let ForwardingTables {
+            local_peer: us,
             next_hops: ways,
             ..
         } = state.fastdp.tables();
@@ -436,7 +437,7 @@ impl State {
             .extend(inside.filter_map(|of| Some((of.remote, of.tunnels.wireguard()?.uid))));
         self.uids
             .retain(|peer, _| told.next_hops.contains_key(peer));
-        self.fastdp.program(told)
+        self.fastdp.write_tables(told)
     }
 }
 
@@ -444,12 +445,12 @@ impl State {
 /// names, and is for us.
 fn by_wireguard<'t>(
     table: &'t ForwardingTable,
-    label: &FrameMetadata,
+    metadata: &FrameMetadata,
 ) -> Option<(LinkId, &'t WireguardParams)> {
     let Envelope {
         origin,
         destination,
-    } = label.envelope;
+    } = metadata.envelope;
     let neighbour = table
         .neighbours
         .get(&origin)
@@ -458,7 +459,7 @@ fn by_wireguard<'t>(
         .tunnels
         .wireguard()
         .filter(|params| params.pairing.is_kernel)?;
-    let short_id = params.pairing.range.short_id(label.address?.ip)?;
+    let short_id = params.pairing.range.short_id(metadata.address?.remote)?;
     (table.routes.short_ids.get(&short_id) == Some(&origin)).then_some((neighbour.link, params))
 }
 
@@ -473,8 +474,8 @@ fn garbling(neighbour: &Neighbour) -> String {
 /// Returns the metadata that sends a frame of ours to a neighbour, if it has a fast datapath tunnel.
 fn label(us: PeerName, neighbour: &Neighbour) -> Option<FrameMetadata> {
     let params = neighbour.tunnels.fastdp()?;
-    let address = Address {
-        ip: params.remote_address.ip(),
+    let address = ProbeEndpoint {
+        remote: params.remote_address.ip(),
         local: params.local_ip,
         has_checksums: params.has_checksums,
     };
@@ -483,17 +484,17 @@ fn label(us: PeerName, neighbour: &Neighbour) -> Option<FrameMetadata> {
 
 /// The same inside kernel WireGuard.
 fn label_inside(state: &State, neighbour: &Neighbour) -> Option<FrameMetadata> {
-    let range = state.graceful_restart.tunnels?;
+    let range = state.graceful_restart.tunnel_range?;
     let mut addresses = state.addresses.get(&neighbour.remote)?.iter();
-    let address = Address {
-        ip: *addresses.find(|ip| range.contains(**ip))?,
+    let address = ProbeEndpoint {
+        remote: *addresses.find(|ip| range.contains(**ip))?,
         local: None,
         has_checksums: true,
     };
     Some(label_to(state.table.us, neighbour, address))
 }
 
-const fn label_to(us: PeerName, neighbour: &Neighbour, address: Address) -> FrameMetadata {
+const fn label_to(us: PeerName, neighbour: &Neighbour, address: ProbeEndpoint) -> FrameMetadata {
     FrameMetadata {
         action: FrameAction::Probe,
         envelope: Envelope {
@@ -504,18 +505,18 @@ const fn label_to(us: PeerName, neighbour: &Neighbour, address: Address) -> Fram
     }
 }
 
-fn tables(table: &KernelTable) -> Tables {
+fn tables(table: &KernelTable) -> ForwardingTables {
     let by_vxlan = |id, vxlan: &kernel::VxlanEndpoint| {
-        KernelNextHop::by_vxlan(id, vxlan.to, vxlan.from, vxlan.has_checksums)
+        KernelNextHop::via_vxlan(id, vxlan.to, vxlan.from, vxlan.has_checksums)
     };
     let way = |known: &kernel::KernelPeer| match (&known.next_hop, known.short_id) {
         (kernel::KernelNextHop::Unreachable, id) => KernelNextHop::unreachable(id),
         (kernel::KernelNextHop::Kernel(vxlan), Some(id)) => by_vxlan(id, vxlan),
         (kernel::KernelNextHop::Userspace | kernel::KernelNextHop::Kernel(_), id) => {
-            KernelNextHop::by_daemon(id)
+            KernelNextHop::via_daemon(id)
         }
     };
-    let flood = |flood: &kernel::Flood| {
+    let flood = |flood: &kernel::FloodList| {
         let copies = flood.copies.iter();
         let copies = copies.map(|(id, vxlan)| by_vxlan(*id, vxlan)).collect();
         let rest = match flood.remainder {
@@ -525,8 +526,8 @@ fn tables(table: &KernelTable) -> Tables {
         };
         (copies, rest)
     };
-    Tables {
-        us: table.us,
+    ForwardingTables {
+        local_peer: table.us,
         next_hops: table
             .peers
             .iter()

@@ -27,7 +27,7 @@ mod threads;
 mod wireguard;
 
 pub use bridge_port::{
-    BridgePort, FALLBACK_TAP_NAME, SLEEVE_NAME, TAP_NAME, name_notice, tap_name,
+    BridgePort, FALLBACK_TAP_NAME, SLEEVE_TAP_NAME, TAP_NAME, name_notice, tap_name,
 };
 pub use costs::measure_costs;
 pub use events::{Events, StopReason};
@@ -35,4 +35,4 @@ pub use frame_metadata::METADATA_BYTES;
 pub use plane::{
     Config, FastdpConfig, LinkTraffic, Plane, StartError, Successor, remove_leftovers,
 };
-pub use wireguard::{Session, WireguardConfig, default_socket};
+pub use wireguard::{WireguardConfig, WireguardSession, default_socket};

@@ -89,7 +89,7 @@ impl PacketIo {
     /// Queues an event for the control plane, or counts it as dropped.
     pub(crate) fn report(&self, event: TunnelEvent) {
         if !self.events.send(event) {
-            self.counters.count(DropReason::EventQueueFull);
+            self.counters.count_drop(DropReason::EventQueueFull);
         }
     }
 
@@ -120,14 +120,14 @@ impl PacketIo {
         path: &UdpPath,
         bytes: usize,
     ) -> Option<(Arc<Sockets>, UdpPath)> {
-        let Tunnel::Wireguard(WireguardTunnel { sealer, .. }) = tunnel else {
+        let Tunnel::Wireguard(WireguardTunnel { encryptor, .. }) = tunnel else {
             return Some((Arc::clone(&self.sockets), *path));
         };
         let (wireguard, mut path) = (self.wireguard.as_ref()?, *path);
-        if let (Encryptor::Engine(lane), Some(engine)) = (sealer, wireguard.engine()) {
-            let (now, tell) = (wg::clock::uptime(), &mut |event| engine.tell(event));
+        if let (Encryptor::Userspace(lane), Some(engine)) = (encryptor, wireguard.userspace()) {
+            let (now, tell) = (wg::clock::uptime(), &mut |event| engine.queue_event(event));
             path.to = lane.send_path(now, tell)?.endpoint.address;
-            lane.note_sent(bytes, bytes > 0, now, tell);
+            lane.record_sent(bytes, bytes > 0, now, tell);
         }
         Some((Arc::clone(&wireguard.sockets), path))
     }
@@ -145,29 +145,31 @@ impl PacketIo {
         let of = (path.link, tunnel.kind());
         if of.1 == Kind::Tcp {
             return match self.streams.send(path.link, bytes, size) {
-                Ok(()) => self.counters.sent(count, bytes.len()),
-                Err(reason) => self.counters.count_all(reason, count),
+                Ok(()) => self.counters.count_sent(count, bytes.len()),
+                Err(reason) => self.counters.count_drops(reason, count),
             };
         }
         let Some((sockets, path)) = &self.resolve_egress(tunnel, path, bytes.len()) else {
-            return self.counters.count_all(DropReason::AwaitingContact, count);
+            return self
+                .counters
+                .count_drops(DropReason::AwaitingContact, count);
         };
-        let Some(pair) = sockets.towards(path.to) else {
-            return self.counters.count_all(DropReason::SendFailed, count);
+        let Some(pair) = sockets.for_family_of(path.to) else {
+            return self.counters.count_drops(DropReason::SendFailed, count);
         };
         // Datagrams to be fragmented below us cannot be batched.
         let fits = is_df || size <= path.max_payload_bytes;
         let fragmentation = match (is_df, path.exceeds_kernel_mtu) {
-            (_, false) if fits && !path.takes_batches => Fragmentation::RefusedUnmerged,
+            (_, false) if fits && !path.allows_gso => Fragmentation::DontFragmentNoGro,
             (false, _) => Fragmentation::Allowed,
-            (true, false) => Fragmentation::Refused,
-            (true, true) => Fragmentation::RefusedByInterface,
+            (true, false) => Fragmentation::DontFragment,
+            (true, true) => Fragmentation::DontFragmentIgnorePmtu,
         };
         let is_refusable = fragmentation != Fragmentation::Allowed;
-        let is_batch = bytes.len() > size && fits && path.takes_batches;
+        let is_batch = bytes.len() > size && fits && path.allows_gso;
         if is_batch || bytes.len() <= size {
             match pair.send(fragmentation, peer(path), bytes, size) {
-                Ok(()) => return self.counters.sent(count, bytes.len()),
+                Ok(()) => return self.counters.count_sent(count, bytes.len()),
                 Err(error) if is_refusable && is_too_big(&error) => {
                     if self.report_too_big(of, path, pair, size, count) {
                         return;
@@ -184,7 +186,7 @@ impl PacketIo {
         // One by one: what is not a matter of batching fails again.
         for datagram in bytes.chunks(size) {
             match pair.send(fragmentation, peer(path), datagram, datagram.len()) {
-                Ok(()) => self.counters.sent(1, datagram.len()),
+                Ok(()) => self.counters.count_sent(1, datagram.len()),
                 Err(error) => self.send_failed(&error, 1),
             }
         }
@@ -194,14 +196,14 @@ impl PacketIo {
     /// is an expected result and is not reported.
     pub(crate) fn send_oversized(&mut self, tunnel: &Tunnel, path: &UdpPath, datagram: &[u8]) {
         let Some((sockets, path)) = &self.resolve_egress(tunnel, path, datagram.len()) else {
-            return self.counters.count(DropReason::AwaitingContact);
+            return self.counters.count_drop(DropReason::AwaitingContact);
         };
-        let Some(pair) = sockets.towards(path.to) else {
-            return self.counters.count(DropReason::SendFailed);
+        let Some(pair) = sockets.for_family_of(path.to) else {
+            return self.counters.count_drop(DropReason::SendFailed);
         };
-        let how = Fragmentation::RefusedByInterface;
+        let how = Fragmentation::DontFragmentIgnorePmtu;
         match pair.send(how, peer(path), datagram, datagram.len()) {
-            Ok(()) => self.counters.sent(1, datagram.len()),
+            Ok(()) => self.counters.count_sent(1, datagram.len()),
             Err(error) if is_too_big(&error) => {}
             Err(error) => self.send_failed(&error, 1),
         }
@@ -222,7 +224,7 @@ impl PacketIo {
         if let Some(index) = known
             && now - self.too_big[index].1 < TOO_BIG_PAUSE
         {
-            self.counters.count_all(DropReason::SendTooBig, count);
+            self.counters.count_drops(DropReason::SendTooBig, count);
             return true;
         }
         let path_mtu_bytes = match pair.path_mtu(peer(path)) {
@@ -245,7 +247,7 @@ impl PacketIo {
                 }
             }
         }
-        self.counters.count_all(DropReason::SendTooBig, count);
+        self.counters.count_drops(DropReason::SendTooBig, count);
         self.report_for(of, SleeveEvent::TooBig { path_mtu_bytes });
         true
     }
@@ -253,7 +255,7 @@ impl PacketIo {
     /// Writes one frame with its metadata to the TAP, for the eBPF programs.
     pub(crate) fn inject_to_ebpf(
         &mut self,
-        label: &FrameMetadata,
+        metadata: &FrameMetadata,
         header: &VnetHeader,
         arena: &[u8],
         parts: &[Range<usize>],
@@ -262,13 +264,13 @@ impl PacketIo {
             return;
         };
         let Some((addresses, after)) = arena[first.clone()].split_first_chunk::<12>() else {
-            return self.counters.count(DropReason::MalformedFrame);
+            return self.counters.count_drop(DropReason::MalformedFrame);
         };
         let Some((frame_type, rest)) = after.split_first_chunk::<2>() else {
-            return self.counters.count(DropReason::MalformedFrame);
+            return self.counters.count_drop(DropReason::MalformedFrame);
         };
         let header = frame_metadata::with_metadata(header).to_bytes();
-        let head = label.write(*frame_type);
+        let head = metadata.write(*frame_type);
         let padding = [0; PAYLOAD_MIN_BYTES];
         let is_short = others.is_empty() && rest.len() < PAYLOAD_MIN_BYTES;
         let padding = if is_short {
@@ -291,7 +293,7 @@ impl PacketIo {
     fn injected(&mut self, written: io::Result<usize>) {
         self.counters.frames_injected.fetch_add(1, Relaxed);
         if let Err(error) = written {
-            self.counters.count(DropReason::InjectFailed);
+            self.counters.count_drop(DropReason::InjectFailed);
             if is_due(&mut self.failed) {
                 tracing::warn!(%error, "cannot inject frames");
             }
@@ -300,7 +302,7 @@ impl PacketIo {
 
     /// Counts and logs a failed send. None is fatal, because networks recover.
     fn send_failed(&mut self, error: &io::Error, count: u64) {
-        self.counters.count_all(DropReason::SendFailed, count);
+        self.counters.count_drops(DropReason::SendFailed, count);
         if is_due(&mut self.failed) {
             tracing::warn!(%error, "cannot send datagrams");
         }
@@ -327,7 +329,7 @@ impl PacketSink<Framings> for PacketIo {
         parts: &[Range<usize>],
     ) {
         if self.has_ebpf {
-            let label = FrameMetadata {
+            let metadata = FrameMetadata {
                 action: if injection.may_flood {
                     FrameAction::Frame
                 } else {
@@ -336,7 +338,7 @@ impl PacketSink<Framings> for PacketIo {
                 envelope: injection.envelope,
                 address: None,
             };
-            return self.inject_to_ebpf(&label, header, arena, parts);
+            return self.inject_to_ebpf(&metadata, header, arena, parts);
         }
         let header = header.to_bytes();
         let header = IoSlice::new(&header);
@@ -383,12 +385,12 @@ impl PacketSink<Framings> for PacketIo {
         );
         if self.reported[slot].is_none_or(|(last, at)| last != peer || at + INTERVAL <= now) {
             self.reported[slot] = Some((peer, now));
-            self.events.sent_to(peer);
+            self.events.report_sent_to(peer);
         }
     }
 
     fn learned(&mut self, sighting: MacSighting) {
-        self.events.learned(sighting);
+        self.events.report_mac(sighting);
     }
 
     fn report_malformed(&mut self, sender: PeerName, error: &dyn fmt::Display) {

@@ -24,7 +24,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
-use linux::fastdp::{BpfEvents, Fastdp, FastdpError, Setup, prepare_tap, remove_leftover};
+use linux::fastdp::{BpfEvents, Fastdp, FastdpError, FastdpSetup, prepare_tap, remove_leftover};
 use linux::inherited;
 use linux::ipsec::{self, Ipsec};
 use linux::tap::{Layer, Tap, TapError};
@@ -35,9 +35,9 @@ use overlay::forward::{Framings, TableCompiler};
 use overlay::frame::compiled::Hop;
 use overlay::frame::counters::{Counters, DropReason};
 use overlay::frame::segment::VnetHeader;
-use overlay::kind::{Kind, Probe, ProbeKind};
-use overlay::mac::{MacCorrection, MacTable};
-use overlay::offer::Interface;
+use overlay::kind::{Kind, ProbeRequest, TunnelProbe};
+use overlay::mac::{MacFlush, MacTable};
+use overlay::offer::WireguardInterface;
 use overlay::protection::{Cipher, Protection};
 use overlay::table::ForwardingTable;
 use rustix::event::{EventfdFlags, eventfd};
@@ -47,17 +47,17 @@ use wire::ethernet::MacAddr;
 use wire::{Cidr, LinkId, PeerName};
 
 use crate::bridge_port::{
-    BridgePort, FALLBACK_TAP_NAME, HairpinWatch, SLEEVE_NAME, TAP_NAME, name_notice, tap_name,
+    BridgePort, FALLBACK_TAP_NAME, HairpinWatch, SLEEVE_TAP_NAME, TAP_NAME, name_notice, tap_name,
 };
 use crate::events::{self, Events, StopReason, lock};
 use crate::frame_metadata::{FrameMetadata, METADATA_BYTES};
 use crate::kernel::KernelDatapath;
 use crate::packet_io::PacketIo;
-use crate::probes::Probes;
+use crate::probes::ProbeSender;
 use crate::shared::Shared;
 use crate::sockets::Sockets;
 use crate::streams::Streams;
-use crate::wireguard::{AdoptedInterface, Session, Wireguard, WireguardConfig};
+use crate::wireguard::{AdoptedInterface, Wireguard, WireguardConfig, WireguardSession};
 use crate::{bpf_events, clock, threads};
 
 pub use handover::Successor;
@@ -83,7 +83,7 @@ pub struct Config {
     /// The settings of the eBPF programs, or `None` to forward only in userspace.
     pub fastdp: Option<FastdpConfig>,
     /// Why IPsec is unavailable, if it is wanted but missing.
-    pub no_ipsec: Option<String>,
+    pub ipsec_error: Option<String>,
     /// The WireGuard settings, or `None` for no WireGuard.
     pub wireguard: Option<WireguardConfig>,
 }
@@ -118,7 +118,7 @@ pub struct Plane {
     sockets: Arc<Sockets>,
     streams: Arc<Streams>,
     compiler: Mutex<TableCompiler>,
-    probes: Mutex<Probes>,
+    probes: Mutex<ProbeSender>,
     threads: Mutex<Vec<JoinHandle<()>>>,
     probe_counters: Arc<Counters>,
     thread_counters: Vec<Arc<Counters>>,
@@ -154,9 +154,9 @@ pub struct LinkTraffic {
     /// Packets and bytes each way, and drops by cause (docs/internals/datapath.md, "What is counted").
     pub counters: BTreeMap<String, u64>,
     /// The eBPF programs' share of those counters. Their lifetime differs from the connection's.
-    pub by_kernel: BTreeMap<&'static str, u64>,
+    pub ebpf_counters: BTreeMap<&'static str, u64>,
     /// How long ago the last frame came.
-    pub silence: Option<Duration>,
+    pub since_last_frame: Option<Duration>,
 }
 
 /// Why a data plane did not start.
@@ -226,7 +226,7 @@ impl Plane {
             wireguard,
             troubles,
         } = parts;
-        let ((kernel, news), (wireguard, inbox)) = (kernel.unzip(), wireguard.unzip());
+        let ((kernel, bpf_events), (wireguard, inbox)) = (kernel.unzip(), wireguard.unzip());
         let taps = Vec::from_iter(taps.into_iter().map(Arc::new));
         let sockets = Arc::new(sockets);
         let (sender, events) = events::queue(EVENTS_MAX);
@@ -241,7 +241,7 @@ impl Plane {
             wireguard,
             macs: RwLock::new(MacTable::new()),
             stopped: AtomicBool::new(false),
-            wakers: (0..2 * taps.len() + 1 + usize::from(news.is_some()))
+            wakers: (0..2 * taps.len() + 1 + usize::from(bpf_events.is_some()))
                 .map(|_| waker())
                 .collect::<io::Result<_>>()?,
             started: clock::now(),
@@ -267,21 +267,21 @@ impl Plane {
         let work = Work {
             ports,
             of_streams: another(),
-            news: news.map(|news| (news, another())),
+            news: bpf_events.map(|bpf_events| (bpf_events, another())),
             inbox: inbox.flatten(),
         };
         let plane = Self {
             port_name,
             hairpin: HairpinWatch::new(port_name),
             troubles,
-            no_ipsec: config.no_ipsec,
+            no_ipsec: config.ipsec_error,
             has_secretbox: AtomicBool::new(false),
             shared,
             taps,
             sockets,
             streams,
             compiler: Mutex::new(compiler),
-            probes: Mutex::new(Probes::new(probe_port)),
+            probes: Mutex::new(ProbeSender::new(probe_port)),
             threads: Mutex::default(),
             probe_counters,
             thread_counters,
@@ -295,7 +295,7 @@ impl Plane {
         let Work {
             ports,
             of_streams,
-            news,
+            news: bpf_events,
             inbox,
         } = work;
         let (mut threads, next_waker) = (lock(&self.threads), ports.len());
@@ -305,8 +305,8 @@ impl Plane {
             next_waker,
             of_streams,
         )?);
-        if let Some((news, port)) = news {
-            threads.push(bpf_events::spawn(&self.shared, news, port)?);
+        if let Some((bpf_events, port)) = bpf_events {
+            threads.push(bpf_events::spawn(&self.shared, bpf_events, port)?);
         }
         if let Some(inbox) = inbox {
             threads.push(threads::spawn_handshakes(&self.shared, inbox)?);
@@ -343,8 +343,8 @@ impl Plane {
     }
 
     /// Returns why the fast datapath or WireGuard is wanted but unavailable, in lines for the operator.
-    pub fn troubles(&self) -> Vec<String> {
-        let of_neighbours = self.shared.kernel.iter().flat_map(KernelDatapath::troubles);
+    pub fn problems(&self) -> Vec<String> {
+        let of_neighbours = self.shared.kernel.iter().flat_map(KernelDatapath::problems);
         let missed = self
             .no_ipsec
             .iter()
@@ -365,7 +365,7 @@ impl Plane {
         self.program_threads(&table);
         if let Some(kernel) = &self.shared.kernel {
             kernel.program(&table, &self.shared.events);
-            self.shared.release_peers();
+            self.shared.expire_wireguard_peers();
             self.renew_later(kernel);
         }
     }
@@ -374,7 +374,7 @@ impl Plane {
     pub fn drop_keys(&self, peers: &[PeerName]) {
         if let Some(kernel) = &self.shared.kernel {
             kernel.skip_grace(peers, &self.shared.events);
-            self.shared.release_peers();
+            self.shared.expire_wireguard_peers();
         }
     }
 
@@ -382,7 +382,7 @@ impl Plane {
         let mut compiler = lock(&self.compiler);
         let plan = match &self.shared.wireguard {
             Some(wireguard) => {
-                wireguard.program(table, |sealer| compiler.compile_with(table, sealer))
+                wireguard.program(table, |encryptor| compiler.compile_with(table, encryptor))
             }
             None => compiler.compile(table),
         };
@@ -412,7 +412,7 @@ impl Plane {
                 if let Some(next) = kernel.next_deadline() {
                     if next <= clock::now() {
                         kernel.refresh(&shared.events);
-                        shared.release_peers();
+                        shared.expire_wireguard_peers();
                     }
                 } else {
                     is_renewing.store(false, Ordering::Release);
@@ -434,23 +434,23 @@ impl Plane {
     }
 
     /// Applies a correction to the threads' MAC table.
-    pub fn correct_macs(&self, correction: &MacCorrection) {
+    pub fn flush_macs(&self, correction: &MacFlush) {
         if let Some(macs) = self.shared.macs() {
             let macs = macs.write();
             macs.unwrap_or_else(PoisonError::into_inner)
-                .correct(correction);
+                .flush(correction);
         }
     }
 
     /// Sends a probe at once. Without an address to send to it is dropped.
-    pub fn probe(&self, probe: Probe) {
-        let Probe { link, probe } = probe;
+    pub fn probe(&self, probe: ProbeRequest) {
+        let ProbeRequest { link, probe } = probe;
         match probe {
-            ProbeKind::Sleeve(what) | ProbeKind::Wireguard(what) | ProbeKind::Tcp(what) => {
+            TunnelProbe::Sleeve(what) | TunnelProbe::Wireguard(what) | TunnelProbe::Tcp(what) => {
                 let table = self.shared.table.load();
                 lock(&self.probes).send(&table, (link, probe.kind()), what);
             }
-            ProbeKind::Fastdp(what) => self.probe_fastdp(link, what),
+            TunnelProbe::Fastdp(what) => self.probe_fastdp(link, what),
         }
     }
 
@@ -471,19 +471,19 @@ impl Plane {
     fn probe_fastdp(&self, link: LinkId, probe: FastdpProbe) {
         let kernel = self.shared.kernel.as_ref();
         match kernel.and_then(|kernel| kernel.heartbeat(link, probe)) {
-            Some((label, header, frame)) => self.send_by_kernel(&label, &header, &frame),
-            None => self.probe_counters.count(DropReason::NoTunnel),
+            Some((metadata, header, frame)) => self.send_by_kernel(&metadata, &header, &frame),
+            None => self.probe_counters.count_drop(DropReason::NoTunnel),
         }
     }
 
-    fn send_by_kernel(&self, label: &FrameMetadata, header: &VnetHeader, frame: &[u8]) {
-        let port = &mut lock(&self.probes).port;
+    fn send_by_kernel(&self, metadata: &FrameMetadata, header: &VnetHeader, frame: &[u8]) {
+        let port = &mut lock(&self.probes).io;
         let whole = 0..frame.len();
-        port.inject_to_ebpf(label, header, frame, &[whole]);
+        port.inject_to_ebpf(metadata, header, frame, &[whole]);
     }
 
     /// Returns the WireGuard interface as announced to neighbours, if there is one.
-    pub fn wireguard(&self) -> Option<Interface> {
+    pub fn wireguard(&self) -> Option<WireguardInterface> {
         Some(self.shared.wireguard.as_ref()?.interface)
     }
 
@@ -493,7 +493,7 @@ impl Plane {
     }
 
     /// Returns the WireGuard session of each link.
-    pub fn sessions(&self) -> BTreeMap<LinkId, Session> {
+    pub fn sessions(&self) -> BTreeMap<LinkId, WireguardSession> {
         let wireguard = self.shared.wireguard.as_deref();
         wireguard.map(Wireguard::sessions).unwrap_or_default()
     }
@@ -504,7 +504,7 @@ impl Plane {
     }
 
     /// Returns the interface's name and forwarding method, for reports.
-    pub fn interface(&self) -> String {
+    pub fn describe_interface(&self) -> String {
         let via = if self.has_fastdp() { "ebpf" } else { "tap" };
         format!("{} (via {via})", self.port_name)
     }
@@ -560,8 +560,8 @@ impl Plane {
                 link: hop.link,
                 peer: hop.remote,
                 counters,
-                by_kernel: by_kernel.counters,
-                silence: silence.into_iter().chain(by_kernel.since_last_frame).min(),
+                ebpf_counters: by_kernel.counters,
+                since_last_frame: silence.into_iter().chain(by_kernel.since_last_frame).min(),
             }
         };
         table.hops().map(counted).collect()
@@ -575,9 +575,9 @@ impl Plane {
     }
 
     /// Sets the IP addresses of local containers, so that ARP and ND requests for them are not flooded.
-    pub fn set_attached(&self, addresses: impl Iterator<Item = IpAddr>) {
+    pub fn set_local_addresses(&self, addresses: impl Iterator<Item = IpAddr>) {
         if let Some(kernel) = &self.shared.kernel {
-            kernel.set_attached(addresses);
+            kernel.set_local_addresses(addresses);
         }
     }
 
@@ -597,7 +597,7 @@ impl Plane {
     }
 
     /// Returns the number of MAC addresses in the BPF map, if there is one. It reads the whole map.
-    pub fn kernel_macs(&self) -> Option<usize> {
+    pub fn kernel_mac_count(&self) -> Option<usize> {
         Some(self.shared.kernel.as_ref()?.macs().len())
     }
 
@@ -607,10 +607,10 @@ impl Plane {
     }
 
     /// Sends farewells and stops in-kernel forwarding, which would otherwise outlive the process. Safe to repeat.
-    pub fn end_fastdp(&self) {
+    pub fn stop_fastdp(&self) {
         if let Some(kernel) = &self.shared.kernel {
-            for (label, frame) in kernel.farewells() {
-                self.send_by_kernel(&label, &VnetHeader::default(), &frame);
+            for (metadata, frame) in kernel.shutdown_notices() {
+                self.send_by_kernel(&metadata, &VnetHeader::default(), &frame);
             }
         }
         self.shared.end_forwarding();
@@ -675,7 +675,7 @@ fn start_wireguard(
             if let Some(kernel) = kernel.filter(|_| wireguard.interface.is_kernel) {
                 kernel.set_tunnel_range(wanted.range.cidr());
             }
-            let trouble = wireguard.trouble.take();
+            let trouble = wireguard.fallback_reason.take();
             (Some((Arc::new(wireguard), inbox)), trouble)
         }
         Err(why) => (None, Some(format!("WireGuard is not available: {why}"))),
@@ -724,25 +724,26 @@ fn open_behind_kernel(
     adopted: Option<Cidr>,
 ) -> Result<(Vec<Tap>, (KernelDatapath, BpfEvents)), StartError> {
     let layer = Layer::PrefixedFrames(METADATA_BYTES as u8);
-    let taps = Tap::create_queues(SLEEVE_NAME, layer, config.queues)?;
-    silence_ipv6(SLEEVE_NAME);
+    let taps = Tap::create_queues(SLEEVE_TAP_NAME, layer, config.queues)?;
+    silence_ipv6(SLEEVE_TAP_NAME);
     let mtu_bytes = u32::try_from(config.bridge_mtu_bytes).unwrap_or(u32::MAX);
-    prepare_tap(SLEEVE_NAME, mtu_bytes, wanted.gso_max_bytes).map_err(FastdpError::from)?;
+    prepare_tap(SLEEVE_TAP_NAME, mtu_bytes, wanted.gso_max_bytes).map_err(FastdpError::from)?;
     let setup = setup(port, config, wanted, adopted);
     // The name may have been another one.
     let names = [TAP_NAME, FALLBACK_TAP_NAME].into_iter();
     for other in names.filter(|name| *name != port) {
         remove_leftover(other).map_err(FastdpError::from)?;
     }
-    let (kernel, news) = KernelDatapath::of(Fastdp::start(&setup)?);
+    let (kernel, bpf_events) = KernelDatapath::new(Fastdp::start(&setup)?);
     // No programs rely on the seals of a killed daemon any more.
     if adopted.is_some() {
         ipsec::remove_all().map_err(FastdpError::from)?;
     }
     if let Some(trusted) = &wanted.ipsec_exempt {
-        kernel.set_ipsec(Ipsec::guard(setup.udp_port, trusted).map_err(FastdpError::from)?);
+        kernel
+            .set_ipsec(Ipsec::block_plaintext(setup.udp_port, trusted).map_err(FastdpError::from)?);
     }
-    Ok((taps, (kernel, news)))
+    Ok((taps, (kernel, bpf_events)))
 }
 
 fn setup<'p>(
@@ -750,13 +751,13 @@ fn setup<'p>(
     config: &Config,
     wanted: &FastdpConfig,
     goes_on_within: Option<Cidr>,
-) -> Setup<'p> {
-    Setup {
+) -> FastdpSetup<'p> {
+    FastdpSetup {
         port,
-        tap: SLEEVE_NAME,
+        tap: SLEEVE_TAP_NAME,
         udp_port: Kind::Fastdp.port(config.port),
-        us: config.name,
-        has_arp_answers: wanted.has_proxy_arp,
+        local_peer: config.name,
+        has_proxy_arp: wanted.has_proxy_arp,
         mac_table_size: wanted.mac_table_size,
         keep_only_range: goes_on_within,
     }

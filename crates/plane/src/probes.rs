@@ -14,7 +14,7 @@ use overlay::kind::Kind;
 use overlay::sleeve::params::{SleeveEvent, SleeveProbe};
 use overlay::sleeve::pmtu::underlay_header_bytes;
 use overlay::wireguard::framing::{
-    Encryptor, INNER_BYTES, MESSAGE_BYTES, WireguardTunnel, padded_room_bytes,
+    Encryptor, INNER_OVERHEAD_BYTES, MESSAGE_OVERHEAD_BYTES, WireguardTunnel, padded_inner_mtu,
 };
 use wire::LinkId;
 use wire::sleeve::{PMTU_DISCOVERY_BYTES, UDP_PAYLOAD_MAX_BYTES};
@@ -22,15 +22,15 @@ use wire::sleeve::{PMTU_DISCOVERY_BYTES, UDP_PAYLOAD_MAX_BYTES};
 use crate::packet_io::PacketIo;
 
 /// The buffer and I/O handles for sending probes.
-pub(crate) struct Probes {
+pub(crate) struct ProbeSender {
     batch: GsoBatch<Framings>,
-    pub(crate) port: PacketIo,
+    pub(crate) io: PacketIo,
 }
 
-impl Probes {
+impl ProbeSender {
     pub(crate) fn new(port: PacketIo) -> Self {
         let batch = GsoBatch::new();
-        Self { batch, port }
+        Self { batch, io: port }
     }
 
     /// Sends one probe through a tunnel. It is dropped if the peer's address is not known.
@@ -41,13 +41,13 @@ impl Probes {
         probe: SleeveProbe,
     ) {
         let Some(hop) = table.link(link).and_then(|hop| hop.of_kind(kind)) else {
-            return self.port.counters.count(DropReason::NoTunnel);
+            return self.io.counters.count_drop(DropReason::NoTunnel);
         };
         let Some(path) = hop
             .path
-            .filter(|path| self.port.resolve_egress(&hop.tunnel, path, 0).is_some())
+            .filter(|path| self.io.resolve_egress(&hop.tunnel, path, 0).is_some())
         else {
-            return self.port.counters.count(DropReason::AwaitingContact);
+            return self.io.counters.count_drop(DropReason::AwaitingContact);
         };
         if let SleeveProbe::MtuTest { .. } = probe {
             hop.activity.reset();
@@ -55,7 +55,7 @@ impl Probes {
         let is_beyond = is_beyond(hop, probe);
         if let Some(path_mtu_bytes) = self.would_be_cut(hop, probe) {
             if !is_beyond {
-                self.port
+                self.io
                     .report_for((link, kind), SleeveEvent::TooBig { path_mtu_bytes });
             }
             return;
@@ -63,14 +63,14 @@ impl Probes {
         // Probes find the limits, so none of the known ones apply.
         let unlimited = UdpPath {
             max_payload_bytes: UDP_PAYLOAD_MAX_BYTES,
-            takes_batches: true,
+            allows_gso: true,
             ..path
         };
         let envelope = Envelope {
             origin: table.us(),
             destination: hop.remote,
         };
-        let (Self { batch, port }, tunnel) = (self, unpadded(&hop.tunnel));
+        let (Self { batch, io: port }, tunnel) = (self, unpadded(&hop.tunnel));
         batch.begin(
             &table.framing,
             &tunnel,
@@ -80,9 +80,9 @@ impl Probes {
         for _ in 0..probe.datagrams() {
             let appended = batch.append(envelope, probe.frame_bytes(), |out| probe.write(out));
             if appended.is_err() {
-                port.counters.count(DropReason::TooBigDatagram);
+                port.counters.count_drop(DropReason::TooBigDatagram);
             }
-            batch.close();
+            batch.finish_datagram();
         }
         let is_sent = batch.flush(|path, is_df, bytes, datagram_bytes| {
             if is_beyond {
@@ -104,10 +104,10 @@ impl Probes {
         else {
             return None;
         };
-        let (Encryptor::Kernel, address) = (&tunnel.sealer, tunnel.endpoint) else {
+        let (Encryptor::Kernel, address) = (&tunnel.encryptor, tunnel.endpoint) else {
             return None;
         };
-        let pair = self.port.sockets.towards(address)?;
+        let pair = self.io.sockets.for_family_of(address)?;
         let path_bytes = pair
             .path_mtu(UdpPeer {
                 address,
@@ -115,9 +115,9 @@ impl Probes {
             })
             .ok()?;
         let headers = underlay_header_bytes(address.ip());
-        let room = padded_room_bytes(path_bytes.saturating_sub(headers)).min(KERNEL_MTU_BYTES);
-        (frame_bytes - ETHERNET_BYTES + INNER_BYTES > room)
-            .then_some(room + MESSAGE_BYTES + headers)
+        let room = padded_inner_mtu(path_bytes.saturating_sub(headers)).min(KERNEL_MTU_BYTES);
+        (frame_bytes - ETHERNET_BYTES + INNER_OVERHEAD_BYTES > room)
+            .then_some(room + MESSAGE_OVERHEAD_BYTES + headers)
     }
 }
 
@@ -126,7 +126,7 @@ fn unpadded(tunnel: &Arc<Tunnel>) -> Arc<Tunnel> {
     match &**tunnel {
         Tunnel::Sleeve(_) | Tunnel::Tcp(_) => Arc::clone(tunnel),
         Tunnel::Wireguard(tunnel) => Arc::new(Tunnel::Wireguard(WireguardTunnel {
-            room_bytes: 0,
+            inner_mtu_bytes: 0,
             ..tunnel.clone()
         })),
     }

@@ -33,7 +33,7 @@ const SOLICITATION_BYTES: usize = 86;
 
 /// The verification of one proxy-ARP reply.
 pub(crate) struct ProxyArpCheck {
-    pub(crate) answer: ProxyReply,
+    pub(crate) reply: ProxyReply,
     /// When [`Self::advance`] must be called next.
     pub(crate) due: Instant,
     checks: u32,
@@ -47,7 +47,7 @@ impl ProxyArpCheck {
         send: &mut impl FnMut(FrameAction, &[u8]),
     ) -> Self {
         let inquiry = Self {
-            answer,
+            reply: answer,
             due: now + PAUSE,
             checks: 0,
         };
@@ -67,7 +67,7 @@ impl ProxyArpCheck {
         // In IPv6 the owner's advertisement overrides ours by itself, and a local owner has seen the solicitation.
         let is_arp = self.is_arp();
         match owner {
-            Some(owner) if is_arp && owner != self.answer.mac => {
+            Some(owner) if is_arp && owner != self.reply.mac => {
                 send(FrameAction::ForBridge, &self.correction(owner))
             }
             None if self.checks == 0 => {
@@ -84,7 +84,7 @@ impl ProxyArpCheck {
     }
 
     fn is_arp(&self) -> bool {
-        self.answer.request[SOURCE.end] == 8
+        self.reply.request[SOURCE.end] == 8
     }
 
     fn question(&self) -> Vec<u8> {
@@ -93,15 +93,15 @@ impl ProxyArpCheck {
         } else {
             SOLICITATION_BYTES
         };
-        self.answer.request[..bytes].to_vec()
+        self.reply.request[..bytes].to_vec()
     }
 
     /// Builds an ARP probe from the former owner, so that a local owner's reply passes the eBPF programs
     /// (RFC 5227, 2.1.1).
     fn probe(&self) -> Vec<u8> {
         let mut frame = self.question();
-        frame[SOURCE].copy_from_slice(&self.answer.mac.0);
-        frame[SENDER_MAC].copy_from_slice(&self.answer.mac.0);
+        frame[SOURCE].copy_from_slice(&self.reply.mac.0);
+        frame[SENDER_MAC].copy_from_slice(&self.reply.mac.0);
         frame[SENDER].fill(0);
         frame
     }
@@ -111,7 +111,7 @@ impl ProxyArpCheck {
     fn correction(&self, owner: MacAddr) -> Vec<u8> {
         let mut frame = self.question();
         frame.copy_within(SOURCE, DESTINATION.start);
-        frame[SOURCE].copy_from_slice(&self.answer.mac.0);
+        frame[SOURCE].copy_from_slice(&self.reply.mac.0);
         frame[OPERATION] = REPLY;
         frame[SENDER_MAC].copy_from_slice(&owner.0);
         frame[TARGET_MAC].copy_from_slice(&owner.0);

@@ -46,7 +46,7 @@ impl Shared {
 
     /// Stops all threads. The first reason given is the one reported.
     pub(crate) fn stop(&self, why: StopReason) {
-        self.events.end(why);
+        self.events.report_stop(why);
         self.stopped.store(true, Ordering::Release);
         self.wireguard.iter().for_each(|wireguard| wireguard.stop());
         for waker in &self.wakers {
@@ -56,9 +56,9 @@ impl Shared {
     }
 
     /// Removes the WireGuard peers whose grace period is over.
-    pub(crate) fn release_peers(&self) {
+    pub(crate) fn expire_wireguard_peers(&self) {
         if let (Some(kernel), Some(wireguard)) = (&self.kernel, &self.wireguard) {
-            wireguard.release(|| kernel.keyed_addresses());
+            wireguard.expire_peers(|| kernel.keyed_addresses());
         }
     }
 

@@ -49,7 +49,7 @@ impl Sockets {
         self.v4
             .iter()
             .chain(&self.v6)
-            .for_each(|pair| pair.hand_over(parcel));
+            .for_each(|pair| pair.save_state(parcel));
     }
 
     /// Takes the sockets from a handover message.
@@ -57,7 +57,7 @@ impl Sockets {
         let (has_v4, has_v6) = contents.record.take()?;
         let mut pair = |is_there| {
             if is_there {
-                UdpSocketGroup::resume(contents).map(Some)
+                UdpSocketGroup::from_handover(contents).map(Some)
             } else {
                 Some(None)
             }
@@ -74,7 +74,7 @@ impl Sockets {
     }
 
     /// Returns the sockets of this address's family.
-    pub(crate) const fn towards(&self, to: SocketAddr) -> Option<&UdpSocketGroup> {
+    pub(crate) const fn for_family_of(&self, to: SocketAddr) -> Option<&UdpSocketGroup> {
         if to.is_ipv4() {
             self.v4.as_ref()
         } else {

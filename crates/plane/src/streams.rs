@@ -63,7 +63,7 @@ impl Streams {
 
     /// Takes a non-blocking connection, in place of any that the link has.
     pub(crate) fn add(&self, link: LinkId, socket: TcpStream) -> io::Result<()> {
-        linux::path::prepare_tunnel(&socket)?;
+        linux::path::configure_tcp_tunnel(&socket)?;
         let mut token = lock(&self.changes);
         *token += 1;
         let stream = Arc::new(Stream {

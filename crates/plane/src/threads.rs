@@ -125,8 +125,8 @@ pub(crate) fn spawn_streams(
     let own = Arc::clone(shared);
     let spawned = Builder::new().name(NAME.to_owned()).spawn(move || {
         let (counters, streams) = (Arc::clone(&port.counters), Arc::clone(&port.streams));
-        let mut path = ReceivePath::new(port.tap.takes_udp_super_frames())
-            .with_bridge_mtu(own.bridge_mtu_bytes);
+        let mut path =
+            ReceivePath::new(port.tap.supports_udp_gso()).with_bridge_mtu(own.bridge_mtu_bytes);
         let take = |stream: &Stream, arena: &mut [u8], records: &[(Range<usize>, usize)]| {
             let table = own.table.load();
             let ctx = ReceiveContext {
@@ -135,7 +135,7 @@ pub(crate) fn spawn_streams(
                 now_millis: own.millis(clock::now()),
                 counters: &counters,
             };
-            let decoder = &mut SleeveDecoder::of_stream(&table, stream.remote, stream.link);
+            let decoder = &mut SleeveDecoder::for_tcp_tunnel(&table, stream.remote, stream.link);
             for (range, size) in records {
                 counters
                     .datagrams_in
@@ -304,24 +304,24 @@ impl Capture {
             };
             counters.frames_in.fetch_add(1, Relaxed);
             let Some((header, frame)) = self.buffer[..bytes].split_first_chunk_mut() else {
-                counters.count(DropReason::MalformedFrame);
+                counters.count_drop(DropReason::MalformedFrame);
                 continue;
             };
             let header = VnetHeader::from_bytes(header);
             let port = &mut self.port;
             match &shared.kernel {
                 Some(kernel) => {
-                    let Some((label, frame)) = FrameMetadata::split(frame) else {
-                        counters.count(DropReason::MalformedFrame);
+                    let Some((metadata, frame)) = FrameMetadata::split(frame) else {
+                        counters.count_drop(DropReason::MalformedFrame);
                         continue;
                     };
                     let header = frame_metadata::without_metadata(&header);
-                    match punted_work(label) {
+                    match punted_work(metadata) {
                         Some(punted) => self
                             .path
                             .handle_punted(&table, punted, &header, frame, counters, port),
                         None => kernel
-                            .handle_probe(&label, &header, frame)
+                            .handle_probe(&metadata, &header, frame)
                             .into_iter()
                             .for_each(|event| port.report(event)),
                     }
@@ -342,10 +342,10 @@ impl Capture {
 }
 
 /// Returns the work that the eBPF programs left for a frame, or `None` for a probe.
-const fn punted_work(label: FrameMetadata) -> Option<PuntedWork> {
-    let origin = label.envelope.origin;
-    match label.action {
-        FrameAction::Frame => Some(PuntedWork::Unicast(label.envelope)),
+const fn punted_work(metadata: FrameMetadata) -> Option<PuntedWork> {
+    let origin = metadata.envelope.origin;
+    match metadata.action {
+        FrameAction::Frame => Some(PuntedWork::Unicast(metadata.envelope)),
         FrameAction::Flood => Some(PuntedWork::PartialFlood { origin }),
         FrameAction::FloodAll => Some(PuntedWork::FullFlood { origin }),
         FrameAction::Probe
@@ -379,8 +379,7 @@ impl Receive {
             queue,
             sockets,
             counters: Arc::clone(&port.counters),
-            path: ReceivePath::new(port.tap.takes_udp_super_frames())
-                .with_bridge_mtu(bridge_mtu_bytes),
+            path: ReceivePath::new(port.tap.supports_udp_gso()).with_bridge_mtu(bridge_mtu_bytes),
             port,
             arena: vec![0; ARENA_BYTES].into_boxed_slice(),
             gro_monitor: GroMonitor::new(),
@@ -406,7 +405,7 @@ impl Receive {
         let room = ARENA_BYTES / busy.max(1);
         let mut filled = 0;
         let sockets = receivers(shared, &self.sockets, self.queue);
-        let engine = shared.wireguard.as_ref().and_then(|of| of.engine());
+        let engine = shared.wireguard.as_ref().and_then(|of| of.userspace());
         for (index, (socket, is_ready)) in sockets.into_iter().zip(&mut self.ready).enumerate() {
             let Some(socket) = socket.filter(|_| *is_ready) else {
                 *is_ready = false;
@@ -450,7 +449,10 @@ fn receivers<'s>(
     queue: usize,
 ) -> [Option<BorrowedFd<'s>>; SOCKETS] {
     let [v4, v6] = of_sleeve.receivers(queue);
-    let engine = shared.wireguard.as_ref().filter(|of| of.engine().is_some());
+    let engine = shared
+        .wireguard
+        .as_ref()
+        .filter(|of| of.userspace().is_some());
     let [engine_v4, engine_v6] = engine.map_or([None; 2], |of| of.sockets.receivers(queue));
     [v4, v6, engine_v4, engine_v6]
 }

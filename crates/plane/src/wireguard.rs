@@ -20,7 +20,7 @@ use linux::cmsg::UdpPeer;
 use linux::udp::{Fragmentation, UdpError, UdpSocketGroup};
 use linux::wireguard::{self as kernel, NAME, PeerUpdate, WireguardError};
 use overlay::kind::Kind;
-use overlay::offer::{Interface, TunnelRange};
+use overlay::offer::{TunnelRange, WireguardInterface};
 use overlay::table::ForwardingTable;
 use overlay::wireguard::framing::Encryptor;
 use overlay::wireguard_peers::{PeerDiffs, WireguardPeers};
@@ -51,7 +51,7 @@ pub fn default_socket() -> PathBuf {
 
 /// The state of one link's WireGuard session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Session {
+pub struct WireguardSession {
     /// The neighbour's current endpoint: where it was last heard from, or else the configured one.
     pub endpoint: Option<SocketAddr>,
     /// How long ago the last handshake was.
@@ -62,7 +62,7 @@ pub struct Session {
 
 /// Why WireGuard could not be started.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum NoWireguard {
+pub(crate) enum WireguardStartError {
     #[error("the WireGuard port, {0} + 2, is out of range")]
     NoPort(u16),
     #[error(transparent)]
@@ -89,8 +89,8 @@ impl AdoptedInterface {
     }
 }
 
-fn setup(config: &WireguardConfig, router_port: u16) -> kernel::Setup {
-    kernel::Setup {
+fn setup(config: &WireguardConfig, router_port: u16) -> kernel::InterfaceConfig {
+    kernel::InterfaceConfig {
         port: Kind::Wireguard.port(router_port),
         range: config.range.cidr(),
         vxlan_port: Kind::Fastdp.port(router_port),
@@ -100,11 +100,11 @@ fn setup(config: &WireguardConfig, router_port: u16) -> kernel::Setup {
 /// This host's WireGuard interface and its configured peers.
 pub(crate) struct Wireguard {
     /// The interface as announced to neighbours.
-    pub(crate) interface: Interface,
+    pub(crate) interface: WireguardInterface,
     /// The UDP sockets of userspace WireGuard, or those that send into the kernel's interface.
     pub(crate) sockets: Arc<Sockets>,
     /// Why kernel WireGuard is not used although it was preferred.
-    pub(crate) trouble: Option<String>,
+    pub(crate) fallback_reason: Option<String>,
     backend: Backend,
     state: Mutex<State>,
     /// For each neighbour's address, the local address that it knows us by.
@@ -163,10 +163,10 @@ impl Wireguard {
         (listen, router_port): (Option<IpAddr>, u16),
         queues: usize,
         adopted: Option<AdoptedInterface>,
-    ) -> Result<(Self, Option<InputReceiver>), NoWireguard> {
+    ) -> Result<(Self, Option<InputReceiver>), WireguardStartError> {
         let port = Kind::Wireguard.port(router_port);
         if port < router_port {
-            return Err(NoWireguard::NoPort(router_port));
+            return Err(WireguardStartError::NoPort(router_port));
         }
         let private = with_stack_wiped(|| match &adopted {
             Some(AdoptedInterface(interface, ..)) => {
@@ -192,7 +192,7 @@ impl Wireguard {
         let (wireguard, inbox) = Self::of(config, port, key, parts);
         Ok((
             Self {
-                trouble,
+                fallback_reason: trouble,
                 ..wireguard
             },
             inbox,
@@ -217,13 +217,13 @@ impl Wireguard {
         };
         let is_kernel = inbox.is_none();
         let wireguard = Self {
-            interface: Interface {
+            interface: WireguardInterface {
                 key,
                 is_kernel,
                 range,
             },
             sockets: Arc::new(sockets),
-            trouble: None,
+            fallback_reason: None,
             backend,
             state: Mutex::new(state),
             locals: ArcSwap::default(),
@@ -233,7 +233,7 @@ impl Wireguard {
     }
 
     /// Returns the userspace implementation, if it is in use.
-    pub(crate) const fn engine(&self) -> Option<&Arc<WireguardEngine>> {
+    pub(crate) const fn userspace(&self) -> Option<&Arc<WireguardEngine>> {
         match &self.backend {
             Backend::Engine(engine) => Some(engine),
             Backend::Kernel(_) => None,
@@ -250,13 +250,13 @@ impl Wireguard {
 
     /// Runs userspace WireGuard's handshakes on the calling thread, until [`Self::stop`].
     pub(crate) fn run(&self, inbox: &InputReceiver) -> io::Result<()> {
-        self.engine()
+        self.userspace()
             .map_or(Ok(()), |engine| engine.run(inbox, &mut &*self))
     }
 
     /// Makes [`Self::run`] return.
     pub(crate) fn stop(&self) {
-        if let Some(engine) = self.engine() {
+        if let Some(engine) = self.userspace() {
             self.is_stopped.store(true, Ordering::Release);
             engine.notify_changed();
         }
@@ -304,7 +304,7 @@ impl Wireguard {
             Ok(None) => return Err(StopReason::Removed("Weft's WireGuard interface")),
             Ok(Some(peers)) => {
                 let there = peers.iter().map(|peer| PublicKey(peer.key)).collect();
-                let foreign = state.peers.compare(&there);
+                let foreign = state.peers.reconcile(&there);
                 self.follow(&mut state, foreign);
             }
             // The next daemon uses userspace WireGuard, and reports why.
@@ -320,12 +320,14 @@ impl Wireguard {
     }
 
     /// Removes the peers without a connection whose tunnel address is not among these.
-    pub(crate) fn release(&self, served: impl FnOnce() -> BTreeSet<IpAddr>) {
+    pub(crate) fn expire_peers(&self, served: impl FnOnce() -> BTreeSet<IpAddr>) {
         let Backend::Kernel(interface) = &self.backend else {
             return;
         };
         let (mut state, served) = (lock(&self.state), served());
-        let changes = state.peers.release(|ip| served.contains(&ip.into()));
+        let changes = state
+            .peers
+            .expire_lingering(|ip| served.contains(&ip.into()));
         // A peer that is not removed here is later removed as foreign.
         if let Err(error) = tell_kernel(interface, &changes) {
             tracing::warn!(%error, "kernel WireGuard rejected the configuration");
@@ -351,7 +353,7 @@ impl Wireguard {
                     interface.set_address(address),
                 ];
                 if done[0].is_err() {
-                    state.peers.retract(&changes);
+                    state.peers.forget_rejected(&changes);
                 }
                 for error in done.into_iter().filter_map(Result::err) {
                     tracing::warn!(%error, "kernel WireGuard rejected the configuration");
@@ -365,17 +367,17 @@ impl Wireguard {
         state.sealers.retain(|link, _| links.contains(link));
         let now = clock::now();
         for change in &changes.changed {
-            if let (Some(sealer), Some(preshared)) =
+            if let (Some(encryptor), Some(preshared)) =
                 (self.backend.sealer(&change.key), &change.preshared)
             {
                 // A peer that was made anew has another.
                 let known = state.sealers.remove(&change.link);
                 let mut ages = known.map(|(_, ages)| ages).unwrap_or_default();
                 ages.note(preshared.number, now.unix);
-                state.sealers.insert(change.link, (sealer, ages));
+                state.sealers.insert(change.link, (encryptor, ages));
             }
         }
-        if let Some(engine) = self.engine() {
+        if let Some(engine) = self.userspace() {
             for key in changes.handshakes {
                 with_stack_wiped(|| engine.device().initiate_handshake(key, now));
             }
@@ -384,7 +386,7 @@ impl Wireguard {
     }
 
     /// Returns the session of each link that has a WireGuard peer.
-    pub(crate) fn sessions(&self) -> BTreeMap<LinkId, Session> {
+    pub(crate) fn sessions(&self) -> BTreeMap<LinkId, WireguardSession> {
         // Not under the lock that each snapshot needs.
         let of_kernel: BTreeMap<_, _> = match &self.backend {
             Backend::Kernel(interface) => interface
@@ -397,16 +399,16 @@ impl Wireguard {
         };
         // Nor is the engine waited for, which may be busy with handshakes.
         let keys: Vec<(LinkId, PublicKey)> = lock(&self.state).peers.iter().collect();
-        let device = self.engine().map(|engine| engine.device());
+        let device = self.userspace().map(|engine| engine.device());
         let shaken =
             |(_, key): &(_, PublicKey)| Some((*key, device.as_ref()?.last_handshake(key)?));
         let of_engine: BTreeMap<_, _> = keys.iter().filter_map(shaken).collect();
         drop(device);
         let (state, now) = (lock(&self.state), clock::now().unix);
         let session = |(link, key): (LinkId, PublicKey)| {
-            let (sealer, ages) = state.sealers.get(&link)?;
-            let (endpoint, shaken) = match sealer {
-                Encryptor::Engine(lane) => (
+            let (encryptor, ages) = state.sealers.get(&link)?;
+            let (endpoint, shaken) = match encryptor {
+                Encryptor::Userspace(lane) => (
                     lane.endpoint().map(|at| at.address),
                     of_engine.get(&key).copied(),
                 ),
@@ -415,7 +417,7 @@ impl Wireguard {
                     .map(|of| (of.endpoint, of.last_handshake))?,
             };
             let key = shaken.and_then(|shaken| ages.in_force_at(shaken));
-            let session = Session {
+            let session = WireguardSession {
                 endpoint,
                 handshake_age: shaken.map(|at| now.saturating_sub(at)),
                 key: key.map(|(number, since)| (number, now.saturating_sub(since))),
@@ -445,7 +447,7 @@ impl EngineIo for &Wireguard {
         let to = UdpPeer { address, local };
         let send =
             |pair: &UdpSocketGroup| pair.send(Fragmentation::Allowed, to, &message, message.len());
-        if let Some(Err(error)) = self.sockets.towards(address).map(send) {
+        if let Some(Err(error)) = self.sockets.for_family_of(address).map(send) {
             tracing::debug!(%address, %error, "handshake not sent");
         }
     }
@@ -459,13 +461,13 @@ impl Backend {
         };
         let peers = interface.peers().into_iter().flatten();
         peers
-            .filter_map(|peer| Some((PublicKey(peer.key), peer.address?)))
+            .filter_map(|peer| Some((PublicKey(peer.key), peer.allowed_ip?)))
             .collect()
     }
 
     fn sealer(&self, key: &PublicKey) -> Option<Encryptor> {
         match self {
-            Self::Engine(engine) => engine.device().shared_peer(key).map(Encryptor::Engine),
+            Self::Engine(engine) => engine.device().shared_peer(key).map(Encryptor::Userspace),
             Self::Kernel(_) => Some(Encryptor::Kernel),
         }
     }
@@ -494,9 +496,9 @@ fn tell_kernel(interface: &kernel::Interface, changes: &PeerDiffs) -> Result<(),
         is_removed: false,
         preshared: change.preshared.as_ref().map(|of| of.key.expose_bytes()),
         endpoint: change.endpoint,
-        address: change.address,
+        allowed_ip: change.address,
     });
-    interface.change(&removed.chain(changed).collect::<Vec<_>>())
+    interface.update_peers(&removed.chain(changed).collect::<Vec<_>>())
 }
 
 fn locals(table: &ForwardingTable) -> HashMap<IpAddr, IpAddr> {

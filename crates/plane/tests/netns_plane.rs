@@ -112,7 +112,7 @@ impl Lab {
                 name: name(n),
                 queues: 1,
                 fastdp: None,
-                no_ipsec: None,
+                ipsec_error: None,
                 wireguard: None,
             };
             let start = || {
@@ -213,8 +213,8 @@ impl Lab {
                 mtu_bytes,
                 max_payload_bytes: mtu_bytes + if encrypted { 58 } else { 34 },
                 exceeds_kernel_mtu: false,
-                stack_frag,
-                batches: true,
+                fragments_arrive: stack_frag,
+                allows_gso: true,
             };
             let neighbour = Neighbour {
                 link: LinkId::outbound(m as u64),
@@ -687,7 +687,7 @@ fn second_data_plane_on_the_same_port_is_refused() {
         name: name(9),
         queues: 1,
         fastdp: None,
-        no_ipsec: None,
+        ipsec_error: None,
         wireguard: None,
     };
     let error = lab.in_host(1, || Plane::start(config).err().unwrap().to_string());

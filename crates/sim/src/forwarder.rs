@@ -7,8 +7,8 @@ use std::sync::Arc;
 use nacl::SessionKey;
 use overlay::forward::{self, CaptureVerdict, Envelope, FrameKind, NextHop, ReceiveVerdict};
 use overlay::frame::fib::Fib;
-use overlay::kind::{Kind, Probe, ProbeKind, TunnelEvent, TunnelParams};
-use overlay::mac::{Learned, MacCorrection, MacSighting, MacTable};
+use overlay::kind::{Kind, ProbeRequest, TunnelEvent, TunnelParams, TunnelProbe};
+use overlay::mac::{Learned, MacFlush, MacSighting, MacTable};
 use overlay::table::{ForwardingTable, Neighbour};
 use wire::ethernet::MacAddr;
 use wire::{LinkId, PeerName};
@@ -20,7 +20,7 @@ const ETHERTYPE: [u8; 2] = [0x88, 0xb5];
 #[derive(Clone)]
 pub enum Body {
     /// A probe from the sender to the receiver.
-    Probe(ProbeKind),
+    Probe(TunnelProbe),
     /// An ordinary frame.
     Frame {
         /// Where it was captured.
@@ -102,8 +102,8 @@ impl Forwarder {
     }
 
     /// Corrects what was learned.
-    pub fn correct(&mut self, correction: &MacCorrection) {
-        self.macs.correct(correction);
+    pub fn correct(&mut self, correction: &MacFlush) {
+        self.macs.flush(correction);
     }
 
     /// What was learned since this was last asked.
@@ -127,7 +127,7 @@ impl Forwarder {
     /// # Errors
     ///
     /// When the tunnel was not published, or without an address: the node promised both.
-    pub fn probe(&self, probe: &Probe) -> Result<Datagram, String> {
+    pub fn probe(&self, probe: &ProbeRequest) -> Result<Datagram, String> {
         let neighbour = self.table.neighbour(probe.link);
         let neighbour = neighbour.ok_or("a probe names a tunnel that was not published")?;
         let probe = probe.probe;
@@ -175,7 +175,7 @@ impl Forwarder {
         let Some(lane) = neighbour.tunnels.get(datagram.kind) else {
             return Arrival::Dropped;
         };
-        if !lane.protection().opens(datagram.key.as_ref()) {
+        if !lane.protection().accepts_key(datagram.key.as_ref()) {
             return Arrival::Dropped;
         }
         match datagram.body {

@@ -8,21 +8,21 @@ use wireguard::output::{Notice, Now, Output};
 use wireguard::shared_peer::Endpoint;
 
 use crate::engine::{EngineIo, with_stack_wiped};
-use crate::shared::{Shared, signal_eventfd};
+use crate::shared::{InterfaceState, signal_eventfd};
 
 /// The minimum time between two logged notices of one kind, because remote senders can cause them.
 const NOTICE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The handshake thread's view of the TUN interface and the UDP port.
-pub(crate) struct Control<'s> {
-    shared: &'s Shared,
+pub(crate) struct HandshakeIo<'s> {
+    shared: &'s InterfaceState,
     is_up: bool,
     /// When a notice of each kind was last logged.
     noticed: [Duration; 4],
 }
 
-impl<'s> Control<'s> {
-    pub(crate) const fn new(shared: &'s Shared) -> Self {
+impl<'s> HandshakeIo<'s> {
+    pub(crate) const fn new(shared: &'s InterfaceState) -> Self {
         Self {
             shared,
             is_up: false,
@@ -31,7 +31,7 @@ impl<'s> Control<'s> {
     }
 }
 
-impl EngineIo for Control<'_> {
+impl EngineIo for HandshakeIo<'_> {
     fn on_wake(&mut self, has_changed: bool, now: Now) -> bool {
         // A peer's handshake may arrive before the notification that the link is up.
         if has_changed || !self.is_up {
@@ -54,7 +54,7 @@ impl EngineIo for Control<'_> {
             Output::SendStaged => shared
                 .queues
                 .iter()
-                .for_each(|queue| signal_eventfd(&queue.ready)),
+                .for_each(|queue| signal_eventfd(&queue.session_ready)),
             Output::Notice(notice) => {
                 let last = &mut self.noticed[kind(notice)];
                 if matches!(notice, Notice::NoEndpoint(_)) {
@@ -70,7 +70,7 @@ impl EngineIo for Control<'_> {
 }
 
 /// Reads the interface's MTU and state, and tells the device if it went up or down.
-fn refresh_link(shared: &Shared, is_up: &mut bool, now: Now) {
+fn refresh_link(shared: &InterfaceState, is_up: &mut bool, now: Now) {
     if let Some(mtu_bytes) = shared.tun().mtu_bytes() {
         shared.mtu_bytes.store(mtu_bytes, Relaxed);
     }
@@ -88,7 +88,7 @@ fn refresh_link(shared: &Shared, is_up: &mut bool, now: Now) {
 }
 
 /// Returns whether a cookie reply may be sent: up to a quarter of the send buffer, or half for a known peer's address.
-fn has_room(shared: &Shared, to: Endpoint, is_known: bool) -> bool {
+fn has_room(shared: &InterfaceState, to: Endpoint, is_known: bool) -> bool {
     shared.port.load().send_buffer_usage(to.address) < if is_known { 0.5 } else { 0.25 }
 }
 

@@ -54,7 +54,7 @@ impl WireguardEngine {
         let device = Device::new(*entropy()?);
         let (waiting, input) = HandshakeQueue::new();
         let engine = Self {
-            table: device.table(),
+            table: device.lookup_tables(),
             device: Mutex::new(device),
             queue: waiting,
         };
@@ -93,7 +93,7 @@ impl WireguardEngine {
             }
             match heard {
                 Ok(first) => {
-                    if self.queue.datagrams() > UNDER_LOAD_FROM {
+                    if self.queue.datagram_count() > UNDER_LOAD_FROM {
                         busy_until = now.uptime + UNDER_LOAD_FOR;
                         if now.uptime >= places_due {
                             places_due = now.uptime + ENDPOINT_REFRESH;
@@ -147,11 +147,11 @@ impl HandshakeHandler for WireguardEngine {
         &self.table
     }
 
-    fn tell(&self, event: Event) -> bool {
+    fn queue_event(&self, event: Event) -> bool {
         self.queue.push(EngineInput::Event(event))
     }
 
-    fn hand_over(&self, from: Endpoint, message: &[u8]) {
+    fn queue_handshake(&self, from: Endpoint, message: &[u8]) {
         self.queue.push_datagram(from, message);
     }
 }

@@ -115,7 +115,7 @@ impl HandshakeQueue {
     }
 
     /// Returns the number of queued datagrams.
-    pub(crate) fn datagrams(&self) -> usize {
+    pub(crate) fn datagram_count(&self) -> usize {
         self.datagrams.load(Relaxed)
     }
 
@@ -149,7 +149,7 @@ mod tests {
     #[test]
     fn who_floods_leaves_room_for_others_and_for_ourselves() {
         let (waiting, input) = HandshakeQueue::new();
-        let count = || waiting.datagrams();
+        let count = || waiting.datagram_count();
         for port in 1..=1000 {
             waiting.push_datagram(from(&format!("192.0.2.1:{port}")), b"hello");
             waiting.push_datagram(from(&format!("[2001:db8::{port}]:1")), b"hello");

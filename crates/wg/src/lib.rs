@@ -28,13 +28,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 
 use linux::netlink::{LinkError, LinkProperty, Netlink, Watch};
-use linux::port::Port;
+use linux::port::UdpPort;
 use linux::tap::{Layer, Tap, TapError};
 use linux::udp::UdpError;
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::fs::inotify;
 
-use shared::{MTU_BYTES, SUPER_PACKET_BYTES_MAX, Shared};
+use shared::{GSO_PACKET_BYTES_MAX, InterfaceState, MTU_BYTES};
 use socket::{SocketError, UapiSocket};
 
 /// The environment variable that names a file for the interface's name, as in other implementations.
@@ -71,21 +71,21 @@ pub fn run(name: &str, queues: usize, ready: impl FnOnce()) -> Result<(), Error>
     if let Some(link) = netlink.link(&name)? {
         netlink.change(&link, &[LinkProperty::Mtu(MTU_BYTES)])?;
         // Without this limit, a few datagrams of each batch need a send call of their own.
-        let limit = LinkProperty::GsoMax(SUPER_PACKET_BYTES_MAX);
+        let limit = LinkProperty::GsoMax(GSO_PACKET_BYTES_MAX);
         if let Err(error) = netlink.change(&link, &[limit]) {
             tracing::debug!(%error, "super-packets not limited");
         }
     }
     let links = Watch::links()?;
     let socket = UapiSocket::bind(socket::default_path(&name))?;
-    let port = Port::bind(0, tuns.len())?;
-    let (shared, inbox) = Shared::new(tuns, port).map_err(failed("descriptors"))?;
+    let port = UdpPort::bind(0, tuns.len())?;
+    let (shared, inbox) = InterfaceState::new(tuns, port).map_err(failed("descriptors"))?;
     let shared = Arc::new(shared);
     threads::spawn_all(&shared).map_err(failed("threads"))?;
     shared::spawn("wg-control", &shared, move |shared| {
         shared
             .engine
-            .run(&inbox, &mut control::Control::new(shared))
+            .run(&inbox, &mut control::HandshakeIo::new(shared))
     })
     .map_err(failed("threads"))?;
     socket.serve(&shared).map_err(failed("threads"))?;
@@ -103,17 +103,17 @@ fn wait(
     links: &Watch,
     netlink: &mut Netlink,
     socket: &UapiSocket,
-    shared: &Shared,
+    shared: &InterfaceState,
 ) -> io::Result<()> {
     let watch = inotify::init(inotify::CreateFlags::CLOEXEC | inotify::CreateFlags::NONBLOCK)?;
     // The inode lives as long as the socket is open, so watch for the loss of its name.
     let changes = inotify::WatchFlags::ATTRIB | inotify::WatchFlags::MOVE_SELF;
     inotify::add_watch(&watch, socket.path(), changes)?;
-    while socket.is_in_place() {
+    while socket.is_still_at_path() {
         let mut all = [
             PollFd::new(signals, PollFlags::IN),
             PollFd::new(&watch, PollFlags::IN),
-            PollFd::new(&shared.ended, PollFlags::IN),
+            PollFd::new(&shared.thread_exited, PollFlags::IN),
             PollFd::new(links, PollFlags::IN),
         ];
         match poll(&mut all, None) {

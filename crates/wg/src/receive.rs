@@ -21,11 +21,11 @@ use wireguard::packet::decapsulate_ecn;
 use wireguard::shared_peer::{Endpoint, Event};
 
 use crate::clock;
-use crate::shared::{Queue, SUPER_PACKET_BYTES_MAX, Shared};
+use crate::shared::{GSO_PACKET_BYTES_MAX, InterfaceState, Queue};
 
 /// The largest coalesced frame, in bytes. What another `weft wg` segmented is reassembled whole, and the kernel does
 /// not segment what a hub forwards to the next peer.
-const WHOLE_BYTES_MAX: usize = ETHERNET_HEADER_BYTES + SUPER_PACKET_BYTES_MAX as usize - 1;
+const WHOLE_BYTES_MAX: usize = ETHERNET_HEADER_BYTES + GSO_PACKET_BYTES_MAX as usize - 1;
 
 /// The size of the receive buffer. A batch ends when another full receive might not fit.
 const ARENA_BYTES: usize = 8 * RECEIVE_BYTES;
@@ -38,7 +38,7 @@ const FLOOD_FROM: u8 = 8;
 
 /// The state of the receive path of one queue.
 pub(crate) struct Receiver<'s> {
-    shared: &'s Shared,
+    shared: &'s InterfaceState,
     tun: &'s Tap,
     inbound: Inbound,
     merger: GroCoalescer,
@@ -48,13 +48,13 @@ pub(crate) struct Receiver<'s> {
 }
 
 impl<'s> Receiver<'s> {
-    pub(crate) fn new(shared: &'s Shared, queue: &'s Queue) -> Self {
+    pub(crate) fn new(shared: &'s InterfaceState, queue: &'s Queue) -> Self {
         let tun = &queue.tun;
         Self {
             shared,
             tun,
             inbound: Inbound::default(),
-            merger: GroCoalescer::new(tun.takes_udp_super_frames(), WHOLE_BYTES_MAX),
+            merger: GroCoalescer::new(tun.supports_udp_gso(), WHOLE_BYTES_MAX),
             arena: vec![0; ARENA_BYTES].into(),
             batches_without_data: 0,
         }
@@ -63,7 +63,7 @@ impl<'s> Receiver<'s> {
     /// Receives and delivers one batch from a socket. Returns `true` if the socket is now empty and is being flooded
     /// with datagrams that carry no peer's packets.
     pub(crate) fn receive_batch(&mut self, socket: BorrowedFd<'_>) -> bool {
-        self.inbound.begin(self.shared.engine.table());
+        self.inbound.begin_batch(self.shared.engine.table());
         let now = clock::uptime();
         self.batches_without_data = self.batches_without_data.saturating_add(1);
         let (mut filled, mut is_drained) = (0, false);
@@ -89,7 +89,7 @@ impl<'s> Receiver<'s> {
         }
         let (shared, tun) = (self.shared, self.tun);
         self.inbound
-            .flush(now, &mut |event: Event| shared.engine.tell(event));
+            .flush(now, &mut |event: Event| shared.engine.queue_event(event));
         self.merger
             .flush(&mut self.arena, &mut |header: &_, arena: &_, parts: &_| {
                 inject(tun, *header, arena, parts);
@@ -107,12 +107,12 @@ impl<'s> Receiver<'s> {
         match message_type(datagram) {
             Some(MessageType::Data) => {}
             Some(MessageType::Initiation | MessageType::Response | MessageType::Cookie) => {
-                shared.engine.hand_over(from, datagram);
+                shared.engine.queue_handshake(from, datagram);
                 return;
             }
             None => return,
         }
-        let mut tell = |event: Event| shared.engine.tell(event);
+        let mut tell = |event: Event| shared.engine.queue_event(event);
         let opened = self
             .inbound
             .open(shared.engine.table(), from, datagram, now, &mut tell);

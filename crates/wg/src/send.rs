@@ -19,7 +19,7 @@ use std::time::Duration;
 use linux::tap::READ_BYTES;
 use overlay::forward::HandshakeHandler as _;
 use overlay::frame::gso::RUN_DATAGRAMS_MAX;
-use overlay::frame::segment::{SuperFrame, VNET_HEADER_BYTES, VnetHeader, complete_checksum};
+use overlay::frame::segment::{GsoLayout, VNET_HEADER_BYTES, VnetHeader, complete_checksum};
 use wire::ethernet::{ETHERNET_HEADER_BYTES, ethertype};
 use wire::sleeve::UDP_PAYLOAD_MAX_BYTES;
 use wireguard::limits::REKEY_ATTEMPT_TIME;
@@ -30,7 +30,7 @@ use wireguard::shared_peer::{Event, SendPath, SharedPeer};
 
 use crate::clock;
 use crate::control::udp_peer;
-use crate::shared::{Queue, Shared, signal_eventfd};
+use crate::shared::{InterfaceState, Queue, signal_eventfd};
 
 /// The most packets that are read before their datagrams are sent.
 const PACKETS_MAX: usize = 64;
@@ -54,7 +54,7 @@ struct StagedPacket {
 
 /// The state of the send path of one queue.
 pub(crate) struct Sender<'s> {
-    shared: &'s Shared,
+    shared: &'s InterfaceState,
     queue: &'s Queue,
     buffer: Box<[u8]>,
     now: Duration,
@@ -67,7 +67,7 @@ pub(crate) struct Sender<'s> {
 }
 
 impl<'s> Sender<'s> {
-    pub(crate) fn new(shared: &'s Shared, queue: &'s Queue) -> Self {
+    pub(crate) fn new(shared: &'s InterfaceState, queue: &'s Queue) -> Self {
         Self {
             shared,
             queue,
@@ -87,11 +87,11 @@ impl<'s> Sender<'s> {
 
     /// Reads and sends one batch of packets. `is_called` means that there are new sessions, so staged packets are
     /// retried. Returns `false` if the interface was removed.
-    pub(crate) fn send_batch(&mut self, is_called: bool) -> io::Result<bool> {
+    pub(crate) fn send_batch(&mut self, has_new_session: bool) -> io::Result<bool> {
         self.now = clock::uptime();
         self.recent = None;
         self.batch.begin(self.now);
-        if is_called || self.now >= self.staged_retried_at + STAGED_RETRY {
+        if has_new_session || self.now >= self.staged_retried_at + STAGED_RETRY {
             self.retry_staged();
         }
         let mut buffer = std::mem::take(&mut self.buffer);
@@ -143,7 +143,7 @@ impl<'s> Sender<'s> {
 
     /// Sends or stages one packet, which follows room for an Ethernet header. `since` is when it was first staged.
     fn take(&mut self, header: VnetHeader, frame: &mut [u8], since: Option<Duration>) {
-        let Some(packet) = IpHeader::read(&frame[ETHERNET_HEADER_BYTES..]) else {
+        let Some(packet) = IpHeader::parse(&frame[ETHERNET_HEADER_BYTES..]) else {
             return;
         };
         let Some(peer) = self.lane(packet.destination) else {
@@ -173,10 +173,10 @@ impl<'s> Sender<'s> {
             checksum_start: header.checksum_start.saturating_add(shift),
             ..header
         };
-        match SuperFrame::parse(&moved, frame) {
+        match GsoLayout::parse(&moved, frame) {
             Ok(Some(cut)) => {
                 for at in 0..cut.count() {
-                    self.batch.append(cut.frame_bytes_of(at), |out| {
+                    self.batch.append(cut.segment_len(at), |out| {
                         cut.write(frame, at, out);
                     });
                 }
@@ -231,7 +231,7 @@ impl<'s> Sender<'s> {
         peer.staged_packets.fetch_add(1, Relaxed);
         if peer.can_send(self.now) {
             // The session came up after the check, so no other wake-up may follow.
-            signal_eventfd(&self.queue.ready);
+            signal_eventfd(&self.queue.session_ready);
         }
         self.staged.push_back(StagedPacket {
             peer,
@@ -244,7 +244,7 @@ impl<'s> Sender<'s> {
 
 /// Datagrams to one peer that are sent with one UDP GSO call.
 struct GsoBatch<'s> {
-    shared: &'s Shared,
+    shared: &'s InterfaceState,
     now: Duration,
     mtu_bytes: usize,
     mtu_looked: Duration,
@@ -259,7 +259,7 @@ struct GsoBatch<'s> {
 }
 
 impl<'s> GsoBatch<'s> {
-    fn new(shared: &'s Shared) -> Self {
+    fn new(shared: &'s InterfaceState) -> Self {
         Self {
             shared,
             now: Duration::ZERO,
@@ -295,7 +295,7 @@ impl<'s> GsoBatch<'s> {
         self.end();
         let shared = self.shared;
         let path = peer.send_path_since(since, self.now, &mut |event: Event| {
-            shared.engine.tell(event)
+            shared.engine.queue_event(event)
         });
         self.aim = path.map(|path| (Arc::clone(peer), path, ecn));
         self.aim.is_some()
@@ -338,8 +338,8 @@ impl<'s> GsoBatch<'s> {
             let port = self.shared.port.load();
             let to = udp_peer(path.endpoint);
             // Update the timers before sending, or the reply could be processed first.
-            peer.note_sent(bytes.len(), true, self.now, &mut |event: Event| {
-                self.shared.engine.tell(event)
+            peer.record_sent(bytes.len(), true, self.now, &mut |event: Event| {
+                self.shared.engine.queue_event(event)
             });
             if let Err(error) = port.send(to, *ecn, bytes, self.datagram_bytes) {
                 tracing::debug!(to = %to.address, %error, "packets not sent");

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use arc_swap::ArcSwap;
-use linux::port::Port;
+use linux::port::UdpPort;
 use linux::tap::Tap;
 use rustix::event::{EventfdFlags, eventfd};
 use rustix::fd::OwnedFd;
@@ -17,41 +17,41 @@ use crate::engine::{InputReceiver, WireguardEngine};
 /// The default MTU in bytes, which fits a 1500-byte path over IPv6.
 pub(crate) const MTU_BYTES: u32 = 1420;
 /// The largest GSO packet that the kernel may pass us, in bytes, so that its datagrams fit one send call.
-pub(crate) const SUPER_PACKET_BYTES_MAX: u32 = 62_000;
+pub(crate) const GSO_PACKET_BYTES_MAX: u32 = 62_000;
 
 /// One TUN queue, served by one thread for each direction.
 pub(crate) struct Queue {
     pub(crate) tun: Tap,
     /// An eventfd that is signalled when staged packets can be sent.
-    pub(crate) ready: OwnedFd,
+    pub(crate) session_ready: OwnedFd,
     /// An eventfd that is signalled when the UDP port has changed.
     pub(crate) port_changed: OwnedFd,
 }
 
 /// The queues, UDP port and WireGuard engine of an interface.
-pub(crate) struct Shared {
+pub(crate) struct InterfaceState {
     /// The TUN queues; there is at least one. A flow always uses the same queue.
     pub(crate) queues: Vec<Queue>,
-    pub(crate) port: ArcSwap<Port>,
-    pub(crate) mark: AtomicUsize,
+    pub(crate) port: ArcSwap<UdpPort>,
+    pub(crate) fwmark: AtomicUsize,
     /// The interface's MTU, as the handshake thread last read it.
     pub(crate) mtu_bytes: AtomicUsize,
     /// Whether the interface was set down since the handshake thread last checked.
     pub(crate) was_set_down: AtomicBool,
     pub(crate) engine: WireguardEngine,
     /// An eventfd that is signalled when a thread has ended.
-    pub(crate) ended: OwnedFd,
+    pub(crate) thread_exited: OwnedFd,
     why: Mutex<Option<io::Error>>,
 }
 
-impl Shared {
-    pub(crate) fn new(tuns: Vec<Tap>, port: Port) -> io::Result<(Self, InputReceiver)> {
+impl InterfaceState {
+    pub(crate) fn new(tuns: Vec<Tap>, port: UdpPort) -> io::Result<(Self, InputReceiver)> {
         let event_fd = || eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK);
         let queue = |tun| {
             let (ready, moved) = (event_fd()?, event_fd()?);
             Ok(Queue {
                 tun,
-                ready,
+                session_ready: ready,
                 port_changed: moved,
             })
         };
@@ -60,11 +60,11 @@ impl Shared {
         let shared = Self {
             queues: tuns.into_iter().map(queue).collect::<io::Result<_>>()?,
             port: ArcSwap::from_pointee(port),
-            mark: AtomicUsize::new(0),
+            fwmark: AtomicUsize::new(0),
             mtu_bytes: AtomicUsize::new(MTU_BYTES as usize),
             was_set_down: AtomicBool::new(false),
             engine,
-            ended: event_fd()?,
+            thread_exited: event_fd()?,
             why: Mutex::new(None),
         };
         Ok((shared, inbox))
@@ -97,8 +97,8 @@ pub(crate) fn clear_eventfd(event_fd: &OwnedFd) {
 /// Starts a thread; when it ends, so does the interface.
 pub(crate) fn spawn(
     name: &'static str,
-    shared: &Arc<Shared>,
-    work: impl FnOnce(&Shared) -> io::Result<()> + Send + 'static,
+    shared: &Arc<InterfaceState>,
+    work: impl FnOnce(&InterfaceState) -> io::Result<()> + Send + 'static,
 ) -> io::Result<()> {
     let shared = Arc::clone(shared);
     let thread = std::thread::Builder::new().name(name.to_owned());
@@ -107,7 +107,7 @@ pub(crate) fn spawn(
         let ended = catch_unwind(AssertUnwindSafe(|| work(&shared)));
         let ended = ended.unwrap_or_else(|_| Err(io::Error::other(format!("{name} panicked"))));
         *shared.why.lock().unwrap_or_else(PoisonError::into_inner) = ended.err();
-        signal_eventfd(&shared.ended);
+        signal_eventfd(&shared.thread_exited);
     });
     spawned.map(drop)
 }

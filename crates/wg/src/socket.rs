@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use linux::inherited;
 use linux::netlink::Netlink;
-use linux::port::Port;
+use linux::port::UdpPort;
 use rustix::fs::Mode;
 use rustix::io::Errno;
 use wireguard::settings::{Settings, SettingsError};
@@ -21,7 +21,7 @@ use zeroize::Zeroizing;
 
 use crate::clock;
 use crate::engine::{WireguardEngine, with_stack_wiped};
-use crate::shared::{Shared, signal_eventfd};
+use crate::shared::{InterfaceState, signal_eventfd};
 
 /// The directory in which all implementations put their sockets.
 const DIRECTORY: &str = "/var/run/wireguard";
@@ -102,12 +102,12 @@ impl UapiSocket {
     }
 
     /// Returns whether the path still leads to this socket.
-    pub(crate) fn is_in_place(&self) -> bool {
+    pub(crate) fn is_still_at_path(&self) -> bool {
         std::fs::metadata(&self.path).is_ok_and(|file| file.ino() == self.inode)
     }
 
     /// Serves clients on threads of their own.
-    pub(crate) fn serve(&self, shared: &Arc<Shared>) -> io::Result<()> {
+    pub(crate) fn serve(&self, shared: &Arc<InterfaceState>) -> io::Result<()> {
         let listener = self.listener.try_clone()?;
         let answer = answering(shared);
         crate::shared::spawn("wg-socket", shared, move |_| {
@@ -133,7 +133,7 @@ impl UapiSocket {
     }
 }
 
-fn answering(shared: &Arc<Shared>) -> Arc<Answer> {
+fn answering(shared: &Arc<InterfaceState>) -> Arc<Answer> {
     let shared = Arc::clone(shared);
     Arc::new(move |request| answer(request, &shared))
 }
@@ -166,7 +166,7 @@ fn serve_all(clients: impl Iterator<Item = io::Result<UnixStream>>, answer: &Arc
 
 impl Drop for UapiSocket {
     fn drop(&mut self) {
-        if self.is_in_place() && inherited::is_ours_to_remove(&self.path) {
+        if self.is_still_at_path() && inherited::is_ours_to_remove(&self.path) {
             // If this fails, the next process removes the file.
             let _ = std::fs::remove_file(&self.path);
         }
@@ -258,7 +258,7 @@ fn talk(mut stream: &UnixStream, answer: &Answer) -> io::Result<()> {
 }
 
 /// Carries out a request and returns the response.
-fn answer(request: &[u8], shared: &Shared) -> Result<Zeroizing<String>, Errno> {
+fn answer(request: &[u8], shared: &InterfaceState) -> Result<Zeroizing<String>, Errno> {
     let request = std::str::from_utf8(request).map_err(|_| Errno::INVAL)?;
     let (what, lines) = request.split_once('\n').unwrap_or_default();
     match what {
@@ -270,21 +270,21 @@ fn answer(request: &[u8], shared: &Shared) -> Result<Zeroizing<String>, Errno> {
     }
 }
 
-fn describe(shared: &Shared) -> Zeroizing<String> {
+fn describe(shared: &InterfaceState) -> Zeroizing<String> {
     let device = shared.engine.device();
     let number = shared.port.load().number();
-    let mark = u32::try_from(shared.mark.load(Relaxed)).unwrap_or_default();
+    let mark = u32::try_from(shared.fwmark.load(Relaxed)).unwrap_or_default();
     device.to_uapi(number, mark)
 }
 
 /// Applies a `set` request, entirely or not at all.
-fn set(shared: &Shared, lines: &str) -> Result<(), Errno> {
+fn set(shared: &InterfaceState, lines: &str) -> Result<(), Errno> {
     let lines = number_scopes(lines);
-    let settings = match Settings::read(&lines) {
+    let settings = match Settings::parse(&lines) {
         Ok(settings) => settings,
         Err(error) => {
             tracing::warn!("configuration refused: {error}");
-            let is_garbled = matches!(error, SettingsError::NoPair(_));
+            let is_garbled = matches!(error, SettingsError::NotKeyValue(_));
             return Err(if is_garbled {
                 Errno::PROTO
             } else {
@@ -294,7 +294,7 @@ fn set(shared: &Shared, lines: &str) -> Result<(), Errno> {
     };
     // The lock also serialises changes of the port and the fwmark.
     let mut device = shared.engine.device();
-    if let Err(error) = set_port(shared, settings.listen_port, settings.mark) {
+    if let Err(error) = set_port(shared, settings.listen_port, settings.fwmark) {
         drop(device);
         tracing::warn!("configuration refused: {error}");
         return Err(Errno::from_io_error(&error).unwrap_or(Errno::IO));
@@ -328,12 +328,12 @@ fn index_of(name: &str) -> Option<u32> {
     Some(link.index)
 }
 
-fn set_port(shared: &Shared, number: Option<u16>, mark: Option<u32>) -> io::Result<()> {
+fn set_port(shared: &InterfaceState, number: Option<u16>, mark: Option<u32>) -> io::Result<()> {
     let current = shared.port.load_full();
-    let before = u32::try_from(shared.mark.load(Relaxed)).unwrap_or_default();
+    let before = u32::try_from(shared.fwmark.load(Relaxed)).unwrap_or_default();
     let mark = mark.unwrap_or(before);
     if let Some(number) = number.filter(|number| *number != current.number()) {
-        let port = Port::bind(number, shared.queues.len()).map_err(|error| error.source)?;
+        let port = UdpPort::bind(number, shared.queues.len()).map_err(|error| error.source)?;
         port.set_mark(mark)?;
         shared.port.store(Arc::new(port));
         shared
@@ -343,7 +343,7 @@ fn set_port(shared: &Shared, number: Option<u16>, mark: Option<u32>) -> io::Resu
     } else {
         current.set_mark(mark)?;
     }
-    shared.mark.store(mark as usize, Relaxed);
+    shared.fwmark.store(mark as usize, Relaxed);
     Ok(())
 }
 
@@ -352,9 +352,9 @@ mod tests {
     use super::*;
 
     /// An interface without queues: it can be asked and told, and carries nothing.
-    fn shared() -> Arc<Shared> {
-        let port = Port::bind(0, 1).unwrap();
-        Arc::new(Shared::new(Vec::new(), port).unwrap().0)
+    fn shared() -> Arc<InterfaceState> {
+        let port = UdpPort::bind(0, 1).unwrap();
+        Arc::new(InterfaceState::new(Vec::new(), port).unwrap().0)
     }
 
     /// What a client hears that sends this and then no more.

@@ -10,14 +10,14 @@ use rustix::fd::BorrowedFd;
 
 use crate::receive::Receiver;
 use crate::send::{STAGED_RETRY, Sender};
-use crate::shared::{Shared, clear_eventfd, spawn};
+use crate::shared::{InterfaceState, clear_eventfd, spawn};
 
 /// How long a receive-only thread sleeps during a flood. Waking it and the handshake thread for each datagram costs
 /// more than reading the datagrams.
 const FLOOD_PAUSE: Duration = Duration::from_micros(200);
 
 /// Starts the data threads of all queues.
-pub(crate) fn spawn_all(shared: &Arc<Shared>) -> io::Result<()> {
+pub(crate) fn spawn_all(shared: &Arc<InterfaceState>) -> io::Result<()> {
     let is_alone = std::thread::available_parallelism().map_or(1, usize::from) == 1;
     for place in 0..shared.queues.len() {
         if is_alone {
@@ -37,7 +37,7 @@ pub(crate) fn spawn_all(shared: &Arc<Shared>) -> io::Result<()> {
 }
 
 /// Serves a queue, one way or both, until the interface is gone.
-fn run(shared: &Shared, place: usize, is_out: bool, is_in: bool) -> io::Result<()> {
+fn run(shared: &InterfaceState, place: usize, is_out: bool, is_in: bool) -> io::Result<()> {
     let queue = &shared.queues[place];
     let mut outward = is_out.then(|| Sender::new(shared, queue));
     let mut inward = is_in.then(|| Receiver::new(shared, queue));
@@ -57,7 +57,7 @@ fn run(shared: &Shared, place: usize, is_out: bool, is_in: bool) -> io::Result<(
         }
         if outward.is_some() {
             all.push(PollFd::new(&queue.tun, PollFlags::IN));
-            all.push(PollFd::new(&queue.ready, PollFlags::IN));
+            all.push(PollFd::new(&queue.session_ready, PollFlags::IN));
         }
         // Poll these sockets until the port changes.
         let mut is_moved = false;
@@ -84,13 +84,13 @@ fn run(shared: &Shared, place: usize, is_out: bool, is_in: bool) -> io::Result<(
                 is_moved = !all[sockets.len()].revents().is_empty();
             }
             if let Some(outward) = &mut outward {
-                let is_called = all
+                let has_new_session = all
                     .last()
                     .is_some_and(|event_fd| !event_fd.revents().is_empty());
-                if is_called {
-                    clear_eventfd(&queue.ready);
+                if has_new_session {
+                    clear_eventfd(&queue.session_ready);
                 }
-                if !outward.send_batch(is_called)? {
+                if !outward.send_batch(has_new_session)? {
                     return Ok(());
                 }
             }

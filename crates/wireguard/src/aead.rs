@@ -93,7 +93,7 @@ fn has_avx512() -> bool {
 }
 
 #[cfg(not(target_arch = "x86_64"))]
-const fn has_wide_registers() -> bool {
+const fn has_avx512() -> bool {
     false
 }
 

@@ -15,7 +15,7 @@ use crate::session::Session;
 pub(crate) struct DeviceContext {
     pub(crate) private_key: Option<Arc<PrivateKey>>,
     pub(crate) rng: StdRng,
-    pub(crate) table: Arc<LookupTables>,
+    pub(crate) lookup_tables: Arc<LookupTables>,
     /// The peers of our pending initiations, by sender index.
     pub(crate) handshakes: HashMap<u32, PublicKey>,
     pub(crate) outputs: VecDeque<Output>,
@@ -26,7 +26,7 @@ impl DeviceContext {
     pub(crate) fn new_index(&mut self) -> u32 {
         loop {
             let index = self.rng.random();
-            if !self.handshakes.contains_key(&index) && self.table.peer(index).is_none() {
+            if !self.handshakes.contains_key(&index) && self.lookup_tables.peer(index).is_none() {
                 return index;
             }
         }
@@ -40,11 +40,11 @@ impl DeviceContext {
     /// Removes sessions from the index table, so that they receive nothing more.
     pub(crate) fn remove_sessions(&self, sessions: impl IntoIterator<Item = Arc<Session>>) {
         for session in sessions {
-            self.table.remove(session.local_index);
+            self.lookup_tables.remove_session(session.local_index);
         }
     }
 
-    pub(crate) fn notice(&mut self, notice: Notice) {
+    pub(crate) fn push_notice(&mut self, notice: Notice) {
         self.outputs.push_back(Output::Notice(notice));
     }
 }

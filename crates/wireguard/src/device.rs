@@ -59,7 +59,7 @@ impl Device {
             context: DeviceContext {
                 private_key: None,
                 rng: StdRng::from_seed(seed),
-                table: Arc::default(),
+                lookup_tables: Arc::default(),
                 handshakes: HashMap::new(),
                 outputs: VecDeque::new(),
             },
@@ -74,8 +74,8 @@ impl Device {
     }
 
     /// Returns the tables in which data threads look up peers and sessions.
-    pub fn table(&self) -> Arc<LookupTables> {
-        Arc::clone(&self.context.table)
+    pub fn lookup_tables(&self) -> Arc<LookupTables> {
+        Arc::clone(&self.context.lookup_tables)
     }
 
     /// Returns the state of a peer that data threads share. It is valid until the peer is removed.
@@ -97,7 +97,7 @@ impl Device {
     }
 
     /// Restores a peer from a snapshot, if the peer is configured. It must not have had a handshake on this device.
-    pub fn resume(&mut self, key: PublicKey, snapshot: PeerSnapshot, now: Now) {
+    pub fn restore_peer(&mut self, key: PublicKey, snapshot: PeerSnapshot, now: Now) {
         self.with_peer(key, |peer, context| peer.resume(context, snapshot, now));
     }
 
@@ -138,7 +138,7 @@ impl Device {
             outputs,
             ..
         } = &self.context;
-        handshakes.len() + outputs.len() + self.timers.len() + self.limiter.addresses()
+        handshakes.len() + outputs.len() + self.timers.len() + self.limiter.address_count()
     }
 
     /// When to call [`handle_timeout`](Self::handle_timeout).
@@ -159,7 +159,7 @@ impl Device {
                 // This also discards what was requested while the interface was down.
                 peer.zero_keys(context);
                 if is_up && peer.keepalive.is_some() {
-                    peer.keep_alive(context, now);
+                    peer.send_keepalive(context, now);
                 }
             });
         }
@@ -235,7 +235,7 @@ impl Device {
                 let index = u32_at(datagram, 4);
                 let peer = self
                     .pending_peer(index)
-                    .or_else(|| self.context.table.peer(index));
+                    .or_else(|| self.context.lookup_tables.peer(index));
                 if let Some(peer) = peer.and_then(|peer| self.peers.get_mut(&peer)) {
                     peer.cookie_generator.consume_reply(datagram, now.uptime);
                 }
@@ -257,7 +257,7 @@ impl Device {
         match checker.check_macs(message, from.address, now.uptime) {
             MacCheck::Invalid => false,
             _ if !is_busy => true,
-            MacCheck::ValidMac2 => self.limiter.admits(from.address.ip(), now.uptime),
+            MacCheck::ValidMac2 => self.limiter.allow(from.address.ip(), now.uptime),
             MacCheck::ValidMac1 => {
                 let is_known = self.endpoint_ips.contains(&from.address.ip());
                 if is_known || checker.take_reply_token(now.uptime) {
@@ -280,7 +280,7 @@ impl Device {
 
     fn handle_initiation(&mut self, from: Endpoint, message: &[u8], now: Now) {
         let us = self.context.private_key.as_ref();
-        let Some(opened) = us.and_then(|us| DecryptedInitiation::read(us, message)) else {
+        let Some(opened) = us.and_then(|us| DecryptedInitiation::decrypt(us, message)) else {
             return;
         };
         let key = opened.peer;
@@ -308,7 +308,9 @@ impl Device {
         }
         let routes = self.allowed_ips.iter();
         let routes = routes.filter_map(|(prefix, key)| Some((*prefix, self.shared_peer(key)?)));
-        self.context.table.set_allowed_ips(AllowedIps::new(routes));
+        self.context
+            .lookup_tables
+            .set_allowed_ips(AllowedIps::new(routes));
     }
 
     fn set_private_key(&mut self, identity: Option<PrivateKey>) {
@@ -345,21 +347,21 @@ impl Device {
             self.disallow(before, prefix);
         }
         if let Some(peer) = self.peers.get_mut(&key) {
-            peer.prefixes.insert(prefix);
+            peer.allowed_ips.insert(prefix);
             self.allowed_ips.insert(prefix, key);
         }
     }
 
     fn disallow(&mut self, key: PublicKey, prefix: Prefix) {
         let peer = self.peers.get_mut(&key);
-        if peer.is_some_and(|peer| peer.prefixes.remove(&prefix)) {
+        if peer.is_some_and(|peer| peer.allowed_ips.remove(&prefix)) {
             self.allowed_ips.remove(&prefix);
         }
     }
 
     fn disallow_all(&mut self, key: PublicKey) {
         if let Some(peer) = self.peers.get_mut(&key) {
-            for prefix in std::mem::take(&mut peer.prefixes) {
+            for prefix in std::mem::take(&mut peer.allowed_ips) {
                 self.allowed_ips.remove(&prefix);
             }
         }
@@ -404,7 +406,7 @@ impl Device {
                 let was_kept = peer.keepalive.is_some();
                 peer.keepalive = (!keepalive.is_zero()).then_some(keepalive);
                 if is_up && !was_kept && peer.keepalive.is_some() {
-                    peer.keep_alive(context, now);
+                    peer.send_keepalive(context, now);
                 }
             }
         });
@@ -426,7 +428,7 @@ impl Device {
         }
         for (key, peer) in &self.peers {
             describe_peer(&mut text, key, peer);
-            for prefix in &peer.prefixes {
+            for prefix in &peer.allowed_ips {
                 let _ = writeln!(text, "allowed_ip={prefix}");
             }
         }

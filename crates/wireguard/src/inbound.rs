@@ -60,7 +60,7 @@ impl LookupTables {
         self.entry(index).map(|entry| entry.peer.public_key())
     }
 
-    pub(crate) fn insert(&self, entry: IndexEntry) {
+    pub(crate) fn insert_session(&self, entry: IndexEntry) {
         let mut by_index = self
             .by_index
             .write()
@@ -68,7 +68,7 @@ impl LookupTables {
         by_index.insert(entry.session.local_index, entry);
     }
 
-    pub(crate) fn remove(&self, index: u32) {
+    pub(crate) fn remove_session(&self, index: u32) {
         let mut by_index = self
             .by_index
             .write()
@@ -103,7 +103,7 @@ struct Current {
 
 impl Inbound {
     /// Starts a batch of messages, with the current allowed IPs.
-    pub fn begin(&mut self, table: &LookupTables) {
+    pub fn begin_batch(&mut self, table: &LookupTables) {
         self.allowed_ips = table.allowed_ips();
     }
 
@@ -141,11 +141,11 @@ impl Inbound {
             roam_and_confirm(table, &current.entry, from, is_newest, sink);
         }
         current.bytes += message.len();
-        peer.note_authenticated(!packet.is_empty(), now, sink);
+        peer.record_authenticated(!packet.is_empty(), now, sink);
         if packet.is_empty() {
             return Ok(None);
         }
-        let Some(header) = IpHeader::read(&message[packet.clone()]) else {
+        let Some(header) = IpHeader::parse(&message[packet.clone()]) else {
             return Err(ReceiveError::NoPacket);
         };
         if current.source != Some(header.source) {
@@ -170,7 +170,7 @@ impl Inbound {
             return;
         };
         let IndexEntry { session, peer } = &current.entry;
-        peer.note_received(current.bytes, now);
+        peer.record_received(current.bytes, now);
         if session.needs_rekey(now, REKEY_WHEN_RECEIVING) {
             peer.request_handshake(now, sink);
         }

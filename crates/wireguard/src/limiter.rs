@@ -22,7 +22,7 @@ pub(crate) struct RateLimiter {
 
 impl RateLimiter {
     /// Returns whether `from` may have one more handshake, and counts it. An IPv6 /64 counts as one address.
-    pub(crate) fn admits(&mut self, from: IpAddr, now: Duration) -> bool {
+    pub(crate) fn allow(&mut self, from: IpAddr, now: Duration) -> bool {
         if now > self.swept + PERIOD * BURST {
             self.swept = now;
             self.spent.retain(|_, until| *until > now);
@@ -44,7 +44,7 @@ impl RateLimiter {
     }
 
     /// Returns the number of tracked addresses.
-    pub(crate) fn addresses(&self) -> usize {
+    pub(crate) fn address_count(&self) -> usize {
         self.spent.len()
     }
 }
@@ -61,11 +61,11 @@ mod tests {
         let mut admitted = 0;
         for milli in 0..10_000 {
             let from = if milli % 2 == 0 { noisy } else { neighbour };
-            admitted += u32::from(limiter.admits(from, Duration::from_millis(milli)));
+            admitted += u32::from(limiter.allow(from, Duration::from_millis(milli)));
         }
         assert!((200..=205).contains(&admitted), "{admitted}");
         let now = Duration::from_secs(20);
-        assert!(limiter.admits("192.0.2.1".parse().unwrap(), now));
+        assert!(limiter.allow("192.0.2.1".parse().unwrap(), now));
         assert_eq!(limiter.spent.len(), 1, "who was quiet is forgotten");
     }
 
@@ -73,7 +73,7 @@ mod tests {
     fn any_number_of_addresses_costs_so_much_and_no_more() {
         let mut limiter = RateLimiter::default();
         for ip in 0..100_000_u32 {
-            limiter.admits(IpAddr::V4(ip.into()), Duration::ZERO);
+            limiter.allow(IpAddr::V4(ip.into()), Duration::ZERO);
         }
         assert_eq!(limiter.spent.len(), ADDRESSES_MAX);
     }

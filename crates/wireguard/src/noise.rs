@@ -168,7 +168,7 @@ pub(crate) struct VerifiedInitiation {
 
 impl DecryptedInitiation {
     /// Decrypts the static key in an initiation. Returns `None` if it was not encrypted for us.
-    pub(crate) fn read(us: &PrivateKey, message: &[u8]) -> Option<Self> {
+    pub(crate) fn decrypt(us: &PrivateKey, message: &[u8]) -> Option<Self> {
         let ephemeral = PublicKey(array_at(message, initiation::EPHEMERAL.start));
         let mut state = SymmetricState::new(&us.public());
         state.mix_key(&ephemeral.0);

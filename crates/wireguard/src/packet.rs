@@ -3,7 +3,7 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 /// Explicit congestion notification (RFC 3168): the two lowest bits of the traffic class.
-pub const ECN: u8 = 3;
+pub const ECN_MASK: u8 = 3;
 /// "ECN-capable transport", ECT(0).
 const ECT_0: u8 = 2;
 /// ECT(1).
@@ -25,7 +25,7 @@ pub struct IpHeader {
 impl IpHeader {
     /// Parses the header. Returns `None` if the packet is truncated, or neither IPv4 nor IPv6.
     #[inline]
-    pub fn read(packet: &[u8]) -> Option<Self> {
+    pub fn parse(packet: &[u8]) -> Option<Self> {
         let be16 = |at: usize| usize::from(u16::from_be_bytes([packet[at], packet[at + 1]]));
         let (source, destination, bytes) = match packet.first()? >> 4 {
             4 if packet.len() >= 20 => {
@@ -57,8 +57,8 @@ impl IpHeader {
 #[inline]
 pub fn ecn_bits(packet: &[u8]) -> u8 {
     match packet {
-        [first, second, ..] if first >> 4 == 4 => second & ECN,
-        [first, second, ..] if first >> 4 == 6 => (first << 4 | second >> 4) & ECN,
+        [first, second, ..] if first >> 4 == 4 => second & ECN_MASK,
+        [first, second, ..] if first >> 4 == 6 => (first << 4 | second >> 4) & ECN_MASK,
         _ => 0,
     }
 }
@@ -68,18 +68,18 @@ pub fn ecn_bits(packet: &[u8]) -> u8 {
 /// paths mark every packet.
 #[inline]
 pub fn decapsulate_ecn(packet: &mut [u8], outside: u8) {
-    let told = match (ecn_bits(packet), outside & ECN) {
+    let told = match (ecn_bits(packet), outside & ECN_MASK) {
         (ECT_0 | ECT_1, CE) => CE,
         // Some networks signal mild congestion with ECT(1).
         (ECT_0, ECT_1) => ECT_1,
         _ => return,
     };
     if packet[0] >> 4 == 6 {
-        packet[1] = packet[1] & !(ECN << 4) | told << 4;
+        packet[1] = packet[1] & !(ECN_MASK << 4) | told << 4;
         return;
     }
     let before = packet[1];
-    packet[1] = before & !ECN | told;
+    packet[1] = before & !ECN_MASK | told;
     // RFC 1624, equation 3.
     let sum = u32::from(!u16::from_be_bytes([packet[10], packet[11]]))
         + u32::from(!u16::from(before))
@@ -141,17 +141,23 @@ mod tests {
     fn only_whole_packets_are_read() {
         let mut packet = [0; 64];
         packet[..4].copy_from_slice(&[0x45, 0, 0, 33]);
-        assert_eq!(IpHeader::read(&packet).map(|packet| packet.bytes), Some(33));
-        assert_eq!(IpHeader::read(&packet[..32]), None);
+        assert_eq!(
+            IpHeader::parse(&packet).map(|packet| packet.bytes),
+            Some(33)
+        );
+        assert_eq!(IpHeader::parse(&packet[..32]), None);
         packet[3] = 19;
-        assert_eq!(IpHeader::read(&packet), None);
+        assert_eq!(IpHeader::parse(&packet), None);
         packet[0] = 0x60;
         packet[5] = 24;
-        assert_eq!(IpHeader::read(&packet).map(|packet| packet.bytes), Some(64));
+        assert_eq!(
+            IpHeader::parse(&packet).map(|packet| packet.bytes),
+            Some(64)
+        );
         packet[5] = 25;
-        assert_eq!(IpHeader::read(&packet), None);
+        assert_eq!(IpHeader::parse(&packet), None);
         packet[0] = 0x50;
-        assert_eq!(IpHeader::read(&packet), None);
-        assert_eq!(IpHeader::read(&[]), None);
+        assert_eq!(IpHeader::parse(&packet), None);
+        assert_eq!(IpHeader::parse(&[]), None);
     }
 }

@@ -26,7 +26,7 @@ use crate::noise::{SentInitiation, VerifiedInitiation, create_initiation};
 use crate::output::{Notice, Now, Output};
 use crate::session::Session;
 use crate::shared_peer::{Endpoint, SharedPeer};
-use crate::timestamp::{Timestamp, Timestamps, earlier_by};
+use crate::timestamp::{Timestamp, TimestampGenerator, earlier_by};
 
 /// The maximum random delay of handshake timers, which keeps two ends from initiating together again and again (the
 /// paper, 6.1).
@@ -55,7 +55,7 @@ pub(crate) struct Peer {
     pub(crate) static_static: Option<Box<Secret>>,
     pub(crate) preshared: PresharedKey,
     /// The peer's allowed IPs.
-    pub(crate) prefixes: BTreeSet<Prefix>,
+    pub(crate) allowed_ips: BTreeSet<Prefix>,
     /// The persistent keepalive interval, if one is set.
     pub(crate) keepalive: Option<Duration>,
     /// The earliest time from which that interval counts.
@@ -78,7 +78,7 @@ pub(crate) struct Peer {
     wipe_at: Option<Duration>,
     last_timestamp: Timestamp,
     initiation_accepted_at: Option<Duration>,
-    times: Timestamps,
+    times: TimestampGenerator,
     /// The Unix time of the last completed handshake.
     pub(crate) last_handshake: Option<Duration>,
 }
@@ -90,7 +90,7 @@ impl Peer {
             shared: Arc::new(SharedPeer::new(key)),
             static_static: static_static.map(Box::new),
             preshared: PresharedKey::default(),
-            prefixes: BTreeSet::new(),
+            allowed_ips: BTreeSet::new(),
             keepalive: None,
             keepalive_from: Duration::ZERO,
             next_timer: None,
@@ -106,7 +106,7 @@ impl Peer {
             wipe_at: None,
             last_timestamp: Timestamp::default(),
             initiation_accepted_at: None,
-            times: Timestamps::default(),
+            times: TimestampGenerator::default(),
             last_handshake: None,
         }
     }
@@ -180,7 +180,7 @@ impl Peer {
             self.begin_handshake(context, now);
         }
         if is_due(keepalive) || is_due(self.keepalive_due()) {
-            self.keep_alive(context, now);
+            self.send_keepalive(context, now);
         }
     }
 
@@ -188,7 +188,7 @@ impl Peer {
         self.retry_at = None;
         if self.retries >= RETRIES_MAX {
             self.drop_pending(context);
-            context.notice(Notice::GaveUp(self.key));
+            context.push_notice(Notice::GaveUp(self.key));
             return;
         }
         self.retries += 1;
@@ -230,7 +230,7 @@ impl Peer {
             return;
         };
         let Some(endpoint) = self.shared.endpoint() else {
-            return context.notice(Notice::NoEndpoint(self.key));
+            return context.push_notice(Notice::NoEndpoint(self.key));
         };
         let index = context.new_index();
         let (time, back) = self.times.next(now.unix);
@@ -241,7 +241,7 @@ impl Peer {
             return;
         };
         if let Some(by) = back {
-            context.notice(Notice::ClockSetBack(by));
+            context.push_notice(Notice::ClockSetBack(by));
         }
         self.cookie_generator.add_macs(&mut message, now.uptime);
         context.ratchet_rng();
@@ -260,12 +260,12 @@ impl Peer {
 
     fn send(&self, context: &mut DeviceContext, to: Endpoint, message: Vec<u8>, now: Now) {
         self.shared
-            .note_sent(message.len(), false, now.uptime, &mut |_| false);
+            .record_sent(message.len(), false, now.uptime, &mut |_| false);
         context.outputs.push_back(Output::Send { to, message });
     }
 
     /// Sends a keepalive, or starts a handshake if there is no session to send it on.
-    pub(crate) fn keep_alive(&mut self, context: &mut DeviceContext, now: Now) {
+    pub(crate) fn send_keepalive(&mut self, context: &mut DeviceContext, now: Now) {
         self.keepalive_from = now.uptime;
         self.shared.cancel_keepalive();
         let session = self
@@ -295,7 +295,7 @@ impl Peer {
     ) {
         if initiation.timestamp <= self.last_timestamp {
             if let Some(by) = earlier_by(&initiation.timestamp, &self.last_timestamp) {
-                context.notice(Notice::OldHandshake { peer: self.key, by });
+                context.push_notice(Notice::OldHandshake { peer: self.key, by });
             }
             return;
         }
@@ -318,8 +318,8 @@ impl Peer {
         self.cookie_generator.add_macs(&mut message, now.uptime);
         self.shared.set_endpoint(Some(from));
         self.shared
-            .note_authenticated(false, now.uptime, &mut |_| false);
-        self.shared.note_received(INITIATION_BYTES, now.uptime);
+            .record_authenticated(false, now.uptime, &mut |_| false);
+        self.shared.record_received(INITIATION_BYTES, now.uptime);
         let session = Arc::new(Session::new(&keys, (index, remote), false, now.uptime));
         self.publish(context, &session);
         context.remove_sessions(self.next.replace(session));
@@ -355,15 +355,15 @@ impl Peer {
         self.shared.set_endpoint(Some(from));
         self.shared.set_session(Some(session));
         self.shared
-            .note_authenticated(false, now.uptime, &mut |_| false);
-        self.shared.note_received(message.len(), now.uptime);
+            .record_authenticated(false, now.uptime, &mut |_| false);
+        self.shared.record_received(message.len(), now.uptime);
         self.retries = 0;
         self.retry_at = None;
         self.wipe_at = Some(now.uptime + WIPE_AFTER);
         self.last_handshake = Some(now.unix);
         if !self.send_staged(context) {
             // The responder may send only after it has received a message on the new session.
-            self.keep_alive(context, now);
+            self.send_keepalive(context, now);
         }
     }
 
@@ -413,7 +413,7 @@ impl Peer {
     }
 
     fn publish(&self, context: &DeviceContext, session: &Arc<Session>) {
-        context.table.insert(IndexEntry {
+        context.lookup_tables.insert_session(IndexEntry {
             session: Arc::clone(session),
             peer: Arc::clone(&self.shared),
         });

@@ -3,11 +3,11 @@
 use crate::limits::REJECT_AFTER_MESSAGES;
 
 /// How far a counter may lag behind the highest one received.
-pub const WINDOW: u64 = 8192;
+pub const WINDOW_SIZE: u64 = 8192;
 /// Words of 64 numbers, twice what the window needs: a power of two, and room to clear ahead.
 const WORDS: usize = 256;
 
-const _: () = assert!(WORDS as u64 * 64 >= WINDOW + 64);
+const _: () = assert!(WORDS as u64 * 64 >= WINDOW_SIZE + 64);
 
 /// The counters received on one session.
 #[derive(Debug, Clone)]
@@ -28,21 +28,21 @@ impl Default for ReplayWindow {
 
 impl ReplayWindow {
     /// Returns a window that rejects every counter below `next`.
-    pub fn after(next: u64) -> Self {
+    pub fn starting_at(next: u64) -> Self {
         let mut words = [u64::MAX; WORDS];
         words[(next / 64) as usize % WORDS] = (1 << (next % 64)) - 1;
         Self { next, words }
     }
 
     /// Returns the highest counter received, plus one.
-    pub const fn next(&self) -> u64 {
+    pub const fn next_counter(&self) -> u64 {
         self.next
     }
 
     /// Records the counter of an *authenticated* message. Returns `false` if it is a duplicate or too old.
     #[inline]
     pub fn accept(&mut self, number: u64) -> bool {
-        if number >= REJECT_AFTER_MESSAGES || number + WINDOW < self.next {
+        if number >= REJECT_AFTER_MESSAGES || number + WINDOW_SIZE < self.next {
             return false;
         }
         let word = number / 64;
@@ -87,11 +87,11 @@ mod tests {
     #[test]
     fn a_window_that_goes_on_from_another_takes_only_what_is_newer() {
         for next in [0, 1, 63, 64, 20_000] {
-            let mut window = ReplayWindow::after(next);
+            let mut window = ReplayWindow::starting_at(next);
             assert!((0..next).all(|number| !window.accept(number)));
             assert!(window.accept(next + 200));
             assert!((next..next + 200).all(|number| window.accept(number)));
-            assert_eq!(window.next(), next + 201);
+            assert_eq!(window.next_counter(), next + 201);
         }
     }
 

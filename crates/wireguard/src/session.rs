@@ -96,24 +96,24 @@ impl Session {
     }
 
     /// Returns the session's state for a handover. The session must not encrypt anything afterwards.
-    pub fn hand_over(&self) -> SessionSnapshot<'_> {
+    pub fn snapshot(&self) -> SessionSnapshot<'_> {
         let replay = self.replay.lock().unwrap_or_else(PoisonError::into_inner);
         SessionSnapshot {
             keys: self.keys.each_ref().map(|key| &**key),
             indices: (self.local_index, self.remote_index),
             flags: (self.is_initiator, self.is_confirmed()),
             created_at: self.created_at,
-            counters: (self.next.load(Relaxed), replay.next()),
+            counters: (self.next.load(Relaxed), replay.next_counter()),
         }
     }
 
     /// Recreates a session that another process handed over.
-    pub fn resume(snapshot: &SessionSnapshot<'_>) -> Self {
+    pub fn from_snapshot(snapshot: &SessionSnapshot<'_>) -> Self {
         let [send, receive] = snapshot.keys.map(|key| Secret::new(*key));
         let ((is_initiator, is_confirmed), (sent, received)) = (snapshot.flags, snapshot.counters);
         Self {
             next: AtomicU64::new(sent),
-            replay: Mutex::new(ReplayWindow::after(received)),
+            replay: Mutex::new(ReplayWindow::starting_at(received)),
             roaming_counter: AtomicU64::new(received),
             is_confirmed: AtomicBool::new(is_confirmed),
             ..Self::new(
@@ -209,7 +209,7 @@ impl Session {
     }
 
     /// Advances the sending counter to `number`, for tests of its limits. It never moves back.
-    pub fn skip_to(&self, number: u64) {
+    pub fn advance_counter_to(&self, number: u64) {
         self.next
             .fetch_max(number.min(REJECT_AFTER_MESSAGES), Relaxed);
     }
@@ -275,9 +275,9 @@ mod tests {
         let (one, other) = pair();
         let now = Duration::from_secs(1);
         assert!(!one.needs_rekey_on_send(now) && one.is_alive(now));
-        one.skip_to(REKEY_AFTER_MESSAGES);
+        one.advance_counter_to(REKEY_AFTER_MESSAGES);
         assert!(one.needs_rekey_on_send(now) && one.is_alive(now));
-        one.skip_to(REJECT_AFTER_MESSAGES - 1);
+        one.advance_counter_to(REJECT_AFTER_MESSAGES - 1);
         let last = one.keepalive();
         assert_eq!(other.open(&mut last.unwrap()), Ok(16..16));
         for _ in 0..100 {

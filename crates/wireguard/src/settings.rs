@@ -15,7 +15,7 @@ pub struct Settings {
     /// The UDP port; 0 picks a free one.
     pub listen_port: Option<u16>,
     /// The fwmark of outgoing datagrams; 0 means none.
-    pub mark: Option<u32>,
+    pub fwmark: Option<u32>,
     /// Whether to remove all existing peers first.
     pub replace_peers: bool,
     /// Changes of peers, in order.
@@ -47,7 +47,7 @@ pub struct PeerSettings {
 pub enum SettingsError {
     /// The line is not `key=value`.
     #[error("line {0} is not key=value")]
-    NoPair(usize),
+    NotKeyValue(usize),
     /// The key is unknown, or is not allowed at this position.
     #[error("line {0}: no such setting here")]
     Unknown(usize),
@@ -58,10 +58,10 @@ pub enum SettingsError {
 
 impl Settings {
     /// Parses a request. One invalid line rejects all of it.
-    pub fn read(text: &str) -> Result<Self, SettingsError> {
+    pub fn parse(text: &str) -> Result<Self, SettingsError> {
         let mut settings = Self::default();
         for (at, line) in (1..).zip(text.lines()) {
-            let (key, value) = line.split_once('=').ok_or(SettingsError::NoPair(at))?;
+            let (key, value) = line.split_once('=').ok_or(SettingsError::NotKeyValue(at))?;
             let is_known = match settings.peers.last_mut().filter(|_| key != "public_key") {
                 Some(peer) => peer.set(key, value),
                 None => settings.set(key, value),
@@ -86,11 +86,11 @@ impl Settings {
                 put(&mut self.private_key, identity)
             }
             "listen_port" => put(&mut self.listen_port, value.parse().ok()),
-            "fwmark" => put(&mut self.mark, number(value)),
+            "fwmark" => put(&mut self.fwmark, number(value)),
             "replace_peers" => flag(&mut self.replace_peers, value),
             "public_key" => match from_hex(value) {
                 Some(key) => {
-                    self.peers.push(PeerSettings::of(PublicKey(*key)));
+                    self.peers.push(PeerSettings::new(PublicKey(*key)));
                     true
                 }
                 None => false,
@@ -102,7 +102,7 @@ impl Settings {
 
 impl PeerSettings {
     /// Returns settings for this peer that change nothing.
-    pub const fn of(key: PublicKey) -> Self {
+    pub const fn new(key: PublicKey) -> Self {
         Self {
             key,
             remove: false,
@@ -195,7 +195,7 @@ mod tests {
                 "line 2: wrong value for protocol_version",
             ),
         ] {
-            let error = Settings::read(&text.replace("PEER", &key)).err();
+            let error = Settings::parse(&text.replace("PEER", &key)).err();
             let error = error.map(|error| error.to_string());
             assert_eq!(error.as_deref(), Some(expected), "{text}");
         }
@@ -209,8 +209,8 @@ mod tests {
              allowed_ip=-10.0.0.1/32\n",
             keys[0], keys[1]
         );
-        let settings = Settings::read(&text).expect("right");
-        assert_eq!((settings.listen_port, settings.mark), (Some(5), Some(16)));
+        let settings = Settings::parse(&text).expect("right");
+        assert_eq!((settings.listen_port, settings.fwmark), (Some(5), Some(16)));
         let [one, two] = &settings.peers[..] else {
             panic!("two peers");
         };

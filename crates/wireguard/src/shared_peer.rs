@@ -180,7 +180,13 @@ impl SharedPeer {
 
     /// Counts sent bytes and updates the timers. `is_data` means that the messages carried packets.
     #[inline]
-    pub fn note_sent(&self, bytes: usize, is_data: bool, now: Duration, sink: &mut impl EventSink) {
+    pub fn record_sent(
+        &self,
+        bytes: usize,
+        is_data: bool,
+        now: Duration,
+        sink: &mut impl EventSink,
+    ) {
         self.sent_bytes.fetch_add(bytes as u64, Relaxed);
         self.last_traffic.set(Some(now));
         self.unanswered_since.end();
@@ -192,9 +198,9 @@ impl SharedPeer {
         }
     }
 
-    /// Counts received bytes. [`Self::note_authenticated`] must have been called for each message.
+    /// Counts received bytes. [`Self::record_authenticated`] must have been called for each message.
     #[inline]
-    pub(crate) fn note_received(&self, bytes: usize, now: Duration) {
+    pub(crate) fn record_received(&self, bytes: usize, now: Duration) {
         self.received_bytes.fetch_add(bytes as u64, Relaxed);
         self.last_traffic.set(Some(now));
     }
@@ -203,7 +209,7 @@ impl SharedPeer {
     /// delivering the packet, whose reply could otherwise be sent first. It writes shared memory only if something was
     /// sent since the last call.
     #[inline]
-    pub(crate) fn note_authenticated(
+    pub(crate) fn record_authenticated(
         &self,
         is_data: bool,
         now: Duration,

@@ -12,11 +12,11 @@ pub(crate) type Timestamp = [u8; 12];
 
 /// Generates strictly increasing timestamps.
 #[derive(Debug, Default)]
-pub(crate) struct Timestamps {
+pub(crate) struct TimestampGenerator {
     last: Duration,
 }
 
-impl Timestamps {
+impl TimestampGenerator {
     /// Returns the next timestamp for the Unix time `unix`, and by how much the clock went back, if it did.
     pub(crate) fn next(&mut self, unix: Duration) -> (Timestamp, Option<Duration>) {
         let grain = Duration::from_nanos(GRAIN.into());
@@ -43,7 +43,7 @@ mod tests {
 
     #[test]
     fn times_go_on_when_the_clock_is_set_back() {
-        let mut times = Timestamps::default();
+        let mut times = TimestampGenerator::default();
         let day = Duration::from_secs(86_400);
         let (first, back) = times.next(10 * day);
         assert_eq!(

@@ -67,7 +67,7 @@ fn config(
         name,
         queues: host.queues,
         fastdp,
-        no_ipsec,
+        ipsec_error: no_ipsec,
         wireguard,
     };
     node_config.mtu_bytes = plane_config.bridge_mtu_bytes;
@@ -86,7 +86,7 @@ pub(crate) const fn gso_max_bytes(mesh: &MeshOptions, host: &HostOptions) -> u32
 /// Returns why IPsec is unavailable, if the options call for it.
 fn probe_ipsec(mesh: &MeshOptions, host: &HostOptions) -> Option<String> {
     let why = (host.fastdp && mesh.password.is_some())
-        .then(linux::ipsec::probe)?
+        .then(linux::ipsec::check_support)?
         .err()?;
     // Only Weave Net peers need IPsec; once one connects, its absence is reported as a health condition.
     tracing::debug!(%why, "IPsec is not available");
@@ -98,7 +98,7 @@ fn offer_fastdp(config: &mut node::Config, is_there: bool) {
     if is_there {
         config.tunnels.insert(0, Kind::Fastdp);
         let more = Capabilities::from_iter([Capability::Fastdp]);
-        config.capabilities = config.capabilities.with(&more);
+        config.capabilities = config.capabilities.union(&more);
         tracing::info!("Bridge type is bridged_fastdp");
     } else {
         tracing::info!("Bridge type is bridge");

@@ -82,7 +82,7 @@ pub struct Driver {
     /// Whether the store holds records of the node that it failed to write.
     has_unsaved: bool,
     /// Names that were stored for a request which may still be refused.
-    written_ahead: BTreeMap<RequestId, names::Add>,
+    written_ahead: BTreeMap<RequestId, names::AddName>,
     /// A freeze request to serve at the end of this turn.
     freeze: Option<Freeze>,
 }

@@ -4,7 +4,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use overlay::kind::Kind;
-use overlay::offer::{Costs, PathOffer, implementation_name};
+use overlay::offer::{CryptoCosts, PathOffer, implementation_name};
 use plane::{Plane, WireguardConfig};
 
 use crate::base::config::{DEFAULT_RUN_DIR, HostOptions, MeshOptions};
@@ -67,13 +67,13 @@ pub(crate) fn make(config: &mut node::Config, offer: PathOffer) {
 
 /// Returns the stored encryption costs for this CPU and build, so that a restart selects the same paths. Measures them
 /// if there are none.
-fn costs(store: &Store) -> Costs {
+fn costs(store: &Store) -> CryptoCosts {
     let conditions = conditions();
     if let Ok(Some((then, [wireguard_ns, aes_gcm_ns, secretbox_ns]))) =
         store.get::<(String, [u32; 3])>(COSTS)
         && then == conditions
     {
-        return Costs {
+        return CryptoCosts {
             wireguard_ns,
             aes_gcm_ns,
             secretbox_ns,

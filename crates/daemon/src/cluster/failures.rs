@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use mesh::failure::Cause;
+use mesh::failure::FailureCause;
 use mesh::status::{MeshStatus, TargetState};
 use report::health::{Condition, Kind};
 use wire::quote::printable;
@@ -34,7 +34,7 @@ pub(crate) fn conditions(mesh: &MeshStatus) -> Vec<Condition> {
         }
         let failures = addresses
             .iter()
-            .filter_map(|address| Some((Cause::of(errors[address])?, address)));
+            .filter_map(|address| Some((FailureCause::from_error(errors[address])?, address)));
         let Some((cause, address)) = failures.min() else {
             continue;
         };
@@ -45,7 +45,8 @@ pub(crate) fn conditions(mesh: &MeshStatus) -> Vec<Condition> {
         };
         found.push(condition(cause, &peer, errors[address]));
         accounted.extend(
-            (!matches!(cause, Cause::Refused | Cause::Unreachable)).then_some(address.ip()),
+            (!matches!(cause, FailureCause::Refused | FailureCause::Unreachable))
+                .then_some(address.ip()),
         );
     }
     for text in &mesh.unresolved {
@@ -84,37 +85,37 @@ pub(crate) fn main_reason(mesh: &MeshStatus) -> Option<Condition> {
         .min_by_key(|condition| condition.kind)
 }
 
-fn condition(cause: Cause, peer: &str, error: &str) -> Condition {
+fn condition(cause: FailureCause, peer: &str, error: &str) -> Condition {
     let (kind, evidence) = match cause {
-        Cause::WrongPassphrase => (
+        FailureCause::WrongPassphrase => (
             Kind::PassphraseWrong,
             format!("{peer} has a different passphrase"),
         ),
-        Cause::NoPassphraseThere => (
+        FailureCause::NoPassphraseThere => (
             Kind::PassphraseOneSided,
             format!("{peer} has no passphrase, but this host has one"),
         ),
-        Cause::NoPassphraseHere => (
+        FailureCause::NoPassphraseHere => (
             Kind::PassphraseOneSided,
             format!("{peer} has a passphrase, but this host has none"),
         ),
-        Cause::LocalConnLimit => (
+        FailureCause::LocalConnLimit => (
             Kind::ConnLimit,
             format!("{peer} has no connection, because this host has reached its connection limit"),
         ),
-        Cause::RemoteConnLimit => (
+        FailureCause::RemoteConnLimit => (
             Kind::ConnLimit,
             format!("{peer} has reached its connection limit"),
         ),
-        Cause::InsideOverlay => (
+        FailureCause::InsideOverlay => (
             Kind::PeerInsideOverlay,
             format!("the path to {peer} leads through Weft's own network"),
         ),
-        Cause::Refused => (
+        FailureCause::Refused => (
             Kind::PeerNotListening,
             format!("{peer} refused the TCP connection, so Weft is probably not running there"),
         ),
-        Cause::Unreachable => {
+        FailureCause::Unreachable => {
             let how = error
                 .split_once(": connect: ")
                 .map_or("no answer", |(_, how)| how);

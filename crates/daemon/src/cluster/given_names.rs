@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 
-use names::{Add, Hostname};
+use names::{AddName, Hostname};
 
 use crate::base::store::{Batch, Store, StoreError};
 
@@ -14,8 +14,8 @@ const ROWS: &str = "name/";
 pub(crate) const EXTERN: &str = "weave:extern";
 
 /// Stores a name in the batch if it is live, and removes it otherwise.
-pub(crate) fn keep(batch: &mut Batch, name: &Add, is_live: bool) {
-    let Add {
+pub(crate) fn keep(batch: &mut Batch, name: &AddName, is_live: bool) {
+    let AddName {
         hostname,
         container,
         address,
@@ -31,7 +31,7 @@ pub(crate) fn keep(batch: &mut Batch, name: &Add, is_live: bool) {
 }
 
 /// Stores a name before it is registered, because registering announces it to peers. Returns whether it is new.
-pub(crate) fn write_ahead(store: &Store, name: &Add) -> Result<bool, StoreError> {
+pub(crate) fn write_ahead(store: &Store, name: &AddName) -> Result<bool, StoreError> {
     let mut batch = store.batch();
     keep(&mut batch, name, true);
     let is_new = !store.has(&batch);
@@ -44,20 +44,20 @@ pub(crate) fn restore(
     store: &Store,
     there: &BTreeSet<(String, Ipv4Addr)>,
     keeps_extern: bool,
-) -> Result<Vec<Add>, StoreError> {
+) -> Result<Vec<AddName>, StoreError> {
     let mut batch = store.batch();
     let mut names = Vec::new();
     for (row, value) in store.rows(ROWS)? {
         let read = serde_json::from_slice::<(String, String, Ipv4Addr)>(&value).ok();
         let name = read.and_then(|(hostname, container, address)| {
-            Some(Add {
+            Some(AddName {
                 hostname: Hostname::parse(&hostname).ok()?,
                 container,
                 address,
                 is_manual: true,
             })
         });
-        let lives = |name: &Add| {
+        let lives = |name: &AddName| {
             let is_extern = name.container == EXTERN;
             is_extern && keeps_extern || there.contains(&(name.container.clone(), name.address))
         };
@@ -77,8 +77,8 @@ mod tests {
 
     use super::*;
 
-    fn name(hostname: &str, container: &str, last: u8) -> Add {
-        Add {
+    fn name(hostname: &str, container: &str, last: u8) -> AddName {
+        AddName {
             hostname: Hostname::parse(hostname).expect("a name"),
             container: container.to_owned(),
             address: [10, 32, 0, last].into(),

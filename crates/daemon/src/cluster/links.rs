@@ -25,7 +25,7 @@ use linux::inherited;
 use linux::path::TcpPath;
 use mesh::TokenBucket;
 use mesh::failure::INSIDE_OVERLAY;
-use mesh::status::no_answer;
+use mesh::status::no_answer_error;
 use overlay::tunnel::Token;
 use rustix::io::Errno;
 use rustix::process::{Resource, getrlimit};
@@ -244,7 +244,7 @@ impl Links {
     /// Forgets a link whose dial ended with this error.
     pub fn fail(&mut self, link: LinkId, error: &str) {
         let dialled = self.entries.remove(&link).and_then(|entry| entry.dialled);
-        if let Some(remote) = dialled.filter(|remote| error != no_answer(*remote)) {
+        if let Some(remote) = dialled.filter(|remote| error != no_answer_error(*remote)) {
             self.unanswered.remove(&remote);
         }
     }
@@ -456,7 +456,7 @@ async fn dial(
             "dial tcp {from}:{port}->{remote}: connect: {}",
             words(&error)
         )),
-        Err(_) => Err(no_answer(remote)),
+        Err(_) => Err(no_answer_error(remote)),
     }
 }
 

@@ -134,7 +134,7 @@ impl Means<'_> {
             relay_reason: topology
                 .relay(peer)
                 .and_then(|_| mesh.relay_reasons.get(&peer))
-                .map(|it| it.word().to_owned()),
+                .map(|it| it.as_str().to_owned()),
             container,
             ..Ping::default()
         };
@@ -299,12 +299,12 @@ fn ask(bridge: &linux::netlink::Link, address: Ipv4Addr) -> io::Result<Option<Ar
 
 /// Describes a tunnel, ignoring measurements from before `start`.
 fn tested_since(status: &TunnelStatus, start: Instant) -> Tunnel {
-    let answered = status.liveness.answered_at >= Some(start);
+    let answered = status.liveness.acked_at >= Some(start);
     let trip = status.liveness.round_trip.filter(|_| answered);
     let test = trip.filter(|trip| trip.sent_at >= start).map(|trip| Test {
-        rtt_us: micros(trip.took),
+        rtt_us: micros(trip.duration),
         packet_bytes: trip.packet_bytes,
-        tested_by: status.tested.to_owned(),
+        tested_by: status.rtt_tunnel.to_owned(),
     });
     Tunnel {
         kind: status.name.to_owned(),

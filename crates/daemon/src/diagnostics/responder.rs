@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use api::v1::query::{Hop, Located, Message, Query, Recorded, Summary};
 use futures_util::StreamExt as _;
-use linux::trace::Listener;
+use linux::trace::UdpProbeListener;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use wire::PeerName;
@@ -30,7 +30,7 @@ const TEST_TIME: Duration = Duration::from_millis(900);
 
 enum Pending {
     Flow(Recording),
-    Ports(Listener),
+    Ports(UdpProbeListener),
 }
 
 /// Answers queries.
@@ -139,7 +139,10 @@ impl Responder {
                 return self.keep((asker, flow.token), Pending::Flow(recording));
             }
             Query::Listen(token) => {
-                return self.keep((asker, token), Pending::Ports(Listener::open(token).ok()?));
+                return self.keep(
+                    (asker, token),
+                    Pending::Ports(UdpProbeListener::open(token).ok()?),
+                );
             }
             Query::Collect(token) => {
                 let pending = lock(&self.recordings).remove(&(asker, token))?;

@@ -9,7 +9,7 @@ use api::v1::query::{Flow, Interface, Packet, Place, Probed, Recorded, Route, Si
 use linux::attachments::find_attachments;
 use linux::netlink::{LinkKind, Netlink, cached_links};
 use linux::netns::{Netns, run_in};
-use linux::trace::{Probe, Prober, Recorder, Replies};
+use linux::trace::{ProbeType, Prober, Recorder, Replies};
 use wire::Cidr;
 
 use crate::base::clock;
@@ -158,10 +158,10 @@ impl Recording {
         let sightings = all.map(|(place, seen)| Sighting {
             place,
             packet: match seen.probe {
-                Probe::Arp => Packet::Arp,
-                Probe::Echo => Packet::Echo,
-                Probe::Large => Packet::Large,
-                Probe::Port => Packet::Port,
+                ProbeType::Arp => Packet::Arp,
+                ProbeType::Echo => Packet::Echo,
+                ProbeType::LargeEcho => Packet::Large,
+                ProbeType::Port => Packet::Port,
             },
             is_reply: seen.from == self.to,
             to_mac: seen.to_mac.to_string(),
@@ -186,15 +186,15 @@ pub(super) fn probe(bridge: &str, flow: Flow) -> io::Result<Probed> {
         .map_err(io::Error::other)??;
     let answered = [
         (Packet::Echo, replies.echo),
-        (Packet::Large, replies.large),
-        (Packet::Port, replies.port.is_some()),
+        (Packet::Large, replies.large_echo),
+        (Packet::Port, replies.is_port_open.is_some()),
     ];
     Ok(Probed {
         answered: answered
             .into_iter()
             .filter_map(|(packet, is_answered)| is_answered.then_some(packet))
             .collect(),
-        is_refused: replies.port == Some(false),
+        is_refused: replies.is_port_open == Some(false),
         recorded: recording.collect(),
     })
 }
@@ -203,14 +203,20 @@ fn send(flow: Flow, mtu_bytes: usize) -> io::Result<Replies> {
     let mut prober = Prober::open([flow.from, flow.to], flow.token)?;
     for _ in 0..ROUNDS {
         prober.send_echoes(mtu_bytes);
-        if let Some(port) = flow.port.filter(|_| prober.replies().port.is_none()) {
-            prober.try_port(port.number, port.is_udp)?;
+        if let Some(port) = flow
+            .port
+            .filter(|_| prober.replies().is_port_open.is_none())
+        {
+            prober.probe_port(port.number, port.is_udp)?;
         }
         let end = clock::now() + ROUND_TIME;
         while clock::now() < end {
             std::thread::sleep(LOOK_PAUSE);
             let replies = prober.replies();
-            if replies.echo && replies.large && replies.port.is_some() == flow.port.is_some() {
+            if replies.echo
+                && replies.large_echo
+                && replies.is_port_open.is_some() == flow.port.is_some()
+            {
                 return Ok(replies);
             }
         }

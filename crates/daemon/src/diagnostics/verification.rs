@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use api::verification::{Connection, Leak, Verification};
 use host::LinkKind;
-use linux::capture::{Capture, Sender};
+use linux::capture::{Capture, FrameSender};
 use linux::netlink::Netlink;
 use mesh::status::ConnectionStatus;
 use node::NodeStatus;
@@ -43,7 +43,7 @@ pub(crate) fn verify(node: &NodeStatus, plane: &Plane, bridge: &str) -> io::Resu
         ports: BTreeSet::new(),
         sealing: plane.wireguard_index(),
     };
-    let missed_count = watch.carry_out(&Sender::open(bridge.index, ETHERTYPE)?)?;
+    let missed_count = watch.carry_out(&FrameSender::open(bridge.index, ETHERTYPE)?)?;
 
     let kinds: BTreeMap<_, _> = node.tunnels.iter().map(|it| (it.link, it.name)).collect();
     let judged = used.iter().zip(&neighbours).zip(watch.tripwire.verdicts());
@@ -94,7 +94,7 @@ struct Watch {
 
 impl Watch {
     /// Sends frames until the tripwire has its verdicts or time is up. Returns how many packets the capture missed.
-    fn carry_out(&mut self, sender: &Sender) -> io::Result<u32> {
+    fn carry_out(&mut self, sender: &FrameSender) -> io::Result<u32> {
         let (end, mut pause) = (clock::now() + TIME_MAX, FIRST_PAUSE);
         while let Some(frames) = self.tripwire.next_frames(random::bytes::<1>()?[0])
             && clock::now() < end

@@ -14,8 +14,8 @@ use std::time::{Duration, Instant};
 
 use linux::cmsg::UdpPeer;
 use linux::datagrams::{RecvBatch, SendBatch, ServerSocket};
-use names::answer::{Action, Responder};
-use names::upstream::{Condition, DnsClient, Output, PortId, Upstream};
+use names::answer::{QueryAction, Responder};
+use names::upstream::{DnsClient, DnsForwarder, ForwarderOutput, ServerHealth, UpstreamSocketId};
 use names::zone::Zone;
 use names::{Hostname, Transport, ZoneChange};
 use rustix::event::{Timespec, epoll};
@@ -69,7 +69,7 @@ struct Place {
 enum Source {
     Bell,
     Place(u64),
-    Port(PortId),
+    Port(UpstreamSocketId),
 }
 
 impl Source {
@@ -77,7 +77,7 @@ impl Source {
         match self {
             Self::Bell => 0,
             Self::Place(number) => *number << 2 | 1,
-            Self::Port(PortId(number)) => *number << 2 | 2,
+            Self::Port(UpstreamSocketId(number)) => *number << 2 | 2,
         }
     }
 
@@ -85,7 +85,7 @@ impl Source {
         match number & 3 {
             0 => Self::Bell,
             1 => Self::Place(number >> 2),
-            _ => Self::Port(PortId(number >> 2)),
+            _ => Self::Port(UpstreamSocketId(number >> 2)),
         }
     }
 }
@@ -93,7 +93,7 @@ impl Source {
 struct Server {
     zone: Zone,
     answerer: Responder,
-    upstream: Upstream<ReplyTo>,
+    upstream: DnsForwarder<ReplyTo>,
     feed: Arc<Feed>,
     changes: VecDeque<ZoneChange>,
     news: Vec<News>,
@@ -103,7 +103,7 @@ struct Server {
     poll: OwnedFd,
     places: Vec<Place>,
     places_made: u64,
-    ports: HashMap<PortId, OwnedFd>,
+    ports: HashMap<UpstreamSocketId, OwnedFd>,
     /// The TCP clients that wait for an upstream response.
     streams: HashMap<u64, oneshot::Sender<Vec<u8>>>,
     streams_seen: u64,
@@ -114,7 +114,7 @@ struct Server {
     heard: RecvBatch,
     /// The upstream queries to send as one batch, from the port `asked_from`.
     questions: SendBatch,
-    asked_from: Option<PortId>,
+    asked_from: Option<UpstreamSocketId>,
 }
 
 /// Starts the thread.
@@ -139,7 +139,7 @@ pub(super) fn start(
         let server = Server {
             zone: Zone::new(domain),
             answerer: Responder::new(ttl_secs, answers),
-            upstream: Upstream::new(patience, questions),
+            upstream: DnsForwarder::new(patience, questions),
             feed,
             changes: VecDeque::new(),
             news: Vec::new(),
@@ -232,7 +232,7 @@ impl Server {
                 } => self.answer_stream(from, &message, reply, now),
                 News::Exchanged(exchange, answer) => {
                     let answer = answer.as_deref();
-                    self.upstream.handle_exchange(exchange, answer, now);
+                    self.upstream.handle_tcp_response(exchange, answer, now);
                 }
             }
         }
@@ -281,9 +281,9 @@ impl Server {
                 continue;
             };
             match answerer.answer(zone, message, Transport::Datagram) {
-                Action::Reply(reply) => place.outbox.push(from, reply),
-                Action::Forward { limit } => forwarded.push((at, limit)),
-                Action::Ignore => {}
+                QueryAction::Reply(reply) => place.outbox.push(from, reply),
+                QueryAction::Forward { limit } => forwarded.push((at, limit)),
+                QueryAction::Ignore => {}
             }
         }
         place.send();
@@ -313,11 +313,11 @@ impl Server {
         now: Instant,
     ) {
         match self.answerer.answer(&self.zone, message, Transport::Stream) {
-            Action::Reply(answer) => {
+            QueryAction::Reply(answer) => {
                 // The client may have disconnected.
                 let _ = reply.send(answer.to_vec());
             }
-            Action::Forward { limit } => {
+            QueryAction::Forward { limit } => {
                 self.streams_seen += 1;
                 self.streams.insert(self.streams_seen, reply);
                 let asker = DnsClient {
@@ -328,12 +328,12 @@ impl Server {
                 };
                 self.upstream.handle_query(asker, message, now);
             }
-            Action::Ignore => {}
+            QueryAction::Ignore => {}
         }
     }
 
     /// Handles the responses from an upstream resolver, or the ICMP error that says it is unreachable.
-    fn hear(&mut self, port: PortId, now: Instant) {
+    fn hear(&mut self, port: UpstreamSocketId, now: Instant) {
         let Some(socket) = self.ports.get(&port) else {
             return;
         };
@@ -366,9 +366,9 @@ impl Server {
         }
     }
 
-    fn perform(&mut self, output: Output<ReplyTo>, now: Instant) {
+    fn perform(&mut self, output: ForwarderOutput<ReplyTo>, now: Instant) {
         match output {
-            Output::Open { port, server } => match self.open(port, server) {
+            ForwarderOutput::Open { port, server } => match self.open(port, server) {
                 Ok(socket) => {
                     self.ports.insert(port, socket);
                 }
@@ -377,7 +377,7 @@ impl Server {
                     self.upstream.handle_port_failure(port, now);
                 }
             },
-            Output::Send { port, message } => {
+            ForwarderOutput::Send { port, message } => {
                 if self.asked_from != Some(port) {
                     self.send_questions(now);
                     self.asked_from = Some(port);
@@ -386,11 +386,11 @@ impl Server {
                     self.questions.push_connected(&message);
                 }
             }
-            Output::Close { port } => {
+            ForwarderOutput::Close { port } => {
                 self.send_questions(now);
                 self.ports.remove(&port);
             }
-            Output::TcpExchange {
+            ForwarderOutput::TcpExchange {
                 exchange: id,
                 server,
                 message,
@@ -401,11 +401,11 @@ impl Server {
                     message,
                 };
                 if self.exchanges.try_send(exchange).is_err() {
-                    self.upstream.handle_exchange(id, None, now);
+                    self.upstream.handle_tcp_response(id, None, now);
                 }
             }
-            Output::Reply { to, message } => self.reply(to, message),
-            Output::ConditionChanged { server, condition } => {
+            ForwarderOutput::Reply { to, message } => self.reply(to, message),
+            ForwarderOutput::ConditionChanged { server, condition } => {
                 notice(server, condition);
                 self.show_upstream();
             }
@@ -431,7 +431,7 @@ impl Server {
     }
 
     /// Opens a UDP socket on an ephemeral port, connected so that it receives only from `server`.
-    fn open(&self, port: PortId, server: SocketAddr) -> io::Result<OwnedFd> {
+    fn open(&self, port: UpstreamSocketId, server: SocketAddr) -> io::Result<OwnedFd> {
         let family = match server {
             SocketAddr::V4(_) => AddressFamily::INET,
             SocketAddr::V6(_) => AddressFamily::INET6,
@@ -477,11 +477,15 @@ impl Place {
     }
 }
 
-fn notice(server: SocketAddr, condition: Condition) {
+fn notice(server: SocketAddr, condition: ServerHealth) {
     match condition {
-        Condition::Responsive => tracing::info!(%server, "upstream resolver is responding again"),
-        Condition::Unresponsive => tracing::info!(%server, "upstream resolver is not responding"),
-        Condition::ForwardingLoop => tracing::warn!(
+        ServerHealth::Responsive => {
+            tracing::info!(%server, "upstream resolver is responding again")
+        }
+        ServerHealth::Unresponsive => {
+            tracing::info!(%server, "upstream resolver is not responding")
+        }
+        ServerHealth::ForwardingLoop => tracing::warn!(
             %server,
             "upstream resolver forwards queries back to Weft and is not used"
         ),

@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use host::{EndpointId, TableEvent};
-use names::{Add, AddError, Hostname, Remove, Retain, Suspend};
+use names::{AddError, AddName, Hostname, RemoveNames, RetainNames, SuspendNames};
 use node::Register;
 use tokio::task::JoinSet;
 
@@ -115,7 +115,7 @@ impl Names {
             return None;
         }
         let id = &owner.ident;
-        let suspend = Suspend {
+        let suspend = SuspendNames {
             container: id.to_owned(),
             is_suspended: own.is_suspended,
         };
@@ -142,7 +142,7 @@ impl Names {
                     .hostnames
                     .iter()
                     .filter_map(|name| Hostname::parse(name).ok());
-                let retain = Retain {
+                let retain = RetainNames {
                     container: id.to_owned(),
                     address,
                     hostnames: hostnames.collect(),
@@ -207,7 +207,7 @@ impl Names {
             ));
         };
         for &address in addresses {
-            let add = Add {
+            let add = AddName {
                 hostname: hostname.clone(),
                 container: id.to_owned(),
                 address,
@@ -232,7 +232,7 @@ impl Names {
 
     /// Removes all names that an endpoint has for an address.
     pub(super) async fn remove(&self, owner: &NameOwner, address: Ipv4Addr) {
-        self.remove_matching(Remove {
+        self.remove_matching(RemoveNames {
             hostname: None,
             container: Some(owner.ident.clone()),
             address: Some(address),
@@ -243,14 +243,14 @@ impl Names {
 
     /// Removes all names of an endpoint.
     pub(super) async fn remove_all(&self, id: &EndpointId) {
-        self.remove_matching(Remove {
+        self.remove_matching(RemoveNames {
             container: Some(id.to_string()),
-            ..Remove::default()
+            ..RemoveNames::default()
         })
         .await;
     }
 
-    async fn remove_matching(&self, which: Remove) {
+    async fn remove_matching(&self, which: RemoveNames) {
         if self.is_enabled
             && let Err(error) = self.driver.ask(which).await
         {

@@ -125,7 +125,10 @@ impl Steps {
         mac: Option<MacAddr>,
     ) -> Result<Interface, HostError> {
         let (veth, bridge) = (LibnetworkVeth::new(pair)?, self.veths.bridge.clone());
-        let (name, tag) = (veth.guest().to_owned(), IfaliasTag::new(id, ""));
+        let (name, tag) = (
+            veth.container_end_name().to_owned(),
+            IfaliasTag::new(id, ""),
+        );
         let create = move || veth.create(&bridge, mac, &tag);
         let (port, mac) = self.in_turn(create).await?;
         // The garbage collector may have taken the reservation for dead while it had no interface.
@@ -190,7 +193,7 @@ impl Steps {
     ) -> Result<(), AddressError> {
         let veth = LibnetworkVeth::new(pair).map_err(HostError::from)?;
         let delete = move || {
-            let tag = veth.label()?;
+            let tag = veth.tag()?;
             veth.remove().map(|()| tag)
         };
         let tag = self.in_turn(delete).await.map_err(HostError::from)?;
@@ -236,7 +239,7 @@ impl Steps {
 /// Returns the endpoint of a pair, if the pair exists and has a tag.
 async fn owner_of(pair: &str) -> Result<Option<EndpointId>, AttachError> {
     let veth = LibnetworkVeth::new(pair)?;
-    Ok(task::run_blocking(move || veth.label())
+    Ok(task::run_blocking(move || veth.tag())
         .await?
         .map(|tag| tag.id()))
 }
@@ -245,10 +248,10 @@ async fn owner_of(pair: &str) -> Result<Option<EndpointId>, AttachError> {
 async fn tag_pair(pair: &str, container: &str) -> Option<()> {
     let (veth, container) = (LibnetworkVeth::new(pair).ok()?, container.to_owned());
     task::run_blocking(move || {
-        let before = veth.label().ok()??;
+        let before = veth.tag().ok()??;
         let tag = IfaliasTag::new(&before.id(), &container);
         if tag != before
-            && let Err(error) = veth.set_label(&tag)
+            && let Err(error) = veth.set_tag(&tag)
         {
             tracing::debug!(container, %error, "cannot tag the interface");
         }

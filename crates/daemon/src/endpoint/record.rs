@@ -47,7 +47,13 @@ pub(crate) struct NamespaceRecord {
 }
 
 impl NamespaceRecord {
-    pub(super) fn new(WatchedNetns { id, number, path }: WatchedNetns) -> Self {
+    pub(super) fn new(
+        WatchedNetns {
+            id,
+            nsid: number,
+            path,
+        }: WatchedNetns,
+    ) -> Self {
         let id = id.to_string();
         Self { id, number, path }
     }
@@ -55,6 +61,10 @@ impl NamespaceRecord {
     pub(super) fn watched(self) -> Option<WatchedNetns> {
         let Self { id, number, path } = self;
         let id = NamespaceId::parse(&id)?;
-        Some(WatchedNetns { id, number, path })
+        Some(WatchedNetns {
+            id,
+            nsid: number,
+            path,
+        })
     }
 }

@@ -38,7 +38,7 @@ pub(super) async fn interface_of(pid: u32) -> Result<Option<Found>, AttachError>
             .into_iter()
             .filter_map(|cidr| Some(cidr.ipv4()?.address()));
         Some(Found {
-            owner: state.label?.id(),
+            owner: state.tag?.id(),
             addresses: addresses.collect(),
         })
     }))

@@ -165,7 +165,7 @@ impl Restorer {
     }
 
     /// Returns a tag for the namespace of each running container, as far as the runtimes answer.
-    async fn of_runtimes(&self) -> BTreeMap<linux::netns::Identity, IfaliasTag> {
+    async fn of_runtimes(&self) -> BTreeMap<linux::netns::NetnsInode, IfaliasTag> {
         let mut tags = BTreeMap::new();
         for runtime in self.runtimes.0.iter() {
             for id in runtime.running().await.unwrap_or_default() {

@@ -103,8 +103,8 @@ impl OpenSandbox {
         // A daemon that was killed just after it created an interface leaves it like this.
         let is_unclaimed = existing
             .as_ref()
-            .is_some_and(|state| state.label.is_none() && state.addresses.is_empty());
-        let existing = existing.and_then(|state| state.label);
+            .is_some_and(|state| state.tag.is_none() && state.addresses.is_empty());
+        let existing = existing.and_then(|state| state.tag);
         let is_default = interface == DEFAULT_INTERFACE;
         let id = match requested {
             Some(id @ EndpointId::Managed(_)) => {

@@ -86,8 +86,8 @@ impl Veths {
         };
         AttachConfig {
             id,
-            spare_id: Some(spare_id),
-            label: Some(sandbox.tag.clone()),
+            fallback_id: Some(spare_id),
+            tag: Some(sandbox.tag.clone()),
             interface: interface.clone(),
             bridge: self.bridge.clone(),
             mac: None,
@@ -195,8 +195,8 @@ impl Veths {
         let name = port.name.strip_prefix(PORT_PREFIX).unwrap_or(&port.name);
         let config = AttachConfig {
             id: name.to_owned(),
-            spare_id: None,
-            label: Some(label.clone()),
+            fallback_id: None,
+            tag: Some(label.clone()),
             interface: own.interface().unwrap_or(DEFAULT_INTERFACE).to_owned(),
             bridge: self.bridge.clone(),
             // An interface that is created again keeps what its runtime asked for.

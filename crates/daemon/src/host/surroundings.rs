@@ -66,7 +66,7 @@ pub(crate) fn follow(
             let surroundings = FirewallInputs {
                 peers: counts.addresses.clone(),
                 confirmed_peers: counts.sure.clone(),
-                engine_bridges,
+                docker_bridges: engine_bridges,
                 examined_bridges: (!runtimes.is_empty()).then_some(examined),
             };
             let told = host.call(move |host| {

@@ -70,7 +70,7 @@ fn look(host: &HostHandle, plane: &Arc<Plane>) -> Result<Instant, HostError> {
     host.call_and_wait(move |host: &mut Host| {
         plane.reconcile();
         let due = host.look();
-        plane.set_attached(host.attached());
+        plane.set_local_addresses(host.attached());
         Ok(due)
     })
 }

@@ -11,7 +11,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post, put};
 use axum::{Json, Router};
 use host::EndpointId;
-use names::{Add, Entry, Hostname, Remove};
+use names::{AddName, Hostname, RegistryEntry, RemoveNames};
 use node::Register;
 use serde::Serialize;
 use wire::Cidr;
@@ -94,8 +94,8 @@ struct Listed {
     tombstone: i64,
 }
 
-impl From<Entry> for Listed {
-    fn from(entry: Entry) -> Self {
+impl From<RegistryEntry> for Listed {
+    fn from(entry: RegistryEntry) -> Self {
         Self {
             container_id: entry.container.to_string(),
             origin: entry.origin.to_u64(),
@@ -149,7 +149,7 @@ async fn add(
         return StatusCode::NO_CONTENT.into_response();
     };
     let check_alive = field("check-alive").is_some_and(|value| value == "true");
-    let add = Add {
+    let add = AddName {
         hostname: hostname.clone(),
         container: container.clone(),
         address,
@@ -163,7 +163,7 @@ async fn add(
     }
     if check_alive && app.endpoints.has_ended(&container).await {
         tracing::info!("container '{container}' is not running: removing");
-        let remove = Remove {
+        let remove = RemoveNames {
             hostname: Some(hostname),
             container: Some(container),
             address: Some(address),
@@ -215,7 +215,7 @@ async fn delete_some(
         // An invalid name cannot be registered.
         return StatusCode::NO_CONTENT.into_response();
     };
-    let remove = Remove {
+    let remove = RemoveNames {
         hostname,
         container,
         address,
@@ -223,7 +223,7 @@ async fn delete_some(
     delete(app, remove).await
 }
 
-async fn delete(app: &Api, remove: Remove) -> Response {
+async fn delete(app: &Api, remove: RemoveNames) -> Response {
     match app.driver.ask(remove).await {
         Ok(_) => StatusCode::NO_CONTENT.into_response(),
         Err(error) => failure(503, &error),
@@ -315,7 +315,7 @@ async fn add_names(State(app): Shared, body: Body<NameRequest>) -> Answer<Names>
         answer.warnings.push(warning.to_owned());
     }
     for address in addresses {
-        let add = Add {
+        let add = AddName {
             hostname: hostname.clone(),
             container: holder.ident.clone(),
             address,
@@ -352,7 +352,7 @@ async fn remove_names(State(app): Shared, body: Body<NameRequest>) -> Answer<Nam
     let hostname = request.hostname.as_deref().map(hostname).transpose()?;
     let mut count = 0;
     for address in addresses(&request, &holder)? {
-        let remove = Remove {
+        let remove = RemoveNames {
             hostname: hostname.clone(),
             container: Some(holder.ident.clone()),
             address: Some(address),

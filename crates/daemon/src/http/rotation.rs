@@ -40,7 +40,7 @@ pub(super) async fn rotate(driver: &Handle, plane: &Plane) -> Result<Rotation, S
                 rotation.fixed.push(topology.named(tunnel.remote));
                 continue;
             };
-            let awaited = *awaited.entry(tunnel.link).or_insert(keys.awaited);
+            let awaited = *awaited.entry(tunnel.link).or_insert(keys.renewals_target);
             let pairing = tunnel.paths.and_then(|terms| terms.pairing);
             let shaken = sessions.get(&tunnel.link).and_then(|session| session.key);
             let is_behind = tunnel.name == Kind::Wireguard.name()

@@ -118,7 +118,7 @@ pub(crate) fn take(config: &Config, store: Store) -> anyhow::Result<(OwnName, St
         machine: sources.identity.fingerprint(),
         node: sources.node,
     };
-    let was = sources.remembered.map(|remembered| peer(remembered.name));
+    let was = sources.stored.map(|remembered| peer(remembered.name));
     let has_own = was != Some(own.name) && Store::beside(&host.state_dir, own.name).exists();
     if !is_copy && !has_own {
         return Ok((own, store));
@@ -147,8 +147,8 @@ fn sources(config: &Config, store: Option<&Store>) -> anyhow::Result<PeerNameSou
     };
     let (name, machine, node) = (read(PEER_NAME)?, read(MACHINE)?, read(NODE)?);
     Ok(PeerNameSources {
-        given: mesh.name.map(|name| MacAddr(name.to_bytes())),
-        remembered: name.map(|name| StoredName {
+        configured: mesh.name.map(|name| MacAddr(name.to_bytes())),
+        stored: name.map(|name| StoredName {
             name,
             machine,
             node,

@@ -23,7 +23,7 @@ pub fn reset(state_dir: &Path, run_dir: &Path) -> Vec<String> {
     let own_links = [
         plane::TAP_NAME,
         plane::FALLBACK_TAP_NAME,
-        plane::SLEEVE_NAME,
+        plane::SLEEVE_TAP_NAME,
     ];
     for error in linux::reset::reset(&bridge, &own_links) {
         failures.push(error.to_string());

@@ -8,7 +8,7 @@ use api::v1::endpoint::Pod;
 use host::{CNI, DOCKER, EndpointId, ManagedId, PairUser};
 use ipam::WaitPolicy;
 use lab::namespace::{Namespace, next_id};
-use linux::kernel::Ports;
+use linux::kernel::FirewallConfig;
 use linux::netns::{Netns, run_in};
 use wire::Ipv4Cidr;
 use wire::ethernet::MacAddr;
@@ -97,14 +97,14 @@ impl Site {
                 gso_max_bytes: 65536,
                 calls_iptables: false,
             },
-            ports: Ports {
+            ports: FirewallConfig {
                 docker_bridge: None,
-                control: 6784,
-                tcp: BTreeSet::from([6783]),
-                udp: BTreeSet::from([6783]),
+                control_port: 6784,
+                blocked_tcp: BTreeSet::from([6783]),
+                blocked_udp: BTreeSet::from([6783]),
                 preserves_client_ip: false,
             },
-            services: linux::firewall::Services::default(),
+            services: linux::firewall::TrafficSettings::default(),
         };
         let (tasks, store) = (Tasks::default(), || Arc::clone(&self.store));
         let host = Host::new(config, store()).expect("the bridge is set up");

@@ -9,7 +9,7 @@ use ipam::refusal::Peer;
 use ipam::status::{IpamStatus, Phase};
 use names::ClockSkew;
 use node::NodeStatus;
-use overlay::selector::Reason;
+use overlay::selector::SelectionReason;
 use report::health::{Condition, Kind, line, listed};
 use wire::PeerName;
 use wire::quote::printable;
@@ -141,24 +141,24 @@ fn of_tunnels(status: &NodeStatus, own_port: u16) -> impl Iterator<Item = (PeerN
     let connections = BTreeMap::from_iter(status.mesh.connections.iter().map(|it| (it.link, it)));
     status.tunnels.iter().filter_map(move |tunnel| {
         let way = match tunnel.reason {
-            Reason::BlockedOut => "to",
-            Reason::BlockedIn => "from",
-            Reason::Blocked => "to and from",
-            Reason::NoWorkingTunnel
-            | Reason::NotEstablished
-            | Reason::Compatibility
-            | Reason::OnlyCommon
-            | Reason::Preferred
-            | Reason::Unusable(_)
-            | Reason::OnHold(_)
-            | Reason::Unestablished(_)
-            | Reason::Recovering(_)
-            | Reason::Lost(_) => return None,
+            SelectionReason::BlockedOut => "to",
+            SelectionReason::BlockedIn => "from",
+            SelectionReason::Blocked => "to and from",
+            SelectionReason::NoWorkingTunnel
+            | SelectionReason::NotEstablished
+            | SelectionReason::Compatibility
+            | SelectionReason::OnlyCommon
+            | SelectionReason::Preferred
+            | SelectionReason::PreferredUnusable(_)
+            | SelectionReason::PreferredOnHold(_)
+            | SelectionReason::PreferredPending(_)
+            | SelectionReason::PreferredRecovering(_)
+            | SelectionReason::PreferredBlocked(_) => return None,
         };
         let connection = connections.get(&tunnel.link)?;
         let (name, nickname) = (connection.remote, &connection.remote_nickname);
         let address = connection.remote_address.ip();
-        let is_theirs = connection.outbound && tunnel.reason != Reason::BlockedIn;
+        let is_theirs = connection.outbound && tunnel.reason != SelectionReason::BlockedIn;
         let first = if is_theirs {
             connection.remote_address.port()
         } else {

@@ -7,7 +7,7 @@ use mesh::status::{ConnectionStatus, TargetState, TargetStatus};
 use node::NodeStatus;
 use overlay::TunnelStatus;
 use overlay::kind::Kind;
-use plane::{LinkTraffic, Session};
+use plane::{LinkTraffic, WireguardSession};
 use wire::{LinkId, PeerName};
 
 use super::topology::Topology;
@@ -50,7 +50,7 @@ pub(crate) struct Keys {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct WireGuard {
     pub(crate) is_kernel: bool,
-    pub(crate) session: Option<Session>,
+    pub(crate) session: Option<WireguardSession>,
 }
 
 /// A known peer.
@@ -76,7 +76,7 @@ impl Connections {
     pub(crate) fn new(
         node: &NodeStatus,
         traffic: &[LinkTraffic],
-        sessions: &BTreeMap<LinkId, Session>,
+        sessions: &BTreeMap<LinkId, WireguardSession>,
         now: Instant,
     ) -> Self {
         let (mesh, topology) = (&node.mesh, Topology::new(&node.mesh));
@@ -99,7 +99,7 @@ impl Connections {
             let (nickname, relay) = (topology.nickname(name).to_owned(), topology.relay(name));
             let relay_reason = relay
                 .and_then(|_| mesh.relay_reasons.get(&name))
-                .map(|it| it.word());
+                .map(|it| it.as_str());
             (
                 name,
                 Peer {
@@ -160,7 +160,7 @@ impl Link {
         connection: &ConnectionStatus,
         tunnel: Option<&TunnelStatus>,
         traffic: Option<&LinkTraffic>,
-        session: Option<Session>,
+        session: Option<WireguardSession>,
         now: Instant,
     ) -> Self {
         let is_wireguard = |tunnel: &&TunnelStatus| tunnel.name == Kind::Wireguard.name();
@@ -173,7 +173,7 @@ impl Link {
         });
         let pulse = tunnel.map(|tunnel| tunnel.liveness).unwrap_or_default();
         let probed = pulse.heard_at.map(|at| now.saturating_duration_since(at));
-        let framed = traffic.and_then(|traffic| traffic.silence);
+        let framed = traffic.and_then(|traffic| traffic.since_last_frame);
         let keys = match wireguard.and_then(|wireguard| wireguard.session) {
             // For WireGuard, a renewal counts once a handshake with the new key has completed.
             Some(session) => session.key.map(|(renewals, age)| Keys { renewals, age }),

@@ -233,7 +233,7 @@ impl Sources {
             allocation: allocation.unwrap_or_default(),
             own_names: counts.names.map_or(0, |names| names.own),
             traffic: by_peer,
-            flows: self.plane.kernel_macs(),
+            flows: self.plane.kernel_mac_count(),
             cni,
             process: process::read(),
         };
@@ -257,7 +257,7 @@ impl Sources {
             daemon: self.daemon(),
             connections: Connections::new(&node, traffic, &self.plane.sessions(), clock::now()),
             node,
-            interface: self.plane.interface(),
+            interface: self.plane.describe_interface(),
             datapath: self.plane.counters(),
             dns: self.dns.as_ref().map(Dns::status).unwrap_or_default(),
             runtimes: self.runtimes(),
@@ -293,7 +293,7 @@ impl Sources {
     /// Collects the health conditions of all sources.
     pub(super) fn conditions(&self, node: &NodeStatus) -> Vec<Condition> {
         let mut found = self.host.conditions();
-        let hindrances = self.plane.troubles().into_iter();
+        let hindrances = self.plane.problems().into_iter();
         found.extend(hindrances.map(|what| Condition::new(Kind::FastdpHindered, what)));
         found.extend(self.dns.iter().flat_map(Dns::conditions));
         found.extend(
@@ -345,7 +345,7 @@ fn carried(traffic: &LinkTraffic) -> Carried {
         by_threads: traffic.counters.clone(),
         by_kernel: Counters::new(),
     };
-    for (&name, &count) in &traffic.by_kernel {
+    for (&name, &count) in &traffic.ebpf_counters {
         carried.by_kernel.insert(name.to_owned(), count);
         if let Some(sum) = carried.by_threads.get_mut(name) {
             *sum -= count;

@@ -194,7 +194,7 @@ fn attributes(link: &Link) -> Attrs {
             .map(|age| age.as_secs()),
         reason: tunnel.map(|tunnel| tunnel.reason.to_string()),
         batches: tunnel
-            .filter(|tunnel| tunnel.refuses_batches)
+            .filter(|tunnel| tunnel.drops_gso_batches)
             .map(|_| "dropped".to_owned()),
         traffic: link.traffic.clone(),
         rtt_us: link.rtt.map(micros),
@@ -211,7 +211,7 @@ pub(super) fn target(status: &Status, target: &Target) -> Connection {
         TargetState::Retrying(error) => error.clone(),
         TargetState::Failed { error, retry_in } => {
             let retry = retry_in.map_or_else(|| "never".to_owned(), at);
-            let error = mesh::status::with_next_try(address, error, *retry_in);
+            let error = mesh::status::with_retry_time(address, error, *retry_in);
             format!("{error}, retry: {retry}")
         }
         TargetState::Waiting { until } => format!("until: {}", at(*until)),

@@ -8,7 +8,7 @@ use mesh::status::{ConnectionStatus, MeshStatus, TargetState, TargetStatus};
 use node::NodeStatus;
 use overlay::TunnelStatus;
 use overlay::protection::Cipher;
-use overlay::selector::Reason;
+use overlay::selector::SelectionReason;
 use wire::ethernet::MacAddr;
 use wire::topology::{ConnectionSummary, PeerSummary};
 use wire::{LinkId, PeerName};
@@ -100,10 +100,10 @@ pub(crate) fn node(encryption: bool) -> NodeStatus {
             paths: None,
             keys: None,
             mtu_bytes: if encryption { 1414 } else { 1438 },
-            reason: Reason::OnlyCommon,
-            refuses_batches: false,
+            reason: SelectionReason::OnlyCommon,
+            drops_gso_batches: false,
             liveness: overlay::liveness::TunnelLiveness::default(),
-            tested: "sleeve",
+            rtt_tunnel: "sleeve",
         }],
         ipam: None,
         names: None,

@@ -86,7 +86,7 @@ fn link(status: &Status, link: &Link) -> Connection {
             key_renewals: link.keys.map(|keys| keys.renewals),
             key_age_secs: link.keys.map(|keys| keys.age.as_secs()),
             mtu_bytes: link.mtu_bytes(),
-            batches_dropped: tunnel.is_some_and(|tunnel| tunnel.refuses_batches),
+            batches_dropped: tunnel.is_some_and(|tunnel| tunnel.drops_gso_batches),
             rtt_us: link.rtt.map(micros),
             heard_ms: link.silence.map(|silence| micros(silence) / 1000),
             traffic: link.traffic.clone(),

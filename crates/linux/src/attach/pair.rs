@@ -11,7 +11,7 @@ use crate::netns::Netns;
 
 /// Both ends of an attachment.
 #[derive(Debug)]
-pub(crate) struct Pair {
+pub(crate) struct VethPair {
     /// The container's end.
     pub(crate) inner: Link,
     /// The host's end.
@@ -30,7 +30,7 @@ pub(super) fn find(
     netns: &Netns,
     inner: &mut Netlink,
     interface: &str,
-) -> Result<Option<Pair>, AttachError> {
+) -> Result<Option<VethPair>, AttachError> {
     let named = inner.link(interface)?;
     let netns_id = host.netns_id(netns.as_fd())?;
     if let Some(link) = &named
@@ -49,7 +49,7 @@ pub(super) fn find(
             let far = port.peer_index.map(|index| inner.link_by_index(index));
             let inner = far.transpose()?.flatten();
             if let Some(inner) = inner.filter(|inner| inner.is_paired_with(&port)) {
-                return Ok(Some(Pair { inner, port }));
+                return Ok(Some(VethPair { inner, port }));
             }
         }
     }
@@ -75,7 +75,7 @@ fn end_of(
     host: &mut Netlink,
     netns_id: Option<i32>,
     inner: &Link,
-) -> Result<Option<Pair>, LinkError> {
+) -> Result<Option<VethPair>, LinkError> {
     let index = inner.peer_index.filter(|_| inner.kind == LinkKind::Veth);
     let Some((index, netns_id)) = index.zip(netns_id) else {
         return Ok(None);
@@ -83,7 +83,7 @@ fn end_of(
     let port = host.link_by_index(index)?.filter(is_container_port);
     let ends = (Some(inner.index), Some(netns_id));
     let port = port.filter(|port| (port.peer_index, port.peer_netns_id) == ends);
-    Ok(port.map(|port| Pair {
+    Ok(port.map(|port| VethPair {
         inner: inner.clone(),
         port,
     }))

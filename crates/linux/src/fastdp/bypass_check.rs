@@ -48,15 +48,15 @@ impl BypassCheck {
         let mut netlink = Netlink::open()?;
         let odd = |what: &str| BypassBlocker::Interface(what.to_owned());
         let port = netlink
-            .plain_link(port)?
+            .link_if_unfiltered(port)?
             .ok_or_else(|| odd("the VXLAN device"))?;
-        let bridge = port.master.map(|bridge| netlink.plain_link(bridge));
+        let bridge = port.master.map(|bridge| netlink.link_if_unfiltered(bridge));
         let bridge = bridge
             .transpose()?
             .flatten()
             .and_then(|bridge| bridge.mac)
             .ok_or_else(|| odd("the bridge"))?;
-        let shaped = netlink.shaped_links()?;
+        let shaped = netlink.links_with_qdisc()?;
         if has_programs_of_others(&port).ok_or(BypassBlocker::OldKernel)?
             || shaped.contains(&port.index)
         {
@@ -72,7 +72,7 @@ impl BypassCheck {
 
     /// Returns whether an interface is a plain container port of that bridge, and so can be bypassed.
     pub(super) fn can_bypass(&mut self, index: u32) -> bool {
-        let link = self.netlink.plain_link(index).ok().flatten();
+        let link = self.netlink.link_if_unfiltered(index).ok().flatten();
         link.is_some_and(|link| {
             link.kind == LinkKind::Veth
                 && link.peer_netns_id.is_some()
@@ -109,8 +109,8 @@ fn check_firewall() -> Result<(), BypassBlocker> {
         let is_ours = [
             nft::HOST_TABLE,
             nft::SCRATCH_TABLE,
-            ipsec::GUARD,
-            wireguard::GUARD,
+            ipsec::GUARD_TABLE,
+            wireguard::GUARD_TABLE,
         ]
         .contains(&table.as_str());
         if is_of_frames || meets_ip_rules && !is_ours {
@@ -122,7 +122,7 @@ fn check_firewall() -> Result<(), BypassBlocker> {
     if meets_ip_rules && ["ip", "ip6"].iter().any(has_legacy) {
         return passes("iptables-legacy");
     }
-    if meets_ip_rules && netlink::rules_in(nft::HOST_TABLE, "postrouting")? > 0 {
+    if meets_ip_rules && netlink::rule_count(nft::HOST_TABLE, "postrouting")? > 0 {
         return passes("masquerading of exposed subnets");
     }
     if Path::new("/sys/module/ebtables").exists() {

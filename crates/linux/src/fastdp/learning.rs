@@ -44,7 +44,7 @@ impl MacMap {
     }
 
     /// Returns each MAC address with its peer and the time since it was last seen. Removes expired entries.
-    pub fn all(&self) -> Vec<(MacAddr, PeerName, Duration)> {
+    pub fn entries(&self) -> Vec<(MacAddr, PeerName, Duration)> {
         let mut map = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let (now, mut known) = (uptime(), Vec::new());
         for (mac, [at, seen_millis, ..]) in all_entries(&map) {
@@ -77,7 +77,7 @@ pub struct LearnedMac {
     /// The peer behind which it is now.
     pub peer: PeerName,
     /// The peer behind which it was before, if it has moved.
-    pub was_at: Option<PeerName>,
+    pub previous_peer: Option<PeerName>,
 }
 
 /// The event that the programs answered an ARP request or a neighbour solicitation locally (`struct proxy_reply`).
@@ -134,7 +134,7 @@ impl BpfEvents {
         records(&mut self.learned_macs).map(|record: [u8; 24]| LearnedMac {
             mac: MacAddr(six_bytes(word(&record, 0))),
             peer: peer(word(&record, 1)),
-            was_at: Some(word(&record, 2)).filter(|was| *was != 0).map(peer),
+            previous_peer: Some(word(&record, 2)).filter(|was| *was != 0).map(peer),
         })
     }
 
@@ -148,7 +148,7 @@ impl BpfEvents {
     }
 
     /// Peers that this host has sent unicast IP frames to, by whatever next hop. Each is named once a second.
-    pub fn destinations(&mut self) -> impl Iterator<Item = PeerName> {
+    pub fn destination_peers(&mut self) -> impl Iterator<Item = PeerName> {
         records(&mut self.destinations)
             .map(u64::from_ne_bytes)
             .map(peer)
@@ -165,7 +165,7 @@ impl BpfEvents {
     }
 
     /// Returns the MAC address that has claimed a proxy reply's IP address since that reply, if any has.
-    pub fn owner_since(&self, answer: &ProxyReply) -> Option<MacAddr> {
+    pub fn mac_claimed_since(&self, answer: &ProxyReply) -> Option<MacAddr> {
         let [mac, stated_millis, _] = self.bindings.get(&answer.target, 0).ok()?;
         (stated_millis >= answer.time_millis).then(|| MacAddr(six_bytes(mac)))
     }

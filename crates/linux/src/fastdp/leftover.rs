@@ -9,11 +9,13 @@ use wire::{Cidr, PeerName};
 
 use super::learning::{MacEntry, all_entries};
 use super::neighbours::Neighbours;
-use super::values::{KernelNextHop, NO_SHORT_ID, ReversePath, Settings, Tables, ip_of, peer};
+use super::values::{
+    ForwardingTables, KernelNextHop, NO_SHORT_ID, ReversePath, Settings, ip_of, peer,
+};
 
 /// The forwarding tables and learned MAC addresses of a previous daemon.
 pub(super) struct Leftover {
-    pub(super) tables: Tables,
+    pub(super) tables: ForwardingTables,
     pub(super) macs: BTreeMap<u64, MacEntry>,
 }
 
@@ -63,8 +65,8 @@ impl Leftover {
             us,
             KernelNextHop::unreachable(own_id.filter(|id| *id != NO_SHORT_ID)),
         );
-        let mut tables = Tables {
-            us,
+        let mut tables = ForwardingTables {
+            local_peer: us,
             next_hops: hops,
             short_ids: known_ids
                 .filter(|(_, owner)| *owner != 0)
@@ -103,7 +105,7 @@ fn parents(maps: &[u32]) -> Option<BTreeMap<PeerName, PeerName>> {
 }
 
 /// Returns the next hop to each peer, which is its parent unless there are several shortest paths.
-fn next_hops(tables: &Tables) -> BTreeMap<PeerName, PeerName> {
+fn next_hops(tables: &ForwardingTables) -> BTreeMap<PeerName, PeerName> {
     let next_hop = |(peer, hop): (&PeerName, &KernelNextHop)| {
         Some((*peer, *tables.neighbours.get(&hop.vxlan_address()?)?))
     };

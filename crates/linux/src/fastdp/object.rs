@@ -39,10 +39,10 @@ pub enum FastdpError {
     },
     /// The thread of the bridge bypass could not start, for lack of threads or descriptors.
     #[error("updating the bridge bypass: {0}")]
-    Shortcuts(#[from] std::io::Error),
+    BridgeBypass(#[from] std::io::Error),
     /// A BPF map is full or gone.
     #[error("BPF map {name}: {source}")]
-    Table {
+    BpfMap {
         /// The map's name.
         name: &'static str,
         /// The cause.
@@ -91,7 +91,7 @@ impl<K: Pod + Ord, V: Pod + PartialEq> Table<K, V> {
 }
 
 pub(super) fn failed(name: &'static str, error: MapError) -> FastdpError {
-    FastdpError::Table {
+    FastdpError::BpfMap {
         name,
         source: Box::new(error),
     }

@@ -33,13 +33,13 @@ impl KernelNextHop {
     }
 
     /// Returns the entry for a peer whose frames the daemon's threads send.
-    pub const fn by_daemon(short_id: Option<u16>) -> Self {
+    pub const fn via_daemon(short_id: Option<u16>) -> Self {
         Self::by(1, short_id)
     }
 
     /// Returns the entry for a peer that is reached by VXLAN packets to `to`, from the source address `from` if given,
     /// with or without UDP checksums.
-    pub fn by_vxlan(short_id: u16, to: IpAddr, from: Option<IpAddr>, has_checksums: bool) -> Self {
+    pub fn via_vxlan(short_id: u16, to: IpAddr, from: Option<IpAddr>, has_checksums: bool) -> Self {
         let (mut how, address) = key_of(to);
         if !has_checksums {
             how |= HAS_NO_CHECKSUM;
@@ -121,9 +121,9 @@ pub enum FloodRemainder {
 
 /// The complete forwarding state of the eBPF programs.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Tables {
+pub struct ForwardingTables {
     /// This host's peer name.
-    pub us: PeerName,
+    pub local_peer: PeerName,
     /// The next hop for each peer. This host has an entry too, for its short id.
     pub next_hops: BTreeMap<PeerName, KernelNextHop>,
     /// The owner of each short id.

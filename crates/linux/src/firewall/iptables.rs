@@ -4,22 +4,22 @@ use host::firewall::{Action, Chain, Chains, Hook, Rule};
 
 use super::table::{Backend, OwnRule, Table};
 use super::traffic::{Flow, Opening};
-use crate::iptables::{IptablesError, Program, words};
+use crate::iptables::{IptablesCommand, IptablesError, split_words};
 
 /// How each of Weft's rules ends. Release 0.1.0 uses the same mark.
 const TAIL: &str = " -m comment --comment weft -j ACCEPT";
 
 /// Returns `None` if the program is missing, or only `nft` can read the table.
-pub(super) fn read(program: Program) -> Result<Option<Table>, IptablesError> {
+pub(super) fn read(program: IptablesCommand) -> Result<Option<Table>, IptablesError> {
     Ok(program
         .list("filter")?
         .map(|listing| parse(program, &listing)))
 }
 
-fn parse(program: Program, listing: &str) -> Table {
+fn parse(program: IptablesCommand, listing: &str) -> Table {
     let mut table = Table::new(Backend::Iptables(program));
     for line in listing.lines() {
-        let words = words(line);
+        let words = split_words(line);
         let [flag, name, rest @ ..] = &words[..] else {
             continue;
         };
@@ -110,7 +110,7 @@ pub(super) fn matches(Opening { bridge, flow, .. }: &Opening) -> String {
 }
 
 pub(super) fn update(
-    program: Program,
+    program: IptablesCommand,
     table: &Table,
     openings: &[Opening],
 ) -> Result<bool, IptablesError> {
@@ -212,7 +212,7 @@ mod tests {
             let lines = rules.replace('?', specific).replace(';', "\n-A ");
             let listing =
                 format!("-P INPUT ACCEPT\n-P FORWARD {policy}\n-N X\n-N DOCKER-USER\n-A {lines}");
-            let table = parse(Program::ALL[0], &listing);
+            let table = parse(IptablesCommand::ALL[0], &listing);
             assert_eq!(
                 Vec::from_iter(table.chains.at(Hook::Forward)),
                 [("FORWARD", expected)],

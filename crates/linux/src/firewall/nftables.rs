@@ -10,7 +10,7 @@ use wire::Cidr;
 
 use super::table::{Backend, OwnRule, Table, is_plain};
 use super::traffic::{Flow, Opening, Version};
-use crate::netlink::expression::{self, Element, Expression, Match, Verdict};
+use crate::netlink::expression::{self, Expression, Match, SetElement, Verdict};
 use crate::netlink::nftables::{BaseChain, ListedRule, Nftables, Transaction};
 use crate::{ipsec, netlink, nft, policy_tables, wireguard};
 
@@ -31,11 +31,11 @@ pub(super) fn foreign_tables() -> Vec<String> {
     let own = [
         nft::HOST_TABLE,
         nft::SCRATCH_TABLE,
-        ipsec::GUARD,
-        wireguard::GUARD,
+        ipsec::GUARD_TABLE,
+        wireguard::GUARD_TABLE,
     ];
     let mut tables = netlink::tables().unwrap_or_default();
-    tables.retain(|name| !own.contains(&name.as_str()) && !policy_tables::is_own(name));
+    tables.retain(|name| !own.contains(&name.as_str()) && !policy_tables::is_policy_table(name));
     tables
 }
 
@@ -88,7 +88,7 @@ impl Reader {
         let chains = BTreeSet::from_iter(rules.iter().map(|rule| rule.chain.as_str()));
         for rule in &rules {
             add_rule(&mut table, rule, &chains, &mut |set| {
-                self.client.inline_elements(name, set)
+                self.client.anonymous_set_elements(name, set)
             })?;
         }
         Ok(table)
@@ -124,7 +124,7 @@ impl Reader {
             let is_read = is_read_by_iptables && matches!(base.name.as_str(), "INPUT" | "FORWARD");
             let chain = Chain {
                 hook: Some(if is_read { Hook::Other } else { hook_of(base) }),
-                drops: base.drops,
+                drops: base.has_drop_policy,
                 rules: Vec::new(),
             };
             table.chains.0.insert(base.name.clone(), chain);
@@ -149,7 +149,7 @@ fn filtering_chains(table: &Table) -> Vec<String> {
 }
 
 /// Returns the elements of a set, if they are known.
-type Elements<'a> = &'a mut dyn FnMut(&str) -> io::Result<Option<Vec<Element>>>;
+type Elements<'a> = &'a mut dyn FnMut(&str) -> io::Result<Option<Vec<SetElement>>>;
 
 /// Appends a rule to its chain. A map whose elements are unknown can lead to any of the `chains`.
 fn add_rule(
@@ -314,14 +314,25 @@ fn conditions<'a>(table: &str, opening: &'a Opening) -> Vec<Match<'a>> {
     let is_ipv4 = opening.version == Version::V4;
     let version = Match::Version { is_ipv4 };
     let mut all = match opening.flow {
-        Flow::Across => vec![Match::From(bridge), Match::To(bridge)],
-        Flow::Inbound(subnet) => vec![Match::To(bridge), version, Match::Destination(subnet)],
-        Flow::Outbound => vec![version, Match::From(bridge), Match::NotTo(bridge)],
+        Flow::Across => vec![
+            Match::InputInterface(bridge),
+            Match::OutputInterface(bridge),
+        ],
+        Flow::Inbound(subnet) => vec![
+            Match::OutputInterface(bridge),
+            version,
+            Match::Destination(subnet),
+        ],
+        Flow::Outbound => vec![
+            version,
+            Match::InputInterface(bridge),
+            Match::NotOutputInterface(bridge),
+        ],
         Flow::Replies => unreachable!("it has no matches"),
         Flow::Dns(server, transport) => {
             let address = Cidr::new(server.ip(), if is_ipv4 { 32 } else { 128 });
             vec![
-                Match::From(bridge),
+                Match::InputInterface(bridge),
                 version,
                 Match::Destination(address.expect("the prefix fits the version")),
                 Match::Port(transport as u8, server.port()),
@@ -344,7 +355,7 @@ pub(super) fn update(name: &str, table: &Table, openings: &[Opening]) -> io::Res
         let handles = table.handles.get(&rule.chain);
         let next = handles.and_then(|it| it.get(rule.position)).copied();
         let comment = format!("{MARK}{}", rule.matches.replace('"', "'"));
-        transaction.accept((&rule.chain, next), &conditions(name, opening), &comment)?;
+        transaction.add_accept_rule((&rule.chain, next), &conditions(name, opening), &comment)?;
     }
     transaction.commit()?;
     Ok(true)

@@ -12,7 +12,7 @@ use socket2::{Domain, SockFilter, Socket};
 use wire::Cidr;
 
 use super::packet::{SOURCE_PORT, is_same, packet};
-use super::traffic::{DnsPath, Traffic, Transport, Version};
+use super::traffic::{DnsPath, RequiredTraffic, Transport, Version};
 use crate::netlink::Netlink;
 use crate::tap::{Layer, Tap};
 use crate::{bridge, sysctl};
@@ -59,7 +59,7 @@ pub(super) struct Prober {
 
 impl Prober {
     /// Returns the probes that were sent and lost. One that cannot be sent proves nothing.
-    pub(super) fn run(&mut self, traffic: &Traffic) -> Vec<Failure> {
+    pub(super) fn run(&mut self, traffic: &RequiredTraffic) -> Vec<Failure> {
         let skipped = |error: &io::Error| tracing::debug!(%error, "cannot send a firewall probe");
         let failure = |path, probe: &dyn Fn(Transport) -> io::Result<bool>| {
             let is_lost =
@@ -103,7 +103,7 @@ impl Prober {
             let mut netlink = Netlink::open()?;
             let link = netlink.require_link(PORT)?;
             if !link.up || link.hairpin != Some(true) {
-                sysctl::generate_no_addresses(PORT);
+                sysctl::disable_ipv6_link_local(PORT);
                 bridge::add_port(bridge, PORT)?;
                 netlink.stop_flooding(&link)?;
                 netlink.set_hairpin(&link, true)?;

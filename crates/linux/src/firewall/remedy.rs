@@ -4,7 +4,7 @@ use host::firewall::{Ending, Hook};
 
 use super::probe::{Failure, Path};
 use super::table::{Backend, Table, is_plain};
-use super::traffic::{Flow, Opening, Traffic, Version};
+use super::traffic::{Flow, Opening, RequiredTraffic, Version};
 use super::{iptables, nftables};
 
 /// The number of chains for which commands are given.
@@ -16,7 +16,7 @@ const NO_RPFILTER: &str = "sed -i 's/^IPv6_rpfilter=.*/IPv6_rpfilter=no/' /etc/f
 /// Returns the evidence of a health condition, unless containers are probably not affected.
 pub(super) fn describe(
     Failure { path, lost }: &Failure,
-    traffic: &Traffic,
+    traffic: &RequiredTraffic,
     tables: &[Table],
 ) -> Option<String> {
     let (what, openings) = match path {

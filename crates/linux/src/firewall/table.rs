@@ -6,14 +6,14 @@ use std::fmt;
 use host::firewall::{Chains, Ending, Hook};
 
 use super::traffic::{Opening, Version};
-use crate::iptables::Program;
+use crate::iptables::IptablesCommand;
 use crate::netlink::Fingerprint;
 
 /// How a table is read and changed.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Backend {
     /// The `filter` table of this program.
-    Iptables(Program),
+    Iptables(IptablesCommand),
     /// A table of nftables, as `FAMILY NAME`.
     Nftables(String),
 }

@@ -9,7 +9,7 @@ use wire::Cidr;
 
 /// The settings that determine that traffic.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Services {
+pub struct TrafficSettings {
     /// Where the DNS server listens, if it is on. An unspecified address stands for those of the bridges.
     pub dns: Option<SocketAddr>,
     /// The subnet that containers get their addresses from by default.
@@ -95,7 +95,7 @@ pub(super) struct DnsPath {
 
 /// All traffic of a host.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Traffic {
+pub(crate) struct RequiredTraffic {
     pub(super) bridge: String,
     pub(super) dns: Vec<DnsPath>,
     /// A subnet of containers for each IP version that has one.
@@ -105,11 +105,11 @@ pub(crate) struct Traffic {
     routed: BTreeSet<Version>,
 }
 
-impl Traffic {
+impl RequiredTraffic {
     /// Derives the traffic from the host's state. `bridges` have containers, and `addresses` are by interface index.
     pub(crate) fn new(
         (desired, observed): (&Desired, &Observed),
-        services: Services,
+        services: TrafficSettings,
         (docker_bridge, bridges): (Option<&str>, &BTreeSet<String>),
         addresses: &[(u32, Cidr)],
     ) -> Self {

@@ -60,7 +60,7 @@ impl Netlink {
     /// stable privacy addresses.
     pub(crate) fn generated_addresses(&mut self, link: &Link) -> Result<Vec<Cidr>, LinkError> {
         let query = RouteNetlinkMessage::GetAddress(AddressMessage::default());
-        let of_mac = link.mac.map(generated_address);
+        let of_mac = link.mac.map(eui64_link_local);
         self.dump(&query, "list addresses", |reply| {
             let (index, cidr) = address_of(&reply)?;
             let is_generated = Some(cidr.address()) == of_mac || is_marked_as_generated(&reply);
@@ -103,7 +103,7 @@ fn is_link_local_v6(addr: IpAddr) -> bool {
 }
 
 /// The link-local address the kernel makes of a hardware address (RFC 4291, appendix A).
-pub(crate) fn generated_address(MacAddr([a, b, c, d, e, f]): MacAddr) -> IpAddr {
+pub(crate) fn eui64_link_local(MacAddr([a, b, c, d, e, f]): MacAddr) -> IpAddr {
     let tail = [a ^ 2, b, c, 0xff, 0xfe, d, e, f];
     let mut octets = [0; 16];
     octets[..2].copy_from_slice(&[0xfe, 0x80]);

@@ -47,7 +47,7 @@ pub(crate) enum Verdict {
 
 /// An element of a set or map.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Element {
+pub(crate) struct SetElement {
     pub(crate) key: Vec<u8>,
     pub(crate) verdict: Option<Verdict>,
 }
@@ -91,7 +91,7 @@ impl Expression {
     }
 }
 
-impl Element {
+impl SetElement {
     /// Returns an attribute with a list of one element.
     pub(super) fn encode_key(kind: u16, key: &[u8]) -> Bytes {
         nest(kind, &[nest(LIST_ELEMENT, &[constant(ELEMENT_KEY, key)])])
@@ -132,11 +132,11 @@ fn verdict(all: &[u8], kind: u16) -> Option<Verdict> {
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Match<'a> {
     /// `iifname NAME`
-    From(&'a str),
+    InputInterface(&'a str),
     /// `oifname NAME`
-    To(&'a str),
+    OutputInterface(&'a str),
     /// `oifname != NAME`
-    NotTo(&'a str),
+    NotOutputInterface(&'a str),
     /// `meta nfproto`. In a table of the family `inet`, it must precede an address.
     Version { is_ipv4: bool },
     /// `ip daddr` or `ip6 daddr`.
@@ -154,9 +154,9 @@ impl Match<'_> {
             vec![meta(key), compare(operator, &padded)]
         };
         match self {
-            Self::From(name) => interface(META_INPUT_NAME, EQUAL, name),
-            Self::To(name) => interface(META_OUTPUT_NAME, EQUAL, name),
-            Self::NotTo(name) => interface(META_OUTPUT_NAME, NOT_EQUAL, name),
+            Self::InputInterface(name) => interface(META_INPUT_NAME, EQUAL, name),
+            Self::OutputInterface(name) => interface(META_OUTPUT_NAME, EQUAL, name),
+            Self::NotOutputInterface(name) => interface(META_OUTPUT_NAME, NOT_EQUAL, name),
             Self::Version { is_ipv4 } => {
                 let family = if is_ipv4 { NFPROTO_IPV4 } else { NFPROTO_IPV6 };
                 vec![meta(META_IP_VERSION), compare(EQUAL, &[family])]

@@ -13,7 +13,7 @@ use netlink_sys::{Socket, SocketAddr};
 use rustix::net::sockopt::{Timeout, set_socket_send_buffer_size_force, set_socket_timeout};
 use sha2::{Digest as _, Sha256};
 
-use super::expression::{self, Element, Expression, Match, number, string};
+use super::expression::{self, Expression, Match, SetElement, number, string};
 use super::generic::{Bytes, attribute, attributes, find, joined, text};
 use super::socket::{DUMP_ATTEMPTS, HEADER_LEN, RECEIVED_BYTES_MAX, REPLY_TIMEOUT, split_message};
 
@@ -33,7 +33,7 @@ pub(crate) struct BaseChain {
     priority: u32,
     pub(crate) is_filter: bool,
     /// Whether the default policy is to drop.
-    pub(crate) drops: bool,
+    pub(crate) has_drop_policy: bool,
 }
 
 /// A rule as the kernel lists it.
@@ -92,7 +92,7 @@ impl<'t> Transaction<'t> {
 
     /// Adds an element to a set, or deletes it.
     pub(crate) fn set_element(&mut self, set: &str, key: &[u8], is_present: bool) {
-        let list = Element::encode_key(ELEMENTS_LIST, key);
+        let list = SetElement::encode_key(ELEMENTS_LIST, key);
         let kind = if is_present {
             NEW_ELEMENTS
         } else {
@@ -102,7 +102,7 @@ impl<'t> Transaction<'t> {
     }
 
     /// Adds a rule that accepts packets, before the rule with the handle `next` or else at the end of the chain.
-    pub(crate) fn accept(
+    pub(crate) fn add_accept_rule(
         &mut self,
         (chain, next): (&str, Option<u64>),
         matches: &[Match],
@@ -144,7 +144,7 @@ impl<'t> Transaction<'t> {
 }
 
 /// Returns the number of rules in a chain, or 0 if the chain does not exist.
-pub(crate) fn rules_in(table: &str, chain: &str) -> io::Result<u32> {
+pub(crate) fn rule_count(table: &str, chain: &str) -> io::Result<u32> {
     let (family, table) = split_name(table)?;
     let names = [text(TABLE, table), text(CHAIN_NAME, chain)];
     let question = request(GET_CHAIN, NLM_F_ACK, family, &names);
@@ -179,7 +179,7 @@ impl Nftables {
                 hook: number(hook, HOOK_NUMBER)?,
                 priority: number(hook, HOOK_PRIORITY)?,
                 is_filter: string(all, CHAIN_TYPE)? == "filter",
-                drops: number(all, CHAIN_POLICY)? == POLICY_DROP,
+                has_drop_policy: number(all, CHAIN_POLICY)? == POLICY_DROP,
             })
         })
     }
@@ -198,11 +198,11 @@ impl Nftables {
     }
 
     /// Returns the elements of a set that is part of a rule. A named set, which can have millions, gives `None`.
-    pub(crate) fn inline_elements(
+    pub(crate) fn anonymous_set_elements(
         &mut self,
         table: &str,
         set: &str,
-    ) -> io::Result<Option<Vec<Element>>> {
+    ) -> io::Result<Option<Vec<SetElement>>> {
         if !set.starts_with("__set") && !set.starts_with("__map") {
             return Ok(None);
         }
@@ -210,13 +210,15 @@ impl Nftables {
     }
 
     /// Returns the elements of a set.
-    pub(crate) fn elements(&mut self, table: &str, set: &str) -> io::Result<Vec<Element>> {
+    pub(crate) fn elements(&mut self, table: &str, set: &str) -> io::Result<Vec<SetElement>> {
         let (family, table) = split_name(table)?;
         let names = [text(TABLE, table), text(ELEMENTS_SET, set)];
         let question = request(GET_ELEMENTS, NLM_F_DUMP, family, &names);
         let parts = self.ask(&question, |_, all| {
             let elements = attributes(find(all, ELEMENTS_LIST)?);
-            Some(Vec::from_iter(elements.map(|(_, it)| Element::parse(it))))
+            Some(Vec::from_iter(
+                elements.map(|(_, it)| SetElement::parse(it)),
+            ))
         })?;
         Ok(parts.concat())
     }
@@ -241,7 +243,7 @@ impl Nftables {
         for chain in bases.iter().filter(|chain| chain.table == table) {
             add(chain.name.as_bytes());
             add(&[chain.hook, chain.priority].map(u32::to_ne_bytes).concat());
-            add(&[chain.is_filter.into(), chain.drops.into()]);
+            add(&[chain.is_filter.into(), chain.has_drop_policy.into()]);
         }
         for rule in self.rules(table, None)? {
             add(rule.chain.as_bytes());
@@ -249,7 +251,7 @@ impl Nftables {
             for (_, bytes) in attributes(&rule.expressions) {
                 let expression = Expression::parse(bytes);
                 if let Expression::Lookup { set, .. } = &expression {
-                    let mut elements = self.inline_elements(table, set)?.unwrap_or_default();
+                    let mut elements = self.anonymous_set_elements(table, set)?.unwrap_or_default();
                     elements.sort();
                     elements.iter().for_each(|element| add(&element.key));
                 }

@@ -13,7 +13,7 @@ use super::{Link, LinkError, Netlink};
 
 impl Netlink {
     /// The bridge or port with this index, if it forwards, does not filter, and nobody captures from it.
-    pub(crate) fn plain_link(&mut self, index: u32) -> Result<Option<Link>, LinkError> {
+    pub(crate) fn link_if_unfiltered(&mut self, index: u32) -> Result<Option<Link>, LinkError> {
         let mut question = query();
         question.header.index = index;
         let reply = self.get(
@@ -39,7 +39,7 @@ impl Netlink {
     }
 
     /// Returns whether frames that leave by a link may have to wait in a queueing discipline.
-    pub(crate) fn has_queue(&mut self, link: &Link) -> Result<bool, LinkError> {
+    pub(crate) fn has_qdisc(&mut self, link: &Link) -> Result<bool, LinkError> {
         let mut question = query();
         question.header.index = link.index;
         let reply = self.get(RouteNetlinkMessage::GetLink(question), "read", &link.name)?;
@@ -50,7 +50,7 @@ impl Netlink {
     }
 
     /// Indexes of the links that have a queueing discipline, for either direction.
-    pub(crate) fn shaped_links(&mut self) -> Result<BTreeSet<u32>, LinkError> {
+    pub(crate) fn links_with_qdisc(&mut self) -> Result<BTreeSet<u32>, LinkError> {
         let question = RouteNetlinkMessage::GetQueueDiscipline(TcMessage::default());
         let none = TcAttribute::Kind("noqueue".to_owned());
         let indexes = self.dump(&question, "list queueing disciplines", |reply| {

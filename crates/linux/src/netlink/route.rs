@@ -25,7 +25,7 @@ pub struct Route {
     /// Index of the interface it leaves by.
     pub out_index: Option<u32>,
     /// Whether it comes from an IPv6 router advertisement instead of local configuration.
-    pub is_announced: bool,
+    pub is_from_ra: bool,
 }
 
 impl Netlink {
@@ -98,7 +98,7 @@ impl Netlink {
                 .and_then(|reply| route_of(&reply, RouteType::Unicast))
                 .is_some_and(|route| {
                     let leads_away = route.destination.prefix_len() == 0 || route.gateway.is_some();
-                    leads_away && route.out_index == Some(index) && !route.is_announced
+                    leads_away && route.out_index == Some(index) && !route.is_from_ra
                 })
         })
     }
@@ -335,7 +335,7 @@ pub(super) fn route_in_any_table(message: &RouteNetlinkMessage, kind: RouteType)
         destination,
         gateway,
         out_index,
-        is_announced: message.header.protocol == RouteProtocol::Ra,
+        is_from_ra: message.header.protocol == RouteProtocol::Ra,
     })
 }
 

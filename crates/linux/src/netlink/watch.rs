@@ -82,7 +82,7 @@ impl Watch {
     }
 
     /// Like [`firewall`](Self::firewall), for this namespace alone, and with room for the notifications of a large ruleset.
-    pub(crate) fn own_firewall() -> Result<Self, LinkError> {
+    pub(crate) fn local_firewall() -> Result<Self, LinkError> {
         let watch = Self::firewall()?;
         // If one of these fails, so did the same call in `open`.
         let _ = watch.socket.set_listen_all_namespaces(false);
@@ -135,7 +135,7 @@ impl Watch {
     }
 
     /// Returns whether changes in other namespaces are reported, which needs `CAP_NET_BROADCAST`.
-    pub(crate) fn hears_other_namespaces(&self) -> bool {
+    pub(crate) fn covers_other_namespaces(&self) -> bool {
         // Older kernels cannot read this option back.
         self.socket.set_listen_all_namespaces(true).is_ok()
     }

@@ -54,7 +54,7 @@ pub struct PeerUpdate<'k> {
     pub endpoint: Option<SocketAddr>,
     /// Replaces the allowed IPs by this one address, or by none. During the replacement none is allowed, and packets
     /// are lost.
-    pub address: Option<Option<Ipv4Addr>>,
+    pub allowed_ip: Option<Option<Ipv4Addr>>,
 }
 
 /// The state of one WireGuard peer, as the kernel reports it.
@@ -67,7 +67,7 @@ pub struct PeerStatus {
     /// The Unix time of the last handshake.
     pub last_handshake: Option<Duration>,
     /// The peer's first allowed IP.
-    pub address: Option<Ipv4Addr>,
+    pub allowed_ip: Option<Ipv4Addr>,
 }
 
 /// The id of WireGuard's generic netlink family.
@@ -109,7 +109,7 @@ impl Family {
     }
 
     /// Applies changes to an interface's peers, in order.
-    pub(crate) fn change(self, index: u32, changes: &[PeerUpdate<'_>]) -> io::Result<()> {
+    pub(crate) fn update_peers(self, index: u32, changes: &[PeerUpdate<'_>]) -> io::Result<()> {
         changes.chunks(PEERS_MAX).try_for_each(|some| {
             let peers: Vec<Bytes> = some.iter().map(PeerUpdate::encode).collect();
             let all = [attribute(INDEX, &index.to_ne_bytes()), nest(PEERS, &peers)];
@@ -132,7 +132,7 @@ impl Family {
 impl PeerUpdate<'_> {
     fn encode(&self) -> Bytes {
         let flags = (u32::from(self.is_removed) * REMOVE)
-            | (u32::from(self.address.is_some()) * REPLACE_ALLOWED_IPS);
+            | (u32::from(self.allowed_ip.is_some()) * REPLACE_ALLOWED_IPS);
         let mut all = vec![
             attribute(PUBLIC_KEY, &self.key),
             attribute(FLAGS, &flags.to_ne_bytes()),
@@ -142,7 +142,7 @@ impl PeerUpdate<'_> {
             self.endpoint
                 .map(|to| attribute(ENDPOINT, &socket_address(to))),
         );
-        all.extend(self.address.flatten().map(|address| {
+        all.extend(self.allowed_ip.flatten().map(|address| {
             let one = [
                 attribute(FAMILY, &INET.to_ne_bytes()),
                 attribute(ADDRESS, &address.octets()),
@@ -164,7 +164,7 @@ impl PeerStatus {
         let allowed = attributes(find(peer, ALLOWED_IPS).unwrap_or_default()).next();
         let address = allowed.and_then(|(_, one)| <[u8; 4]>::try_from(find(one, ADDRESS)?).ok());
         Some(Self {
-            address: address.map(Ipv4Addr::from),
+            allowed_ip: address.map(Ipv4Addr::from),
             key: find(peer, PUBLIC_KEY)?.try_into().ok()?,
             endpoint: find(peer, ENDPOINT).and_then(read_socket_address),
             last_handshake: last_handshake.filter(|time| !time.is_zero()),
@@ -216,7 +216,7 @@ mod tests {
             let change = PeerUpdate {
                 key: [7; 32],
                 endpoint: endpoint.parse().ok(),
-                address: Some(Some(Ipv4Addr::LOCALHOST)),
+                allowed_ip: Some(Some(Ipv4Addr::LOCALHOST)),
                 ..PeerUpdate::default()
             };
             let time = [5_u64, 6].map(u64::to_ne_bytes).concat();
@@ -225,7 +225,7 @@ mod tests {
                 key: change.key,
                 endpoint: change.endpoint,
                 last_handshake: Some(Duration::new(5, 6)),
-                address: change.address.flatten(),
+                allowed_ip: change.allowed_ip.flatten(),
             };
             assert_eq!(PeerStatus::decode(&peer), Some(expected));
             assert!((0..peer.len()).all(|bytes| PeerStatus::decode(&peer[..bytes]).is_none()));

@@ -58,12 +58,12 @@ pub(crate) enum Direction {
 
 /// A handle of an association or policy in the kernel, kept as the netlink message that deletes it.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Object {
+pub(crate) struct XfrmHandle {
     kind: u16,
     id: Vec<u8>,
 }
 
-impl Object {
+impl XfrmHandle {
     /// Returns the handle for a `struct xfrm_usersa_info`, if it is Weft's.
     fn association(state: &[u8]) -> Option<Self> {
         (state.get(208..212)? == REQUEST_ID).then(|| Self {
@@ -94,7 +94,7 @@ impl Object {
 
 impl Association<'_> {
     /// Installs the association in the kernel (docs/protocol/fastdp.md 4.4).
-    pub(crate) fn add(&self) -> io::Result<Object> {
+    pub(crate) fn add(&self) -> io::Result<XfrmHandle> {
         let state = self.state();
         let key_bits = 8 * self.key.len() as u32;
         let cipher = record(
@@ -122,13 +122,13 @@ impl Association<'_> {
             &Zeroizing::new(parts.concat()),
             |_| {},
         )?;
-        Ok(Object::association(&state).expect("it is ours"))
+        Ok(XfrmHandle::association(&state).expect("it is ours"))
     }
 
     /// Returns the handles that the association and [its policy](Self::add_policy) have once they are installed.
-    pub(crate) fn objects(&self, direction: Direction, udp_port: u16) -> [Object; 2] {
-        let policy = Object::policy(&self.policy(direction, udp_port));
-        [Object::association(&self.state()), policy].map(|object| object.expect("it is ours"))
+    pub(crate) fn handles(&self, direction: Direction, udp_port: u16) -> [XfrmHandle; 2] {
+        let policy = XfrmHandle::policy(&self.policy(direction, udp_port));
+        [XfrmHandle::association(&self.state()), policy].map(|object| object.expect("it is ours"))
     }
 
     /// `struct xfrm_usersa_info`.
@@ -148,10 +148,10 @@ impl Association<'_> {
     }
 
     /// Installs the policy that requires this association for datagrams to this port, to or from the other host.
-    pub(crate) fn add_policy(&self, direction: Direction, udp_port: u16) -> io::Result<Object> {
+    pub(crate) fn add_policy(&self, direction: Direction, udp_port: u16) -> io::Result<XfrmHandle> {
         let body = self.policy(direction, udp_port);
         exchange(NEW_POLICY, NLM_F_ACK, &body, |_| {})?;
-        Ok(Object::policy(&body).expect("it is ours"))
+        Ok(XfrmHandle::policy(&body).expect("it is ours"))
     }
 
     /// `struct xfrm_userpolicy_info`, and its template.
@@ -200,26 +200,26 @@ impl Association<'_> {
 }
 
 /// Lists Weft's associations and policies in the network namespace of the calling thread.
-pub(crate) fn objects() -> io::Result<Vec<Object>> {
+pub(crate) fn weft_handles() -> io::Result<Vec<XfrmHandle>> {
     let mut all = Vec::new();
     exchange(GET_ASSOCIATION, NLM_F_DUMP, &[], |state| {
-        all.extend(Object::association(state));
+        all.extend(XfrmHandle::association(state));
     })?;
     exchange(GET_POLICY, NLM_F_DUMP, &[], |policy| {
-        all.extend(Object::policy(policy))
+        all.extend(XfrmHandle::policy(policy))
     })?;
     Ok(all)
 }
 
 /// Lists Weave Net's associations, and then its policies. The policies are recognised by their mark, and the
 /// associations by having Weave Net's form and joining two hosts that such a policy covers.
-pub(crate) fn weave_objects() -> io::Result<Vec<Object>> {
+pub(crate) fn weave_handles() -> io::Result<Vec<XfrmHandle>> {
     let (mut policies, mut pairs, mut all) = (Vec::new(), Vec::new(), Vec::new());
     let mark = [WEAVE_MARK; 2].map(u32::to_ne_bytes).concat();
     exchange(GET_POLICY, NLM_F_DUMP, &[], |policy| {
         if policy.get(168..).and_then(|all| find(all, MARK)) == Some(&mark) {
             let id = record(64, &[(0, &policy[..56]), (60, &[policy[160]])]);
-            policies.push(Object {
+            policies.push(XfrmHandle {
                 kind: DELETE_POLICY,
                 id: [&id[..], &head(MARK, 8), &mark].concat(),
             });
@@ -233,7 +233,7 @@ pub(crate) fn weave_objects() -> io::Result<Vec<Object>> {
         let is_alike =
             state.get(208..215) == Some(&[&[0; 4], &INET[..], &[0]].concat()) && state[76] == ESP;
         if is_alike && pairs.contains(&[56..60, 80..84].map(|end| state[end].to_vec())) {
-            all.push(Object {
+            all.push(XfrmHandle {
                 kind: DELETE_ASSOCIATION,
                 id: [&state[56..76], &INET, &[ESP, 0]].concat(),
             });

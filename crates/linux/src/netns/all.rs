@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 
-use super::{Identity, Netns};
+use super::{Netns, NetnsInode};
 
 /// Every namespace but our own, once each, with a process in it where there is one.
 pub(crate) fn namespaces() -> Vec<(Option<u32>, Netns)> {
-    let mut seen: BTreeMap<Identity, (Option<u32>, Netns)> = BTreeMap::new();
+    let mut seen: BTreeMap<NetnsInode, (Option<u32>, Netns)> = BTreeMap::new();
     let own = Netns::current().map(|n| n.identity()).ok();
     let mut pids = names_in(Path::new("/proc"))
         .iter()

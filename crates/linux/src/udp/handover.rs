@@ -7,7 +7,7 @@ use crate::fd_message::{FdMessage, FdMessageReader};
 
 impl UdpSocketGroup {
     /// Adds the sockets to a handover message.
-    pub fn hand_over<'d>(&'d self, message: &mut FdMessage<'d>) {
+    pub fn save_state<'d>(&'d self, message: &mut FdMessage<'d>) {
         message
             .record
             .put(&(self.local, self.takes_batches))
@@ -20,7 +20,7 @@ impl UdpSocketGroup {
     }
 
     /// Takes the sockets from a handover message.
-    pub fn resume(reader: &mut FdMessageReader<'_>) -> Option<Self> {
+    pub fn from_handover(reader: &mut FdMessageReader<'_>) -> Option<Self> {
         let (local, takes_batches) = reader.record.take()?;
         let threads = reader
             .record

@@ -15,9 +15,9 @@ fn pairs(address: &str) -> (UdpSocketGroup, UdpSocketGroup) {
 fn handed_over(pair: &UdpSocketGroup) -> UdpSocketGroup {
     let (old, new) = UnixStream::pair().unwrap();
     let mut message = FdMessage::default();
-    pair.hand_over(&mut message);
+    pair.save_state(&mut message);
     message.send(&old).unwrap();
-    UdpSocketGroup::resume(&mut ReceivedFdMessage::receive(&new).unwrap().reader()).unwrap()
+    UdpSocketGroup::from_handover(&mut ReceivedFdMessage::receive(&new).unwrap().reader()).unwrap()
 }
 
 #[test]
@@ -31,7 +31,7 @@ fn batches_leave_by_a_socket_that_nobody_waits_for_also_after_a_handover() {
         let _ = from.df[0].shutdown(Shutdown::Write);
         let (address, local) = (to.local, None);
         let to_it = UdpPeer { address, local };
-        from.send(Fragmentation::Refused, to_it, &[7; 200], 100)
+        from.send(Fragmentation::DontFragment, to_it, &[7; 200], 100)
             .unwrap();
         assert_eq!(receive(&to.df[0]), Some((vec![7; 200], 100, from.local)));
     }
@@ -41,7 +41,7 @@ fn batches_leave_by_a_socket_that_nobody_waits_for_also_after_a_handover() {
 fn a_confined_pair_has_no_socket_that_is_not_also_after_a_handover() {
     const LOOPBACK: u32 = 1;
     let (mut pair, _) = pairs("127.0.0.1:0");
-    pair.confine_to(LOOPBACK).unwrap();
+    pair.bind_to_interface(LOOPBACK).unwrap();
     assert!(pair.unwatched.is_none());
     assert!(handed_over(&pair).unwatched.is_none());
 }
@@ -66,9 +66,9 @@ fn batch_arrives_whole_and_in_order_from_either_sender() {
         }
         let (a, b) = pairs(address);
         for fragmentation in [
-            Fragmentation::Refused,
+            Fragmentation::DontFragment,
             Fragmentation::Allowed,
-            Fragmentation::RefusedByInterface,
+            Fragmentation::DontFragmentIgnorePmtu,
         ] {
             let bytes: Vec<u8> = (0..3500_u32).map(|i| (i % 251) as u8).collect();
             a.send(fragmentation, b.local_address().into(), &bytes, 1000)
@@ -93,7 +93,8 @@ fn datagrams_leave_from_the_address_a_peer_knows_as_long_as_it_is_ours() {
             local: local.parse().ok(),
         };
         a.send(Fragmentation::Allowed, peer, b"one", 3).unwrap();
-        a.send(Fragmentation::Refused, peer, b"abcd", 2).unwrap();
+        a.send(Fragmentation::DontFragment, peer, b"abcd", 2)
+            .unwrap();
         let mut from = std::collections::BTreeSet::new();
         while let Some((_, _, sender)) = receive(&b.df[0]) {
             from.insert(sender.ip().to_string());
@@ -162,7 +163,10 @@ fn datagram_beyond_the_path_mtu_is_refused_only_with_df() {
     assert!(mtu >= 16_384);
     if mtu < 65_535 {
         let bytes = vec![0; mtu];
-        for fragmentation in [Fragmentation::Refused, Fragmentation::RefusedByInterface] {
+        for fragmentation in [
+            Fragmentation::DontFragment,
+            Fragmentation::DontFragmentIgnorePmtu,
+        ] {
             let refused = a.send(fragmentation, b.local_address().into(), &bytes, mtu);
             assert!(is_too_big(&refused.unwrap_err()));
         }
@@ -182,8 +186,13 @@ fn refused_connections_do_not_disturb_a_pair() {
     let closed = b.local_address();
     drop(b);
     for _ in 0..3 {
-        a.send(Fragmentation::Refused, closed.into(), b"anybody there?", 14)
-            .unwrap();
+        a.send(
+            Fragmentation::DontFragment,
+            closed.into(),
+            b"anybody there?",
+            14,
+        )
+        .unwrap();
     }
     assert_eq!(receive(&a.df[0]), None);
 }

@@ -391,21 +391,21 @@ fn a_label_says_whose_an_interface_is_whatever_it_is_called() {
     let label =
         |called| host::IfaliasTag::new(&host::EndpointId::Container("0123abcd".to_owned()), called);
     let config = linux::attach::AttachConfig {
-        label: Some(label("web")),
+        tag: Some(label("web")),
         ..attachment("1", &["10.2.1.1/24"])
     };
     host.run(|| attach(&container.netns, &config)).unwrap();
     host.sh("ip link set vethwepl1 down; ip link set vethwepl1 name other; ip link set other up");
     container.sh("ip link set ethwe down; ip link set ethwe name net1; ip link set net1 up");
     let again = linux::attach::AttachConfig {
-        label: Some(label("other")),
+        tag: Some(label("other")),
         ..attachment("2", &["10.2.1.2/24"])
     };
     let attached = host.run(|| attach(&container.netns, &again)).unwrap();
     assert!(!attached.created);
     let state = host.run(|| attachment_state(&container.netns, "ethwe"));
     let state = state.unwrap().expect("it is found");
-    assert_eq!((state.addresses.len(), state.label), (2, config.label));
+    assert_eq!((state.addresses.len(), state.tag), (2, config.tag));
 }
 
 #[test]
@@ -436,7 +436,7 @@ fn a_namespace_whose_interface_was_moved_away_gets_no_second_one() {
             .id()
     });
     let config = linux::attach::AttachConfig {
-        label: Some(host::IfaliasTag::new(
+        tag: Some(host::IfaliasTag::new(
             &host::EndpointId::Namespace(id),
             "first",
         )),
@@ -467,7 +467,7 @@ fn each_interface_of_a_container_is_found_by_the_name_it_was_made_with() {
     });
     let first = attachment("1", &["10.2.1.1/24"]);
     let second = linux::attach::AttachConfig {
-        label: Some(host::IfaliasTag::new(
+        tag: Some(host::IfaliasTag::new(
             &host::EndpointId::Interface(id, "eth1".to_owned()),
             "c",
         )),

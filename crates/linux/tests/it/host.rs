@@ -25,9 +25,9 @@ fn rules(exposed: &[(&str, bool)]) -> HostRules {
         bridge: "weave".to_owned(),
         control_port: 6784,
         docker_bridge: None,
-        guarded: BlockedPorts::default(),
+        blocked_ports: BlockedPorts::default(),
         exposed: exposed.collect(),
-        bridged: [].into(),
+        attached_bridge_subnets: [].into(),
         preserves_client_ip: false,
         allocation_subnet: None,
     }

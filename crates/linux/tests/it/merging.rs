@@ -82,7 +82,12 @@ fn every_fresh_pair_of_sockets_receives_merged_datagrams_from_every_fresh_sender
                 let bytes = vec![7; DATAGRAMS * DATAGRAM_BYTES];
                 let to = receiver.local_address();
                 sender
-                    .send(Fragmentation::Refused, to.into(), &bytes, DATAGRAM_BYTES)
+                    .send(
+                        Fragmentation::DontFragment,
+                        to.into(),
+                        &bytes,
+                        DATAGRAM_BYTES,
+                    )
                     .unwrap();
                 most_merged(&receiver, bytes.len())
             })
@@ -112,11 +117,11 @@ fn datagrams_that_are_not_to_be_merged_arrive_one_by_one() {
             most_merged(&receiver, DATAGRAMS * DATAGRAM_BYTES)
         };
         let merged: Vec<usize> = (0..INSTANCES)
-            .map(|_| most(Fragmentation::Refused))
+            .map(|_| most(Fragmentation::DontFragment))
             .collect();
         assert!(merged.iter().any(|&most| most > 1), "{ours}: {merged:?}");
         for _ in 0..INSTANCES {
-            assert_eq!(most(Fragmentation::RefusedUnmerged), 1, "{ours}");
+            assert_eq!(most(Fragmentation::DontFragmentNoGro), 1, "{ours}");
         }
     }
 }

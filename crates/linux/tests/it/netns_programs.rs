@@ -10,7 +10,7 @@ use std::process::Command;
 
 use aya::programs::{SchedClassifier, TcAttachType};
 use lab::program::{command, output};
-use linux::fastdp::{Fastdp, FloodRemainder, KernelNextHop, Setup};
+use linux::fastdp::{Fastdp, FastdpSetup, FloodRemainder, KernelNextHop};
 use linux::tap::{Layer, Tap};
 use rig::{HERE, OUTER_BYTES, Rig, SETUP, crowd, frame, packet, tables};
 use serde_json::Value as Json;
@@ -99,7 +99,7 @@ fn heartbeats_are_the_originals() {
 #[test]
 fn a_recorded_conversation_of_originals_is_carried_byte_for_byte() {
     with_rig(|rig| {
-        rig.fastdp.program(tables(B, &A_AND_C[..1])).unwrap();
+        rig.fastdp.write_tables(tables(B, &A_AND_C[..1])).unwrap();
         let mut carried = 0;
         for packet in recording() {
             let frame = &packet[OUTER_BYTES..];
@@ -124,7 +124,7 @@ fn a_recorded_conversation_of_originals_is_carried_byte_for_byte() {
 #[test]
 fn what_an_original_relayed_is_relayed_alike() {
     with_rig(|rig| {
-        rig.fastdp.program(tables(B, &A_AND_C)).unwrap();
+        rig.fastdp.write_tables(tables(B, &A_AND_C)).unwrap();
         for id in ["live-relay", "live-relay-broadcast"] {
             rig.cable.send(&live(&format!("{id}-1")));
             assert_eq!(
@@ -140,13 +140,13 @@ fn what_an_original_relayed_is_relayed_alike() {
 fn one_flow_goes_on_with_the_originals_tunnel_ids_as_short_ids_change() {
     with_rig(|rig| {
         let (id, ip) = crowd(1)[0];
-        rig.fastdp.program(tables(0, &[(id, ip)])).unwrap();
+        rig.fastdp.write_tables(tables(0, &[(id, ip)])).unwrap();
         rig.cable.send(&packet((id, ip), &frame(2, 1)));
         rig.machine.next();
         for vector in made("tunnel-id") {
             let id = |whose: &str| u16::try_from(vector["input"][whose].as_u64().unwrap()).unwrap();
             rig.fastdp
-                .program(tables(id("src_short_id"), &[(id("dst_short_id"), ip)]))
+                .write_tables(tables(id("src_short_id"), &[(id("dst_short_id"), ip)]))
                 .unwrap();
             rig.machine.send(&frame(1, 2));
             assert_eq!(
@@ -162,7 +162,7 @@ fn each_of_up_to_1024_neighbours_gets_one_copy_of_a_flood() {
     with_rig(|rig| {
         for count in [1, 31, 32, 33, 128, 1023, 1024] {
             let crowd = crowd(count);
-            rig.fastdp.program(tables(0, &crowd)).unwrap();
+            rig.fastdp.write_tables(tables(0, &crowd)).unwrap();
             let reaches = |all: &[(u16, Ipv4Addr)]| {
                 for (_, ip) in all {
                     assert_eq!(
@@ -203,7 +203,7 @@ fn neighbours_that_come_faster_than_the_kernel_makes_room_are_all_taken() {
             return;
         }
         hog.unwrap();
-        let taken = rig.fastdp.program(tables);
+        let taken = rig.fastdp.write_tables(tables);
         Command::new("chrt")
             .args(["-op", "0", &us])
             .status()
@@ -218,7 +218,7 @@ fn a_frame_for_a_peer_that_cannot_be_reached_is_counted_against_its_sender() {
         let mut tables = tables(B, &A_AND_C);
         let closed = KernelNextHop::unreachable(Some(A_AND_C[1].0));
         tables.next_hops.insert(PeerName::from_u64(2), closed);
-        rig.fastdp.program(tables).unwrap();
+        rig.fastdp.write_tables(tables).unwrap();
         rig.cable.send(&live("live-relay-1"));
         assert_eq!(rig.cable.waiting(), None);
         let account = rig.fastdp.neighbour_stats(A_AND_C[0].1.into());
@@ -232,7 +232,7 @@ fn at_the_hub_of_1000_spokes_the_kernel_floods_for_each_and_leaves_to_the_daemon
     with_rig(|rig| {
         let crowd = crowd(1000);
         let mut tables = tables(0, &crowd);
-        let all = tables.floods[&tables.us].0.clone();
+        let all = tables.floods[&tables.local_peer].0.clone();
         for at in 0..all.len() {
             let others = [&all[..at], &all[at + 1..]].concat();
             tables.floods.insert(
@@ -240,7 +240,7 @@ fn at_the_hub_of_1000_spokes_the_kernel_floods_for_each_and_leaves_to_the_daemon
                 (others, FloodRemainder::Nothing),
             );
         }
-        rig.fastdp.program(tables.clone()).unwrap();
+        rig.fastdp.write_tables(tables.clone()).unwrap();
         for at in [0, 500, 999] {
             rig.cable.send(&packet(crowd[at], &frame(at as u32, 9999)));
             for (_, ip) in crowd.iter().filter(|one| **one != crowd[at]) {
@@ -253,7 +253,7 @@ fn at_the_hub_of_1000_spokes_the_kernel_floods_for_each_and_leaves_to_the_daemon
                 copies.pop();
             }
         });
-        rig.fastdp.program(tables).unwrap();
+        rig.fastdp.write_tables(tables).unwrap();
         rig.cable.send(&packet(crowd[900], &frame(900, 9999)));
         let (label, handed) = (rig.daemon.next(), frame(900, 9999));
         assert!(
@@ -267,7 +267,7 @@ fn at_the_hub_of_1000_spokes_the_kernel_floods_for_each_and_leaves_to_the_daemon
 fn new_and_moved_machines_and_busy_neighbours_are_told_once_however_many_frames_there_are() {
     with_rig(|rig| {
         let crowd = crowd(2);
-        rig.fastdp.program(tables(0, &crowd)).unwrap();
+        rig.fastdp.write_tables(tables(0, &crowd)).unwrap();
         rig.machine.send(&frame(1, 2));
         for from in [crowd[0], crowd[0], crowd[1], crowd[1]] {
             rig.cable.send(&packet(from, &frame(2, 1)));
@@ -275,12 +275,12 @@ fn new_and_moved_machines_and_busy_neighbours_are_told_once_however_many_frames_
         }
         let [one, two] = [1, 2].map(PeerName::from_u64);
         let told = rig.news.learned_macs().filter(|new| new.mac.0[5] == 2);
-        let told: Vec<_> = told.map(|new| (new.peer, new.was_at)).collect();
+        let told: Vec<_> = told.map(|new| (new.peer, new.previous_peer)).collect();
         assert_eq!(told, [(one, None), (two, Some(one))]);
         (0..100).for_each(|_| rig.machine.send(&frame(1, 2)));
         assert_eq!(rig.news.busy_neighbours(), [two].into());
         assert_eq!(
-            rig.news.destinations().count(),
+            rig.news.destination_peers().count(),
             0,
             "only IP packets ask for a direct link"
         );
@@ -291,16 +291,19 @@ fn new_and_moved_machines_and_busy_neighbours_are_told_once_however_many_frames_
             0x45, 0, 0, 50, 0, 0, 0, 0, 64, 253, 0x65, 0xcd, 10, 0, 0, 1, 10, 0, 0, 2,
         ]);
         (0..100).for_each(|_| rig.machine.send(&ip));
-        assert_eq!(Vec::from_iter(rig.news.destinations()), [two]);
+        assert_eq!(Vec::from_iter(rig.news.destination_peers()), [two]);
     });
 }
 
 #[test]
 fn a_full_table_is_named_and_the_next_that_fits_is_taken() {
     with_rig(|rig| {
-        let error = rig.fastdp.program(tables(0, &crowd(9000))).unwrap_err();
+        let error = rig
+            .fastdp
+            .write_tables(tables(0, &crowd(9000)))
+            .unwrap_err();
         assert!(error.to_string().starts_with("BPF map ways: "), "{error}");
-        rig.fastdp.program(tables(0, &crowd(1))).unwrap();
+        rig.fastdp.write_tables(tables(0, &crowd(1))).unwrap();
         rig.machine.send(&frame(1, 2));
         assert_eq!(rig.cable.next()[OUTER_BYTES..], frame(1, 2));
     });
@@ -340,7 +343,7 @@ fn a_detached_program_is_put_back_in_front_of_another_products() {
         assert_eq!(outward_programs().unwrap(), ["weft_outward", "to_daemon"]);
         // A daemon that takes over leaves it there.
         let _tap = Tap::create("next", Layer::Frames).unwrap();
-        let _next = Fastdp::start(&Setup {
+        let _next = Fastdp::start(&FastdpSetup {
             tap: "next",
             ..SETUP
         })

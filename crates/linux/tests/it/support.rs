@@ -145,8 +145,8 @@ pub fn weave() -> BridgeConfig {
 pub fn attachment(id: &str, addresses: &[&str]) -> AttachConfig {
     AttachConfig {
         id: id.to_owned(),
-        spare_id: None,
-        label: None,
+        fallback_id: None,
+        tag: None,
         interface: "ethwe".to_owned(),
         bridge: "weave".to_owned(),
         mac: None,

@@ -138,7 +138,7 @@ impl World {
             for &n in part {
                 wanted[n].extend(
                     circles
-                        .wanted(self.names[n], &(&*self, n))
+                        .wanted_peers(self.names[n], &(&*self, n))
                         .into_iter()
                         .map(index),
                 );
@@ -154,7 +154,7 @@ impl World {
         for (one, other) in links {
             if !wanted[one].contains(&other)
                 && !wanted[other].contains(&one)
-                && !forest.needs(one, other)
+                && !forest.needs_link(one, other)
             {
                 self.unlink(one, other);
             }

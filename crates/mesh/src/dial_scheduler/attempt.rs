@@ -7,7 +7,7 @@ use wire::PeerName;
 
 /// A connection attempt: the address to dial, and which peer is acceptable there.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Attempt {
+pub(crate) struct DialAttempt {
     pub(crate) address: SocketAddr,
     pub(crate) expected: ExpectedPeer,
 }

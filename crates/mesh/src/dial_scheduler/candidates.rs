@@ -64,12 +64,12 @@ impl DialScheduler {
     fn discovered<'a>(&'a self, peers: &'a PeerTable) -> impl Iterator<Item = SocketAddr> + 'a {
         let ours = &peers.own().adjacencies;
         let is_wanted =
-            move |remote: &PeerName| *remote != peers.us() && !ours.contains_key(remote);
+            move |remote: &PeerName| *remote != peers.own_name() && !ours.contains_key(remote);
         // In a large mesh few are wanted, and everybody lists everybody.
         let wanted: Vec<PeerName> = peers.names().filter(is_wanted).collect();
         peers
             .iter()
-            .filter(|(name, _)| *name != peers.us())
+            .filter(|(name, _)| *name != peers.own_name())
             .flat_map(move |(_, peer)| {
                 let listed = &peer.adjacencies;
                 let found: Vec<&Adjacency> = if listed.len() <= wanted.len() {

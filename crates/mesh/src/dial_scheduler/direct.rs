@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use wire::canonical;
 
-use super::target::Target;
+use super::target::DialTarget;
 use super::{DialScheduler, URGENT_MAX};
 
 /// A peer the user asked for, resolved by the shell as far as it can be.
@@ -46,7 +46,7 @@ impl DialScheduler {
             }
             for address in &addresses {
                 let target = self.targets.entry(self.complete(*address));
-                let target = target.or_insert_with(|| Target::new(now));
+                let target = target.or_insert_with(|| DialTarget::new(now));
                 target.retry_now(now);
                 target.is_urgent = are_few;
             }

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use super::attempt::{Attempt, ExpectedPeer};
-use super::target::{State, Target};
+use super::attempt::{DialAttempt, ExpectedPeer};
+use super::target::{DialTarget, State};
 use super::{DialScheduler, URGENT_MAX};
 use crate::peers::PeerTable;
 
@@ -20,14 +20,18 @@ const NEXT_ADDRESS_AFTER: Duration = Duration::from_millis(500);
 
 impl DialScheduler {
     /// Rescans all targets, and returns the attempts to start now. The caller must report how each one ends.
-    pub(crate) fn take_due_attempts(&mut self, peers: &PeerTable, now: Instant) -> Vec<Attempt> {
+    pub(crate) fn take_due_attempts(
+        &mut self,
+        peers: &PeerTable,
+        now: Instant,
+    ) -> Vec<DialAttempt> {
         self.scanned_at = Some(now);
         let direct = self.direct_addresses();
         let valid = self.valid_targets(&direct, peers);
         for address in &valid {
             self.targets
                 .entry(*address)
-                .or_insert_with(|| Target::new(now))
+                .or_insert_with(|| DialTarget::new(now))
                 .is_direct = direct.contains(address);
         }
         self.drop_invalid(&direct, &valid, now);
@@ -35,7 +39,7 @@ impl DialScheduler {
         let mut turns = self.turns();
         let due = self.targets.iter_mut();
         let due = due.filter(|(_, target)| target.wanted_at().is_some_and(|at| at <= now));
-        let mut due: Vec<(&SocketAddr, &mut Target)> = due.collect();
+        let mut due: Vec<(&SocketAddr, &mut DialTarget)> = due.collect();
         // Untried targets go first, then the least recently tried, so that a live one is found among any number of dead
         // ones.
         due.sort_by_key(|(_, target)| (!target.is_urgent, target.tried_at));
@@ -49,7 +53,7 @@ impl DialScheduler {
             target.tried_at = Some(now);
             target.is_urgent = false;
             let recalled = self.former.remove(address).unwrap_or(ExpectedPeer::Known);
-            attempts.push(Attempt {
+            attempts.push(DialAttempt {
                 address: *address,
                 expected: if target.is_direct {
                     ExpectedPeer::Any
@@ -85,7 +89,7 @@ impl DialScheduler {
         let is_full = under_way >= room_of_discovered(self.attempts_max);
         let all = self.targets.values().filter(move |_| is_full);
         let crowd = all.filter(move |target| under_way >= room(self.attempts_max, target));
-        crowd.filter_map(Target::wanted_at)
+        crowd.filter_map(DialTarget::wanted_at)
     }
 
     fn attempts(&self) -> usize {
@@ -143,7 +147,7 @@ const fn room_of_discovered(attempts_max: usize) -> usize {
 
 /// Returns the limit on concurrent attempts that applies to a target. Some are reserved for direct peers, because
 /// gossip can supply new addresses without end.
-const fn room(attempts_max: usize, target: &Target) -> usize {
+const fn room(attempts_max: usize, target: &DialTarget) -> usize {
     let attempts_max = if target.is_direct {
         attempts_max
     } else {

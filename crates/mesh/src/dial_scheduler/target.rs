@@ -17,7 +17,7 @@ const FAST_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The dial state and backoff of one address.
 #[derive(Debug, Clone)]
-pub(crate) struct Target {
+pub(crate) struct DialTarget {
     pub(super) state: State,
     pub(super) error: Option<Arc<str>>,
     /// When the current or next attempt is due; `None` means never.
@@ -41,7 +41,7 @@ pub(super) enum State {
     Suspended,
 }
 
-impl Target {
+impl DialTarget {
     pub(super) fn new(now: Instant) -> Self {
         Self {
             state: State::Waiting,

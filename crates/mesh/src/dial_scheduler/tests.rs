@@ -369,7 +369,7 @@ fn discovered_targets_are_not_direct_and_go_away_with_what_made_them() {
     let attempts = bench.maker.take_due_attempts(&bench.peers, bench.now);
     assert_eq!(
         attempts,
-        [Attempt {
+        [DialAttempt {
             address: at("10.0.0.3:6783"),
             expected: ExpectedPeer::Known
         }]
@@ -395,7 +395,7 @@ fn the_peer_of_a_stale_link_is_dialled_once_and_at_once_and_nobody_else_is_welco
     let (mut bench, peer) = (Bench::new(), PeerName::from_u64(2));
     let (address, welcome) = (at("10.0.0.2:6783"), ExpectedPeer::KnownOr(peer));
     assert!(welcome.admits_unknown(peer) && !welcome.admits_unknown(PeerName::from_u64(3)));
-    let expected = [Attempt {
+    let expected = [DialAttempt {
         address,
         expected: welcome,
     }];
@@ -441,7 +441,7 @@ fn former_neighbours_are_dialled_once_unless_they_come_or_discovery_is_off() {
     bench
         .maker
         .connection_created(LinkId::inbound(1), came_from, bench.now);
-    let attempt = Attempt {
+    let attempt = DialAttempt {
         address: at("10.0.0.2:6783"),
         expected: ExpectedPeer::Any,
     };

@@ -33,13 +33,13 @@ pub(crate) enum DiffOutcome {
     /// The diff cannot be applied, so the other end must be asked for a reset.
     Unusable,
     /// The other end has asked for a reset, and may have missed the state of this channel.
-    Missed(&'static str),
+    ResetRequested(&'static str),
     /// The other end has asked for another reset within one period, and has to wait for the next message.
-    Nothing,
+    ResetIgnored,
 }
 
 /// Returns whether a message of this channel and size is sent as a diff.
-pub(crate) fn applies(channel: &str, bytes: usize) -> bool {
+pub(crate) fn is_sent_as_diff(channel: &str, bytes: usize) -> bool {
     channel == RING && (MESSAGE_BYTES_MIN..=MESSAGE_BYTES_MAX).contains(&bytes)
 }
 
@@ -75,9 +75,9 @@ impl RingDiffState {
             self.sent = Vec::new();
             let is_repeated = std::mem::replace(&mut self.has_restarted, true);
             return if is_repeated {
-                DiffOutcome::Nothing
+                DiffOutcome::ResetIgnored
             } else {
-                DiffOutcome::Missed(RING)
+                DiffOutcome::ResetRequested(RING)
             };
         }
         let base =

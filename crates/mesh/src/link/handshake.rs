@@ -36,7 +36,7 @@ use crate::peers::{NICKNAME_BYTES_MAX, truncated};
 use agreement::{KeyAgreement, KeyAgreementError};
 
 /// The capability of peers that offer version 3. Unlike the header it is encrypted, so it reveals a downgrade.
-pub(crate) const VERSION_3: &str = "link-3";
+pub(crate) const VERSION_3_CAPABILITY: &str = "link-3";
 
 /// Our inputs to a handshake.
 pub(crate) struct HandshakeParams {
@@ -179,7 +179,7 @@ impl Handshake {
     }
 
     /// Returns the id of the passphrase that it uses.
-    pub(crate) fn passphrase(&self) -> Option<Arc<str>> {
+    pub(crate) fn passphrase_id(&self) -> Option<Arc<str>> {
         self.params.password.as_ref().map(|it| Arc::clone(&it.id))
     }
 
@@ -376,7 +376,9 @@ impl Handshake {
 
     fn seal_features(&mut self, session: &mut Session) -> Result<(), SessionError> {
         let features = self.params.features.encode_v2();
-        let frame = session.seal(&features).map_err(SessionError::Frame)?;
+        let frame = session
+            .encode_frame(&features)
+            .map_err(SessionError::Frame)?;
         self.output.extend(frame);
         Ok(())
     }
@@ -459,7 +461,7 @@ impl Handshake {
             features
                 .weft
                 .as_ref()
-                .is_some_and(|weft| weft.has(VERSION_3))
+                .is_some_and(|weft| weft.has(VERSION_3_CAPABILITY))
         };
         if offers_3(theirs) && offers_3(&self.params.features) {
             return Err(HandshakeFailure::Downgraded);
@@ -479,7 +481,7 @@ impl Handshake {
     }
 
     fn seal_heartbeat(&mut self, session: &mut Session) -> Result<(), SessionError> {
-        let heartbeat = session.seal(&Message::Heartbeat.encode());
+        let heartbeat = session.encode_frame(&Message::Heartbeat.encode());
         self.output.extend(heartbeat.map_err(SessionError::Frame)?);
         Ok(())
     }

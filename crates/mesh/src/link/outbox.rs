@@ -38,7 +38,7 @@ impl Topic {
 
 /// The content of queued gossip.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Item {
+pub(crate) enum OutboxItem {
     /// The complete state of the channel at the time it is sent.
     State,
     /// The whole topology entries of these peers, as they are at the time of sending.
@@ -49,7 +49,7 @@ pub(crate) enum Item {
     Payloads(VecDeque<Arc<[u8]>>),
 }
 
-impl Item {
+impl OutboxItem {
     pub(crate) fn payload(bytes: Arc<[u8]>) -> Self {
         Self::Payloads(VecDeque::from([bytes]))
     }
@@ -82,7 +82,7 @@ impl Item {
 /// The gossip that waits to be sent on one link.
 #[derive(Debug, Default)]
 pub(crate) struct Outbox {
-    items: BTreeMap<Topic, Item>,
+    items: BTreeMap<Topic, OutboxItem>,
     /// Sum of the items' weights.
     bytes: usize,
 }
@@ -90,12 +90,12 @@ pub(crate) struct Outbox {
 impl Outbox {
     /// Adds an item, and returns whether nothing was dropped. On overflow, a channel that can be asked for its complete
     /// state (`has_state`) sends that instead. Any other loses its oldest payloads.
-    pub(crate) fn add(&mut self, topic: Topic, item: Item, has_state: bool) -> bool {
+    pub(crate) fn add(&mut self, topic: Topic, item: OutboxItem, has_state: bool) -> bool {
         if !self.items.contains_key(&topic) && self.items.len() >= ITEMS_MAX {
             return false;
         }
         let old = self.items.remove(&topic);
-        self.bytes -= old.as_ref().map_or(0, Item::weight);
+        self.bytes -= old.as_ref().map_or(0, OutboxItem::weight);
         let mut item = match old {
             Some(mut old) => {
                 old.merge(item);
@@ -105,13 +105,13 @@ impl Outbox {
         };
         let mut kept = true;
         if has_state && self.is_too_much(&item) {
-            item = Item::State;
+            item = OutboxItem::State;
         }
         while self.is_too_much(&item) {
             kept = false;
             let lost = match &mut item {
-                Item::Payloads(payloads) => payloads.pop_front(),
-                Item::State | Item::Entries(_) | Item::EntryDeltas(_) => None,
+                OutboxItem::Payloads(payloads) => payloads.pop_front(),
+                OutboxItem::State | OutboxItem::Entries(_) | OutboxItem::EntryDeltas(_) => None,
             };
             if lost.is_none() {
                 return false;
@@ -122,8 +122,9 @@ impl Outbox {
         kept
     }
 
-    fn is_too_much(&self, item: &Item) -> bool {
-        let too_many = matches!(item, Item::Payloads(payloads) if payloads.len() > PAYLOADS_MAX);
+    fn is_too_much(&self, item: &OutboxItem) -> bool {
+        let too_many =
+            matches!(item, OutboxItem::Payloads(payloads) if payloads.len() > PAYLOADS_MAX);
         too_many || self.bytes + item.weight() > BYTES_MAX
     }
 
@@ -133,7 +134,7 @@ impl Outbox {
     }
 
     /// Removes and returns all queued items in sending order.
-    pub(crate) fn take(&mut self) -> BTreeMap<Topic, Item> {
+    pub(crate) fn take(&mut self) -> BTreeMap<Topic, OutboxItem> {
         self.bytes = 0;
         std::mem::take(&mut self.items)
     }
@@ -147,21 +148,24 @@ mod tests {
         Topic::Neighbour(channel.into())
     }
 
-    fn payload(bytes: usize) -> Item {
-        Item::payload(vec![7; bytes].into())
+    fn payload(bytes: usize) -> OutboxItem {
+        OutboxItem::payload(vec![7; bytes].into())
     }
 
     #[test]
     fn name_sets_unite_and_a_request_for_everything_absorbs_them() {
         let mut outbox = Outbox::default();
-        let names = |n: u64| Item::Entries(BTreeSet::from([PeerName::from_u64(n)]));
+        let names = |n: u64| OutboxItem::Entries(BTreeSet::from([PeerName::from_u64(n)]));
         outbox.add(topic("topology"), names(1), true);
         outbox.add(topic("topology"), names(2), true);
         let united = BTreeSet::from([PeerName::from_u64(1), PeerName::from_u64(2)]);
-        assert_eq!(outbox.items[&topic("topology")], Item::Entries(united));
-        outbox.add(topic("topology"), Item::State, true);
+        assert_eq!(
+            outbox.items[&topic("topology")],
+            OutboxItem::Entries(united)
+        );
+        outbox.add(topic("topology"), OutboxItem::State, true);
         outbox.add(topic("topology"), names(3), true);
-        assert_eq!(outbox.take()[&topic("topology")], Item::State);
+        assert_eq!(outbox.take()[&topic("topology")], OutboxItem::State);
         assert!(outbox.take().is_empty());
     }
 
@@ -171,17 +175,17 @@ mod tests {
         for _ in 0..=PAYLOADS_MAX {
             assert!(outbox.add(topic("nameserver"), payload(10), true));
         }
-        assert_eq!(outbox.take()[&topic("nameserver")], Item::State);
+        assert_eq!(outbox.take()[&topic("nameserver")], OutboxItem::State);
     }
 
     #[test]
     fn too_many_payloads_of_a_foreign_channel_lose_the_oldest() {
         let mut outbox = Outbox::default();
         for n in 0..=PAYLOADS_MAX {
-            let item = Item::payload(vec![u8::try_from(n).unwrap()].into());
+            let item = OutboxItem::payload(vec![u8::try_from(n).unwrap()].into());
             assert_eq!(outbox.add(topic("x"), item, false), n < PAYLOADS_MAX);
         }
-        let Item::Payloads(payloads) = &outbox.take()[&topic("x")] else {
+        let OutboxItem::Payloads(payloads) = &outbox.take()[&topic("x")] else {
             panic!("payloads")
         };
         assert_eq!(payloads.len(), PAYLOADS_MAX);
@@ -196,10 +200,10 @@ mod tests {
             assert!(outbox.bytes <= BYTES_MAX);
         }
         assert!(!outbox.add(topic("y"), payload(2 << 20), false));
-        let sum: usize = outbox.items.values().map(Item::weight).sum();
+        let sum: usize = outbox.items.values().map(OutboxItem::weight).sum();
         assert_eq!(sum, outbox.bytes);
         assert!(outbox.add(topic("z"), payload(2 << 20), true));
-        assert_eq!(outbox.items[&topic("z")], Item::State);
+        assert_eq!(outbox.items[&topic("z")], OutboxItem::State);
     }
 
     #[test]

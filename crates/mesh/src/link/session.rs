@@ -175,7 +175,7 @@ impl Session {
     }
 
     /// Frames a message, and encrypts it if the session has a key. Frames must be written in the order of these calls.
-    pub(crate) fn seal(&mut self, message: &[u8]) -> Result<Vec<u8>, FrameError> {
+    pub(crate) fn encode_frame(&mut self, message: &[u8]) -> Result<Vec<u8>, FrameError> {
         let overhead = if self.keys.is_some() { TAG_BYTES } else { 0 };
         let prefix = frame_prefix(overhead + message.len())?;
         match (&self.reader, &mut self.keys) {

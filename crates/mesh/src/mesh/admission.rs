@@ -95,7 +95,7 @@ impl Links<'_> {
         let next_hop = self.identity_hop(name)?;
         let check = Check {
             holder,
-            connection: connection.map(|old| (old, self.table.ready(old).received)),
+            connection: connection.map(|old| (old, self.table.ready(old).received_count)),
             deadline: now + CHECK_TIMEOUT,
             is_taken: None,
         };
@@ -166,7 +166,7 @@ impl Links<'_> {
         let (id, check) = checks.extract_if(.., |_, check| is_over(check)).next()?;
         let has_replied = check.connection.is_some_and(|(old, received)| {
             let link = self.table.find_ready(old);
-            link.is_some_and(|it| it.received > received) && self.may_ignore_check(old)
+            link.is_some_and(|it| it.received_count > received) && self.may_ignore_check(old)
         });
         let link = self.table.ready_mut(id);
         link.admission = Admission::Open;
@@ -205,7 +205,7 @@ impl Links<'_> {
         now: Instant,
     ) -> bool {
         let link = self.table.ready(id);
-        let (is_first, is_added) = (link.received == 1, link.is_connection);
+        let (is_first, is_added) = (link.received_count == 1, link.is_connection);
         let is_denied = link.admission == Admission::Denied;
         let identity = match message {
             Some(LinkMessage::GossipUnicast {
@@ -226,7 +226,7 @@ impl Links<'_> {
             }),
         )) = identity
         {
-            let announced = link.our_age.map(|age| age.standing);
+            let announced = link.name_claim_age.map(|age| age.standing);
             if is_first
                 && announced != Some(Standing::Accepted)
                 && self.claim.age(now).standing == Standing::Accepted
@@ -355,7 +355,7 @@ impl Links<'_> {
     pub(super) fn handle_duplicate_peer(&mut self, id: LinkId, now: Instant) {
         let (link, other) = (self.table.ready(id), self.claimant(id));
         // Both ends compare the ages of the handshake, so they reach the same result.
-        match link.our_age.zip(Age::announced(&link.features)) {
+        match link.name_claim_age.zip(Age::announced(&link.features)) {
             Some((ours, theirs)) => {
                 self.contend(other, (ours, Some(theirs)), now);
             }

@@ -15,7 +15,7 @@ use wire::{LinkId, PeerName};
 
 use super::gossiping::{Gossip, Malformed};
 use crate::gossip::TOPOLOGY;
-use crate::link::outbox::{Item, Topic};
+use crate::link::outbox::{OutboxItem, Topic};
 use crate::peers::{ChangedEntries, DeltaResult, EntryVersion};
 
 /// The gossip channel of topology deltas and digests.
@@ -115,16 +115,18 @@ impl Gossip<'_> {
                     let uses_buckets = self.topology.uses_buckets(self.links.ready(id));
                     self.narrow(
                         id,
-                        Narrowing::start(uses_buckets, self.topology.peers.rows()),
+                        Narrowing::start(uses_buckets, self.topology.peers.entry_hashes()),
                     );
                 }
             }
             TopologyMessage::Narrowing(step) => {
-                self.narrow(id, step.follow(self.topology.peers.rows()))
+                self.narrow(id, step.follow(self.topology.peers.entry_hashes()))
             }
             TopologyMessage::Have { complete, entries } => {
-                let (lacking, applied) =
-                    self.topology.peers.compare(source, &entries, complete, now);
+                let (lacking, applied) = self
+                    .topology
+                    .peers
+                    .compare_versions(source, &entries, complete, now);
                 if !lacking.is_empty() {
                     self.queue_changes(id, lacking);
                 }
@@ -149,7 +151,7 @@ impl Gossip<'_> {
                         )
                     }));
                 }
-                let applied = self.topology.peers.apply(source, entries, now);
+                let applied = self.topology.peers.apply_deltas(source, entries, now);
                 self.topology.collect_soon(now);
                 self.follow_deltas(id, applied, now);
             }
@@ -176,12 +178,12 @@ impl Gossip<'_> {
         if applied.bumped_own {
             self.topology.announce_soon(now);
         }
-        if !applied.improved.is_empty() {
+        if !applied.updated.is_empty() {
             let source = self.links.ready(id).remote();
             self.topology.request_routes(now);
             self.topology.use_directly(source, now);
-            self.topology.contest_short_id(now, self.rng);
-            self.pass_on(applied.improved, Some(source), now);
+            self.topology.resolve_short_id_conflict(now, self.rng);
+            self.pass_on(applied.updated, Some(source), now);
         }
     }
 
@@ -319,7 +321,7 @@ impl Gossip<'_> {
                 }
             } else {
                 let news = news.flat_map(|(changes, _)| changes);
-                let names = Item::Entries(news.map(|(name, _)| *name).collect());
+                let names = OutboxItem::Entries(news.map(|(name, _)| *name).collect());
                 self.queue(link, Topic::Neighbour(TOPOLOGY.into()), names);
             }
         }
@@ -338,7 +340,7 @@ impl Gossip<'_> {
         self.queue(
             id,
             Topic::Neighbour(DELTA_CHANNEL.into()),
-            Item::EntryDeltas(changes),
+            OutboxItem::EntryDeltas(changes),
         );
     }
 

@@ -9,11 +9,11 @@ use tracing::info;
 use wire::{LinkId, PeerName};
 
 use super::outputs::Outputs;
-use crate::dial_scheduler::{Attempt, DialScheduler};
+use crate::dial_scheduler::{DialAttempt, DialScheduler};
 use crate::failure::Rejections;
-use crate::search::PathSearches;
+use crate::search::NatTraversals;
 use crate::sparse::SparseState;
-use crate::status::{no_answer, with_next_try};
+use crate::status::{no_answer_error, with_retry_time};
 use crate::{DirectPeer, MeshOutput};
 
 /// How long the shell may take over a dial. Longer than the shell's own patience, whose error says
@@ -29,7 +29,7 @@ pub(super) struct Dials {
     /// Handshakes that ended because the other end has another passphrase, whoever dialled.
     pub(super) wrong_passphrases: u64,
     pub(super) rejections: Rejections,
-    pub(super) searches: PathSearches,
+    pub(super) searches: NatTraversals,
     pub(super) sparse: SparseState,
     /// The newcomers that were turned away at the connection limit, the latest first.
     pub(super) visitors: VecDeque<PeerName>,
@@ -45,7 +45,7 @@ pub(super) struct Dials {
 
 /// A TCP connection the shell was asked for.
 struct Dial {
-    attempt: Attempt,
+    attempt: DialAttempt,
     with_secondary: bool,
     since: Instant,
 }
@@ -56,7 +56,7 @@ impl Dials {
             scheduler,
             wrong_passphrases: 0,
             rejections: Rejections::default(),
-            searches: PathSearches::new(now),
+            searches: NatTraversals::new(now),
             sparse: SparseState::new(now),
             visitors: VecDeque::new(),
             next: 0,
@@ -112,14 +112,14 @@ impl Dials {
     }
 
     /// Asks the shell for a connection.
-    pub(super) fn start(&mut self, attempt: Attempt, now: Instant, outputs: &mut Outputs) {
+    pub(super) fn start(&mut self, attempt: DialAttempt, now: Instant, outputs: &mut Outputs) {
         self.dial(attempt, false, now, outputs);
     }
 
     /// Continues an attempt whose primary passphrase was refused. The scheduler hears only how that ends.
     pub(super) fn retry_with_secondary(
         &mut self,
-        attempt: Attempt,
+        attempt: DialAttempt,
         now: Instant,
         outputs: &mut Outputs,
     ) {
@@ -134,7 +134,7 @@ impl Dials {
     }
 
     /// Assigns a link id to a dial to an address from an introduction. The caller asks the shell for the dial.
-    pub(super) fn expect(&mut self, attempt: Attempt, now: Instant) -> LinkId {
+    pub(super) fn expect(&mut self, attempt: DialAttempt, now: Instant) -> LinkId {
         self.add(attempt, false, now)
     }
 
@@ -148,7 +148,7 @@ impl Dials {
 
     fn dial(
         &mut self,
-        attempt: Attempt,
+        attempt: DialAttempt,
         with_secondary: bool,
         now: Instant,
         outputs: &mut Outputs,
@@ -159,7 +159,7 @@ impl Dials {
         });
     }
 
-    fn add(&mut self, attempt: Attempt, with_secondary: bool, since: Instant) -> LinkId {
+    fn add(&mut self, attempt: DialAttempt, with_secondary: bool, since: Instant) -> LinkId {
         let link = LinkId::outbound(self.next);
         self.next += 1;
         let dial = Dial {
@@ -177,14 +177,14 @@ impl Dials {
     }
 
     /// Removes and returns the attempt of a dial that the shell has completed.
-    pub(super) fn take(&mut self, link: LinkId) -> Option<Attempt> {
+    pub(super) fn take(&mut self, link: LinkId) -> Option<DialAttempt> {
         self.pending.remove(&link).map(|dial| dial.attempt)
     }
 
     /// Records that a dial has failed.
     pub(super) fn fail(&mut self, link: LinkId, error: &str, now: Instant, rng: &mut StdRng) {
         match self.take(link) {
-            Some(Attempt { address, expected }) if expected.is_from_introduction() => {
+            Some(DialAttempt { address, expected }) if expected.is_from_introduction() => {
                 info!(conn = %format!("->[{address}]"), error, "no direct path at this address");
             }
             Some(attempt) => self.note_failure(attempt.address, error, now, rng),
@@ -202,7 +202,7 @@ impl Dials {
     ) {
         let conn = format!("->[{address}]");
         self.scheduler.attempt_failed(address, error, now, rng);
-        let error = with_next_try(address, error, self.scheduler.time_until_due(address, now));
+        let error = with_retry_time(address, error, self.scheduler.time_until_due(address, now));
         info!(%conn, error, "error during connection attempt");
     }
 
@@ -230,7 +230,7 @@ impl Dials {
         oldest.retain(|(since, _)| *since + DIAL_DEADLINE <= now || gives_way(*since));
         let overdue = oldest.into_iter().map(|(_, link)| link);
         let (mute, pending) = overdue.partition(|link| self.awaiting_header.contains_key(link));
-        self.end(pending, no_answer, now, rng, outputs);
+        self.end(pending, no_answer_error, now, rng, outputs);
         mute
     }
 
@@ -248,7 +248,7 @@ impl Dials {
         let pending = self.pending.iter();
         let old = pending.filter(|(_, dial)| named.contains(&dial.attempt.address) && is_old(dial));
         let old = old.map(|(id, _)| *id).collect();
-        self.end(old, no_answer, now, rng, outputs);
+        self.end(old, no_answer_error, now, rng, outputs);
     }
 
     /// Cancels the dials to a peer's other addresses once one has accepted, to avoid two connections to it.
@@ -402,7 +402,7 @@ mod tests {
         let mut outputs = Outputs::default();
         let mut dials = Dials::new(DialScheduler::new(6783, true, 1), base());
         for n in 1..=2 {
-            let attempt = Attempt {
+            let attempt = DialAttempt {
                 address: SocketAddr::from(([10, 0, 0, n], 6783)),
                 expected: ExpectedPeer::Any,
             };

@@ -58,7 +58,7 @@ impl Mesh {
             discovered_targets: self.dials.scheduler.discovered_count(),
             peers: peers.len(),
             adjacencies: peers.adjacency_count(),
-            doubts: peers.conflict_count(),
+            entry_conflicts: peers.conflict_count(),
             superseded: self.superseded.len(),
             outputs: self.outputs.len(),
             ..Footprint::default()
@@ -78,7 +78,7 @@ impl Mesh {
     pub fn footprint_limits(&self) -> Footprint {
         let connections = match self.config.conn_limit {
             0 => usize::MAX,
-            limit if self.topology.peers.own().is_member() => limit + UNLISTED_MAX,
+            limit if self.topology.peers.own().is_backbone_member() => limit + UNLISTED_MAX,
             limit => limit,
         };
         // An outbound link is an attempt until its handshake is over.
@@ -95,7 +95,7 @@ impl Mesh {
             discovered_targets: (DISCOVERED_MAX + attempts).saturating_add(connections),
             peers,
             adjacencies: ADJACENCIES_MAX.saturating_add(connections),
-            doubts: peers.saturating_mul(3),
+            entry_conflicts: peers.saturating_mul(3),
             superseded: SUPERSEDED_MAX,
             surrogates: SURROGATES_MAX,
             remembered_payloads: SURROGATES_MAX * REMEMBERED_MAX,

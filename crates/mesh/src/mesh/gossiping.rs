@@ -19,7 +19,7 @@ use super::topology::Topology;
 use crate::MeshOutput;
 use crate::gossip::{Channels, GOSSIP_INTERVAL, TOPOLOGY, choose_neighbours};
 use crate::link::CONGESTED_BYTES;
-use crate::link::outbox::{Item, Topic};
+use crate::link::outbox::{OutboxItem, Topic};
 use crate::peers::{CacheLookup, ChangedEntries, EncodeCache, GossipSource, MergeResult};
 
 /// What gossip keeps from one input to the next.
@@ -99,7 +99,7 @@ pub enum UnicastError {
     Congested(PeerName),
 }
 
-impl From<GossipContent> for Item {
+impl From<GossipContent> for OutboxItem {
     fn from(content: GossipContent) -> Self {
         match content {
             GossipContent::State => Self::State,
@@ -141,7 +141,7 @@ impl Gossip<'_> {
         if is_news {
             for channel in self.all_channels() {
                 if &*channel != TOPOLOGY || !understands_news {
-                    self.queue(id, Topic::Neighbour(channel), Item::State);
+                    self.queue(id, Topic::Neighbour(channel), OutboxItem::State);
                 }
             }
         }
@@ -162,7 +162,7 @@ impl Gossip<'_> {
 
     /// Sends the whole topology to a newcomer that cannot stay.
     pub(super) fn send_full_topology(&mut self, id: LinkId) {
-        self.send_item(id, Topic::Neighbour(TOPOLOGY.into()), Item::State);
+        self.send_item(id, Topic::Neighbour(TOPOLOGY.into()), OutboxItem::State);
     }
 
     /// Handles neighbour gossip (tag 4) from a rejected link. The entry is also sent to our connection with the same
@@ -221,7 +221,7 @@ impl Gossip<'_> {
             let is_repeated = surrogate.has_seen(&payload, now);
             log_surrogate(&channel, is_new);
             if !is_repeated {
-                self.queue_subset(&channel, Some(neighbour), &Item::payload(payload));
+                self.queue_subset(&channel, Some(neighbour), &OutboxItem::payload(payload));
             }
         }
         Ok(())
@@ -236,7 +236,7 @@ impl Gossip<'_> {
         now: Instant,
     ) -> Result<(), Malformed> {
         let novelty = self.topology.merge_cache.look_up(payload, neighbour);
-        if novelty == CacheLookup::None {
+        if novelty == CacheLookup::AlreadyMerged {
             self.topology.collect_soon(now);
             return Ok(());
         }
@@ -250,7 +250,7 @@ impl Gossip<'_> {
         if !merged.outdated.is_empty() && !self.links.understands_deltas(id) {
             // Random gossip may miss this neighbour for minutes, and the old version that it repeats would eventually
             // win.
-            let outdated = Item::Entries(merged.outdated);
+            let outdated = OutboxItem::Entries(merged.outdated);
             self.queue(id, Topic::Neighbour(TOPOLOGY.into()), outdated);
         }
         Ok(())
@@ -290,14 +290,14 @@ impl Gossip<'_> {
         } else if channel == TOPOLOGY {
             let (merged, _) = self.merge_topology(id, &payload, now)?;
             if !merged.received.is_empty() {
-                let received = Item::Entries(merged.received);
+                let received = OutboxItem::Entries(merged.received);
                 self.queue_broadcast(&channel.into(), source, &received);
             }
         } else if self.state.channels.is_owned(&channel) {
             self.deliver(id, channel, Delivery::Broadcast(source), payload);
         } else if let Some((channel, _, is_new)) = self.state.channels.surrogate(&channel, now) {
             log_surrogate(&channel, is_new);
-            self.queue_broadcast(&channel, source, &Item::payload(payload.into()));
+            self.queue_broadcast(&channel, source, &OutboxItem::payload(payload.into()));
         }
         Ok(())
     }
@@ -328,13 +328,13 @@ impl Gossip<'_> {
         if merged.bumped_own {
             topology.announce_soon(now);
         }
-        if !merged.improved.is_empty() {
+        if !merged.updated.is_empty() {
             topology.request_routes(now);
             topology.use_directly(source.name, now);
         }
-        topology.contest_short_id(now, self.rng);
+        topology.resolve_short_id_conflict(now, self.rng);
         topology.collect_soon(now);
-        let improved = merged.improved.iter();
+        let improved = merged.updated.iter();
         let changes = improved.map(|name| (*name, before.get(name).copied().unwrap_or_default()));
         let changes = changes.collect();
         Ok((merged, changes))
@@ -395,14 +395,14 @@ impl Gossip<'_> {
         self.topology.peers.conflicts().set_next_hops(next_hops);
         for channel in self.all_channels() {
             if &*channel != TOPOLOGY {
-                self.queue_subset(&channel, None, &Item::State);
+                self.queue_subset(&channel, None, &OutboxItem::State);
             }
         }
         for (_, link) in self.chosen_links() {
             if self.links.understands_deltas(link) {
                 self.send_digest_of_all(link);
             } else {
-                self.queue(link, Topic::Neighbour(TOPOLOGY.into()), Item::State);
+                self.queue(link, Topic::Neighbour(TOPOLOGY.into()), OutboxItem::State);
             }
         }
         self.repeat_conflict_winners(now);
@@ -411,14 +411,14 @@ impl Gossip<'_> {
     /// Sends the entries that won against a greater version to all neighbours that compare no digests. They accept only
     /// what is repeated without a pause, and random gossip can miss a neighbour for several rounds.
     fn repeat_conflict_winners(&mut self, now: Instant) {
-        let names = self.topology.peers.conflicts().overruled(now);
+        let names = self.topology.peers.conflicts().overruled_peers(now);
         if names.is_empty() {
             return;
         }
         let links: Vec<LinkId> = self.links.connections().map(|(_, id)| id).collect();
         for link in links {
             if !self.links.understands_deltas(link) {
-                let names = Item::Entries(names.clone());
+                let names = OutboxItem::Entries(names.clone());
                 self.queue(link, Topic::Neighbour(TOPOLOGY.into()), names);
             }
         }
@@ -429,7 +429,7 @@ impl Gossip<'_> {
         let names = self.topology.take_announced();
         for (_, link) in self.chosen_links() {
             if !self.links.understands_deltas(link) {
-                let names = Item::Entries(names.clone());
+                let names = OutboxItem::Entries(names.clone());
                 self.queue(link, Topic::Neighbour(TOPOLOGY.into()), names);
             }
         }
@@ -442,7 +442,7 @@ impl Gossip<'_> {
             let changes = self.own_change();
             self.queue_changes(id, changes);
         } else {
-            let names = Item::Entries(BTreeSet::from([self.us]));
+            let names = OutboxItem::Entries(BTreeSet::from([self.us]));
             self.queue(id, Topic::Neighbour(TOPOLOGY.into()), names);
         }
     }
@@ -488,7 +488,7 @@ impl Gossip<'_> {
         &mut self,
         channel: &Arc<str>,
         except: Option<PeerName>,
-        item: &Item,
+        item: &OutboxItem,
     ) {
         for neighbour in self.chosen_neighbours(except) {
             if let Some(link) = self.links.connection_to(neighbour) {
@@ -498,7 +498,12 @@ impl Gossip<'_> {
     }
 
     /// Queues gossip along the broadcast tree of `origin`.
-    pub(super) fn queue_broadcast(&mut self, channel: &Arc<str>, origin: PeerName, item: &Item) {
+    pub(super) fn queue_broadcast(
+        &mut self,
+        channel: &Arc<str>,
+        origin: PeerName,
+        item: &OutboxItem,
+    ) {
         for neighbour in self.topology.gossip_broadcast(origin) {
             if let Some(link) = self.links.connection_to(neighbour) {
                 let topic = Topic::Broadcast(Arc::clone(channel), origin);
@@ -507,7 +512,7 @@ impl Gossip<'_> {
         }
     }
 
-    pub(super) fn queue(&mut self, id: LinkId, topic: Topic, item: Item) {
+    pub(super) fn queue(&mut self, id: LinkId, topic: Topic, item: OutboxItem) {
         let channel = topic.channel();
         if !self.links.may_receive(id, channel) {
             return;
@@ -525,20 +530,20 @@ impl Gossip<'_> {
         }
     }
 
-    fn send_item(&mut self, id: LinkId, topic: Topic, item: Item) {
+    fn send_item(&mut self, id: LinkId, topic: Topic, item: OutboxItem) {
         match item {
-            Item::Payloads(payloads) => {
+            OutboxItem::Payloads(payloads) => {
                 for payload in payloads {
                     self.send_gossip(id, &topic, &payload);
                 }
             }
-            Item::Entries(names) => self.send_topology(id, &topic, &names),
-            Item::EntryDeltas(changes) => self.send_changes(id, &topic, changes),
-            Item::State if &**topic.channel() == TOPOLOGY => {
+            OutboxItem::Entries(names) => self.send_topology(id, &topic, &names),
+            OutboxItem::EntryDeltas(changes) => self.send_changes(id, &topic, changes),
+            OutboxItem::State if &**topic.channel() == TOPOLOGY => {
                 let names = self.topology.peers.names().collect();
                 self.send_topology(id, &topic, &names);
             }
-            Item::State => {
+            OutboxItem::State => {
                 let channel = topic.channel().to_string();
                 if self.state.channels.request_state(id, topic) {
                     self.outputs

@@ -21,7 +21,7 @@ use crate::link::listing::Listing;
 use crate::link::outbox::Outbox;
 use crate::link::session::Session;
 use crate::link::{Admission, HEARTBEAT_INTERVAL, Link, Phase, READ_DEADLINE, ReadyLink};
-use crate::peers::{Peer, PeerTable, SHORT_IDS};
+use crate::peers::{PeerEntry, PeerTable, SHORT_IDS};
 use crate::{Connection, MeshConfig};
 
 /// Capabilities that a link can lose without the peer knowing. They are recorded apart from the others, so that a
@@ -39,7 +39,10 @@ impl Mesh {
         let peers = &self.topology.peers;
         let names: Vec<_> = peers.names().collect();
         let mut entries = peers.summaries(&names);
-        for own in entries.iter_mut().filter(|entry| entry.name == peers.us()) {
+        for own in entries
+            .iter_mut()
+            .filter(|entry| entry.name == peers.own_name())
+        {
             own.short_id = peers.own_short_id();
         }
         out.bytes(&topology::encode(&entries));
@@ -53,7 +56,7 @@ impl Mesh {
         let short_id = own.short_id.filter(|id| *id < SHORT_IDS)?;
         let mut peers = PeerTable::new(us, &self.config.nickname, own.uid, short_id);
         for entry in all.iter().filter(|entry| entry.name != us) {
-            peers.accept(entry.name, Peer::from_summary(entry));
+            peers.try_insert(entry.name, PeerEntry::from_summary(entry));
         }
         self.topology = Topology::new(peers, &mut self.rng);
         own.version.checked_add(1)
@@ -68,7 +71,7 @@ impl Mesh {
         // A successor that knows no unlisted links must not take over one that the other end may unlist.
         let is_optional = |word: &mut String| {
             let may_go_to_first_release = listing.ours.interest == Interest::Listed
-                || !ready.understands(wire::reach::CAPABILITY);
+                || !ready.has_capability(wire::reach::CAPABILITY);
             word == wire::names::RUNS_CAPABILITY
                 || (OPTIONAL.contains(&word.as_str()) && may_go_to_first_release)
         };
@@ -86,7 +89,7 @@ impl Mesh {
             .put(&ready.between_wefts)
             .put(&ready.uses_control_index)
             .put(&is_established)
-            .put(&link.passphrase.as_deref().map(str::to_owned))
+            .put(&link.passphrase_id.as_deref().map(str::to_owned))
             .put(&optional)
             .put(&ready.punched_port)
             .put(&(listing.ours.to_byte(), listing.theirs.to_byte()))
@@ -123,18 +126,18 @@ impl Mesh {
             uses_control_index: from.take()?,
             is_connection: false,
             admission: Admission::Open,
-            our_age: None,
+            name_claim_age: None,
             // Only the first message of a link can refuse our name.
-            received: 1,
+            received_count: 1,
             listing: Listing::new(LinkPreference::default(), LinkPreference::default()),
             is_established: false,
             // The last may have been almost a whole interval ago.
             heartbeat_at: now + HEARTBEAT_INTERVAL / 10,
-            blocked_at: None,
+            tunnel_failed_at: None,
             udp_address: None,
             punched_port: None,
-            reached_limit: None,
-            differences: RingDiffState::default(),
+            remote_conn_limit: None,
+            ring_diffs: RingDiffState::default(),
         };
         let is_established = from.take()?;
         let passphrase = from.take::<Option<String>>().unwrap_or_else(|| {
@@ -145,12 +148,12 @@ impl Mesh {
         if ready.is_encrypted != self.config.password.is_some() {
             return None;
         }
-        self.topology.peers.hold(&ready.features);
+        self.topology.peers.pin(&ready.features);
         let link = Link {
             local,
             remote,
             expected: ExpectedPeer::Any,
-            passphrase: passphrase.filter(|_| ready.is_encrypted).map(Arc::from),
+            passphrase_id: passphrase.filter(|_| ready.is_encrypted).map(Arc::from),
             phase: Phase::ReadyLink(Box::new(ready)),
             deadline: now + READ_DEADLINE,
             outbox: Outbox::default(),
@@ -188,13 +191,13 @@ impl Mesh {
     /// release 0.1.0 does not have them.
     pub fn hand_over_sparse(&self, out: &mut Writer, now: Instant) {
         out.put(&self.topology.is_sparse)
-            .put(&self.dials.sparse.healing.lost(now));
+            .put(&self.dials.sparse.repair.lost_peers(now));
     }
 
     /// Restores what [`Self::hand_over_sparse`] wrote, if the record has it.
     pub fn resume_sparse(&mut self, from: &mut Reader<'_>, now: Instant) {
         if from.take() == Some(true) && self.config.may_be_sparse() {
-            self.topology.peers.become_member();
+            self.topology.peers.join_backbone();
             self.dials.sparse.resume();
         }
         let lost: Option<Vec<_>> = from.take();
@@ -205,7 +208,7 @@ impl Mesh {
         {
             self.dials
                 .sparse
-                .healing
+                .repair
                 .note_lost(peer, address, now.checked_sub(age).unwrap_or(now));
         }
     }

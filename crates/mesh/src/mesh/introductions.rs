@@ -20,7 +20,7 @@ use wire::{LinkId, PeerName};
 
 use super::links::Links;
 use crate::MeshOutput;
-use crate::dial_scheduler::{Attempt, CloseReason, ExpectedPeer};
+use crate::dial_scheduler::{CloseReason, DialAttempt, ExpectedPeer};
 use crate::link::CONGESTED_BYTES;
 use crate::search::{DIALS_BURST, is_routable};
 use crate::status::RelayReason;
@@ -38,7 +38,7 @@ impl Links<'_> {
         if self.topology.is_sparse {
             return self.dials.searches.set_peers(
                 us,
-                self.dials.sparse.sought.keys().copied(),
+                self.dials.sparse.wanted_since.keys().copied(),
                 now,
             );
         }
@@ -57,7 +57,8 @@ impl Links<'_> {
         let is_paused = !self.topology.is_sparse && self.is_restricted();
         let must_wait = |peer| {
             let link = table.connection_to(peer).map(|id| table.ready(id));
-            is_paused || link.is_some_and(|it| it.punched_port.is_none() || it.blocked_at.is_none())
+            is_paused
+                || link.is_some_and(|it| it.punched_port.is_none() || it.tunnel_failed_at.is_none())
         };
         for peer in self
             .dials
@@ -75,7 +76,7 @@ impl Links<'_> {
         let links: Vec<LinkId> = self.table.connections().map(|(_, id)| id).collect();
         for id in links {
             let link = self.table.ready(id);
-            if link.between_wefts && !link.understands(CAPABILITY) {
+            if link.between_wefts && !link.has_capability(CAPABILITY) {
                 self.send_reach(id, &Message::Hello);
             }
         }
@@ -83,7 +84,7 @@ impl Links<'_> {
 
     fn receive_hello(&mut self, id: LinkId) {
         let link = self.table.get_mut(id).and_then(|link| link.ready_mut());
-        let link = link.filter(|it| it.between_wefts && !it.understands(CAPABILITY));
+        let link = link.filter(|it| it.between_wefts && !it.has_capability(CAPABILITY));
         if let Some(weft) = link.and_then(|it| Arc::make_mut(&mut it.features).weft.as_mut()) {
             weft.capabilities.push(CAPABILITY.to_owned());
             self.send_reach(id, &Message::Hello);
@@ -99,7 +100,7 @@ impl Links<'_> {
         let sender = self
             .table
             .find_ready(id)
-            .filter(|it| it.understands(CAPABILITY));
+            .filter(|it| it.has_capability(CAPABILITY));
         let Some(sender) = sender.map(|it| it.remote()) else {
             return;
         };
@@ -135,7 +136,7 @@ impl Links<'_> {
         let introducer = introducer.ok_or(RelayReason::NoIntroducer)?;
         let offer = self.offer_by(introducer, false, attempts > 1);
         if let Some(search) = self.dials.searches.get_mut(peer) {
-            search.offered = Some(offer.punch_port);
+            search.offered_port = Some(offer.punch_port);
         }
         self.send_reach(introducer, &Message::Offer(peer, offer));
         Ok(())
@@ -155,7 +156,9 @@ impl Links<'_> {
             let (entry, own) = (self.topology.peers.get(name)?, self.table.get(id)?.remote);
             let theirs = match entry.adjacencies.get(&peer) {
                 Some(link) => link.remote_address.parsed()?,
-                None if self.topology.is_sparse && entry.is_member() && name != peer => own,
+                None if self.topology.is_sparse && entry.is_backbone_member() && name != peer => {
+                    own
+                }
                 None => return None,
             };
             let ends = [theirs, own];
@@ -241,7 +244,7 @@ impl Links<'_> {
     ) {
         if let Some(id) = self.table.connection_to(peer) {
             let link = self.table.ready(id);
-            if link.punched_port.is_none() || link.blocked_at.is_none() {
+            if link.punched_port.is_none() || link.tunnel_failed_at.is_none() {
                 return;
             }
             self.end(
@@ -255,13 +258,13 @@ impl Links<'_> {
             return self.send_reach(introducer, &Message::Decline(peer));
         }
         let is_known = peer != self.config.name && self.topology.peers.get(peer).is_some();
-        if is_known && !offer.is_reply && self.dials.sparse.invite(peer, now) {
+        if is_known && !offer.is_reply && self.dials.sparse.accept_link_request(peer, now) {
             self.dials.searches.begin(self.config.name, peer, now);
         }
         let searches = &mut self.dials.searches;
         let punch_port = if offer.is_reply {
-            searches.get_mut(peer).and_then(|it| it.offered.take())
-        } else if searches.admit_offer(self.config.name, peer, now) {
+            searches.get_mut(peer).and_then(|it| it.offered_port.take())
+        } else if searches.accept_offer(self.config.name, peer, now) {
             // The last hop of a relayed offer may be behind our own NAT, and not see our public address.
             let chosen = self
                 .topology
@@ -370,7 +373,7 @@ impl Links<'_> {
     /// Returns our connection to a peer, if that understands the channel.
     pub(super) fn able_link_to(&self, peer: PeerName) -> Option<LinkId> {
         let link = self.table.connection_to(peer);
-        link.filter(|id| self.table.ready(*id).understands(CAPABILITY))
+        link.filter(|id| self.table.ready(*id).has_capability(CAPABILITY))
     }
 
     pub(super) fn send_reach(&mut self, id: LinkId, message: &Message) {
@@ -387,8 +390,8 @@ impl Links<'_> {
     }
 }
 
-const fn attempt(peer: PeerName, address: SocketAddr) -> Attempt {
-    Attempt {
+const fn attempt(peer: PeerName, address: SocketAddr) -> DialAttempt {
+    DialAttempt {
         address,
         expected: ExpectedPeer::Exactly(peer),
     }

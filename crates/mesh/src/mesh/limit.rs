@@ -13,7 +13,7 @@ use wire::{LinkId, PeerName};
 
 use super::links::Links;
 use crate::dial_scheduler::CloseReason;
-use crate::failure::{Cause, FULL_HERE};
+use crate::failure::{FULL_HERE, FailureCause};
 use crate::sparse::UNLISTED_MAX;
 
 impl Links<'_> {
@@ -87,7 +87,7 @@ impl Links<'_> {
         if let Some(link) = self.table.get(id).filter(|_| !id.is_outbound()) {
             self.dials
                 .rejections
-                .insert(link.remote, Cause::LocalConnLimit, now);
+                .insert(link.remote, FailureCause::LocalConnLimit, now);
         }
     }
 
@@ -99,7 +99,7 @@ impl Links<'_> {
     /// Records that the other end is about to close a link because of its connection limit.
     pub(super) fn note_full(&mut self, id: LinkId, limit: u32) {
         if let Some(ready) = self.table.get_mut(id).and_then(|link| link.ready_mut()) {
-            ready.reached_limit = Some(limit);
+            ready.remote_conn_limit = Some(limit);
         }
     }
 
@@ -118,14 +118,14 @@ impl Links<'_> {
             .table
             .connections()
             .map(|(name, _)| name)
-            .filter(|name| works(peers.us(), *name))
+            .filter(|name| works(peers.own_name(), *name))
             .collect();
         // The parts into which the network would fall without this peer, each named after one neighbour.
         let mut parts = BTreeMap::new();
         for &first in &neighbours {
             let mut open = vec![first];
             while let Some(name) = open.pop() {
-                if name != peers.us() && !parts.contains_key(&name) {
+                if name != peers.own_name() && !parts.contains_key(&name) {
                     parts.insert(name, first);
                     let next = peers
                         .get(name)

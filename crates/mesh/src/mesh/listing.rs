@@ -42,7 +42,7 @@ impl Links<'_> {
             );
             self.dials
                 .sparse
-                .choose(&self.topology.peers, &members, &connected, room, now);
+                .choose_peers(&self.topology.peers, &members, &connected, room, now);
         }
         if self.config.may_be_sparse() {
             self.heal(now);
@@ -68,7 +68,7 @@ impl Links<'_> {
         let (topology, sparse) = (&mut *self.topology, &mut self.dials.sparse);
         if self.config.may_be_sparse()
             && topology.peers.len() > FULL_MESH_MAX
-            && topology.peers.become_member()
+            && topology.peers.join_backbone()
         {
             topology.announce_soon(now);
         }
@@ -77,9 +77,9 @@ impl Links<'_> {
             topology.peers.graph(),
             topology.peers.own().adjacencies.is_empty(),
         );
-        let is_reached = graph.listed.reached_from(graph.us);
+        let is_reached = graph.listed.reachable_from(graph.own_index);
         let members = (0..graph.names.len())
-            .filter(|peer| graph.is_member[*peer] && (is_outside || is_reached[*peer]));
+            .filter(|peer| graph.is_backbone_member[*peer] && (is_outside || is_reached[*peer]));
         let members = Vec::from_iter(members.map(|peer| graph.names[peer]));
         sparse.update_mode(
             &topology.peers,
@@ -101,27 +101,28 @@ impl Links<'_> {
 
     fn heal(&mut self, now: Instant) {
         for (peer, address) in self.topology.lost_majority.drain(..) {
-            self.dials.sparse.healing.note_lost(peer, address, now);
+            self.dials.sparse.repair.note_lost(peer, address, now);
         }
         let outbound = self.table.connections().filter(|(_, id)| id.is_outbound());
         let situation = NetworkState {
             peers: &self.topology.peers,
             routes: self.topology.established().unicast(),
-            named: self.dials.scheduler.direct_addresses(),
+            direct_addresses: self.dials.scheduler.direct_addresses(),
             outbound_peers: outbound
                 .filter_map(|(peer, id)| Some((self.table.get(id)?.remote, peer)))
                 .collect(),
             port: self.config.port,
             is_sparse: self.topology.is_sparse,
         };
-        for (address, expected) in self.dials.sparse.healing.review(&situation, now, self.rng) {
+        for (address, expected) in self.dials.sparse.repair.review(&situation, now, self.rng) {
             self.dials.scheduler.dial_once_at(address, expected, now);
         }
     }
 
     /// Remembers the peer of a listed link that has ended in silence.
     pub(super) fn note_loss(&mut self, id: LinkId, link: &Link, now: Instant) {
-        let is_silent = link.is_silent_since_blocked(now) || link.silence(now) > HEARTBEAT_INTERVAL;
+        let is_silent =
+            link.is_silent_since_tunnel_failed(now) || link.idle_time(now) > HEARTBEAT_INTERVAL;
         if let Some(ready) = link
             .ready()
             .filter(|_| is_silent && self.topology.is_sparse)
@@ -131,7 +132,7 @@ impl Links<'_> {
             } else {
                 self.config.port
             };
-            self.dials.sparse.healing.note_lost(
+            self.dials.sparse.repair.note_lost(
                 ready.remote(),
                 SocketAddr::new(link.remote.ip(), port),
                 now,
@@ -148,7 +149,7 @@ impl Links<'_> {
     pub(super) fn restriction(&self) -> DialRestriction {
         let (sparse, peers) = (&self.dials.sparse, &self.topology.peers);
         let missing = sparse
-            .dialled
+            .to_dial
             .iter()
             .filter(|peer| self.table.connection_to(**peer).is_none());
         let addresses = missing.flat_map(|peer| {
@@ -159,7 +160,7 @@ impl Links<'_> {
         });
         DialRestriction {
             discovered: self.is_restricted().then(|| addresses.collect()),
-            skipped: sparse.healing.skipped.clone(),
+            skipped: sparse.repair.skipped.clone(),
         }
     }
 
@@ -171,12 +172,12 @@ impl Links<'_> {
         forest: &mut Option<SpanningForest>,
     ) -> Interest {
         let (sparse, link) = (&self.dials.sparse, self.table.ready(id));
-        if !sparse.is_sparse() || !link.understands(CAPABILITY) {
+        if !sparse.is_sparse() || !link.has_capability(CAPABILITY) {
             return Interest::Listed;
         }
         // A new link is listed only once it works, which saves all peers one change of each entry.
         let may_connect = link.is_established || link.listing.is_listed;
-        if sparse.backbone.contains(&peer) || sparse.healing.keeps(peer) {
+        if sparse.backbone.contains(&peer) || sparse.repair.keeps_link_to(peer) {
             return if may_connect {
                 Interest::Listed
             } else {
@@ -186,7 +187,7 @@ impl Links<'_> {
         let graph = self.topology.peers.graph();
         // The members stay connected among themselves, because other peers do not relay all their messages.
         let forest = forest.get_or_insert_with(|| {
-            let (is_member, edges) = (&graph.is_member, graph.working());
+            let (is_member, edges) = (&graph.is_backbone_member, graph.mutually_established());
             let links = (0..edges.len())
                 .flat_map(|one| edges.neighbours_of(one).map(move |other| (one, other)));
             SpanningForest::new(
@@ -197,7 +198,7 @@ impl Links<'_> {
         if may_connect
             && graph
                 .index(peer)
-                .is_none_or(|peer| forest.needs(graph.us, peer))
+                .is_none_or(|peer| forest.needs_link(graph.own_index, peer))
         {
             Interest::Listed
         } else if sparse.has_traffic(peer) {
@@ -241,7 +242,7 @@ impl Links<'_> {
             self.end(id, &no_direct_room(), CloseReason::ConnLimit, now);
             return None;
         }
-        if listing.ours != before.ours && link.understands(CAPABILITY) {
+        if listing.ours != before.ours && link.has_capability(CAPABILITY) {
             let from = (self.config.name, wire::reach::CHANNEL);
             self.table.send_to_neighbour(
                 id,
@@ -252,11 +253,11 @@ impl Links<'_> {
         }
         self.table.ready_mut(id).listing = listing;
         if is_new {
-            self.topology.peers.hold(&self.table.ready(id).features);
+            self.topology.peers.pin(&self.table.ready(id).features);
             self.list(id, now);
         } else if before.is_listed && !listing.is_listed {
-            self.topology.peers.release(peer);
-            self.table.ready_mut(id).differences.forget_bases();
+            self.topology.peers.unpin(peer);
+            self.table.ready_mut(id).ring_diffs.forget_bases();
             self.unlist(peer, now);
         }
         if listing

@@ -51,7 +51,7 @@ impl Mesh {
     }
 
     /// Returns whether a machine with our name has recently been refused because we had the name first.
-    pub fn has_refused_copy(&self) -> bool {
+    pub fn has_refused_duplicate(&self) -> bool {
         self.claim.copy().is_some()
     }
 
@@ -94,13 +94,13 @@ impl Mesh {
             .topology
             .peers
             .iter()
-            .zip(graph.listed.reached_from(graph.us));
+            .zip(graph.listed.reachable_from(graph.own_index));
         all.filter(|(_, is_reached)| *is_reached)
             .map(|((name, peer), _)| (name, peer.uid, peer.nickname.as_str()))
     }
 
     /// Returns the number of direct peers that are dialled or would be redialled (docs/protocol/ipam.md 4).
-    pub fn active_targets(&self) -> usize {
+    pub fn direct_peer_count(&self) -> usize {
         self.dials.scheduler.active_direct_count()
     }
 
@@ -118,7 +118,7 @@ impl Mesh {
     pub fn neighbours_with(&self, capability: &str) -> BTreeSet<PeerName> {
         self.table
             .listed()
-            .filter(|(_, id)| self.table.ready(*id).understands(capability))
+            .filter(|(_, id)| self.table.ready(*id).has_capability(capability))
             .map(|(name, _)| name)
             .collect()
     }
@@ -133,19 +133,19 @@ impl Mesh {
 
     /// Returns the next hop to each destination, over connections that both ends call established, as of the last
     /// `RoutesChanged`. Our own name maps to the unknown name (docs/protocol/mesh.md 12.1).
-    pub fn unicast_established(&self) -> &BTreeMap<PeerName, PeerName> {
+    pub fn unicast_routes(&self) -> &BTreeMap<PeerName, PeerName> {
         self.topology.established().unicast()
     }
 
     /// Returns the neighbours that get a copy of what `origin` broadcasts (docs/protocol/mesh.md 12.2). As of the last
     /// `RoutesChanged`.
-    pub fn broadcast_established(&self, origin: PeerName) -> Vec<PeerName> {
+    pub fn broadcast_next_hops(&self, origin: PeerName) -> Vec<PeerName> {
         self.topology.established().broadcast(origin)
     }
 
     /// Returns the neighbour from which the frames of `origin` must arrive (reverse-path forwarding), as of the last
     /// `RoutesChanged`.
-    pub fn parent_established(&self, origin: PeerName) -> Option<PeerName> {
+    pub fn reverse_path_neighbour(&self, origin: PeerName) -> Option<PeerName> {
         self.topology.established().parent(origin)
     }
 
@@ -172,8 +172,8 @@ impl Mesh {
 
     /// Returns everything that the status and the report show about the mesh.
     pub fn status(&self, now: Instant) -> MeshStatus {
-        let unicast = self.unicast_established();
-        let copies = |origin| self.broadcast_established(origin);
+        let unicast = self.unicast_routes();
+        let copies = |origin| self.broadcast_next_hops(origin);
         self.snapshot().status(unicast, copies, now)
     }
 

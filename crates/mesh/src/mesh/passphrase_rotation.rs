@@ -347,5 +347,5 @@ fn is_present(peers: &PeerTable, (name, uid): &Key) -> bool {
 
 /// Returns a secret and a public random value. The state of the source is secret, and each link has stirred it.
 fn draw(keys: &mut KeySource) -> (zeroize::Zeroizing<[u8; 32]>, u64) {
-    keys.draw(LinkSeed([0; 32].into()))
+    keys.next_key(LinkSeed([0; 32].into()))
 }

@@ -1,4 +1,4 @@
-//! Sends and receives the address ring as differences. [`crate::link::differences`] has the state of each link.
+//! Sends and receives the address ring as differences. [`crate::link::ring_diffs`] has the state of each link.
 
 use std::time::Instant;
 
@@ -7,16 +7,16 @@ use wire::diff::CHANNEL;
 use wire::message::Message;
 
 use super::gossiping::Gossip;
-use crate::link::Received;
-use crate::link::differences::{DiffOutcome, RingDiffState, applies};
-use crate::link::outbox::{Item, Topic};
+use crate::link::ReceivedMessage;
+use crate::link::differences::{DiffOutcome, RingDiffState, is_sent_as_diff};
+use crate::link::outbox::{OutboxItem, Topic};
 
 impl Gossip<'_> {
     /// Sends an encoded gossip message of a channel, as a difference where that applies.
     pub(super) fn send_compactly(&mut self, id: LinkId, channel: &str, message: &[u8]) {
         let differences = self
             .differences(id)
-            .filter(|_| applies(channel, message.len()));
+            .filter(|_| is_sent_as_diff(channel, message.len()));
         match differences.and_then(|it| it.encode(message)) {
             Some(difference) => self.send_difference(id, difference),
             None => self.links.send_encoded(id, message, self.outputs),
@@ -27,9 +27,9 @@ impl Gossip<'_> {
     pub(super) fn expand(
         &mut self,
         id: LinkId,
-        received: Received,
+        received: ReceivedMessage,
         now: Instant,
-    ) -> Option<Received> {
+    ) -> Option<ReceivedMessage> {
         if received.is_large_ring && self.differences(id).is_some_and(RingDiffState::suspend) {
             self.restart_differences(id);
         }
@@ -43,17 +43,17 @@ impl Gossip<'_> {
         // Only links within the connection limit may cost us a base.
         let link = self.links.ready_mut(id);
         if !link.is_connection || link.listing.interest() != wire::reach::Interest::Listed {
-            link.differences.forget_bases();
+            link.ring_diffs.forget_bases();
         }
         match arrival {
             DiffOutcome::Message(bytes) => {
-                return Some(Received::decode(bytes.into())).filter(|it| it.is_large_ring);
+                return Some(ReceivedMessage::decode(bytes.into())).filter(|it| it.is_large_ring);
             }
             DiffOutcome::Unusable => self.restart_differences(id),
-            DiffOutcome::Missed(channel) => {
-                self.queue(id, Topic::Neighbour(channel.into()), Item::State)
+            DiffOutcome::ResetRequested(channel) => {
+                self.queue(id, Topic::Neighbour(channel.into()), OutboxItem::State)
             }
-            DiffOutcome::Nothing => {}
+            DiffOutcome::ResetIgnored => {}
         }
         None
     }
@@ -67,8 +67,8 @@ impl Gossip<'_> {
 
     fn differences(&mut self, id: LinkId) -> Option<&mut RingDiffState> {
         let link = self.links.get_mut(id)?.ready_mut()?;
-        link.understands(wire::reach::CAPABILITY)
-            .then_some(&mut link.differences)
+        link.has_capability(wire::reach::CAPABILITY)
+            .then_some(&mut link.ring_diffs)
     }
 
     fn send_difference(&mut self, id: LinkId, payload: Vec<u8>) {

@@ -12,9 +12,9 @@ use wire::quote::printable;
 use wire::topology::PeerSummary;
 use wire::{Cidr, LinkId, PeerName};
 
-use crate::dial_scheduler::Target;
+use crate::dial_scheduler::DialTarget;
 use crate::failure::Rejections;
-use crate::peers::Peer;
+use crate::peers::PeerEntry;
 use crate::status::{ConnectionStatus, MeshStatus, RelayReason, TargetStatus};
 
 /// The state of a mesh at one moment.
@@ -33,10 +33,10 @@ pub struct MeshSnapshot {
     /// In a sparse mesh, the relay reason of the peers to which no direct path is sought.
     pub(crate) default_relay_reason: Option<RelayReason>,
     /// All peer entries, including ours, sorted by name.
-    pub(crate) peers: Vec<(PeerName, Arc<Peer>)>,
+    pub(crate) peers: Vec<(PeerName, Arc<PeerEntry>)>,
     pub(crate) connections: Vec<SharedConnection>,
     /// The dial targets in all states.
-    pub(crate) targets: Vec<(SocketAddr, Target)>,
+    pub(crate) targets: Vec<(SocketAddr, DialTarget)>,
     pub(crate) direct_peers: Vec<String>,
     /// The addresses of each direct peer.
     pub(crate) resolved: BTreeMap<String, Vec<SocketAddr>>,
@@ -158,7 +158,7 @@ impl MeshSnapshot {
         reasons
     }
 
-    fn own(&self) -> &Peer {
+    fn own(&self) -> &PeerEntry {
         let found = self
             .peers
             .binary_search_by_key(&self.name, |(name, _)| *name);
@@ -167,7 +167,7 @@ impl MeshSnapshot {
 }
 
 impl SharedConnection {
-    fn status(&self, own: &Peer) -> ConnectionStatus {
+    fn status(&self, own: &PeerEntry) -> ConnectionStatus {
         let features = &self.features;
         let adjacency = own.adjacencies.get(&features.name);
         ConnectionStatus {
@@ -193,7 +193,7 @@ impl SharedConnection {
 }
 
 /// Returns an entry as users may see it: peers choose their texts.
-fn shown_peer((name, peer): &(PeerName, Arc<Peer>)) -> PeerSummary {
+fn shown_peer((name, peer): &(PeerName, Arc<PeerEntry>)) -> PeerSummary {
     let mut shown = peer.to_summary(*name);
     shown.nickname = printable(&shown.nickname);
     for connection in &mut shown.connections {

@@ -10,8 +10,8 @@ use wire::message::{Message, OverlayControl};
 use wire::{LinkId, PeerName};
 
 use super::outputs::Outputs;
-use crate::link::outbox::{Item, Topic};
-use crate::link::{DELTA, HEARTBEAT_INTERVAL, Link, Phase, ReadyLink};
+use crate::link::outbox::{OutboxItem, Topic};
+use crate::link::{DELTA_CAPABILITY, HEARTBEAT_INTERVAL, Link, Phase, ReadyLink};
 use crate::sparse::UNLISTED_MAX;
 use crate::status::Footprint;
 use crate::{ExtendedChannel, MeshOutput};
@@ -34,7 +34,7 @@ pub(super) struct LinkTable {
 impl LinkTable {
     /// Adds a link.
     pub(super) fn insert(&mut self, id: LinkId, link: Link) {
-        self.due_at(link.due());
+        self.due_at(link.next_deadline());
         self.links.insert(id, link);
     }
 
@@ -142,12 +142,12 @@ impl LinkTable {
 
     /// Returns whether the other end of a link understands topology deltas.
     pub(super) fn understands_deltas(&self, id: LinkId) -> bool {
-        self.understands(id, DELTA)
+        self.understands(id, DELTA_CAPABILITY)
     }
 
     fn understands(&self, id: LinkId, word: &str) -> bool {
         let ready = self.find_ready(id);
-        ready.is_some_and(|ready| ready.understands(word))
+        ready.is_some_and(|ready| ready.has_capability(word))
     }
 
     /// Returns whether a link may receive a channel's gossip. Weave Net never gets Weft's channels, and each peer gets
@@ -200,7 +200,7 @@ impl LinkTable {
         for id in due {
             self.send_message(id, &Message::Heartbeat, outputs);
         }
-        self.due = self.links.values().map(Link::due).min();
+        self.due = self.links.values().map(Link::next_deadline).min();
     }
 
     /// Records that the shell has written all bytes of a link. Returns whether the link exists.
@@ -215,7 +215,7 @@ impl LinkTable {
 
     /// Adds gossip to what waits for a link. `has_state` says whether the channel can be asked for
     /// its state.
-    pub(super) fn queue(&mut self, id: LinkId, topic: Topic, item: Item, has_state: bool) {
+    pub(super) fn queue(&mut self, id: LinkId, topic: Topic, item: OutboxItem, has_state: bool) {
         let Some(link) = self.links.get_mut(&id) else {
             return;
         };
@@ -234,7 +234,7 @@ impl LinkTable {
     }
 
     /// Removes and returns a link's queued gossip, if the shell has written all earlier bytes.
-    pub(super) fn take_waiting(&mut self, id: LinkId) -> BTreeMap<Topic, Item> {
+    pub(super) fn take_waiting(&mut self, id: LinkId) -> BTreeMap<Topic, OutboxItem> {
         let link = self.links.get_mut(&id);
         let link = link.filter(|link| link.unflushed_bytes == 0);
         link.map(|link| link.outbox.take()).unwrap_or_default()
@@ -266,7 +266,7 @@ impl LinkTable {
         let Some(ready) = ready else {
             return;
         };
-        match ready.session.seal(message) {
+        match ready.session.encode_frame(message) {
             Ok(frame) => self.send(id, frame, outputs),
             Err(error) => {
                 let conn = self.label(id);

@@ -111,7 +111,7 @@ impl Topology {
     /// Recalculates routes at once if both ends call a connection of ours established, without waiting for more
     /// updates. A user who sees it established expects it to carry the next packet.
     pub(super) fn use_directly(&mut self, neighbour: PeerName, now: Instant) {
-        let us = self.peers.us();
+        let us = self.peers.own_name();
         let says = |peer: PeerName, other: PeerName| {
             let adjacency = self.peers.get(peer)?.adjacencies.get(&other)?;
             Some(adjacency.established)
@@ -167,9 +167,9 @@ impl Topology {
         }
         let hops = self.member_unicast.get_or_insert_with(|| {
             let graph = self.peers.graph();
-            let over = |edges| next_hops(&graph, edges, |peer| graph.is_member[peer]);
+            let over = |edges| next_hops(&graph, edges, |peer| graph.is_backbone_member[peer]);
             let mut hops = over(&graph.listed);
-            hops.append(&mut over(graph.working()));
+            hops.append(&mut over(graph.mutually_established()));
             hops
         });
         hops.get(&to).copied()
@@ -195,7 +195,7 @@ impl Topology {
 
     /// Returns whether a comparison with a neighbour is narrowed down by buckets. Members understand that.
     pub(super) fn uses_buckets(&self, link: &ReadyLink) -> bool {
-        link.understands(wire::reach::CAPABILITY) && self.peers.is_member(link.remote())
+        link.has_capability(wire::reach::CAPABILITY) && self.peers.is_backbone_member(link.remote())
     }
 
     /// Schedules an announcement of our own changed entry.
@@ -217,7 +217,7 @@ impl Topology {
     pub(super) fn take_announced(&mut self) -> BTreeSet<PeerName> {
         self.due.announcement = None;
         let mut names = std::mem::take(&mut self.announced);
-        names.insert(self.peers.us());
+        names.insert(self.peers.own_name());
         names
     }
 
@@ -247,7 +247,7 @@ impl Topology {
         }
         let names = removed.into_iter().map(|(name, _)| name).collect();
         outputs.push(MeshOutput::PeersRemoved(names));
-        self.contest_short_id(now, rng);
+        self.resolve_short_id_conflict(now, rng);
         self.request_routes(now);
     }
 
@@ -255,7 +255,10 @@ impl Topology {
     fn sample_majority(&mut self, rng: &mut StdRng) {
         const SAMPLE: usize = 8;
         let graph = self.peers.graph();
-        let all = graph.names.iter().zip(graph.listed.reached_from(graph.us));
+        let all = graph
+            .names
+            .iter()
+            .zip(graph.listed.reachable_from(graph.own_index));
         let mut lost = Vec::from_iter(
             all.filter(|(_, is_reached)| !is_reached)
                 .map(|(name, _)| *name),
@@ -284,7 +287,7 @@ impl Topology {
     }
 
     /// Claims a withheld short id once the whole table is here, and takes another if a lower-named peer claims ours.
-    pub(super) fn contest_short_id(&mut self, now: Instant, rng: &mut StdRng) {
+    pub(super) fn resolve_short_id_conflict(&mut self, now: Instant, rng: &mut StdRng) {
         if let Some(deadline) = self.due.short_id {
             let is_alone = self.peers.len() == 1;
             if is_alone || deadline <= now || self.peers.iter().all(|(_, peer)| peer.version > 0) {
@@ -294,7 +297,7 @@ impl Topology {
                 self.announce_soon(now);
             }
         }
-        if self.peers.contest_short_id(rng) {
+        if self.peers.resolve_short_id_conflict(rng) {
             self.announce_soon(now);
         }
     }

@@ -20,7 +20,7 @@ use std::time::{Duration, Instant};
 
 use wire::PeerName;
 
-use super::entry::Peer;
+use super::entry::PeerEntry;
 
 /// The first version that cannot be reached by counting: it would take a million changes per second for eight years.
 pub(crate) const PLAUSIBLE_VERSIONS: u64 = 1 << 48;
@@ -113,7 +113,7 @@ impl EntryConflicts {
 
     /// Records that a neighbour sent a lower version than ours. Returns whether that has lasted long enough to win. For
     /// `Neighbour`, only the first one to contradict counts, until it stops.
-    pub(crate) fn contradict(
+    pub(crate) fn record_contradiction(
         &mut self,
         name: PeerName,
         by: PeerName,
@@ -154,7 +154,7 @@ impl EntryConflicts {
     }
 
     /// Records that an entry lost to the lower version `winner`, so that it is refused for a while.
-    pub(crate) fn refuse(&mut self, name: PeerName, entry: &Peer, winner: u64, now: Instant) {
+    pub(crate) fn refuse(&mut self, name: PeerName, entry: &PeerEntry, winner: u64, now: Instant) {
         let (digest, until) = (digest(entry), now + REFUSED_FOR);
         let is_out_of_reach = entry.version >= BUMP_VERSION_LIMIT
             && entry.version > winner.saturating_add(SMALL_LEAD);
@@ -176,7 +176,7 @@ impl EntryConflicts {
     }
 
     /// Returns whether an entry is refused because it was recently overruled.
-    pub(crate) fn refuses(&self, name: PeerName, entry: &Peer, now: Instant) -> bool {
+    pub(crate) fn refuses(&self, name: PeerName, entry: &PeerEntry, now: Instant) -> bool {
         let refused = self
             .refused
             .get(&name)
@@ -188,7 +188,7 @@ impl EntryConflicts {
     }
 
     /// Returns the peers whose entry was recently overruled. Other peers may still hold it.
-    pub(crate) fn overruled(&self, now: Instant) -> BTreeSet<PeerName> {
+    pub(crate) fn overruled_peers(&self, now: Instant) -> BTreeSet<PeerName> {
         let lately = self.refused.iter().filter(|(_, it)| now < it.until);
         lately.map(|(name, _)| *name).collect()
     }
@@ -205,7 +205,7 @@ impl EntryConflicts {
     }
 }
 
-fn digest(entry: &Peer) -> u64 {
+fn digest(entry: &PeerEntry) -> u64 {
     let mut hasher = DefaultHasher::new();
     hasher.write_u64(entry.version);
     hasher.write_u64(entry.uid);

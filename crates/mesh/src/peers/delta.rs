@@ -8,11 +8,11 @@ use wire::topology::ConnectionSummary;
 
 use super::address::RemoteAddress;
 use super::conflicts::PLAUSIBLE_VERSIONS;
-use super::entry::{Adjacency, Peer};
+use super::entry::{Adjacency, PeerEntry};
 use super::history::EntryVersion;
 use super::shortid::SHORT_IDS;
 
-impl Peer {
+impl PeerEntry {
     /// Returns the entry's incarnation and version.
     pub(crate) fn entry_version(&self) -> EntryVersion {
         EntryVersion {

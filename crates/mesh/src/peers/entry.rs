@@ -23,7 +23,7 @@ pub(super) const MEMBER_STEP: u64 = 1 << 16;
 
 /// The topology entry of one peer.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Peer {
+pub(crate) struct PeerEntry {
     pub(crate) nickname: String,
     /// The peer's incarnation, a random number for each run of its daemon. It is 0 in a placeholder.
     pub(crate) uid: u64,
@@ -101,7 +101,7 @@ impl Adjacency {
     }
 }
 
-impl Peer {
+impl PeerEntry {
     /// Creates an entry from its gossiped form, and truncates overlong texts.
     pub(crate) fn from_summary(summary: &PeerSummary) -> Self {
         let known = summary
@@ -143,12 +143,12 @@ impl Peer {
     }
 
     /// Returns whether the peer takes part in the backbone.
-    pub(crate) fn is_member(&self) -> bool {
+    pub(crate) fn is_backbone_member(&self) -> bool {
         self.version > 0 && self.version.is_multiple_of(MEMBER_STEP)
     }
 
     /// Returns whether a listed connection of ours leads to the peer, which keeps its entry from being collected.
-    pub(crate) fn is_held(&self) -> bool {
+    pub(crate) fn is_pinned(&self) -> bool {
         self.references > 0
     }
 

@@ -9,7 +9,7 @@ use wire::digest::{Row, Scope, digest, mix};
 use wire::topology::PeerSummary;
 
 use super::conflicts::{GossipSource, precedence};
-use super::entry::Peer;
+use super::entry::PeerEntry;
 use super::history::{ChangedEntries, EntryVersion};
 use super::table::PeerTable;
 
@@ -17,7 +17,7 @@ use super::table::PeerTable;
 #[derive(Debug, Default)]
 pub(crate) struct DeltaResult {
     /// The entries that were added or updated, each with its previous version.
-    pub(crate) improved: ChangedEntries,
+    pub(crate) updated: ChangedEntries,
     /// The entries to request from the neighbour, each with the version that we have.
     pub(crate) wanted: Vec<KnownEntry>,
     /// Whether we raised our own version past an entry left by an earlier run of this peer.
@@ -29,20 +29,20 @@ impl PeerTable {
     pub(crate) fn digest_for(&self, neighbour: PeerName) -> u64 {
         let others = self
             .entries(Scope::ALL)
-            .filter(|(name, _)| *name != neighbour && *name != self.us());
+            .filter(|(name, _)| *name != neighbour && *name != self.own_name());
         digest(others.map(|(name, peer)| (name, peer.uid ^ mix(peer.version))))
     }
 
     /// Returns a hash over the versions and contents of all entries. Neighbours compare it periodically, so that each
     /// learns what the other holds about it, even if forged.
     pub(crate) fn digest_of_all(&self) -> u64 {
-        digest(self.rows())
+        digest(self.entry_hashes())
     }
 
     /// Returns the name and hash of each entry, from which [`Self::digest_of_all`] is computed.
-    pub(crate) fn rows(&self) -> impl Iterator<Item = Row> {
+    pub(crate) fn entry_hashes(&self) -> impl Iterator<Item = Row> {
         self.entries(Scope::ALL).map(|(name, peer)| {
-            let content = if name == self.us() {
+            let content = if name == self.own_name() {
                 peer.hash_content()
             } else {
                 peer.content_hash
@@ -52,7 +52,7 @@ impl PeerTable {
     }
 
     /// Returns the entries in a scope, without placeholders.
-    fn entries(&self, scope: Scope) -> impl Iterator<Item = (PeerName, &Peer)> {
+    fn entries(&self, scope: Scope) -> impl Iterator<Item = (PeerName, &PeerEntry)> {
         self.iter()
             .filter(move |(name, peer)| scope.contains(*name) && peer.version > 0)
     }
@@ -91,7 +91,7 @@ impl PeerTable {
 
     /// Compares a neighbour's version list with the table. Returns what the neighbour lacks, and what we lack.
     /// `complete` is the scope in which the list is exhaustive.
-    pub(crate) fn compare(
+    pub(crate) fn compare_versions(
         &mut self,
         source: GossipSource,
         theirs: &[KnownEntry],
@@ -107,7 +107,7 @@ impl PeerTable {
         for entry in theirs.iter().filter(|entry| !entry.name.is_unknown()) {
             let known = self
                 .get(entry.name)
-                .map(Peer::entry_version)
+                .map(PeerEntry::entry_version)
                 .unwrap_or_default();
             let (our_age, their_age) = (
                 precedence(known.version, known.uid),
@@ -122,8 +122,8 @@ impl PeerTable {
             } else {
                 lacking.remove(&entry.name);
             }
-            if entry.name == self.us() {
-                applied.bumped_own |= self.bump_version_past_seen(entry);
+            if entry.name == self.own_name() {
+                applied.bumped_own |= self.bump_version_past(entry);
             } else if complete.is_some()
                 && (our_age < their_age || self.is_overruled_by(source, entry, now))
             {
@@ -144,7 +144,7 @@ impl PeerTable {
     }
 
     /// Applies the deltas and whole entries that a neighbour sent.
-    pub(crate) fn apply(
+    pub(crate) fn apply_deltas(
         &mut self,
         source: GossipSource,
         news: Vec<EntryNews>,
@@ -154,7 +154,7 @@ impl PeerTable {
         for entry in news {
             let before = self
                 .get(entry.name)
-                .map(Peer::entry_version)
+                .map(PeerEntry::entry_version)
                 .unwrap_or_default();
             let (name, told) = (entry.name, entry.told);
             let improved = match entry.content {
@@ -172,10 +172,10 @@ impl PeerTable {
                     };
                     let merged = self.merge_from(source, &[summary], now);
                     applied.bumped_own |= merged.bumped_own;
-                    merged.improved.contains(&name)
+                    merged.updated.contains(&name)
                 }
-                EntryContent::Change { .. } if name == self.us() => {
-                    applied.bumped_own |= self.bump_version_past_seen(&KnownEntry {
+                EntryContent::Change { .. } if name == self.own_name() => {
+                    applied.bumped_own |= self.bump_version_past(&KnownEntry {
                         name,
                         uid: entry.uid,
                         version: entry.version,
@@ -193,7 +193,7 @@ impl PeerTable {
             };
             if improved {
                 self.set_announced_by_owner(name, told);
-                applied.improved.insert(name, before);
+                applied.updated.insert(name, before);
             }
         }
         applied
@@ -207,7 +207,7 @@ enum DeltaVerdict {
     /// We lack its base version, and must send this request.
     Unusable(KnownEntry),
     /// The delta applies, and gives this entry.
-    Usable(Peer),
+    Usable(PeerEntry),
 }
 
 impl PeerTable {
@@ -224,7 +224,7 @@ impl PeerTable {
         let name = news.name;
         let is_upstream = self.is_upstream(source, name);
         let known = self.get(name);
-        let before = known.map(Peer::entry_version).unwrap_or_default();
+        let before = known.map(PeerEntry::entry_version).unwrap_or_default();
         let ask_since = |version| {
             DeltaVerdict::Unusable(KnownEntry {
                 name,

@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 
 use wire::PeerName;
 
-use super::entry::Peer;
+use super::entry::PeerEntry;
 
 /// For each peer, the indexes of its neighbours in ascending order (compressed sparse rows).
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -34,12 +34,12 @@ impl AdjacencyLists {
 
     /// Searches breadth first: level by level, ascending within a level, and the first finder wins. `visit` gets the finder
     /// and the peer found, and returns whether the search continues through that peer.
-    pub(crate) fn search(&self, from: usize, visit: impl FnMut(usize, usize) -> bool) {
-        self.search_from_all(vec![from], visit);
+    pub(crate) fn breadth_first(&self, from: usize, visit: impl FnMut(usize, usize) -> bool) {
+        self.breadth_first_from_all(vec![from], visit);
     }
 
-    /// Like [`Self::search`], but from several peers at once.
-    pub(crate) fn search_from_all(
+    /// Like [`Self::breadth_first`], but from several peers at once.
+    pub(crate) fn breadth_first_from_all(
         &self,
         mut level: Vec<usize>,
         mut visit: impl FnMut(usize, usize) -> bool,
@@ -64,10 +64,10 @@ impl AdjacencyLists {
     }
 
     /// Returns for each peer whether a path leads to it.
-    pub(crate) fn reached_from(&self, from: usize) -> Vec<bool> {
+    pub(crate) fn reachable_from(&self, from: usize) -> Vec<bool> {
         let mut is_reached = vec![false; self.len()];
         is_reached[from] = true;
-        self.search(from, |_, found| {
+        self.breadth_first(from, |_, found| {
             is_reached[found] = true;
             true
         });
@@ -102,14 +102,14 @@ pub(crate) struct Graph {
     /// The peer names in ascending order, so that indexes sort like names.
     pub(crate) names: Vec<PeerName>,
     /// The index of this peer.
-    pub(crate) us: usize,
+    pub(crate) own_index: usize,
     /// The neighbours that each peer lists, established or not.
     pub(crate) listed: AdjacencyLists,
     /// Whom each peer lists as established, whatever the other end says.
     established: AdjacencyLists,
     working: OnceLock<AdjacencyLists>,
     /// Whether each peer takes part in the backbone.
-    pub(crate) is_member: Vec<bool>,
+    pub(crate) is_backbone_member: Vec<bool>,
     /// Whether each peer lists only peers that have an entry.
     is_complete: Vec<bool>,
     pub(super) revision: Option<u64>,
@@ -121,7 +121,7 @@ impl Graph {
     }
 
     /// Returns the links that both ends list as established.
-    pub(crate) fn working(&self) -> &AdjacencyLists {
+    pub(crate) fn mutually_established(&self) -> &AdjacencyLists {
         self.working.get_or_init(|| self.established.symmetric())
     }
 
@@ -129,7 +129,7 @@ impl Graph {
     pub(super) fn updated(
         &self,
         us: PeerName,
-        peers: &BTreeMap<PeerName, Arc<Peer>>,
+        peers: &BTreeMap<PeerName, Arc<PeerEntry>>,
         revision: u64,
     ) -> Self {
         let names = Vec::from_iter(peers.keys().copied());
@@ -142,7 +142,7 @@ impl Graph {
             ..Self::default()
         };
         for (peer, old) in peers.values().zip(to_old) {
-            new.is_member.push(peer.is_member());
+            new.is_backbone_member.push(peer.is_backbone_member());
             let start = new.listed.neighbours.len();
             if let Some(old) =
                 old.filter(|old| self.is_complete[*old] && Some(peer.revision) <= self.revision)
@@ -166,7 +166,7 @@ impl Graph {
             new.is_complete
                 .push(new.listed.neighbours.len() - start == peer.adjacencies.len());
         }
-        new.us = names.binary_search(&us).expect("we are in our own table");
+        new.own_index = names.binary_search(&us).expect("we are in our own table");
         new.names = names;
         new
     }

@@ -11,7 +11,7 @@ use wire::topology::PeerSummary;
 use super::conflicts::{
     BUMP_VERSION_LIMIT, ConflictSource, GossipSource, can_bump_past, precedence,
 };
-use super::entry::{Peer, usable_short_id};
+use super::entry::{PeerEntry, usable_short_id};
 use super::table::{NewerOwnEntry, PeerTable};
 
 /// The result of merging a topology payload.
@@ -20,7 +20,7 @@ pub(crate) struct MergeResult {
     /// All peers that the payload described. A broadcast relays their entries.
     pub(crate) received: BTreeSet<PeerName>,
     /// The peers whose entries were added or updated. Neighbour gossip relays these.
-    pub(crate) improved: BTreeSet<PeerName>,
+    pub(crate) updated: BTreeSet<PeerName>,
     /// The peers, other than the sender, for which the payload had an older version than ours. The sender may have
     /// missed updates.
     pub(crate) outdated: BTreeSet<PeerName>,
@@ -41,15 +41,15 @@ impl PeerTable {
     ) -> MergeResult {
         let mut merged = MergeResult::default();
         for summary in update.iter().filter(|summary| !summary.name.is_unknown()) {
-            if summary.name == self.us() {
+            if summary.name == self.own_name() {
                 merged.received.insert(summary.name);
                 merged.bumped_own |= self.bump_version_past_entry(summary);
                 continue;
             }
             let is_news = self.is_news(source, summary, now);
-            if is_news && self.accept(summary.name, Peer::from_summary(summary)) {
+            if is_news && self.try_insert(summary.name, PeerEntry::from_summary(summary)) {
                 self.conflicts().clear_contradictions(summary.name);
-                merged.improved.insert(summary.name);
+                merged.updated.insert(summary.name);
             }
             if let Some(known) = self.get(summary.name) {
                 merged.received.insert(summary.name);
@@ -58,13 +58,15 @@ impl PeerTable {
                 if is_less && summary.version > 0 && source.name != summary.name {
                     merged.outdated.insert(summary.name);
                 }
-                if known.is_held() && source.name != summary.name && !known.equals_summary(summary)
+                if known.is_pinned()
+                    && source.name != summary.name
+                    && !known.equals_summary(summary)
                 {
                     merged.contested.push(summary.name);
                 }
             }
         }
-        for name in &merged.improved {
+        for name in &merged.updated {
             self.add_placeholders(*name);
         }
         merged
@@ -80,7 +82,7 @@ impl PeerTable {
         };
         let is_first_hand = source.name == name && source.uid == summary.uid;
         if supersedes(summary, known) {
-            let new = Peer::from_summary(summary);
+            let new = PeerEntry::from_summary(summary);
             return is_first_hand || !self.conflicts().refuses(name, &new, now);
         }
         let ages = (
@@ -89,7 +91,7 @@ impl PeerTable {
         );
         if (is_first_hand || is_upstream && summary.version > 0) && ages.0 == ages.1 {
             // Somebody guessed its next version before it came.
-            let new = Peer::from_summary(summary);
+            let new = PeerEntry::from_summary(summary);
             return !known.agrees(new.checksum(), new.short_id);
         }
         let (uid, version) = (summary.uid, summary.version);
@@ -103,7 +105,8 @@ impl PeerTable {
 
     /// Returns whether a neighbour is nearer to a peer than we are, so that its twin wins.
     pub(super) fn is_upstream(&mut self, source: GossipSource, name: PeerName) -> bool {
-        self.conflicts().is_next_hop(source, name) && !self.get(name).is_some_and(Peer::is_held)
+        self.conflicts().is_next_hop(source, name)
+            && !self.get(name).is_some_and(PeerEntry::is_pinned)
     }
 
     /// Records it if a neighbour's version is lower than the stored one. Returns whether that contradiction has lasted
@@ -120,7 +123,7 @@ impl PeerTable {
         let is_less = precedence(entry.version, entry.uid) < precedence(known.version, known.uid);
         let is_real = entry.version > 0 && entry.uid != 0;
         let is_first_hand = source.name == entry.name && source.uid == entry.uid;
-        let conflict_source = match (is_first_hand, known.is_held()) {
+        let conflict_source = match (is_first_hand, known.is_pinned()) {
             (true, _) => ConflictSource::Owner,
             (false, false) if known.version >= BUMP_VERSION_LIMIT => ConflictSource::AllNeighbours,
             (false, false) => ConflictSource::Neighbour,
@@ -128,11 +131,13 @@ impl PeerTable {
             (false, true) => return false,
         };
         let conflicts = self.conflicts();
-        is_less && is_real && conflicts.contradict(entry.name, source.name, conflict_source, now)
+        is_less
+            && is_real
+            && conflicts.record_contradiction(entry.name, source.name, conflict_source, now)
     }
 
     /// Raises our entry's version past one that a neighbour holds and we never published. Returns whether it did.
-    pub(crate) fn bump_version_past_seen(&mut self, entry: &KnownEntry) -> bool {
+    pub(crate) fn bump_version_past(&mut self, entry: &KnownEntry) -> bool {
         let own = self.own();
         let is_known = (entry.version, entry.uid) == (own.version, own.uid);
         if is_known || entry.version < own.version || !can_bump_past(own.version, entry.version) {
@@ -156,11 +161,13 @@ impl PeerTable {
         &mut self,
         source: GossipSource,
         name: PeerName,
-        new: Peer,
+        new: PeerEntry,
         now: Instant,
     ) -> bool {
         let is_first_hand = source.name == name && source.uid == new.uid;
-        if !is_first_hand && self.conflicts().refuses(name, &new, now) || !self.accept(name, new) {
+        if !is_first_hand && self.conflicts().refuses(name, &new, now)
+            || !self.try_insert(name, new)
+        {
             return false;
         }
         self.conflicts().clear_contradictions(name);
@@ -196,7 +203,7 @@ impl PeerTable {
 
 /// Returns whether an entry replaces the known one: greater version, then greater incarnation, or the short id the
 /// known one lacks.
-fn supersedes(new: &PeerSummary, known: &Peer) -> bool {
+fn supersedes(new: &PeerSummary, known: &PeerEntry) -> bool {
     let (new_age, known_age) = (
         precedence(new.version, new.uid),
         precedence(known.version, known.uid),

@@ -31,7 +31,7 @@ pub(crate) enum CacheLookup {
     /// Other neighbours have sent the payload before, so it can change only the sender's own entry.
     SenderEntryOnly,
     /// The payload is already merged, and can change nothing.
-    None,
+    AlreadyMerged,
 }
 
 #[derive(Debug)]
@@ -65,7 +65,7 @@ impl MergeCache {
             return CacheLookup::New;
         };
         let Some(own) = known.contested.iter().position(|name| *name == source) else {
-            return CacheLookup::None;
+            return CacheLookup::AlreadyMerged;
         };
         known.contested.swap_remove(own);
         CacheLookup::SenderEntryOnly
@@ -220,11 +220,11 @@ mod tests {
             .count();
         assert_eq!(
             (novelties[0], novelties[1]),
-            (CacheLookup::None, CacheLookup::SenderEntryOnly)
+            (CacheLookup::AlreadyMerged, CacheLookup::SenderEntryOnly)
         );
         assert_eq!(own_words, MergeCache::CONTESTED_MAX);
         for name in names {
-            assert_eq!(lately.look_up(b"one", name), CacheLookup::None);
+            assert_eq!(lately.look_up(b"one", name), CacheLookup::AlreadyMerged);
         }
     }
 

@@ -12,7 +12,7 @@ use wire::handshake::Features;
 use wire::topology::PeerSummary;
 
 use super::conflicts::EntryConflicts;
-use super::entry::{Adjacency, MEMBER_STEP, NICKNAME_BYTES_MAX, Peer, peer_label, truncated};
+use super::entry::{Adjacency, MEMBER_STEP, NICKNAME_BYTES_MAX, PeerEntry, peer_label, truncated};
 use super::graph::Graph;
 use super::shortid::{SHORT_IDS, ShortIds};
 
@@ -36,7 +36,7 @@ pub(crate) struct NewerOwnEntry {
 pub(crate) struct PeerTable {
     us: PeerName,
     /// Shared with the snapshots made of it: an entry is copied only if it changes while one is kept.
-    peers: BTreeMap<PeerName, Arc<Peer>>,
+    peers: BTreeMap<PeerName, Arc<PeerEntry>>,
     short_ids: ShortIds,
     conflicts: EntryConflicts,
     /// Sum over all peers but ourselves.
@@ -55,11 +55,11 @@ impl PeerTable {
     /// Creates a table with only our own entry, at version 0.
     pub(crate) fn new(us: PeerName, nickname: &str, uid: u64, short_id: u16) -> Self {
         assert!(!us.is_unknown(), "our name must not be the reserved one");
-        let mut own = Peer {
+        let mut own = PeerEntry {
             nickname: truncated(nickname, NICKNAME_BYTES_MAX),
             uid,
             short_id: Some(short_id),
-            ..Peer::placeholder()
+            ..PeerEntry::placeholder()
         };
         // Our entry is whole from the beginning, and our neighbours hear of each change from us.
         own.history.told = true;
@@ -79,12 +79,12 @@ impl PeerTable {
     }
 
     /// Returns our own name.
-    pub(crate) fn us(&self) -> PeerName {
+    pub(crate) fn own_name(&self) -> PeerName {
         self.us
     }
 
     /// Returns our own entry.
-    pub(crate) fn own(&self) -> &Peer {
+    pub(crate) fn own(&self) -> &PeerEntry {
         self.peers.get(&self.us).expect("we are in our own table")
     }
 
@@ -109,7 +109,7 @@ impl PeerTable {
     }
 
     /// Raises the version of our own entry, and returns the entry for modification.
-    pub(crate) fn change_own(&mut self) -> &mut Peer {
+    pub(crate) fn change_own(&mut self) -> &mut PeerEntry {
         let version = self.version_after(self.own().version);
         self.revision += 1;
         let own = self.peers.get_mut(&self.us);
@@ -125,7 +125,7 @@ impl PeerTable {
     }
 
     /// Marks our entry as that of a member of the backbone. Returns whether that is a change.
-    pub(crate) fn become_member(&mut self) -> bool {
+    pub(crate) fn join_backbone(&mut self) -> bool {
         let is_new = std::mem::replace(&mut self.version_step, MEMBER_STEP) != MEMBER_STEP;
         if is_new {
             self.change_own();
@@ -134,8 +134,8 @@ impl PeerTable {
     }
 
     /// Returns whether a peer takes part in the backbone.
-    pub(crate) fn is_member(&self, name: PeerName) -> bool {
-        self.get(name).is_some_and(Peer::is_member)
+    pub(crate) fn is_backbone_member(&self, name: PeerName) -> bool {
+        self.get(name).is_some_and(PeerEntry::is_backbone_member)
     }
 
     /// Returns the connections to a peer, as its neighbours list them.
@@ -157,17 +157,17 @@ impl PeerTable {
     }
 
     /// Returns the entry of a peer.
-    pub(crate) fn get(&self, name: PeerName) -> Option<&Peer> {
+    pub(crate) fn get(&self, name: PeerName) -> Option<&PeerEntry> {
         self.peers.get(&name).map(|peer| &**peer)
     }
 
     /// Returns all entries, ascending by name.
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (PeerName, &Peer)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (PeerName, &PeerEntry)> {
         self.peers.iter().map(|(name, peer)| (*name, &**peer))
     }
 
     /// Returns all entries as they are, ascending by name.
-    pub(crate) fn snapshot(&self) -> Vec<(PeerName, Arc<Peer>)> {
+    pub(crate) fn snapshot(&self) -> Vec<(PeerName, Arc<PeerEntry>)> {
         let entries = self.peers.iter();
         entries
             .map(|(name, peer)| (*name, Arc::clone(peer)))
@@ -211,16 +211,16 @@ impl PeerTable {
 
     /// Protects a peer's entry from garbage collection for the life of a connection. Creates it from the handshake's
     /// features if there is none (docs/protocol/mesh.md 3.5 step 2).
-    pub(crate) fn hold(&mut self, features: &Features) {
+    pub(crate) fn pin(&mut self, features: &Features) {
         // A Weft peer claims its id by its entry, once it has seen that the id is free.
         let short_id = features.short_id.filter(|id| *id < SHORT_IDS);
         let is_weft = features.weft.is_some();
         if !self.peers.contains_key(&features.name) {
-            let entry = Peer {
+            let entry = PeerEntry {
                 nickname: truncated(&features.nickname, NICKNAME_BYTES_MAX),
                 uid: features.uid,
                 short_id: short_id.filter(|_| !is_weft),
-                ..Peer::placeholder()
+                ..PeerEntry::placeholder()
             };
             self.put(features.name, entry);
         }
@@ -232,8 +232,8 @@ impl PeerTable {
         }
     }
 
-    /// Undoes one [`Self::hold`].
-    pub(crate) fn release(&mut self, name: PeerName) {
+    /// Undoes one [`Self::pin`].
+    pub(crate) fn unpin(&mut self, name: PeerName) {
         let entry = self.peers.get_mut(&name);
         let entry = Arc::make_mut(entry.expect("a held entry is not collected"));
         entry.references = entry
@@ -243,7 +243,7 @@ impl PeerTable {
     }
 
     /// Inserts or replaces an entry other than ours, keeping its references and the counts right.
-    fn put(&mut self, name: PeerName, mut entry: Peer) {
+    fn put(&mut self, name: PeerName, mut entry: PeerEntry) {
         assert_ne!(name, self.us, "our entry changes only by what we do");
         self.revision += 1;
         self.adjacency_count += entry.adjacencies.len();
@@ -257,7 +257,7 @@ impl PeerTable {
                 self.short_ids.remove(id, name);
                 // A neighbour that has restarted will most likely claim the same id again.
                 self.short_ids
-                    .set_tentative(name, old.is_held().then_some(id));
+                    .set_tentative(name, old.is_pinned().then_some(id));
             }
         }
         if let Some(id) = entry.short_id {
@@ -275,7 +275,7 @@ impl PeerTable {
     }
 
     /// Stores a gossiped entry if the size limits allow it. Returns whether it did.
-    pub(crate) fn accept(&mut self, name: PeerName, entry: Peer) -> bool {
+    pub(crate) fn try_insert(&mut self, name: PeerName, entry: PeerEntry) -> bool {
         let old = self.peers.get(&name);
         if old.is_none() && self.peers.len() >= PEERS_MAX {
             return false;
@@ -301,7 +301,7 @@ impl PeerTable {
             .collect();
         let room = PEERS_MAX.saturating_sub(self.peers.len());
         for remote in missing.into_iter().take(room) {
-            self.put(remote, Peer::placeholder());
+            self.put(remote, PeerEntry::placeholder());
         }
     }
 
@@ -336,7 +336,7 @@ impl PeerTable {
     }
 
     /// Chooses another short id if a peer with a lower name claims ours. Returns whether our entry changed.
-    pub(crate) fn contest_short_id(&mut self, rng: &mut impl Rng) -> bool {
+    pub(crate) fn resolve_short_id_conflict(&mut self, rng: &mut impl Rng) -> bool {
         let Some(ours) = self.own().short_id else {
             return false;
         };
@@ -356,7 +356,10 @@ impl PeerTable {
     /// the names and labels of what was dropped.
     pub(crate) fn collect_garbage(&mut self) -> Vec<(PeerName, String)> {
         let graph = self.graph();
-        let all = self.peers.iter().zip(graph.listed.reached_from(graph.us));
+        let all = self
+            .peers
+            .iter()
+            .zip(graph.listed.reachable_from(graph.own_index));
         let doomed: Vec<(PeerName, String)> = all
             .filter(|((_, peer), is_reached)| !is_reached && peer.references == 0)
             .map(|((name, peer), _)| (*name, peer_label(*name, &peer.nickname)))

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use wire::PeerName;
 
-use crate::peers::{Peer, PeerTable};
+use crate::peers::{PeerEntry, PeerTable};
 
 /// Which connections count as edges.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -36,7 +36,7 @@ impl Routes {
         let names: Vec<PeerName> = peers.names().collect();
         let mut routes = Self {
             edges,
-            us: names.binary_search(&peers.us()).unwrap(),
+            us: names.binary_search(&peers.own_name()).unwrap(),
             listed: Matrix::new(names.len()),
             neighbours: Matrix::new(names.len()),
             unicast: BTreeMap::new(),
@@ -50,7 +50,7 @@ impl Routes {
         routes
     }
 
-    fn list(&mut self, row: usize, peer: &Peer) {
+    fn list(&mut self, row: usize, peer: &PeerEntry) {
         self.listed.clear(row);
         for (remote, adjacency) in &peer.adjacencies {
             if (self.edges == Edges::All || adjacency.established)

@@ -5,7 +5,7 @@ use wire::topology::{ConnectionSummary, PeerSummary};
 
 use super::oracle::Edges;
 use super::*;
-use crate::peers::{Peer, PeerTable};
+use crate::peers::{PeerEntry, PeerTable};
 use crate::testing::{name, names, vectors};
 
 fn table(us: PeerName, edges: &[(PeerName, PeerName, bool)]) -> PeerTable {
@@ -30,7 +30,7 @@ fn table(us: PeerName, edges: &[(PeerName, PeerName, bool)]) -> PeerTable {
             connections,
         };
         if name == us {
-            table.change_own().adjacencies = Peer::from_summary(&summary).adjacencies;
+            table.change_own().adjacencies = PeerEntry::from_summary(&summary).adjacencies;
         } else {
             table.merge(&[summary]);
         }

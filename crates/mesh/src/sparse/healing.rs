@@ -59,7 +59,7 @@ pub(crate) struct NetworkState<'a> {
     /// The peers that frames can reach, with their next hops.
     pub(crate) routes: &'a BTreeMap<PeerName, PeerName>,
     /// The addresses that the operator gave.
-    pub(crate) named: BTreeSet<SocketAddr>,
+    pub(crate) direct_addresses: BTreeSet<SocketAddr>,
     /// The peers at the addresses of our outbound connections.
     pub(crate) outbound_peers: BTreeMap<SocketAddr, PeerName>,
     /// Our own TCP port.
@@ -73,7 +73,7 @@ impl PartitionRepair {
     }
 
     /// Returns the lost peers, each with its address and how long ago it was lost.
-    pub(crate) fn lost(&self, now: Instant) -> Vec<((PeerName, SocketAddr), Duration)> {
+    pub(crate) fn lost_peers(&self, now: Instant) -> Vec<((PeerName, SocketAddr), Duration)> {
         self.lost
             .iter()
             .map(|(peer, address, since)| ((*peer, *address), now - *since))
@@ -89,7 +89,7 @@ impl PartitionRepair {
     }
 
     /// Returns whether the link to a peer stays in the backbone because the operator named it.
-    pub(crate) fn keeps(&self, peer: PeerName) -> bool {
+    pub(crate) fn keeps_link_to(&self, peer: PeerName) -> bool {
         self.owners
             .iter()
             .any(|(address, owner)| *owner == peer && !self.skipped.contains(address))
@@ -103,9 +103,9 @@ impl PartitionRepair {
         rng: &mut StdRng,
     ) -> Vec<(SocketAddr, ExpectedPeer)> {
         let is_round = self.next_round.take_if(|due| *due <= now).is_some();
-        let is_long = at.named.len() > FULL_MESH_MAX;
+        let is_long = at.direct_addresses.len() > FULL_MESH_MAX;
         self.owners
-            .retain(|address, _| at.is_sparse && !is_long && at.named.contains(address));
+            .retain(|address, _| at.is_sparse && !is_long && at.direct_addresses.contains(address));
         self.next_step.take_if(|_| at.is_sparse || !is_long);
         self.thinned_at.take_if(|_| !at.is_sparse);
         let mut dials = Vec::new();
@@ -114,7 +114,7 @@ impl PartitionRepair {
             (false, true) => self.release_in_steps(at, now, rng),
             (true, false) => self.spare_reached(at, is_round, now),
             (true, true) => {
-                self.skipped.clone_from(&at.named);
+                self.skipped.clone_from(&at.direct_addresses);
                 self.released = 0;
                 dials.extend(
                     is_round
@@ -141,10 +141,11 @@ impl PartitionRepair {
             Duration::ZERO
         };
         let is_thinned = *self.thinned_at.get_or_insert(now + thinning) <= now;
-        let is_named = |(address, _): &(SocketAddr, PeerName)| at.named.contains(address);
+        let is_named =
+            |(address, _): &(SocketAddr, PeerName)| at.direct_addresses.contains(address);
         self.owners
             .retain(|_, owner| at.peers.get(*owner).is_some());
-        if self.owners.len() < at.named.len() {
+        if self.owners.len() < at.direct_addresses.len() {
             self.owners
                 .extend(at.peers.listen_addresses(at.port).filter(is_named));
         }
@@ -160,8 +161,9 @@ impl PartitionRepair {
                 .get(address)
                 .is_some_and(|it| at.routes.contains_key(it))
         };
-        self.skipped
-            .retain(|address| at.named.contains(address) && (!is_round || is_reached(address)));
+        self.skipped.retain(|address| {
+            at.direct_addresses.contains(address) && (!is_round || is_reached(address))
+        });
         for (address, owner) in self
             .owners
             .iter()
@@ -173,13 +175,13 @@ impl PartitionRepair {
                     .get(*owner)
                     .is_some_and(|it| it.adjacencies.len() > CROWD);
             self.skipped
-                .extend((is_crowded || at.named.len() > KEPT_MAX).then_some(*address));
+                .extend((is_crowded || at.direct_addresses.len() > KEPT_MAX).then_some(*address));
         }
     }
 
     fn release_in_steps(&mut self, at: &NetworkState<'_>, now: Instant, rng: &mut StdRng) {
         if self.released == 0 {
-            self.skipped.clone_from(&at.named);
+            self.skipped.clone_from(&at.direct_addresses);
         }
         if self.skipped.is_empty() || self.next_step.is_some_and(|due| now < due) {
             return;
@@ -229,7 +231,7 @@ impl PartitionRepair {
 
 /// Returns this member's share of the named addresses at which no peer is reached.
 fn sample_missing(at: &NetworkState<'_>, rng: &mut StdRng) -> Vec<(SocketAddr, ExpectedPeer)> {
-    let mut missing = at.named.clone();
+    let mut missing = at.direct_addresses.clone();
     for (address, peer) in at.peers.listen_addresses(at.port) {
         if missing.contains(&address) && at.routes.contains_key(&peer) {
             missing.remove(&address);

@@ -174,7 +174,7 @@ fn a_late_handshake_of_its_predecessor_does_not_displace_a_restarted_host() {
     net.inject(1, link, &Stranger::handshake_bytes(&features));
     net.run(secs(5));
     assert_eq!(net.neighbours(0), [(name(1), true)]);
-    assert!(!is_told(&net, 0) && !net.meshes[0].has_refused_copy());
+    assert!(!is_told(&net, 0) && !net.meshes[0].has_refused_duplicate());
 }
 
 #[test]

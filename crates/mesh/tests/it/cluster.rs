@@ -146,10 +146,10 @@ fn without_discovery_a_line_stays_a_line_and_everybody_is_reached() {
     net.run(secs(60));
     assert_eq!(net.neighbours(0), [(name(1), true)]);
     for n in 0..5 {
-        assert_eq!(net.meshes[n].unicast_established().len(), 5);
+        assert_eq!(net.meshes[n].unicast_routes().len(), 5);
     }
-    assert_eq!(net.meshes[0].unicast_established()[&name(4)], name(1));
-    assert_eq!(net.meshes[2].broadcast_established(name(0)), [name(3)]);
+    assert_eq!(net.meshes[0].unicast_routes()[&name(4)], name(1));
+    assert_eq!(net.meshes[2].broadcast_next_hops(name(0)), [name(3)]);
     net.assert_agreement();
 }
 
@@ -258,7 +258,7 @@ fn a_peer_that_vanishes_is_forgotten_everywhere() {
     for n in 0..3 {
         assert_eq!(net.seen[n].peers_removed, [name(3)], "peer {n}");
         assert_eq!(net.meshes[n].peers().count(), 3);
-        assert!(!net.meshes[n].unicast_established().contains_key(&name(3)));
+        assert!(!net.meshes[n].unicast_routes().contains_key(&name(3)));
     }
 }
 
@@ -287,20 +287,20 @@ fn a_pending_connection_carries_gossip_but_no_data() {
     net.connect(0, 1);
     net.run(secs(10));
     assert_eq!(net.neighbours(0), [(name(1), false)]);
-    assert_eq!(net.meshes[0].unicast_established().len(), 1);
+    assert_eq!(net.meshes[0].unicast_routes().len(), 1);
     let link = net.only_link(0);
     net.meshes[0].connection_established(link, net.now);
     net.run(secs(10));
     assert_eq!(
-        net.meshes[0].unicast_established().len(),
+        net.meshes[0].unicast_routes().len(),
         1,
         "one direction is not enough"
     );
     let link = net.only_link(1);
     net.meshes[1].connection_established(link, net.now);
     net.run(secs(10));
-    assert_eq!(net.meshes[0].unicast_established()[&name(1)], name(1));
-    assert_eq!(net.meshes[1].unicast_established()[&name(0)], name(0));
+    assert_eq!(net.meshes[0].unicast_routes()[&name(1)], name(1));
+    assert_eq!(net.meshes[1].unicast_routes()[&name(0)], name(0));
 }
 
 #[test]
@@ -316,16 +316,13 @@ fn a_connection_carries_data_as_soon_as_both_ends_say_so_and_none_when_one_takes
     net.run(Duration::from_millis(10));
     for n in 0..2 {
         let other = name(1 - n);
-        assert_eq!(
-            net.meshes[n].unicast_established().get(&other),
-            Some(&other)
-        );
+        assert_eq!(net.meshes[n].unicast_routes().get(&other), Some(&other));
     }
     let link = net.only_link(0);
     net.meshes[0].connection_blocked(link, net.now);
     net.run(Duration::from_millis(200));
     for n in 0..2 {
-        assert_eq!(net.meshes[n].unicast_established().len(), 1);
+        assert_eq!(net.meshes[n].unicast_routes().len(), 1);
         assert_eq!(net.neighbours(n), [(name(1 - n), n == 1)], "the link stays");
     }
 }
@@ -448,10 +445,10 @@ fn sixteen_peers_agree_after_a_while() {
     net.assert_agreement();
     for n in 0..16 {
         assert_eq!(net.neighbours(n).len(), 15);
-        assert_eq!(net.meshes[n].unicast_established().len(), 16);
+        assert_eq!(net.meshes[n].unicast_routes().len(), 16);
     }
     let unknown = PeerName::from_u64(5);
-    assert!(net.meshes[0].broadcast_established(unknown).is_empty());
+    assert!(net.meshes[0].broadcast_next_hops(unknown).is_empty());
 }
 
 #[test]

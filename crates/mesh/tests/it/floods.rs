@@ -117,7 +117,7 @@ fn thousands_of_names_leave_nothing_behind() {
         (footprint.links, footprint.peers, footprint.adjacencies),
         (0, 1, 0)
     );
-    assert_eq!(footprint.doubts, 0);
+    assert_eq!(footprint.entry_conflicts, 0);
 }
 
 /// Slow loris: a byte now and then puts no deadline off.

@@ -135,7 +135,7 @@ fn heals(net: &mut Net, within_secs: u64) {
     let whole = |net: &Net| {
         (0..HONEST).all(|n| {
             let mesh = &net.meshes[n];
-            mesh.peers().eq((0..HONEST).map(name)) && mesh.unicast_established().len() == HONEST
+            mesh.peers().eq((0..HONEST).map(name)) && mesh.unicast_routes().len() == HONEST
         })
     };
     for _ in 0..within_secs / 5 {
@@ -270,14 +270,14 @@ fn every_forged_version_of_every_peer_is_undone_though_the_liar_stays() {
                     let whole = (0..HONEST).all(|n| {
                         let mesh = &net.meshes[n];
                         mesh.peers().eq(all.iter().copied())
-                            && mesh.unicast_established().len() == HONEST + 1
+                            && mesh.unicast_routes().len() == HONEST + 1
                     });
                     if whole {
                         break;
                     }
                 }
                 net.assert_agreement_of(HONEST);
-                let routes = net.meshes[0].unicast_established().len();
+                let routes = net.meshes[0].unicast_routes().len();
                 assert_eq!(routes, HONEST + 1, "version {version}, uid {uid:?}");
             }
         }
@@ -328,7 +328,7 @@ fn a_crowd_of_ghosts_with_all_short_ids_is_bounded_and_goes_with_its_maker() {
     net.leave(LIAR);
     heals(&mut net, 600);
     let footprint = net.meshes[0].footprint();
-    assert_eq!((footprint.peers, footprint.doubts), (HONEST, 0));
+    assert_eq!((footprint.peers, footprint.entry_conflicts), (HONEST, 0));
 }
 
 #[test]

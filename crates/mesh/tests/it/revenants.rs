@@ -20,8 +20,8 @@ fn time_to_return(seed: u8, settings: fn(usize) -> MeshConfig, answers: bool) ->
     net.connect(1, 0);
     for waited in 0..120 {
         let both = net.neighbours(1).len() + net.neighbours(0).len();
-        let is_back = both == 2 && net.meshes[0].unicast_established().len() == 2;
-        if is_back && net.meshes[1].unicast_established().len() == 2 {
+        let is_back = both == 2 && net.meshes[0].unicast_routes().len() == 2;
+        if is_back && net.meshes[1].unicast_routes().len() == 2 {
             return waited;
         }
         net.run(secs(1));
@@ -59,10 +59,7 @@ fn time_to_reconnect(seed: u8, answers: bool, is_missed: bool) -> u64 {
     let now = net.now;
     net.meshes[1].handle_link_closed(lost, "connection reset by peer", now);
     for waited in 0..120 {
-        let mutual = net
-            .meshes
-            .iter()
-            .all(|m| m.unicast_established().len() == 2);
+        let mutual = net.meshes.iter().all(|m| m.unicast_routes().len() == 2);
         if mutual && !net.neighbours(1).is_empty() {
             return waited;
         }

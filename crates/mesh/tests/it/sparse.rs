@@ -30,7 +30,7 @@ fn the_mesh_is_full_up_to_64_peers_and_a_reload_keeps_or_changes_the_choice() {
     assert!((0..66).all(|n| n == 5 || links(&net, n) <= 11));
     net.reload(5, config(5));
     net.run(secs(30));
-    assert!((0..64).all(|n| n == 5 || net.meshes[5].unicast_established()[&name(n)] == name(n)));
+    assert!((0..64).all(|n| n == 5 || net.meshes[5].unicast_routes()[&name(n)] == name(n)));
     assert!(
         net.seen[5].removed.len() <= 2,
         "only those to the newcomers"

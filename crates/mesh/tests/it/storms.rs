@@ -144,7 +144,7 @@ proptest! {
         net.assert_agreement();
         for mesh in &net.meshes {
             prop_assert_eq!(mesh.peers().count(), PEERS);
-            prop_assert_eq!(mesh.unicast_established().len(), PEERS);
+            prop_assert_eq!(mesh.unicast_routes().len(), PEERS);
         }
     }
 }

@@ -118,9 +118,9 @@ impl Story {
         let kind = words[1].parse().expect("a type");
         let message = question(words[2], kind, way.parse().ok());
         match self.answerer.answer(&self.zone, &message, transport) {
-            Action::Reply(reply) => show(reply),
-            Action::Forward { limit } => format!("  forwarded, at most {limit} bytes back\n"),
-            Action::Ignore => "  ignored\n".to_owned(),
+            QueryAction::Reply(reply) => show(reply),
+            QueryAction::Forward { limit } => format!("  forwarded, at most {limit} bytes back\n"),
+            QueryAction::Ignore => "  ignored\n".to_owned(),
         }
     }
 }
@@ -157,7 +157,7 @@ fn each_of_three_addresses_comes_first_a_third_of_the_time() {
         let answer = story
             .answerer
             .answer(&story.zone, &asked, Transport::Datagram);
-        let Action::Reply(reply) = answer else {
+        let QueryAction::Reply(reply) = answer else {
             panic!("{answer:?}");
         };
         // The address of the first record stands behind question and head of the record.
@@ -180,8 +180,8 @@ fn messages_that_are_no_questions_are_ignored_or_refused() {
             .answerer
             .answer(&story.zone, &message, Transport::Datagram)
         {
-            Action::Reply(reply) => show(reply),
-            other @ (Action::Forward { .. } | Action::Ignore) => format!("{other:?}"),
+            QueryAction::Reply(reply) => show(reply),
+            other @ (QueryAction::Forward { .. } | QueryAction::Ignore) => format!("{other:?}"),
         }
     };
     assert_eq!(answer(&|message| message.truncate(11)), "Ignore");
@@ -228,7 +228,7 @@ proptest! {
         };
         let transport = if is_stream { Transport::Stream } else { Transport::Datagram };
         let answer = story.answerer.answer(&story.zone, &asked, transport);
-        let Action::Reply(reply) = answer else {
+        let QueryAction::Reply(reply) = answer else {
             panic!("{answer:?}");
         };
         prop_assert!(reply.len() <= limit);
@@ -249,7 +249,7 @@ proptest! {
         }
         let mut story = Story::new();
         let answer = story.answerer.answer(&story.zone, &bytes, Transport::Datagram);
-        if let Action::Reply(reply) = answer {
+        if let QueryAction::Reply(reply) = answer {
             prop_assert!(reply.len() <= 512 && reply[..2] == bytes[..2]);
         }
     }

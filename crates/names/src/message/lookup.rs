@@ -87,7 +87,7 @@ fn question(name: &Hostname, kind: Rtype) -> Vec<u8> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::answer::{Action, Responder};
+    use crate::answer::{QueryAction, Responder};
     use crate::zone::Zone;
     use crate::{AddressRecord, Transport, ZoneChange};
 
@@ -111,7 +111,7 @@ mod tests {
         let mut ask = |text: &str, transport| {
             let lookup = Lookup::new(&name(text), 5);
             let answer = answerer.answer(&zone, lookup.message(), transport);
-            let Action::Reply(reply) = answer else {
+            let QueryAction::Reply(reply) = answer else {
                 panic!("{answer:?}");
             };
             let other = Lookup::new(&name(text), 6).addresses(reply);

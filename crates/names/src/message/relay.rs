@@ -4,12 +4,12 @@ use domain::base::Message;
 use domain::base::header::{Header, HeaderCounts};
 use domain::base::iana::Rcode;
 
-use super::{HEADER_BYTES, OPT_BYTES, QUERY_BYTES_MAX};
+use super::{EDNS_PAYLOAD_BYTES, HEADER_BYTES, OPT_BYTES};
 
 /// An OPT record that says how much we take: the root's name, type 41, that size, no code, version and flags,
 /// no options.
 const OWN_OPT: [u8; OPT_BYTES] = {
-    let [high, low] = QUERY_BYTES_MAX.to_be_bytes();
+    let [high, low] = EDNS_PAYLOAD_BYTES.to_be_bytes();
     [0, 0, 41, high, low, 0, 0, 0, 0, 0, 0]
 };
 

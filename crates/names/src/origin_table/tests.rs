@@ -26,7 +26,7 @@ fn merge_all<'a>(
     table: &mut OriginTable,
     entries: impl IntoIterator<Item = &'a (EntryKey, Revision)>,
 ) {
-    let mut names: Vec<AddressRecord> = table.names().collect();
+    let mut names: Vec<AddressRecord> = table.address_records().collect();
     for (key, told) in entries {
         if let MergeOutcome::Newer(Some(change)) = table.merge(key.clone(), *told, 1) {
             match change {
@@ -40,7 +40,7 @@ fn merge_all<'a>(
         table.assert_sums();
     }
     names.sort_unstable();
-    let mut expected: Vec<AddressRecord> = table.names().collect();
+    let mut expected: Vec<AddressRecord> = table.address_records().collect();
     expected.sort_unstable();
     assert_eq!(names, expected);
 }
@@ -107,7 +107,7 @@ fn a_name_lives_while_any_spelling_of_it_does() {
     let mut table = OriginTable::default();
     assert!(table.put(key("Web."), live(0), 0).is_some());
     assert_eq!(table.put(key("web."), live(0), 0), None);
-    assert_eq!(table.names().count(), 1);
+    assert_eq!(table.address_records().count(), 1);
     assert_eq!(table.put(key("Web."), dead(1), 0), None);
     assert!(matches!(
         table.put(key("web."), dead(1), 0),

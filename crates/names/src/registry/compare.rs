@@ -165,7 +165,7 @@ impl Registry {
     fn digest(&self, is_answer: bool, now: Instant) -> Digest {
         Digest {
             hash: digest(self.rows()),
-            clock: self.clock.unix(now),
+            clock: self.clock.unix_secs(now),
             neighbours: self.mesh.weft_neighbours as u64,
             is_answer,
         }

@@ -9,8 +9,8 @@ use wire::PeerName;
 use wire::message::Delivery;
 use wire::nameserver::{self, Entry};
 
-use super::{Deferred, OriginState, Registry, UNSEEN_MAX, from_wire, to_wire};
-use crate::clock::WINDOW_SECS;
+use super::{Deferred, OriginState, Registry, UNREACHABLE_ENTRIES_MAX, from_wire, to_wire};
+use crate::clock::SKEW_MAX_SECS;
 use crate::origin_table::{EntryKey, EntryState, MergeOutcome, Revision};
 use crate::{NamesOutput, origin_table};
 
@@ -257,7 +257,7 @@ impl Registry {
         };
         if let Some(known) = held.early.get_mut(key) {
             *known = told.max(*known);
-        } else if held.early.len() < BATCH && self.unseen < UNSEEN_MAX {
+        } else if held.early.len() < BATCH && self.unseen < UNREACHABLE_ENTRIES_MAX {
             held.early.insert(key.clone(), told);
             held.unseen += 1;
             self.unseen += 1;
@@ -316,7 +316,7 @@ impl Registry {
             return None;
         }
         let own = self.tables[&self.us].table.get(key).copied();
-        let deleted_now = self.clock.unix(now).max(1);
+        let deleted_now = self.clock.unix_secs(now).max(1);
         let insisted = match own {
             // Our tombstone has expired, but a peer had missed it.
             Some(own) if own.is_expired && told.is_live() => Some(deleted_now),
@@ -372,7 +372,7 @@ impl Registry {
 /// a clock that is days ahead therefore gets the time at which it arrived. Weave Net's own dates are never changed,
 /// because each peer would insist on its own.
 fn dated(tombstone: i64, heard_at: i64) -> i64 {
-    let is_ahead = tombstone.saturating_sub(heard_at) > 2 * WINDOW_SECS.cast_signed();
+    let is_ahead = tombstone.saturating_sub(heard_at) > 2 * SKEW_MAX_SECS.cast_signed();
     if is_ahead { heard_at } else { tombstone }
 }
 

@@ -4,15 +4,15 @@ use std::time::Instant;
 
 use super::{PEER_ENTRIES_MAX, Registration, Registry, registration};
 use crate::origin_table::EntryKey;
-use crate::{Add, AddError, Suspend};
+use crate::{AddError, AddName, SuspendNames};
 
 impl Registry {
     /// Takes a container's names out of DNS, or puts them back. Repeating either changes nothing.
-    pub fn suspend(&mut self, which: &Suspend, now: Instant) {
+    pub fn suspend(&mut self, which: &SuspendNames, now: Instant) {
         let container = which.container.as_str();
         if !which.is_suspended {
             for (hostname, _, address) in self.suspended.remove(container).unwrap_or_default() {
-                let add = Add {
+                let add = AddName {
                     hostname,
                     container: container.to_owned(),
                     address,

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use rand::RngExt;
 use rand::rngs::StdRng;
 
-use super::{Output, QuerySlot};
+use super::{ForwarderOutput, QuerySlot};
 
 /// The limit on ports to one server that accept new queries.
 const YOUNG_MAX: usize = 64;
@@ -25,7 +25,7 @@ const YOUTH: Duration = Duration::from_secs(1);
 
 /// Identifies an upstream UDP socket. It is not a port number, and is never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct PortId(pub u64);
+pub struct UpstreamSocketId(pub u64);
 
 /// Why a query was sent upstream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,9 +48,9 @@ struct Port {
 #[derive(Debug, Default)]
 pub(super) struct Ports {
     /// The oldest first.
-    open: BTreeMap<PortId, Port>,
+    open: BTreeMap<UpstreamSocketId, Port>,
     /// Those that take questions.
-    young: Vec<(SocketAddr, PortId)>,
+    young: Vec<(SocketAddr, UpstreamSocketId)>,
     /// The one that took the last question.
     drawn: Option<Drawn>,
     next: u64,
@@ -61,7 +61,7 @@ pub(super) struct Ports {
 struct Drawn {
     at: Instant,
     server: SocketAddr,
-    port: PortId,
+    port: UpstreamSocketId,
     count: usize,
 }
 
@@ -73,8 +73,8 @@ impl Ports {
         purpose: Purpose,
         now: Instant,
         rng: &mut StdRng,
-        outputs: &mut VecDeque<Output<R>>,
-    ) -> (PortId, u16) {
+        outputs: &mut VecDeque<ForwarderOutput<R>>,
+    ) -> (UpstreamSocketId, u16) {
         let takes_more =
             |drawn: &Drawn| (drawn.at, drawn.server) == (now, server) && drawn.count < TOGETHER_MAX;
         let drawn = self.drawn.filter(takes_more);
@@ -82,7 +82,7 @@ impl Ports {
         let id = match known.or_else(|| self.draw(server, rng)) {
             Some(id) => id,
             None => {
-                let id = PortId(self.next);
+                let id = UpstreamSocketId(self.next);
                 self.next += 1;
                 let port = Port {
                     server,
@@ -91,7 +91,7 @@ impl Ports {
                 };
                 self.open.insert(id, port);
                 self.young.push((server, id));
-                outputs.push_back(Output::Open { port: id, server });
+                outputs.push_back(ForwarderOutput::Open { port: id, server });
                 id
             }
         };
@@ -113,15 +113,15 @@ impl Ports {
     }
 
     /// One of those that were opened lately, if no more are to be opened.
-    fn draw(&self, server: SocketAddr, rng: &mut StdRng) -> Option<PortId> {
-        let ours = |(to, _): &&(SocketAddr, PortId)| *to == server;
+    fn draw(&self, server: SocketAddr, rng: &mut StdRng) -> Option<UpstreamSocketId> {
+        let ours = |(to, _): &&(SocketAddr, UpstreamSocketId)| *to == server;
         let count = self.young.iter().filter(ours).count();
         let nth = (count >= YOUNG_MAX).then(|| rng.random_range(..count))?;
         self.young.iter().filter(ours).nth(nth).map(|(_, id)| *id)
     }
 
     /// Returns a port's server, and the purpose of the pending query with this message ID.
-    pub(super) fn find(&self, id: PortId, number: u16) -> Option<(SocketAddr, Purpose)> {
+    pub(super) fn find(&self, id: UpstreamSocketId, number: u16) -> Option<(SocketAddr, Purpose)> {
         let port = self.open.get(&id)?;
         let mut waiting = port.waiting.iter();
         let (_, purpose) = waiting.find(|(known, _)| *known == number)?;
@@ -129,7 +129,7 @@ impl Ports {
     }
 
     /// Frees a message ID whose response has arrived.
-    pub(super) fn release(&mut self, id: PortId, number: u16) {
+    pub(super) fn release(&mut self, id: UpstreamSocketId, number: u16) {
         if let Some(port) = self.open.get_mut(&id) {
             port.waiting.retain(|(known, _)| *known != number);
         }
@@ -138,7 +138,7 @@ impl Ports {
     /// Removes a failed port. Returns its server and the purposes of its pending queries.
     pub(super) fn remove(
         &mut self,
-        id: PortId,
+        id: UpstreamSocketId,
     ) -> Option<(SocketAddr, impl Iterator<Item = Purpose> + use<>)> {
         let port = self.open.remove(&id)?;
         self.drawn = None;
@@ -153,7 +153,7 @@ impl Ports {
         &mut self,
         now: Instant,
         timeout: Duration,
-        outputs: &mut VecDeque<Output<R>>,
+        outputs: &mut VecDeque<ForwarderOutput<R>>,
     ) {
         let Self { open, young, .. } = self;
         self.drawn = None;
@@ -165,7 +165,7 @@ impl Ports {
                 port.young_until + timeout <= now
             };
             if is_over {
-                outputs.push_back(Output::Close { port: *id });
+                outputs.push_back(ForwarderOutput::Close { port: *id });
             }
             !is_over
         });

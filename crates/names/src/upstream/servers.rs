@@ -23,7 +23,7 @@ const PROBE_DOMAIN: &str = "test.";
 
 /// The health of an upstream resolver.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Condition {
+pub enum ServerHealth {
     /// The server responds, as far as is known.
     Responsive,
     /// The server has not responded recently, and is queried last.
@@ -100,16 +100,16 @@ impl Servers {
         }
     }
 
-    pub(super) fn conditions(&self) -> impl Iterator<Item = (SocketAddr, Condition)> + '_ {
+    pub(super) fn conditions(&self) -> impl Iterator<Item = (SocketAddr, ServerHealth)> + '_ {
         self.0.iter().map(|server| {
             let condition = match server {
                 Server {
                     is_looping: true, ..
-                } => Condition::ForwardingLoop,
+                } => ServerHealth::ForwardingLoop,
                 Server {
                     trial_at: Some(_), ..
-                } => Condition::Unresponsive,
-                Server { .. } => Condition::Responsive,
+                } => ServerHealth::Unresponsive,
+                Server { .. } => ServerHealth::Responsive,
             };
             (server.address, condition)
         })

@@ -19,19 +19,19 @@ fn server(last: u8) -> SocketAddr {
 #[derive(Clone, Debug)]
 struct Sent {
     server: SocketAddr,
-    port: PortId,
+    port: UpstreamSocketId,
     message: Vec<u8>,
 }
 
 struct Scene {
-    upstream: Upstream<u32>,
+    upstream: DnsForwarder<u32>,
     start: Instant,
     now: Instant,
-    open: BTreeMap<PortId, SocketAddr>,
+    open: BTreeMap<UpstreamSocketId, SocketAddr>,
     most_open: usize,
     exchanges: Vec<(ExchangeId, SocketAddr, Vec<u8>)>,
     replies: Vec<(u32, Vec<u8>)>,
-    notices: Vec<(SocketAddr, Condition)>,
+    notices: Vec<(SocketAddr, ServerHealth)>,
 }
 
 impl Scene {
@@ -43,7 +43,7 @@ impl Scene {
         )]
         let now = Instant::now();
         let mut scene = Self {
-            upstream: Upstream::new(PATIENCE, [7; 32]),
+            upstream: DnsForwarder::new(PATIENCE, [7; 32]),
             start: now,
             now,
             open: BTreeMap::new(),
@@ -69,11 +69,11 @@ impl Scene {
         let mut all = Vec::new();
         while let Some(output) = self.upstream.poll_output() {
             match output {
-                Output::Open { port, server } => {
+                ForwarderOutput::Open { port, server } => {
                     assert_eq!(self.open.insert(port, server), None, "ports are new");
                     self.most_open = self.most_open.max(self.open.len());
                 }
-                Output::Send { port, message } => {
+                ForwarderOutput::Send { port, message } => {
                     let server = self.open[&port];
                     all.push(Sent {
                         server,
@@ -81,16 +81,16 @@ impl Scene {
                         message,
                     });
                 }
-                Output::Close { port } => {
+                ForwarderOutput::Close { port } => {
                     self.open.remove(&port).expect("it is open");
                 }
-                Output::TcpExchange {
+                ForwarderOutput::TcpExchange {
                     exchange,
                     server,
                     message,
                 } => self.exchanges.push((exchange, server, message)),
-                Output::Reply { to, message } => self.replies.push((to, message)),
-                Output::ConditionChanged { server, condition } => {
+                ForwarderOutput::Reply { to, message } => self.replies.push((to, message)),
+                ForwarderOutput::ConditionChanged { server, condition } => {
                     self.notices.push((server, condition))
                 }
             }
@@ -239,7 +239,7 @@ fn a_silent_server_is_helped_by_the_next_and_asked_last_until_it_is_back() {
     scene.answer(&second, Rcode::NOERROR);
     assert_eq!(scene.replied(), [(1, 1, Rcode::NOERROR)]);
     scene.wait(Duration::from_secs(1));
-    assert_eq!(scene.notices, [(server(1), Condition::Unresponsive)]);
+    assert_eq!(scene.notices, [(server(1), ServerHealth::Unresponsive)]);
     let next = scene.ask(2, "b.example.com.");
     assert_eq!(next.len(), 1);
     assert_eq!(
@@ -253,7 +253,7 @@ fn a_silent_server_is_helped_by_the_next_and_asked_last_until_it_is_back() {
     let asked: Vec<SocketAddr> = both.iter().map(|sent| sent.server).collect();
     assert_eq!(asked, [server(2), server(1)]);
     scene.answer(&both[1], Rcode::NOERROR);
-    assert_eq!(scene.notices[1], (server(1), Condition::Responsive));
+    assert_eq!(scene.notices[1], (server(1), ServerHealth::Responsive));
     assert_eq!(scene.ask(4, "d.example.com.")[0].server, server(1));
     // Its late answer to the first question is nobody's.
     scene.replied();
@@ -327,7 +327,9 @@ fn an_answer_that_was_cut_off_is_asked_for_on_a_stream() {
         assert_eq!(to, server(1));
         let whole = reply(&message, Rcode::NOERROR, 100);
         let answer = comes.then_some(&whole[..]);
-        scene.upstream.handle_exchange(exchange, answer, scene.now);
+        scene
+            .upstream
+            .handle_tcp_response(exchange, answer, scene.now);
         scene.drain();
         let message = Message::from_octets(scene.replies[0].1.clone()).expect("a message");
         let count = message.header_counts().ancount();
@@ -369,14 +371,16 @@ fn who_asks_on_a_stream_is_answered_from_a_stream() {
     assert!(scene.ask_as(client, "www.example.com.", 9).is_empty());
     let (exchange, to, _) = scene.exchanges.remove(0);
     assert_eq!(to, server(1));
-    scene.upstream.handle_exchange(exchange, None, scene.now);
+    scene
+        .upstream
+        .handle_tcp_response(exchange, None, scene.now);
     scene.drain();
     let (exchange, to, message) = scene.exchanges.remove(0);
     assert_eq!(to, server(2));
     let answer = reply(&message, Rcode::NOERROR, 1);
     scene
         .upstream
-        .handle_exchange(exchange, Some(&answer), scene.now);
+        .handle_tcp_response(exchange, Some(&answer), scene.now);
     scene.drain();
     assert_eq!(scene.replied(), [(1, 9, Rcode::NOERROR)]);
 }
@@ -463,7 +467,7 @@ fn a_server_that_leads_back_is_noticed_and_left_out_until_it_does_no_more() {
         .upstream
         .handle_query(asker_between, &probes[0].message, scene.now);
     scene.drain();
-    assert_eq!(scene.notices, [(server(1), Condition::ForwardingLoop)]);
+    assert_eq!(scene.notices, [(server(1), ServerHealth::ForwardingLoop)]);
     assert_eq!(scene.replied().len(), 1);
     assert_eq!(scene.ask(1, "www.example.com.")[0].server, server(2));
     scene.upstream.set_servers(&[server(1)], scene.now);
@@ -484,7 +488,7 @@ fn a_server_that_leads_back_is_noticed_and_left_out_until_it_does_no_more() {
     scene.answer(&probe.expect("one is due"), Rcode::NXDOMAIN);
     assert_eq!(
         scene.notices.last(),
-        Some(&(server(1), Condition::Responsive))
+        Some(&(server(1), ServerHealth::Responsive))
     );
 }
 
@@ -576,7 +580,7 @@ proptest! {
                     let at = at % scene.exchanges.len();
                     let (exchange, _, message) = scene.exchanges.swap_remove(at);
                     let reply = (kind > 0).then(|| some_reply(&message, kind));
-                    scene.upstream.handle_exchange(exchange, reply.as_deref(), scene.now);
+                    scene.upstream.handle_tcp_response(exchange, reply.as_deref(), scene.now);
                 }
                 Event::Wait(millis) => {
                     let more = scene.wait(Duration::from_millis(millis.into()));

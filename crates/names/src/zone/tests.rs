@@ -21,7 +21,7 @@ fn zone(changes: impl IntoIterator<Item = ZoneChange>) -> Zone {
     zone
 }
 
-fn find<'a>(zone: &'a Zone, text: &str) -> Found<'a> {
+fn find<'a>(zone: &'a Zone, text: &str) -> ZoneLookup<'a> {
     let key = NameKey::from_text(text);
     zone.find(zone.below_domain(key.as_bytes()).expect("of the domain"))
 }
@@ -33,14 +33,14 @@ fn an_address_is_there_as_often_as_somebody_has_it() {
         ZoneChange::Added(live("WEB.weave.local", 1)),
         ZoneChange::Added(live("web.weave.local", 2)),
     ]);
-    let Found::Addresses(addresses) = find(&zone, "Web.Weave.Local") else {
+    let ZoneLookup::Addresses(addresses) = find(&zone, "Web.Weave.Local") else {
         panic!("three addresses");
     };
     assert_eq!(addresses.len(), 3);
     zone.apply(ZoneChange::Removed(live("web.weave.local", 1)));
     zone.apply(ZoneChange::Removed(live("web.weave.local", 2)));
     let one = [Ipv4Addr::new(10, 32, 0, 1)];
-    assert_eq!(find(&zone, "web.weave.local"), Found::Addresses(&one));
+    assert_eq!(find(&zone, "web.weave.local"), ZoneLookup::Addresses(&one));
     assert_eq!(zone.record_count(), 1);
 }
 
@@ -50,11 +50,11 @@ fn a_name_above_others_exists_until_the_last_of_them_is_gone() {
         ZoneChange::Added(live("foo.sub1.weave.local", 1)),
         ZoneChange::Added(live("sub10.weave.local", 2)),
     ]);
-    assert_eq!(find(&zone, "sub1.weave.local"), Found::Empty);
-    assert_eq!(find(&zone, "weave.local"), Found::Empty);
-    assert_eq!(find(&zone, "sub.weave.local"), Found::Nothing);
+    assert_eq!(find(&zone, "sub1.weave.local"), ZoneLookup::Empty);
+    assert_eq!(find(&zone, "weave.local"), ZoneLookup::Empty);
+    assert_eq!(find(&zone, "sub.weave.local"), ZoneLookup::NxDomain);
     zone.apply(ZoneChange::Removed(live("foo.sub1.weave.local", 1)));
-    assert_eq!(find(&zone, "sub1.weave.local"), Found::Nothing);
+    assert_eq!(find(&zone, "sub1.weave.local"), ZoneLookup::NxDomain);
 }
 
 #[test]
@@ -137,13 +137,13 @@ proptest! {
             let end = format!(".{}", asked.folded());
             let is_above = all.iter().any(|live| live.hostname.folded().ends_with(&end));
             match find(&zone, asked.as_str()) {
-                Found::Addresses(addresses) => {
+                ZoneLookup::Addresses(addresses) => {
                     let mut addresses = addresses.to_vec();
                     addresses.sort_unstable();
                     prop_assert_eq!(addresses, wanted);
                 }
-                Found::Empty => prop_assert!(wanted.is_empty() && is_above),
-                Found::Nothing => prop_assert!(wanted.is_empty() && !is_above),
+                ZoneLookup::Empty => prop_assert!(wanted.is_empty() && is_above),
+                ZoneLookup::NxDomain => prop_assert!(wanted.is_empty() && !is_above),
             }
         }
         for last in 0..3 {

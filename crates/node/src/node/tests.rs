@@ -12,8 +12,8 @@ use std::time::Duration;
 
 use mesh::{Credentials, DirectPeer, GossipContent, LinkSeed};
 use overlay::capabilities::Capability;
-use overlay::kind::Probe;
-use overlay::mac::{MacCorrection, MacSighting};
+use overlay::kind::ProbeRequest;
+use overlay::mac::{MacFlush, MacSighting};
 use overlay::protection::Cipher;
 use overlay::sleeve::params::{SleeveEvent, SleeveParams};
 use overlay::table::{ForwardingTable, Neighbour};
@@ -78,7 +78,7 @@ struct Pair {
     /// What was made durable.
     rows: [BTreeMap<String, Vec<u8>>; 2],
     replies: Vec<(usize, RequestId, Reply)>,
-    corrections: [Vec<MacCorrection>; 2],
+    corrections: [Vec<MacFlush>; 2],
     names: [Vec<::names::ZoneChange>; 2],
     now: Instant,
 }
@@ -192,7 +192,7 @@ impl Pair {
         }
     }
 
-    fn carry(&mut self, n: usize, probe: &Probe) {
+    fn carry(&mut self, n: usize, probe: &ProbeRequest) {
         let near = self.neighbour(n).expect("published before the probe");
         assert_eq!(near.link, probe.link);
         assert_ne!(self.lane(n).unwrap().remote_address, None);
@@ -290,7 +290,7 @@ fn two_nodes_establish_a_tunnel_with_a_verified_mtu() {
     for n in 0..2 {
         let lane = pair.lane(n).unwrap();
         // A quiet tunnel that is wider than the bridge never tests fragments.
-        assert!(lane.protection.cipher().is_none() && !lane.stack_frag);
+        assert!(lane.protection.cipher().is_none() && !lane.fragments_arrive);
         assert_eq!((lane.mtu_bytes, lane.outbound), (1438, n == 0));
         assert!(pair.neighbour(n).unwrap().active_tunnel().is_some());
         let other = pair.nodes[1 - n].name();
@@ -403,11 +403,11 @@ fn nobody_speaks_of_a_new_key_before_its_data_plane_has_it() {
         }
         for output in outputs {
             pair.follow(n, output);
-            assert!((0..2).all(|n| keys(&pair, n).opens(keys(&pair, 1 - n).key())));
+            assert!((0..2).all(|n| keys(&pair, n).accepts_key(keys(&pair, 1 - n).key())));
         }
     }
     assert_eq!(turns, 3);
-    assert!(!before.opens(keys(&pair, 1).key()));
+    assert!(!before.accepts_key(keys(&pair, 1).key()));
 }
 
 #[test]
@@ -512,7 +512,7 @@ fn addresses_at_a_peer_that_is_gone_are_forgotten_also_when_learned_late() {
     };
     let gone = |outputs: Vec<Output>| {
         let corrections = outputs.into_iter().filter_map(|output| match output {
-            Output::Correct(correction) => Some(correction.gone),
+            Output::Correct(correction) => Some(correction.departed_peers),
             Output::Dial { .. }
             | Output::DialDirect { .. }
             | Output::Stream { .. }

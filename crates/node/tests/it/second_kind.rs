@@ -11,7 +11,7 @@ use mesh::{DirectPeer, LinkSeed, MeshConfig};
 use node::{Command, Config, Connect, Input, Node, Output, RequestId};
 use overlay::Overlay;
 use overlay::forward::active_tunnel_to;
-use overlay::kind::{Kind, Probe, TunnelEventKind};
+use overlay::kind::{Kind, ProbeRequest, TunnelEventKind};
 use overlay::table::{ForwardingTable, Neighbour};
 use overlay::tunnel::Signal;
 use wire::{LinkId, PeerName};
@@ -48,7 +48,7 @@ impl Loopback {
     }
 
     /// What the far data plane reports of a probe that leaves at `n`.
-    fn probe(&mut self, n: usize, probe: &Probe, from: SocketAddr) -> Option<Input> {
+    fn probe(&mut self, n: usize, probe: &ProbeRequest, from: SocketAddr) -> Option<Input> {
         let near = self.neighbour(n).expect("published before it is probed");
         let kind = probe.probe.kind();
         let lane = near.tunnels.get(kind).expect("a lane of that kind");
@@ -222,8 +222,8 @@ impl Pair {
 #[test]
 fn a_kind_that_is_not_configured_is_not_announced() {
     let config = Config::new(MeshConfig::new(name(0), "host"));
-    assert_eq!(Overlay::announced(&config.tunnels), ["sleeve"]);
-    assert_eq!(Overlay::announced(BOTH), ["fastdp", "sleeve"]);
+    assert_eq!(Overlay::feature_value(&config.tunnels), ["sleeve"]);
+    assert_eq!(Overlay::feature_value(BOTH), ["fastdp", "sleeve"]);
 }
 
 #[test]

@@ -41,7 +41,7 @@ impl<'p> SleeveDecoder<'p> {
     }
 
     /// Creates a decoder for the TCP tunnel of a link. It accepts only datagrams of that link's neighbour.
-    pub const fn of_stream(
+    pub const fn for_tcp_tunnel(
         table: &'p CompiledTable<Framings>,
         from: SocketAddr,
         link: LinkId,
@@ -101,9 +101,9 @@ pub trait HandshakeHandler {
     /// Returns the table of WireGuard sessions.
     fn table(&self) -> &LookupTables;
     /// Queues an event for that thread. Returns false if the event was dropped.
-    fn tell(&self, event: Event) -> bool;
+    fn queue_event(&self, event: Event) -> bool;
     /// Queues a handshake or cookie message for that thread.
-    fn hand_over(&self, from: Endpoint, message: &[u8]);
+    fn queue_handshake(&self, from: Endpoint, message: &[u8]);
 }
 
 /// The reason why a WireGuard message is dropped.
@@ -133,7 +133,7 @@ impl<'p, 'e, H: HandshakeHandler> WireguardDecoder<'p, 'e, H> {
         address: SocketAddr,
         now: Duration,
     ) -> Self {
-        inbound.begin(handshakes.table());
+        inbound.begin_batch(handshakes.table());
         Self {
             plan: table,
             handshakes,
@@ -179,12 +179,14 @@ impl<'p, H: HandshakeHandler> Decoder<'p, Framings> for WireguardDecoder<'p, '_,
                 | message::MessageType::Response
                 | message::MessageType::Cookie,
             ) => {
-                handshakes.hand_over(self.from, datagram);
+                handshakes.queue_handshake(self.from, datagram);
                 return Decoded::Consumed;
             }
             None => return Decoded::Unattributed(DropReason::UnknownSender),
         }
-        let (table, tell) = (handshakes.table(), &mut |event| handshakes.tell(event));
+        let (table, tell) = (handshakes.table(), &mut |event| {
+            handshakes.queue_event(event)
+        });
         let opened = self
             .inbound
             .open(table, self.from, datagram, self.now, tell);
@@ -211,6 +213,6 @@ impl<H: HandshakeHandler> Drop for WireguardDecoder<'_, '_, H> {
     fn drop(&mut self) {
         let handshakes = self.handshakes;
         self.inbound
-            .flush(self.now, &mut |event| handshakes.tell(event));
+            .flush(self.now, &mut |event| handshakes.queue_event(event));
     }
 }

@@ -30,8 +30,8 @@ fn lane() -> SleeveParams {
         mtu_bytes: 1438,
         max_payload_bytes: 1472,
         exceeds_kernel_mtu: false,
-        stack_frag: true,
-        batches: true,
+        fragments_arrive: true,
+        allows_gso: true,
     }
 }
 
@@ -73,7 +73,7 @@ fn ways() -> Fib {
 }
 
 fn next(peer: u64) -> NextHop {
-    ways().hop(name(peer)).unwrap()
+    ways().direct_hop(name(peer)).unwrap()
 }
 
 /// The decision about a sleeve frame.
@@ -254,12 +254,12 @@ fn tunnel_must_exist_carry_traffic_and_have_an_address() {
 #[test]
 fn path_follows_df_bit_size_and_trust_in_fragmentation() {
     use IpClass::{DontFragment, Ipv6, MayFragment, NonIp};
-    let trusted = Limits {
+    let trusted = TunnelLimits {
         mtu_bytes: 1438,
         may_be_fragmented: true,
         routers_fragment: true,
     };
-    let untrusted = Limits {
+    let untrusted = TunnelLimits {
         may_be_fragmented: false,
         ..trusted
     };
@@ -292,12 +292,12 @@ fn path_follows_df_bit_size_and_trust_in_fragmentation() {
         choose_send_mode(Ipv6, big, untrusted, true),
         SendMode::NonDf
     );
-    let narrow = Limits {
+    let narrow = TunnelLimits {
         mtu_bytes: 1279,
         ..untrusted
     };
     assert_eq!(choose_send_mode(Ipv6, big, narrow, false), SendMode::NonDf);
-    let over_ipv6 = Limits {
+    let over_ipv6 = TunnelLimits {
         routers_fragment: false,
         ..narrow
     };

@@ -11,7 +11,7 @@ use crate::frame::egress::{Egress, InjectMetadata, OutgoingFrame, PacketSink, in
 use crate::frame::fib::{CaptureVerdict, Envelope, NextHop, decide_captured};
 use crate::frame::framing::Framing;
 use crate::frame::mss;
-use crate::frame::segment::{BadSuperFrame, SuperFrame, VnetHeader, complete_checksum};
+use crate::frame::segment::{BadGsoFrame, GsoLayout, VnetHeader, complete_checksum};
 use crate::mac::{Learned, MacTable, is_announcement};
 
 /// The work that remains for a frame that the eBPF programs punted to userspace.
@@ -70,11 +70,11 @@ impl<F: Framing> CapturePath<F> {
         sink: &mut impl PacketSink<F>,
     ) {
         let Some(ethernet) = EthernetView::new(frame) else {
-            return counters.count(DropReason::MalformedFrame);
+            return counters.count_drop(DropReason::MalformedFrame);
         };
         let (source, destination) = (ethernet.source(), ethernet.destination());
-        let Ok(cut) = complete(header, frame) else {
-            return counters.count(DropReason::MalformedFrame);
+        let Ok(gso_layout) = complete(header, frame) else {
+            return counters.count_drop(DropReason::MalformedFrame);
         };
         let verdict = match self.recent {
             Some((from, to, peer, next_hop)) if (from, to) == (source, destination) => {
@@ -85,16 +85,16 @@ impl<F: Framing> CapturePath<F> {
             }
             _ => decide_and_learn(table, macs, now_millis, frame),
         };
-        if cut.is_none() && mss::is_syn(frame) {
+        if gso_layout.is_none() && mss::is_syn(frame) {
             clamp(table, verdict, frame);
         }
         let outgoing = OutgoingFrame {
             frame,
-            cut: cut.as_ref(),
+            gso_layout: gso_layout.as_ref(),
             is_copy: matches!(verdict, CaptureVerdict::Broadcast(_)),
         };
         match verdict {
-            CaptureVerdict::Drop(reason) => counters.count(reason),
+            CaptureVerdict::Drop(reason) => counters.count_drop(reason),
             CaptureVerdict::Unicast {
                 destination: peer,
                 next_hop,
@@ -130,15 +130,15 @@ impl<F: Framing> CapturePath<F> {
         counters: &Counters,
         sink: &mut impl PacketSink<F>,
     ) {
-        let Ok(cut) = complete(header, frame) else {
-            return counters.count(DropReason::MalformedFrame);
+        let Ok(gso_layout) = complete(header, frame) else {
+            return counters.count_drop(DropReason::MalformedFrame);
         };
         let fib = table.fib();
         let one;
         let (origin, hops, is_copy) = match punted {
             PuntedWork::Unicast(envelope) => {
-                let Some(next) = fib.next(envelope.destination) else {
-                    return counters.count(DropReason::NoRoute);
+                let Some(next) = fib.next_hop(envelope.destination) else {
+                    return counters.count_drop(DropReason::NoRoute);
                 };
                 one = [next];
                 (envelope.origin, &one[..], false)
@@ -157,14 +157,14 @@ impl<F: Framing> CapturePath<F> {
                 PuntedWork::Unicast(_) | PuntedWork::FullFlood { .. } => table.any_hop(hop),
             };
             if let Ok((hop, _)) = way
-                && cut.is_none()
+                && gso_layout.is_none()
                 && mss::is_syn(frame)
             {
                 mss::clamp(frame, hop.limits.mtu_bytes);
             }
             let outgoing = OutgoingFrame {
                 frame,
-                cut: cut.as_ref(),
+                gso_layout: gso_layout.as_ref(),
                 is_copy,
             };
             let destination = match punted {
@@ -197,7 +197,7 @@ impl<F: Framing> CapturePath<F> {
     ) {
         let way = match way {
             Ok(way) => way,
-            Err(reason) => return counters.count(reason),
+            Err(reason) => return counters.count_drop(reason),
         };
         let is_ip = matches!(
             outgoing.frame.get(12..14),
@@ -217,19 +217,19 @@ impl<F: Framing> CapturePath<F> {
             .send(framing, way, envelope, outgoing, counters, sink);
         if let Some(mut answer) = answer {
             tracing::debug!(mtu = way.0.limits.mtu_bytes, peer = %envelope.destination, "telling the sender what fits");
-            let back = answer.address(table.us(), envelope);
-            inject_whole(InjectMetadata::only_to(back), answer.frame(), sink);
+            let back = answer.address_to_sender(table.us(), envelope);
+            inject_whole(InjectMetadata::without_flooding(back), answer.frame(), sink);
         }
     }
 }
 
 /// Returns the segmentation layout of a GSO frame. For an ordinary frame, completes its checksum instead.
-fn complete(header: &VnetHeader, frame: &mut [u8]) -> Result<Option<SuperFrame>, BadSuperFrame> {
-    let cut = SuperFrame::parse(header, frame)?;
-    if cut.is_none() {
+fn complete(header: &VnetHeader, frame: &mut [u8]) -> Result<Option<GsoLayout>, BadGsoFrame> {
+    let gso_layout = GsoLayout::parse(header, frame)?;
+    if gso_layout.is_none() {
         complete_checksum(header, frame)?;
     }
-    Ok(cut)
+    Ok(gso_layout)
 }
 
 /// Clamps the MSS of a SYN to the MTU of each tunnel that it takes.
@@ -262,7 +262,7 @@ fn decide_and_learn<'p, F: Framing>(
         let verdict = decide_captured(table.fib(), &macs, source, destination);
         let is_elsewhere = verdict == CaptureVerdict::Drop(DropReason::Injected);
         let is_claim_due =
-            is_elsewhere && macs.is_claim_due(source, is_announcement(frame), now_millis);
+            is_elsewhere && macs.is_local_move_due(source, is_announcement(frame), now_millis);
         (
             verdict,
             macs.is_current(source, us, now_millis),
@@ -273,7 +273,9 @@ fn decide_and_learn<'p, F: Framing>(
         tracing::debug!(%source, %destination, "captured frame is associated with another peer");
         if is_claim_due {
             let mut macs = macs.write().unwrap_or_else(PoisonError::into_inner);
-            if let Some(from) = macs.claim(source, us, is_announcement(frame), now_millis) {
+            if let Some(from) =
+                macs.record_local_move(source, us, is_announcement(frame), now_millis)
+            {
                 tracing::info!(mac = %source, was_at = %from, "a MAC address moved here");
                 return decide_captured(table.fib(), &macs, source, destination);
             }

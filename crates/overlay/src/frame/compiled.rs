@@ -10,7 +10,7 @@ use wire::{LinkId, PeerName};
 use crate::frame::counters::{DropReason, LinkCounters};
 use crate::frame::fib::{Fib, NextHop};
 use crate::frame::framing::Framing;
-use crate::frame::send_mode::Limits;
+use crate::frame::send_mode::TunnelLimits;
 
 /// The underlay addresses and size limits of one tunnel.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -26,7 +26,7 @@ pub struct UdpPath {
     /// Whether probes showed a larger path MTU than the one that the kernel has cached.
     pub exceeds_kernel_mtu: bool,
     /// Whether probes showed that GSO batches get through.
-    pub takes_batches: bool,
+    pub allows_gso: bool,
 }
 
 /// One tunnel to a neighbour, with its path, limits and counters.
@@ -38,7 +38,7 @@ pub struct Hop<F: Framing> {
     /// The tunnel's keys and sequence numbers.
     pub tunnel: Arc<F::Tunnel>,
     /// The tunnel's size limits.
-    pub limits: Limits,
+    pub limits: TunnelLimits,
     /// The tunnel's underlay path, once the peer's address is known.
     pub path: Option<UdpPath>,
     /// Whether this tunnel is selected to carry traffic. Probes are sent regardless.
@@ -69,13 +69,13 @@ pub struct ActivityFlags {
 impl ActivityFlags {
     /// Records a frame, and returns whether it is the first since the last probe.
     #[inline]
-    pub fn note(&self) -> bool {
+    pub fn record_frame(&self) -> bool {
         is_first(&self.frames)
     }
 
     /// Records a batch of datagrams, and returns whether it is the first since the last probe.
     #[inline]
-    pub fn note_batch(&self) -> bool {
+    pub fn record_batch(&self) -> bool {
         is_first(&self.batches)
     }
 
@@ -108,7 +108,7 @@ impl<F: Framing> CompiledTable<F> {
         let mut places: Box<[Option<Hop<F>>]> = (0..fib.hop_count()).map(|_| None).collect();
         let mut links = HashMap::new();
         for hop in hops {
-            if let Some(next) = fib.hop(hop.remote) {
+            if let Some(next) = fib.direct_hop(hop.remote) {
                 links.insert(hop.link, next);
                 places[next.index()] = Some(hop);
             }
@@ -159,7 +159,7 @@ impl<F: Framing> CompiledTable<F> {
 
     /// Returns the neighbour of this name, whether or not it carries traffic.
     pub fn neighbour(&self, name: PeerName) -> Option<&Hop<F>> {
-        self.hops[self.fib.hop(name)?.index()].as_ref()
+        self.hops[self.fib.direct_hop(name)?.index()].as_ref()
     }
 
     /// Returns the neighbour of a link, whether or not it carries traffic.

@@ -156,12 +156,12 @@ pub struct Counters {
 
 impl Counters {
     /// Counts a drop. It is logged only when the count is a power of two, so that a flood keeps the log readable.
-    pub fn count(&self, reason: DropReason) {
-        self.count_all(reason, 1);
+    pub fn count_drop(&self, reason: DropReason) {
+        self.count_drops(reason, 1);
     }
 
     /// Counts several drops for one reason, and logs when the count passes a power of two.
-    pub fn count_all(&self, reason: DropReason, drops: u64) {
+    pub fn count_drops(&self, reason: DropReason, drops: u64) {
         let before = self.drops[reason as usize].fetch_add(drops, Relaxed);
         let total = before + drops;
         if total.checked_ilog2() != before.checked_ilog2() {
@@ -170,13 +170,13 @@ impl Counters {
     }
 
     /// Counts datagrams that the kernel accepted for sending.
-    pub fn sent(&self, datagrams: u64, bytes: usize) {
+    pub fn count_sent(&self, datagrams: u64, bytes: usize) {
         self.datagrams_out.fetch_add(datagrams, Relaxed);
         self.bytes_out.fetch_add(bytes as u64, Relaxed);
     }
 
     /// Counts a heartbeat without a tunnel. This is not a drop, because no container's frame is lost.
-    pub(crate) fn stray_heartbeat(&self) {
+    pub(crate) fn count_stray_heartbeat(&self) {
         self.stray_heartbeats.fetch_add(1, Relaxed);
     }
 
@@ -217,13 +217,13 @@ impl Volume {
 impl LinkCounters {
     /// Counts a sent frame, which is segmented into `packets` packets.
     #[inline]
-    pub(crate) fn sent(&self, packets: usize, bytes: usize) {
+    pub(crate) fn count_sent(&self, packets: usize, bytes: usize) {
         self.sent.add(packets, bytes);
     }
 
     /// Counts a received frame.
     #[inline]
-    pub(crate) fn received(&self, bytes: usize, now_millis: u64) {
+    pub(crate) fn count_received(&self, bytes: usize, now_millis: u64) {
         self.received.last_millis.store(now_millis, Relaxed);
         self.received.add(1, bytes);
     }
@@ -235,9 +235,9 @@ impl LinkCounters {
     }
 
     /// Counts a drop for both the link and the thread.
-    pub(crate) fn count(&self, reason: DropReason, thread: &Counters) {
+    pub(crate) fn count_drop(&self, reason: DropReason, thread: &Counters) {
         self.drops[reason as usize].fetch_add(1, Relaxed);
-        thread.count(reason);
+        thread.count_drop(reason);
     }
 
     /// Returns the counters by name. Drop counters that are zero are left out.

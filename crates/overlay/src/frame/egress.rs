@@ -15,7 +15,7 @@ use crate::frame::fragment::Fragmenter;
 use crate::frame::framing::Framing;
 use crate::frame::gso::{FrameTooBig, GsoBatch};
 use crate::frame::icmp;
-use crate::frame::segment::{SuperFrame, VnetHeader};
+use crate::frame::segment::{GsoLayout, VnetHeader};
 use crate::frame::send_mode::{IpClass, SendMode, choose_send_mode};
 use crate::mac::MacSighting;
 
@@ -35,7 +35,7 @@ pub struct InjectMetadata {
 
 impl InjectMetadata {
     /// Creates metadata for a frame that goes only to its envelope's destination and is not flooded.
-    pub const fn only_to(envelope: Envelope) -> Self {
+    pub const fn without_flooding(envelope: Envelope) -> Self {
         Self {
             envelope,
             may_flood: false,
@@ -95,7 +95,7 @@ pub struct OutgoingFrame<'f> {
     /// The Ethernet frame.
     pub frame: &'f [u8],
     /// The segmentation layout, if this is a GSO frame.
-    pub cut: Option<&'f SuperFrame>,
+    pub gso_layout: Option<&'f GsoLayout>,
     /// Whether this is one of several copies of a broadcast.
     pub is_copy: bool,
 }
@@ -119,7 +119,7 @@ impl IcmpError {
     ///
     /// The origin and the destination answer as the destination. A relay answers in its own name and with its bridge's MAC
     /// address, because the destination's frames may take another path, and this one would fail the reverse path check.
-    pub(crate) fn address(&mut self, us: PeerName, offending: Envelope) -> Envelope {
+    pub(crate) fn address_to_sender(&mut self, us: PeerName, offending: Envelope) -> Envelope {
         let is_relay = us != offending.origin && us != offending.destination;
         if is_relay {
             self.bytes[6..12].copy_from_slice(&us.to_bytes());
@@ -179,21 +179,21 @@ impl<F: Framing> Egress<F> {
     ) -> Option<IcmpError> {
         let OutgoingFrame {
             frame,
-            cut,
+            gso_layout,
             is_copy,
         } = outgoing;
         let Some((hop, path)) = hop_for_envelope(framing, way, envelope) else {
-            way.0.counters.count(DropReason::NoTunnel, counters);
+            way.0.counters.count_drop(DropReason::NoTunnel, counters);
             return None;
         };
-        if hop.activity.note() {
+        if hop.activity.record_frame() {
             sink.busy(hop.link);
         }
-        let frame_bytes = cut.map_or(frame.len(), SuperFrame::frame_bytes);
+        let frame_bytes = gso_layout.map_or(frame.len(), GsoLayout::max_segment_bytes);
         let way = choose_send_mode(IpClass::of(frame), frame_bytes, hop.limits, is_copy);
         if matches!(way, SendMode::Df | SendMode::NonDf | SendMode::Fragment) {
             hop.counters
-                .sent(cut.map_or(1, SuperFrame::count), frame.len());
+                .count_sent(gso_layout.map_or(1, GsoLayout::count), frame.len());
         }
         let mut batch = SendContext {
             framing,
@@ -207,13 +207,13 @@ impl<F: Framing> Egress<F> {
             SendMode::Df => self.append_all(&mut batch, true, outgoing),
             SendMode::NonDf => self.append_all(&mut batch, false, outgoing),
             SendMode::Fragment => self.append_fragments(&mut batch, outgoing),
-            SendMode::Drop(reason) => hop.counters.count(reason, counters),
+            SendMode::Drop(reason) => hop.counters.count_drop(reason, counters),
             SendMode::AnswerTooBig => {
-                hop.counters.count(DropReason::TooBig, counters);
-                let first = match cut {
+                hop.counters.count_drop(DropReason::TooBig, counters);
+                let first = match gso_layout {
                     None => frame,
-                    Some(cut) => {
-                        let len = cut.write(frame, 0, &mut self.scratch);
+                    Some(gso_layout) => {
+                        let len = gso_layout.write(frame, 0, &mut self.scratch);
                         &self.scratch[..len]
                     }
                 };
@@ -237,24 +237,26 @@ impl<F: Framing> Egress<F> {
         is_df: bool,
         outgoing: OutgoingFrame<'_>,
     ) {
-        let OutgoingFrame { frame, cut, .. } = outgoing;
-        let Some(cut) = cut else {
+        let OutgoingFrame {
+            frame, gso_layout, ..
+        } = outgoing;
+        let Some(gso_layout) = gso_layout else {
             self.append(batch, is_df, (frame.len(), None), |out| {
                 out.copy_from_slice(frame)
             });
             return;
         };
-        for index in 0..cut.count() {
+        for index in 0..gso_layout.count() {
             let gso = self.append(
                 batch,
                 is_df,
-                (cut.frame_bytes_of(index), Some(cut)),
+                (gso_layout.segment_len(index), Some(gso_layout)),
                 |out| {
-                    cut.write(frame, index, out);
+                    gso_layout.write(frame, index, out);
                 },
             );
             // One segment, one datagram: equal sizes are what the kernel batches best.
-            gso.close();
+            gso.finish_datagram();
         }
     }
 
@@ -263,13 +265,15 @@ impl<F: Framing> Egress<F> {
         batch: &mut SendContext<'_, F, O>,
         outgoing: OutgoingFrame<'_>,
     ) {
-        let OutgoingFrame { frame, cut, .. } = outgoing;
-        let Some(cut) = cut else {
+        let OutgoingFrame {
+            frame, gso_layout, ..
+        } = outgoing;
+        let Some(gso_layout) = gso_layout else {
             return self.append_fragments_of(batch, frame);
         };
         let mut scratch = std::mem::take(&mut self.scratch);
-        for index in 0..cut.count() {
-            let len = cut.write(frame, index, &mut scratch);
+        for index in 0..gso_layout.count() {
+            let len = gso_layout.write(frame, index, &mut scratch);
             self.append_fragments_of(batch, &scratch[..len]);
         }
         self.scratch = scratch;
@@ -280,12 +284,12 @@ impl<F: Framing> Egress<F> {
         batch: &mut SendContext<'_, F, O>,
         frame: &[u8],
     ) {
-        let Some(mut cut) = Fragmenter::new(frame, batch.hop.limits.mtu_bytes) else {
-            return batch.counters.count(DropReason::MalformedFrame);
+        let Some(mut gso_layout) = Fragmenter::new(frame, batch.hop.limits.mtu_bytes) else {
+            return batch.counters.count_drop(DropReason::MalformedFrame);
         };
-        while let Some(frame_bytes) = cut.next_bytes() {
+        while let Some(frame_bytes) = gso_layout.next_len() {
             self.append(batch, true, (frame_bytes, None), |out| {
-                cut.write_next(frame, out);
+                gso_layout.write_next(frame, out);
             });
         }
     }
@@ -295,11 +299,11 @@ impl<F: Framing> Egress<F> {
         &mut self,
         batch: &mut SendContext<'_, F, O>,
         is_df: bool,
-        (frame_bytes, cut): (usize, Option<&SuperFrame>),
+        (frame_bytes, gso_layout): (usize, Option<&GsoLayout>),
         write: impl FnOnce(&mut [u8]),
     ) -> &mut GsoBatch<F> {
         let (tunnel, mut taken) = (&batch.hop.tunnel, self.batches[..self.taken].iter());
-        let index = match taken.position(|gso| gso.serves(tunnel, is_df)) {
+        let index = match taken.position(|gso| gso.is_assigned_to(tunnel, is_df)) {
             Some(index) => index,
             None if self.taken < BATCHES_MAX => {
                 self.taken += 1;
@@ -311,19 +315,19 @@ impl<F: Framing> Egress<F> {
             }
         };
         let gso = &mut self.batches[index];
-        if !gso.serves(tunnel, is_df) || !gso.has_room(frame_bytes) {
+        if !gso.is_assigned_to(tunnel, is_df) || !gso.has_room(frame_bytes) {
             flush_batch(gso, batch.counters, batch.sink);
             gso.begin(batch.framing, tunnel, batch.path, is_df);
         }
-        if gso.datagrams() == WORTH_BATCHING && batch.hop.activity.note_batch() {
+        if gso.datagrams() == WORTH_BATCHING && batch.hop.activity.record_batch() {
             batch.sink.batch_needed(batch.hop.link, tunnel);
         }
-        let appended = gso.append_segment(batch.envelope, (frame_bytes, cut), write);
+        let appended = gso.append_segment(batch.envelope, (frame_bytes, gso_layout), write);
         if let Err(FrameTooBig { limit_bytes }) = appended {
             batch
                 .hop
                 .counters
-                .count(DropReason::TooBigDatagram, batch.counters);
+                .count_drop(DropReason::TooBigDatagram, batch.counters);
             tracing::debug!(
                 frame_bytes,
                 limit_bytes,
@@ -374,7 +378,7 @@ fn flush_batch<F: Framing>(
         sink.transmit(&tunnel, path, is_df, bytes, datagram_bytes);
     });
     if !is_sent {
-        counters.count(DropReason::CounterExhausted);
+        counters.count_drop(DropReason::CounterExhausted);
         sink.exhausted(link, &tunnel);
     }
 }

@@ -104,12 +104,12 @@ impl Fib {
     }
 
     /// Returns the peer itself as a next hop, if it is one.
-    pub fn hop(&self, peer: PeerName) -> Option<NextHop> {
+    pub fn direct_hop(&self, peer: PeerName) -> Option<NextHop> {
         self.peers.get(&peer)?.hop
     }
 
     /// Returns the next hop towards a peer.
-    pub fn next(&self, peer: PeerName) -> Option<NextHop> {
+    pub fn next_hop(&self, peer: PeerName) -> Option<NextHop> {
         self.peers.get(&peer)?.next
     }
 
@@ -196,7 +196,7 @@ pub fn decide_captured<'w>(
     }
     match macs.lookup(destination) {
         Some(peer) if peer == fib.us => CaptureVerdict::Drop(DropReason::LocalDestination),
-        Some(peer) => match fib.next(peer) {
+        Some(peer) => match fib.next_hop(peer) {
             Some(next_hop) => CaptureVerdict::Unicast {
                 destination: peer,
                 next_hop,

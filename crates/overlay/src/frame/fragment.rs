@@ -53,7 +53,7 @@ impl Fragmenter {
     }
 
     /// Returns the length of the next fragment's frame, or `None` after the last.
-    pub fn next_bytes(&self) -> Option<usize> {
+    pub fn next_len(&self) -> Option<usize> {
         let rest = self.payload_bytes - self.next;
         (rest > 0).then(|| ETHERNET_BYTES + self.header_bytes + rest.min(self.piece_bytes))
     }
@@ -117,10 +117,10 @@ mod tests {
             let len = vector["input"]["frame_len"].as_u64().unwrap() as usize;
             frame.extend((0..len - frame.len()).map(|i| i as u8));
             let mtu = vector["input"]["mtu"].as_u64().unwrap() as usize;
-            let mut cut = Fragmenter::new(&frame, mtu).unwrap();
+            let mut gso_layout = Fragmenter::new(&frame, mtu).unwrap();
             let mut out = [0; 1500];
             for piece in vector["expect"].as_array().unwrap() {
-                let len = cut.write_next(&frame, &mut out).unwrap();
+                let len = gso_layout.write_next(&frame, &mut out).unwrap();
                 assert_eq!(len as u64, piece["len"].as_u64().unwrap(), "{vector}");
                 assert_eq!(hex(&out[14..34]), piece["ip_header"].as_str().unwrap());
                 assert_eq!(
@@ -128,7 +128,7 @@ mod tests {
                     piece["sha256"].as_str().unwrap()
                 );
             }
-            assert_eq!(cut.write_next(&frame, &mut out), None);
+            assert_eq!(gso_layout.write_next(&frame, &mut out), None);
         }
     }
 
@@ -158,9 +158,9 @@ mod tests {
         let mut frame = unhex(vectors[0]["input"]["frame_header_34"].as_str().unwrap());
         frame[16..18].copy_from_slice(&60_u16.to_be_bytes());
         frame.resize(100, 0xee);
-        let mut cut = Fragmenter::new(&frame, 1400).unwrap();
-        assert_eq!(cut.write_next(&frame, &mut [0; 1500]), Some(74));
-        assert_eq!(cut.write_next(&frame, &mut [0; 1500]), None);
+        let mut gso_layout = Fragmenter::new(&frame, 1400).unwrap();
+        assert_eq!(gso_layout.write_next(&frame, &mut [0; 1500]), Some(74));
+        assert_eq!(gso_layout.write_next(&frame, &mut [0; 1500]), None);
     }
 
     proptest! {
@@ -174,10 +174,10 @@ mod tests {
                 frame[14] = 0x40 | (frame[14] & 15);
                 frame[16] = 0;
             }
-            if let Some(mut cut) = Fragmenter::new(&frame, mtu) {
+            if let Some(mut gso_layout) = Fragmenter::new(&frame, mtu) {
                 let mut out = [0; 400];
                 let mut pieces = 0;
-                while let Some(len) = cut.write_next(&frame, &mut out) {
+                while let Some(len) = gso_layout.write_next(&frame, &mut out) {
                     prop_assert!(len <= mtu + 14);
                     pieces += 1;
                     prop_assert!(pieces < 100);

@@ -10,7 +10,7 @@ use std::ops::Range;
 use wire::ethernet::sum;
 
 use crate::frame::fib::{Envelope, FrameKind};
-use crate::frame::segment::SuperFrame;
+use crate::frame::segment::GsoLayout;
 
 /// How the datagrams of one tunnel are laid out.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -40,15 +40,15 @@ pub struct WrittenFrame<'f> {
     /// The Ethernet frame.
     pub bytes: &'f [u8],
     /// The GSO frame that this frame was just segmented from, if any.
-    pub cut: Option<&'f SuperFrame>,
+    pub gso_layout: Option<&'f GsoLayout>,
 }
 
 impl WrittenFrame<'_> {
     /// Returns the Internet checksum [`sum`] of the frame, or a number that folds to the same value.
     #[inline]
     pub fn sum(self) -> u64 {
-        match self.cut {
-            Some(cut) => cut.sum_of(self.bytes),
+        match self.gso_layout {
+            Some(gso_layout) => gso_layout.sum_of(self.bytes),
             None => sum(self.bytes),
         }
     }

@@ -12,7 +12,7 @@ use wire::sleeve::UDP_PAYLOAD_MAX_BYTES;
 use crate::frame::compiled::UdpPath;
 use crate::frame::fib::Envelope;
 use crate::frame::framing::{Framing, Layout, WrittenFrame};
-use crate::frame::segment::SuperFrame;
+use crate::frame::segment::GsoLayout;
 
 /// The maximum number of datagrams in one GSO call (the limit of older kernels).
 pub const RUN_DATAGRAMS_MAX: usize = 64;
@@ -80,7 +80,7 @@ impl<F: Framing> GsoBatch<F> {
     }
 
     /// Returns whether the batch is assigned to this tunnel and DF setting.
-    pub fn serves(&self, tunnel: &Arc<F::Tunnel>, is_df: bool) -> bool {
+    pub fn is_assigned_to(&self, tunnel: &Arc<F::Tunnel>, is_df: bool) -> bool {
         self.task
             .as_ref()
             .is_some_and(|task| task.is_df == is_df && Arc::ptr_eq(&task.tunnel, tunnel))
@@ -154,7 +154,7 @@ impl<F: Framing> GsoBatch<F> {
     pub fn append_segment(
         &mut self,
         envelope: Envelope,
-        (frame_bytes, cut): (usize, Option<&SuperFrame>),
+        (frame_bytes, gso_layout): (usize, Option<&GsoLayout>),
         write: impl FnOnce(&mut [u8]),
     ) -> Result<(), FrameTooBig> {
         let task = self.task.as_ref().expect("the train is assigned");
@@ -173,7 +173,7 @@ impl<F: Framing> GsoBatch<F> {
             return Err(FrameTooBig { limit_bytes });
         }
         if !self.shares(task, needed) {
-            self.close();
+            self.finish_datagram();
         }
         if self.filled == self.start() {
             self.filled += head_bytes;
@@ -182,7 +182,10 @@ impl<F: Framing> GsoBatch<F> {
         let (head, frame) = room.split_at_mut(frame_head_bytes);
         let task = self.task.as_ref().expect("the train is assigned");
         write(frame);
-        let frame = WrittenFrame { bytes: frame, cut };
+        let frame = WrittenFrame {
+            bytes: frame,
+            gso_layout,
+        };
         task.framing
             .write_frame_head(&task.tunnel, envelope, head, frame);
         self.filled += needed;
@@ -191,7 +194,7 @@ impl<F: Framing> GsoBatch<F> {
     }
 
     /// Finishes and encrypts the datagram under construction, if any.
-    pub fn close(&mut self) {
+    pub fn finish_datagram(&mut self) {
         let start = self.start();
         if self.filled == start {
             return;
@@ -217,7 +220,7 @@ impl<F: Framing> GsoBatch<F> {
     /// Passes each run to `send` (its bytes, and the size of each datagram but the last), and unassigns the batch.
     /// Returns false if a datagram was dropped because the tunnel ran out of sequence numbers.
     pub fn flush(&mut self, mut send: impl FnMut(&UdpPath, bool, &[u8], usize)) -> bool {
-        self.close();
+        self.finish_datagram();
         let Some(task) = self.task.take() else {
             return true;
         };

@@ -77,7 +77,7 @@ impl<F: Framing> ReceivePath<F> {
         Self {
             egress: Egress::new(),
             gro: GroCoalescer::new(merge_udp, BRIDGED_BYTES_MAX),
-            merging: InjectMetadata::only_to(Envelope::default()),
+            merging: InjectMetadata::without_flooding(Envelope::default()),
             recent: None,
             relayed: None,
             bridge_mtu_bytes: usize::MAX,
@@ -144,12 +144,14 @@ impl<F: Framing> ReceivePath<F> {
         let (hop, body) = match decoder.open(&mut arena[range.clone()]) {
             Decoded::Frames(hop, body) => (hop, range.start + body.start..range.start + body.end),
             Decoded::Consumed => return,
-            Decoded::StrayHeartbeat => return counters.stray_heartbeat(),
-            Decoded::Unattributed(reason) => return counters.count(reason),
-            Decoded::Replayed(hop) => return hop.counters.count(DropReason::Replayed, counters),
+            Decoded::StrayHeartbeat => return counters.count_stray_heartbeat(),
+            Decoded::Unattributed(reason) => return counters.count_drop(reason),
+            Decoded::Replayed(hop) => {
+                return hop.counters.count_drop(DropReason::Replayed, counters);
+            }
             Decoded::Forged(hop, error) => {
-                hop.counters.count(DropReason::Undecryptable, counters);
-                if hop.counters.undecryptable.is_lasting(ctx.now_millis) {
+                hop.counters.count_drop(DropReason::Undecryptable, counters);
+                if hop.counters.undecryptable.record_failure(ctx.now_millis) {
                     sink.report_malformed(hop.remote, &error);
                 }
                 return;
@@ -162,7 +164,8 @@ impl<F: Framing> ReceivePath<F> {
             let part = match next {
                 Ok(part) => part,
                 Err(error) => {
-                    hop.counters.count(DropReason::MalformedDatagram, counters);
+                    hop.counters
+                        .count_drop(DropReason::MalformedDatagram, counters);
                     return sink.report_malformed(hop.remote, &error);
                 }
             };
@@ -187,7 +190,7 @@ impl<F: Framing> ReceivePath<F> {
             table, counters, ..
         } = ctx;
         if let Some(injection) = self.recent(via, envelope, &arena[range.clone()]) {
-            via.hop.counters.received(range.len(), ctx.now_millis);
+            via.hop.counters.count_received(range.len(), ctx.now_millis);
             return self.deliver(ctx, injection, arena, range, sink);
         }
         let frame = &arena[range.clone()];
@@ -212,10 +215,10 @@ impl<F: Framing> ReceivePath<F> {
             verdict,
             ReceiveVerdict::Relay { .. } | ReceiveVerdict::Deliver { .. }
         ) {
-            via.hop.counters.received(frame.len(), ctx.now_millis);
+            via.hop.counters.count_received(frame.len(), ctx.now_millis);
         }
         match verdict {
-            ReceiveVerdict::Drop(reason) => via.hop.counters.count(reason, counters),
+            ReceiveVerdict::Drop(reason) => via.hop.counters.count_drop(reason, counters),
             ReceiveVerdict::Special(special) => sink.special(via.hop, via.from, special),
             ReceiveVerdict::Relay { next_hop } => {
                 if mss::is_syn(frame)
@@ -231,7 +234,7 @@ impl<F: Framing> ReceivePath<F> {
                 });
                 let outgoing = OutgoingFrame {
                     frame,
-                    cut: None,
+                    gso_layout: None,
                     is_copy: false,
                 };
                 self.relay(ctx, next_hop, envelope, outgoing, sink);
@@ -268,7 +271,7 @@ impl<F: Framing> ReceivePath<F> {
             };
             let outgoing = OutgoingFrame {
                 frame,
-                cut: None,
+                gso_layout: None,
                 is_copy: true,
             };
             self.relay(ctx, hop, envelope, outgoing, sink);
@@ -359,7 +362,7 @@ impl<F: Framing> ReceivePath<F> {
         frame: &[u8],
         sink: &mut impl PacketSink<F>,
     ) {
-        ctx.counters.count(DropReason::TooBig);
+        ctx.counters.count_drop(DropReason::TooBig);
         if let Some(answer) = IcmpError::too_big(frame, self.bridge_mtu_bytes) {
             self.answer(ctx, envelope, answer, sink);
         }
@@ -373,12 +376,12 @@ impl<F: Framing> ReceivePath<F> {
         frame: &[u8],
         sink: &mut impl PacketSink<F>,
     ) {
-        let Some(mut cut) = Fragmenter::new(frame, self.bridge_mtu_bytes) else {
-            return ctx.counters.count(DropReason::MalformedFrame);
+        let Some(mut gso_layout) = Fragmenter::new(frame, self.bridge_mtu_bytes) else {
+            return ctx.counters.count_drop(DropReason::MalformedFrame);
         };
-        while let Some(len) = cut.next_bytes() {
+        while let Some(len) = gso_layout.next_len() {
             self.piece.resize(len, 0);
-            cut.write_next(frame, &mut self.piece);
+            gso_layout.write_next(frame, &mut self.piece);
             inject_whole(injection, &self.piece, sink);
         }
     }
@@ -397,13 +400,13 @@ impl<F: Framing> ReceivePath<F> {
         let way = match table.active_hop(next_hop) {
             Ok(way) => way,
             Err(DropReason::NoTunnel) if ctx.macs.is_none() => {
-                let injection = InjectMetadata::only_to(envelope);
+                let injection = InjectMetadata::without_flooding(envelope);
                 if !self.settle_too_big(ctx, injection, outgoing.frame, sink) {
                     inject_whole(injection, outgoing.frame, sink);
                 }
                 return;
             }
-            Err(reason) => return counters.count(reason),
+            Err(reason) => return counters.count_drop(reason),
         };
         let framing = &table.framing;
         let answer = self
@@ -425,16 +428,16 @@ impl<F: Framing> ReceivePath<F> {
         let ReceiveContext {
             table, counters, ..
         } = ctx;
-        let back = answer.address(table.us(), offending);
+        let back = answer.address_to_sender(table.us(), offending);
         let frame = answer.frame();
-        let Some(next) = table.fib().next(back.destination) else {
-            return counters.count(DropReason::NoRoute);
+        let Some(next) = table.fib().next_hop(back.destination) else {
+            return counters.count_drop(DropReason::NoRoute);
         };
         match table.active_hop(next) {
             Ok(way) => {
                 let outgoing = OutgoingFrame {
                     frame,
-                    cut: None,
+                    gso_layout: None,
                     is_copy: false,
                 };
                 let framing = &table.framing;
@@ -442,9 +445,9 @@ impl<F: Framing> ReceivePath<F> {
                     .send(framing, way, back, outgoing, counters, sink);
             }
             Err(DropReason::NoTunnel) if ctx.macs.is_none() => {
-                inject_whole(InjectMetadata::only_to(back), frame, sink)
+                inject_whole(InjectMetadata::without_flooding(back), frame, sink)
             }
-            Err(reason) => counters.count(reason),
+            Err(reason) => counters.count_drop(reason),
         }
     }
 }
@@ -478,7 +481,7 @@ fn learn<F: Framing>(
     let is_current = {
         let macs = macs.read().unwrap_or_else(PoisonError::into_inner);
         // The time of the last announcement distinguishes a looped frame from a machine that moved.
-        let is_fresh = !is_announcement(frame) || macs.is_fresh(mac, ctx.now_millis);
+        let is_fresh = !is_announcement(frame) || macs.was_just_announced(mac, ctx.now_millis);
         is_fresh && macs.is_current(mac, origin, ctx.now_millis)
     };
     if is_current {

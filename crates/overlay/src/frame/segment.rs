@@ -74,13 +74,13 @@ impl VnetHeader {
     }
 
     /// Returns the kind of GSO frame; `Err` for kinds we never asked for, `Ok(None)` for ordinary frames.
-    fn gso(&self) -> Result<Option<Gso>, BadSuperFrame> {
+    fn gso(&self) -> Result<Option<Gso>, BadGsoFrame> {
         match self.gso_type & 0x7f {
             0 => Ok(None),
             1 => Ok(Some(Gso::Tcp4)),
             4 => Ok(Some(Gso::Tcp6)),
             5 => Ok(Some(Gso::Udp)),
-            _ => Err(BadSuperFrame),
+            _ => Err(BadGsoFrame),
         }
     }
 }
@@ -88,17 +88,17 @@ impl VnetHeader {
 /// A GSO frame or partial checksum whose headers contradict each other.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("malformed super-frame")]
-pub struct BadSuperFrame;
+pub struct BadGsoFrame;
 
 /// Completes the checksum of an ordinary frame that was handed over with a partial one.
-pub fn complete_checksum(header: &VnetHeader, frame: &mut [u8]) -> Result<(), BadSuperFrame> {
+pub fn complete_checksum(header: &VnetHeader, frame: &mut [u8]) -> Result<(), BadGsoFrame> {
     if header.flags & NEEDS_CHECKSUM == 0 {
         return Ok(());
     }
     let start = usize::from(header.checksum_start);
     let field = start + usize::from(header.checksum_offset);
     if field + 2 > frame.len() {
-        return Err(BadSuperFrame);
+        return Err(BadGsoFrame);
     }
     let mut check = fold(sum(&frame[start..])).to_be_bytes();
     if check == [0, 0] {
@@ -111,7 +111,7 @@ pub fn complete_checksum(header: &VnetHeader, frame: &mut [u8]) -> Result<(), Ba
 
 /// The segmentation layout of one GSO frame. Offsets are from the start of the frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct SuperFrame {
+pub struct GsoLayout {
     is_ipv4: bool,
     is_tcp: bool,
     network: usize,
@@ -123,23 +123,23 @@ pub struct SuperFrame {
     pseudo: u64,
 }
 
-impl SuperFrame {
+impl GsoLayout {
     /// Validates the headers of a captured frame and returns its layout, or `Ok(None)` if it is not a GSO frame.
-    pub fn parse(header: &VnetHeader, frame: &[u8]) -> Result<Option<Self>, BadSuperFrame> {
+    pub fn parse(header: &VnetHeader, frame: &[u8]) -> Result<Option<Self>, BadGsoFrame> {
         let Some(gso) = header.gso()? else {
             return Ok(None);
         };
-        let (is_ipv4, network) = network_layer(frame).ok_or(BadSuperFrame)?;
+        let (is_ipv4, network) = network_layer(frame).ok_or(BadGsoFrame)?;
         let ip = &frame[network..];
         let transport = usize::from(header.checksum_start);
         let minimum = if is_ipv4 { 20 } else { 40 };
         let tcp_family = if is_ipv4 { Gso::Tcp4 } else { Gso::Tcp6 };
         let is_tcp = gso != Gso::Udp;
         if ip.len() < minimum || (is_tcp && gso != tcp_family) || transport < network + minimum {
-            return Err(BadSuperFrame);
+            return Err(BadGsoFrame);
         }
         if is_ipv4 && transport != network + usize::from(ip[0] & 15) * 4 {
-            return Err(BadSuperFrame);
+            return Err(BadGsoFrame);
         }
         let header_bytes = match frame.get(transport + 12) {
             Some(offset) if is_tcp => usize::from(offset >> 4) * 4,
@@ -148,7 +148,7 @@ impl SuperFrame {
         let headers = transport + header_bytes;
         let segment = usize::from(header.segment_bytes);
         if header_bytes < (if is_tcp { 20 } else { 8 }) || headers >= frame.len() || segment == 0 {
-            return Err(BadSuperFrame);
+            return Err(BadGsoFrame);
         }
         let addresses = if is_ipv4 { &ip[12..20] } else { &ip[8..40] };
         let protocol = if is_tcp { TCP } else { UDP };
@@ -172,12 +172,12 @@ impl SuperFrame {
     }
 
     /// Returns the length of the largest segment's frame in bytes.
-    pub fn frame_bytes(&self) -> usize {
+    pub fn max_segment_bytes(&self) -> usize {
         self.headers + self.segment.min(self.payload)
     }
 
     /// Returns the length of segment `index` in bytes.
-    pub fn frame_bytes_of(&self, index: usize) -> usize {
+    pub fn segment_len(&self, index: usize) -> usize {
         self.headers + self.segment.min(self.payload - index * self.segment)
     }
 

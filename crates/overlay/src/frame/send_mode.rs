@@ -57,7 +57,7 @@ pub enum SendMode {
 
 /// The size limits of a tunnel.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Limits {
+pub struct TunnelLimits {
     /// Largest overlay IP packet, in bytes (frame length minus 14).
     pub mtu_bytes: usize,
     /// Whether datagrams that the network fragments were seen to arrive.
@@ -70,7 +70,7 @@ pub struct Limits {
 pub fn choose_send_mode(
     class: IpClass,
     frame_bytes: usize,
-    limits: Limits,
+    limits: TunnelLimits,
     is_copy: bool,
 ) -> SendMode {
     let fits = frame_bytes <= limits.mtu_bytes.saturating_add(ETHERNET_BYTES);

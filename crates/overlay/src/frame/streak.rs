@@ -19,7 +19,7 @@ pub(crate) struct FailureStreak {
 
 impl FailureStreak {
     /// Records a failure, and returns whether failures have continued for long enough to be reported.
-    pub(crate) fn is_lasting(&self, now_millis: u64) -> bool {
+    pub(crate) fn record_failure(&self, now_millis: u64) -> bool {
         if self.ends_millis.load(Relaxed) <= now_millis {
             self.began_millis.store(now_millis, Relaxed);
         }
@@ -36,7 +36,7 @@ mod tests {
     fn failures_are_reported_only_while_they_continue() {
         let streak = FailureStreak::default();
         let seconds = [100, 101, 110, 120, 3600, 3601, 3605];
-        let reported = seconds.map(|second| streak.is_lasting(second * 1000));
+        let reported = seconds.map(|second| streak.record_failure(second * 1000));
         assert_eq!(reported, [false, false, true, true, false, false, true]);
     }
 }

@@ -7,13 +7,13 @@ use super::*;
 fn offer(wireguard_ns: u32, aes_gcm_ns: u32) -> PathOffer {
     PathOffer {
         preference: None,
-        costs: Costs {
+        costs: CryptoCosts {
             wireguard_ns,
             aes_gcm_ns,
             secretbox_ns: 5000,
         },
         port: 6783,
-        interface: Some(Interface {
+        interface: Some(WireguardInterface {
             key: PublicKey([0xab; 32]),
             is_kernel: false,
             range: TunnelRange::DEFAULT,
@@ -51,13 +51,13 @@ fn any_offer() -> impl Strategy<Value = PathOffer> {
         .prop_map(
             |(preference, [wireguard_ns, aes_gcm_ns, secretbox_ns], port, interface)| PathOffer {
                 preference,
-                costs: Costs {
+                costs: CryptoCosts {
                     wireguard_ns,
                     aes_gcm_ns,
                     secretbox_ns,
                 },
                 port,
-                interface: interface.map(|(is_kernel, range, key)| Interface {
+                interface: interface.map(|(is_kernel, range, key)| WireguardInterface {
                     key: PublicKey(key),
                     is_kernel,
                     range: TunnelRange(Ipv4Addr::new(100, 64, 16 * range, 0)),

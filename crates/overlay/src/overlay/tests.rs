@@ -14,7 +14,7 @@ fn params(id: u64, overlays: Option<&str>) -> ConnectionParams {
     ConnectionParams {
         ipsec_as: None,
         offer: None,
-        punched: None,
+        punched_port: None,
         link: LinkId::outbound(id),
         remote: BRAVO,
         remote_label: "bravo".into(),
@@ -134,11 +134,11 @@ fn a_whole_life_is_told_in_order() {
     overlay.handle_control(link, &control(2, &[]), now);
     let neighbours = overlay.neighbours();
     let lane = neighbours[&BRAVO].tunnels.sleeve().unwrap();
-    assert_eq!((lane.mtu_bytes, lane.stack_frag), (1438, true));
+    assert_eq!((lane.mtu_bytes, lane.fragments_arrive), (1438, true));
     let status = overlay.status();
     assert_eq!(
         (status[0].name, status[0].reason),
-        ("sleeve", Reason::OnlyCommon)
+        ("sleeve", SelectionReason::OnlyCommon)
     );
     drain(&mut overlay);
     overlay.handle_tunnel_event(SleeveEvent::CounterExhausted.on(link), now);
@@ -171,7 +171,7 @@ fn a_refused_batch_stops_those_to_one_neighbour_alone() {
     }
     let batches = |overlay: &mut Overlay| {
         let neighbours = overlay.neighbours();
-        peers.map(|(remote, _)| neighbours[&remote].tunnels.sleeve().unwrap().batches)
+        peers.map(|(remote, _)| neighbours[&remote].tunnels.sleeve().unwrap().allows_gso)
     };
     assert_eq!(batches(&mut overlay), [true, true]);
     overlay.handle_tunnel_event(SleeveEvent::BatchRefused.on(peers[0].1), now);

@@ -51,7 +51,7 @@ impl Pair {
                 RenewalOutput::Failed(error) => self.failures[end] = Some(error),
             }
             for from in [DIALLER, ACCEPTOR] {
-                assert!(self.keys[1 - from].opens(self.keys[from].key()));
+                assert!(self.keys[1 - from].accepts_key(self.keys[from].key()));
             }
         }
     }
@@ -118,9 +118,9 @@ fn the_old_key_opens_for_ten_seconds_more() {
         pair.ends[asker].request(pair.now);
         pair.run(OVERLAP - Duration::from_millis(1), true);
         assert_eq!(pair.renewals(), [1, 1]);
-        assert!(pair.keys.iter().all(|keys| keys.opens(old.as_ref())));
+        assert!(pair.keys.iter().all(|keys| keys.accepts_key(old.as_ref())));
         pair.run(Duration::from_millis(1), true);
-        assert!(!pair.keys.iter().any(|keys| keys.opens(old.as_ref())));
+        assert!(!pair.keys.iter().any(|keys| keys.accepts_key(old.as_ref())));
     }
 }
 
@@ -132,7 +132,7 @@ fn who_asks_while_a_renewal_is_under_way_gets_another() {
         pair.run(PAUSE, false);
         pair.deliver(ACCEPTOR);
         pair.ends[asker].request(pair.now);
-        assert_eq!(pair.ends[asker].status().awaited, 2);
+        assert_eq!(pair.ends[asker].status().renewals_target, 2);
         pair.run(secs(5), true);
         assert_eq!(pair.renewals(), [2, 2]);
     }
@@ -213,7 +213,7 @@ proptest! {
                 _ => drop(pair.deliver(end)),
             }
         }
-        let awaited = pair.ends.each_ref().map(|end| end.status().awaited);
+        let awaited = pair.ends.each_ref().map(|end| end.status().renewals_target);
         pair.run(secs(3), true);
         let [one, other] = pair.renewals();
         prop_assert!(one == other && one >= awaited[0].max(awaited[1]));

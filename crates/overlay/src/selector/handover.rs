@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use wire::handover::{Reader, Writer};
 
-use super::{PathSelector, choose};
+use super::{PathSelector, choose_tunnel};
 use crate::machine::TunnelStateMachine;
 use crate::tunnel::Direction;
 
@@ -17,7 +17,7 @@ const BLOCKED: [Option<Direction>; 4] = [
 ];
 
 impl PathSelector {
-    pub(crate) fn hand_over(&self, out: &mut Writer) {
+    pub(crate) fn save_state(&self, out: &mut Writer) {
         // The connection of the last resort is not handed over, and release 0.1.0 does not know the kind.
         let entries = || self.entries.iter().filter(|entry| !entry.is_last_resort());
         out.put(&self.established).put(&entries().count());
@@ -25,7 +25,7 @@ impl PathSelector {
             let health = entry.health;
             let blocked = BLOCKED.iter().position(|of| *of == health.blocked);
             out.bytes(entry.kind.name().as_bytes())
-                .put(&(health.working, health.on_hold))
+                .put(&(health.is_alive, health.on_hold))
                 .put(&(health.established, blocked.unwrap_or_default()))
                 .put(&(entry.is_in_reserve, entry.has_worked))
                 .put(&(entry.is_heard, entry.trusted_at.is_some()))
@@ -33,7 +33,7 @@ impl PathSelector {
                     entry
                         .machine
                         .as_ref()
-                        .map(TunnelStateMachine::hand_over)
+                        .map(TunnelStateMachine::save_state)
                         .as_ref(),
                 );
         }
@@ -55,7 +55,7 @@ impl PathSelector {
             from.bytes()
                 .filter(|name| *name == entry.kind.name().as_bytes())?;
             let (blocked, is_on_probation): (usize, bool);
-            (entry.health.working, entry.health.on_hold) = from.take()?;
+            (entry.health.is_alive, entry.health.on_hold) = from.take()?;
             (entry.health.established, blocked) = from.take()?;
             (entry.is_in_reserve, entry.has_worked) = from.take()?;
             (entry.is_heard, is_on_probation) = from.take()?;
@@ -70,7 +70,7 @@ impl PathSelector {
             }
         }
         self.idle.iter_mut().for_each(|idle| idle.start(now));
-        self.best = Some(choose(&self.health())?);
+        self.best = Some(choose_tunnel(&self.health())?);
         Some(())
     }
 }

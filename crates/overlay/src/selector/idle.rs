@@ -29,7 +29,7 @@ impl IdleWatch {
     }
 
     pub(super) fn start(&mut self, now: Instant) {
-        self.probe_at = Some(self.ticks.within(now, TICK));
+        self.probe_at = Some(self.ticks.last_within(now, TICK));
     }
 
     /// Stops waiting for an answer.
@@ -44,12 +44,12 @@ impl IdleWatch {
             self.pending = None;
         }
         if self.probe_at.is_some_and(|at| at <= now) {
-            let next = self.ticks.within(now, TICK);
+            let next = self.ticks.last_within(now, TICK);
             self.probe_at = Some(next);
             let rtt = chosen.liveness().rtt.unwrap_or_default();
             let deadline = now + (rtt * 2).clamp(WAIT_MIN, WAIT_MAX);
             self.pending = chosen
-                .send_small_probe(next, now)
+                .send_liveness_probe(next, now)
                 .then_some((now, deadline));
         }
         is_unanswered
@@ -61,6 +61,6 @@ impl IdleWatch {
 
     fn deadline(&self, chosen: &TunnelStateMachine) -> Option<Instant> {
         let (sent_at, deadline) = self.pending?;
-        (chosen.liveness().answered_at < Some(sent_at)).then_some(deadline)
+        (chosen.liveness().acked_at < Some(sent_at)).then_some(deadline)
     }
 }

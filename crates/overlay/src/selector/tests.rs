@@ -12,33 +12,33 @@ use crate::tunnel::LocalConfig;
 
 const UID: u64 = 7;
 const ALL: [Kind; 3] = [Kind::Wireguard, Kind::Fastdp, Kind::Sleeve];
-const BAD: Health = Health {
-    working: false,
+const BAD: TunnelHealth = TunnelHealth {
+    is_alive: false,
     on_hold: false,
     established: false,
     blocked: None,
-    on_probation: false,
+    in_hold_down: false,
 };
-const NEW: Health = Health {
-    working: true,
+const NEW: TunnelHealth = TunnelHealth {
+    is_alive: true,
     on_hold: false,
     established: false,
     blocked: None,
-    on_probation: false,
+    in_hold_down: false,
 };
-const UP: Health = Health {
-    working: true,
+const UP: TunnelHealth = TunnelHealth {
+    is_alive: true,
     on_hold: false,
     established: true,
     blocked: None,
-    on_probation: false,
+    in_hold_down: false,
 };
-const HELD: Health = Health {
-    working: true,
+const HELD: TunnelHealth = TunnelHealth {
+    is_alive: true,
     on_hold: true,
     established: true,
     blocked: None,
-    on_probation: false,
+    in_hold_down: false,
 };
 
 #[expect(clippy::disallowed_methods, reason = "base of virtual time")]
@@ -61,9 +61,9 @@ fn switch(ours: &[Kind], theirs: Option<&str>) -> Result<PathSelector, SelectorE
         protection: Protection::Clear,
         ipsec_as: None,
         paths: None,
-        punched: None,
+        punched_port: None,
         tcp_seed: None,
-        quiet: None,
+        idle_ticks: None,
         local: LocalConfig {
             port: 6783,
             mtu_bytes: 1376,
@@ -128,28 +128,33 @@ fn nothing_in_common_is_an_error() {
 
 #[test]
 fn established_ones_come_first_then_list_order() {
-    assert_eq!(choose(&[NEW, NEW]), Some(0));
-    assert_eq!(choose(&[NEW, UP]), Some(1));
-    assert_eq!(choose(&[UP, UP]), Some(0));
-    assert_eq!(choose(&[HELD, UP]), Some(1));
-    assert_eq!(choose(&[HELD, NEW]), Some(1));
-    assert_eq!(choose(&[BAD, NEW]), Some(1));
-    assert_eq!(choose(&[BAD, HELD]), None);
-    assert_eq!(choose(&[BAD, BAD]), None);
-    assert_eq!(choose(&[]), None);
+    assert_eq!(choose_tunnel(&[NEW, NEW]), Some(0));
+    assert_eq!(choose_tunnel(&[NEW, UP]), Some(1));
+    assert_eq!(choose_tunnel(&[UP, UP]), Some(0));
+    assert_eq!(choose_tunnel(&[HELD, UP]), Some(1));
+    assert_eq!(choose_tunnel(&[HELD, NEW]), Some(1));
+    assert_eq!(choose_tunnel(&[BAD, NEW]), Some(1));
+    assert_eq!(choose_tunnel(&[BAD, HELD]), None);
+    assert_eq!(choose_tunnel(&[BAD, BAD]), None);
+    assert_eq!(choose_tunnel(&[]), None);
 }
 
 #[test]
 fn reasons_are_stable_words() {
     let two = [Kind::Fastdp, Kind::Sleeve];
-    let word = |health: [Health; 2]| reason(&two, &health, choose(&health)).to_string();
+    let word = |health: [TunnelHealth; 2]| {
+        selection_reason(&two, &health, choose_tunnel(&health)).to_string()
+    };
     assert_eq!(word([UP, UP]), "preferred");
     assert_eq!(word([NEW, UP]), "fastdp-not-established");
     assert_eq!(word([HELD, UP]), "fastdp-on-hold");
     assert_eq!(word([BAD, UP]), "fastdp-unusable");
     assert_eq!(word([NEW, NEW]), "not-established");
     assert_eq!(word([BAD, BAD]), "no-working-tunnel");
-    assert_eq!(reason(&two[1..], &[UP], Some(0)).to_string(), "only-common");
+    assert_eq!(
+        selection_reason(&two[1..], &[UP], Some(0)).to_string(),
+        "only-common"
+    );
 }
 
 #[test]
@@ -180,7 +185,7 @@ fn control_establishes_the_connection_once() {
         let mut selector = switch(&[Kind::Sleeve], theirs).unwrap();
         selector.confirm(now);
         assert_eq!(selector.reason().to_string(), "not-established");
-        assert_eq!(selector.best(), Some(Kind::Sleeve));
+        assert_eq!(selector.active_kind(), Some(Kind::Sleeve));
         let connection_uid = UID;
         selector.handle_event(heard(SpecialKind::Heartbeat { connection_uid }), now);
         selector.handle_control(&control(index, 1), now);
@@ -211,7 +216,7 @@ fn a_direction_without_answers_takes_the_connection_out_of_use_and_is_the_reason
     }
     assert_eq!(selector.reason().to_string(), "udp-to-peer-blocked");
     assert_eq!(
-        selector.best(),
+        selector.active_kind(),
         Some(Kind::Sleeve),
         "it is the only one, and stays"
     );
@@ -344,7 +349,7 @@ fn unanswered_beside_fastdp() -> (PathSelector, Instant) {
     selector.handle_event(heard(SpecialKind::Heartbeat { connection_uid }), now);
     selector.handle_control(&control(Some(0), 0), now);
     selector.handle_control(&control(Some(1), 1), now);
-    assert_eq!(selector.best(), Some(Kind::Fastdp));
+    assert_eq!(selector.active_kind(), Some(Kind::Fastdp));
     drain(&mut selector);
 
     let soon = now + Duration::from_secs(8);
@@ -356,16 +361,16 @@ fn unanswered_beside_fastdp() -> (PathSelector, Instant) {
         said.extend(drain(&mut selector));
     }
     assert!(said.contains(&SelectorOutput::Blocked), "{said:?}");
-    assert_eq!(selector.reason(), Reason::BlockedOut);
+    assert_eq!(selector.reason(), SelectionReason::BlockedOut);
     (selector, now)
 }
 
 #[test]
 fn a_tunnel_that_ended_while_it_was_blocked_holds_none_back_that_is_heard() {
     let (mut selector, mut now) = unanswered_beside_fastdp();
-    let is_dead = |selector: &PathSelector| !selector.entries[1].health.working;
+    let is_dead = |selector: &PathSelector| !selector.entries[1].health.is_alive;
     while !is_dead(&selector) {
-        assert_eq!(selector.reason(), Reason::BlockedOut);
+        assert_eq!(selector.reason(), SelectionReason::BlockedOut);
         now += Duration::from_secs(1);
         selector.handle_event(heard_by_kernel(), now);
         // Its sleeve is heard, but not its heartbeats.
@@ -373,7 +378,7 @@ fn a_tunnel_that_ended_while_it_was_blocked_holds_none_back_that_is_heard() {
         selector.handle_timeout(now);
     }
     assert!(drain(&mut selector).contains(&SelectorOutput::Established));
-    assert_eq!(selector.reason(), Reason::Preferred);
+    assert_eq!(selector.reason(), SelectionReason::Preferred);
 }
 
 /// A Weave Net peer answers by sleeve alone; the kernel's heartbeats would take a minute to tell.
@@ -386,7 +391,7 @@ fn a_tunnel_that_cannot_see_a_loss_goes_by_one_that_can() {
     };
     selector.handle_control(&answer, now);
     assert!(drain(&mut selector).contains(&SelectorOutput::Established));
-    assert_eq!(selector.best(), Some(Kind::Fastdp));
+    assert_eq!(selector.active_kind(), Some(Kind::Fastdp));
 }
 
 #[test]

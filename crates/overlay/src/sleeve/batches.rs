@@ -37,7 +37,7 @@ const FIRST_WAIT: Duration = Duration::from_millis(200);
 
 /// A probe that consists of several MTU probes sent as one GSO batch.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct BatchTest {
+pub struct BatchProbe {
     /// Whole length of each frame.
     pub frame_bytes: usize,
     /// The number of datagrams in the batch.
@@ -60,9 +60,9 @@ pub struct BatchProber {
     /// The MTU that is or was tried with; 0 before.
     mtu_bytes: usize,
     /// The full-length probe, as long as the data plane's batches.
-    whole: BatchTest,
+    whole: BatchProbe,
     /// The one under way.
-    test: BatchTest,
+    test: BatchProbe,
     answers: usize,
     attempts: u32,
     due: Option<Instant>,
@@ -74,13 +74,13 @@ pub struct BatchProber {
 
 impl BatchProber {
     /// Returns whether datagrams may be sent in batches.
-    pub fn are_carried(&self) -> bool {
+    pub fn allows_gso(&self) -> bool {
         self.state == State::Carried
     }
 
     /// Serialises the verdict, if there is one, and the parameters of the probe.
-    pub(super) fn hand_over(&self, out: &mut Writer) {
-        let known = (self.are_carried() || self.are_refused()).then(|| self.are_carried());
+    pub(super) fn save_state(&self, out: &mut Writer) {
+        let known = (self.allows_gso() || self.drops_gso_batches()).then(|| self.allows_gso());
         out.put(&(known, self.mtu_bytes))
             .put(&(self.whole.frame_bytes, self.whole.count));
     }
@@ -96,7 +96,7 @@ impl BatchProber {
                 State::Refused
             },
             mtu_bytes,
-            whole: BatchTest { frame_bytes, count },
+            whole: BatchProbe { frame_bytes, count },
             due,
             answered_at: Some(now),
             whole_at: due,
@@ -106,7 +106,7 @@ impl BatchProber {
     }
 
     /// Returns whether probes showed that batches do not get through.
-    pub fn are_refused(&self) -> bool {
+    pub fn drops_gso_batches(&self) -> bool {
         self.state == State::Refused
     }
 
@@ -116,29 +116,29 @@ impl BatchProber {
     }
 
     /// Returns whether a test awaits its answers.
-    pub const fn is_trying(&self) -> bool {
+    pub const fn is_probing(&self) -> bool {
         self.attempts > 0
     }
 
     /// Gives a test that is about to fail one more attempt.
-    pub fn postpone_verdict(&mut self) {
+    pub fn postpone_failure(&mut self) {
         self.attempts = self.attempts.min(ATTEMPTS_MAX - 1);
     }
 
     /// Discards the verdict, because the path has changed or is down.
-    pub fn reset_verdict(&mut self) {
+    pub fn reset(&mut self) {
         *self = Self::default();
     }
 
     /// Sets the path's MTU, and discards the verdict if the MTU has changed.
     pub fn set_mtu(&mut self, mtu_bytes: usize) {
         if mtu_bytes != self.mtu_bytes {
-            self.reset_verdict();
+            self.reset();
         }
     }
 
     /// Returns whether there is no verdict or probe yet, so that one is due once the path MTU is known.
-    pub fn are_untried(&self) -> bool {
+    pub fn needs_first_probe(&self) -> bool {
         self.state == State::Untried
     }
 
@@ -149,7 +149,7 @@ impl BatchProber {
         mtu_bytes: usize,
         payload_bytes: usize,
         now: Instant,
-    ) -> Option<BatchTest> {
+    ) -> Option<BatchProbe> {
         let frame_bytes = mtu_bytes + ETHERNET_BYTES - 1;
         let count = (UDP_PAYLOAD_MAX_BYTES / payload_bytes.max(1)).min(RUN_DATAGRAMS_MAX);
         self.mtu_bytes = mtu_bytes;
@@ -159,7 +159,7 @@ impl BatchProber {
             self.due = None;
             return None;
         }
-        self.whole = BatchTest { frame_bytes, count };
+        self.whole = BatchProbe { frame_bytes, count };
         self.begin(self.whole, now)
     }
 
@@ -172,7 +172,7 @@ impl BatchProber {
     }
 
     /// Records the acknowledgement of an MTU probe. Returns whether the verdict has changed to "carried".
-    pub fn handle_answer(&mut self, mtu_bytes: usize, now: Instant) -> bool {
+    pub fn handle_ack(&mut self, mtu_bytes: usize, now: Instant) -> bool {
         let is_trying = self.attempts > 0 && mtu_bytes + ETHERNET_BYTES == self.test.frame_bytes;
         self.answers += usize::from(is_trying);
         if !is_trying || self.answers * 2 <= self.test.count {
@@ -190,7 +190,7 @@ impl BatchProber {
 
     /// Records that the device refuses batches. Returns whether the verdict has changed.
     pub fn handle_refused(&mut self, now: Instant) -> bool {
-        if self.are_untried() {
+        if self.needs_first_probe() {
             // It was sent on the path before, and there is nothing to try again yet.
             return false;
         }
@@ -202,7 +202,7 @@ impl BatchProber {
     }
 
     /// Retries or gives up. Returns the probe to send, and whether the verdict has changed to "refused".
-    pub fn handle_timeout(&mut self, now: Instant) -> (Option<BatchTest>, bool) {
+    pub fn handle_timeout(&mut self, now: Instant) -> (Option<BatchProbe>, bool) {
         if self.due.is_none_or(|due| due > now) {
             return (None, false);
         }
@@ -214,7 +214,7 @@ impl BatchProber {
     }
 
     /// A short one, unless it is time for a whole one.
-    fn due_test(&self, now: Instant) -> BatchTest {
+    fn due_test(&self, now: Instant) -> BatchProbe {
         let mut test = self.whole;
         if self.whole_at.is_some_and(|at| at > now) {
             test.count = test.count.min(SHORT_BATCH);
@@ -228,7 +228,7 @@ impl BatchProber {
         self.due = self.whole_at;
     }
 
-    fn begin(&mut self, test: BatchTest, now: Instant) -> Option<BatchTest> {
+    fn begin(&mut self, test: BatchProbe, now: Instant) -> Option<BatchProbe> {
         self.test = test;
         if self.state == State::Untried {
             self.state = State::Trying;
@@ -237,7 +237,7 @@ impl BatchProber {
         self.attempt(now)
     }
 
-    fn attempt(&mut self, now: Instant) -> Option<BatchTest> {
+    fn attempt(&mut self, now: Instant) -> Option<BatchProbe> {
         self.answers = 0;
         self.due = Some(now + FIRST_WAIT * (1 << self.attempts));
         self.attempts += 1;
@@ -257,34 +257,34 @@ mod tests {
     #[test]
     fn batches_are_carried_once_most_of_one_were_answered() {
         let (now, mut batches) = (base(), BatchProber::default());
-        assert!(!batches.are_carried());
+        assert!(!batches.allows_gso());
         let test = batches.start(1438, 1472, now).unwrap();
         assert_eq!((test.frame_bytes, test.count), (1451, 44));
-        assert!((0..22).all(|_| !batches.handle_answer(1437, now)));
-        assert!(!batches.handle_answer(1438, now), "another test's answer");
-        assert!(batches.handle_answer(1437, now));
-        assert!(batches.are_carried());
+        assert!((0..22).all(|_| !batches.handle_ack(1437, now)));
+        assert!(!batches.handle_ack(1438, now), "another test's answer");
+        assert!(batches.handle_ack(1437, now));
+        assert!(batches.allows_gso());
         // Later it is tried again, and goes on meanwhile.
         let due = batches.poll_timeout().unwrap();
         assert_eq!(due, now + TRY_INTERVAL);
         assert_eq!(batches.handle_timeout(due), (Some(test), false));
-        assert!(batches.are_carried());
+        assert!(batches.allows_gso());
     }
 
     #[test]
     fn a_refusal_from_the_path_before_does_not_keep_batches_from_being_tried() {
         let (now, mut batches) = (base(), BatchProber::default());
         batches.start(1438, 1472, now).unwrap();
-        batches.reset_verdict();
+        batches.reset();
         assert!(!batches.handle_refused(now));
-        assert!(batches.are_untried());
+        assert!(batches.needs_first_probe());
     }
 
     #[test]
     fn a_filter_made_later_is_noticed_while_frames_are_sent() {
         let (now, mut batches) = (base(), BatchProber::default());
         let whole = batches.start(1438, 1472, now).unwrap();
-        assert!((0..44).any(|_| batches.handle_answer(1437, now)));
+        assert!((0..44).any(|_| batches.handle_ack(1437, now)));
         batches.handle_busy(now);
         let short = |batches: &mut BatchProber| {
             let due = batches.poll_timeout().unwrap();
@@ -295,20 +295,20 @@ mod tests {
         let due = short(&mut batches);
         assert_eq!(due, now + BUSY_TRY_INTERVAL);
         // Answered, it is asked again only while frames are sent.
-        (0..5).for_each(|_| assert!(!batches.handle_answer(1437, due)));
+        (0..5).for_each(|_| assert!(!batches.handle_ack(1437, due)));
         assert_eq!(batches.poll_timeout(), Some(now + TRY_INTERVAL));
         batches.handle_busy(due);
         let due = short(&mut batches);
         assert_eq!(due, now + BUSY_TRY_INTERVAL * 2);
         // From now on the filter lets the first one through alone.
         let refused = loop {
-            assert!(!batches.handle_answer(1437, due));
+            assert!(!batches.handle_ack(1437, due));
             let at = batches.poll_timeout().unwrap();
             if batches.handle_timeout(at).1 {
                 break at;
             }
         };
-        assert!(batches.are_refused() && refused - due < Duration::from_secs(7));
+        assert!(batches.drops_gso_batches() && refused - due < Duration::from_secs(7));
         batches.handle_busy(refused);
         let due = batches.poll_timeout().unwrap();
         assert_eq!(due, refused + TRY_INTERVAL);
@@ -330,20 +330,20 @@ mod tests {
             assert_eq!(again, Some(test));
             sent += 1;
             // A filter may let the first one through.
-            assert!(!batches.handle_answer(713, at));
+            assert!(!batches.handle_ack(713, at));
         };
         assert_eq!(sent, ATTEMPTS_MAX);
-        assert!(at - now < Duration::from_secs(7) && batches.are_refused());
+        assert!(at - now < Duration::from_secs(7) && batches.drops_gso_batches());
         let due = batches.poll_timeout().unwrap();
         assert_eq!(batches.handle_timeout(due), (Some(test), false));
-        assert!((0..33).any(|_| batches.handle_answer(713, due)));
-        assert!(batches.are_carried());
+        assert!((0..33).any(|_| batches.handle_ack(713, due)));
+        assert!(batches.allows_gso());
     }
 
     #[test]
     fn where_one_datagram_fills_a_batch_there_is_nothing_to_try() {
         let (now, mut batches) = (base(), BatchProber::default());
         assert_eq!(batches.start(59_986, 60_020, now), None);
-        assert!(batches.are_carried() && batches.poll_timeout().is_none());
+        assert!(batches.allows_gso() && batches.poll_timeout().is_none());
     }
 }

@@ -98,7 +98,7 @@ impl Keys {
             key: Arc::clone(protection.key()?),
         }];
         let (sealing, opening) = match protection {
-            Protection::Renewed(ring, _) => (&ring.sealing, &ring.opening[..]),
+            Protection::Renewed(ring, _) => (&ring.encrypt_key, &ring.decrypt_keys[..]),
             Protection::Clear | Protection::Sealed(..) => (&only[0], &only[..]),
         };
         let make = |named: &KeyWithId, from_dialler| {
@@ -151,7 +151,7 @@ impl PacketKey {
 impl SleeveTunnel {
     /// Creates a tunnel with sequence numbers at zero and an empty replay window.
     pub fn new(params: &SleeveParams) -> Self {
-        Self::keyed(&params.protection, params.outbound)
+        Self::from_keys(&params.protection, params.outbound)
     }
 
     /// Returns the sequence numbers for a handover. The tunnel must not encrypt anything afterwards.
@@ -180,7 +180,7 @@ impl SleeveTunnel {
     }
 
     /// Like [`Self::new`], from only the keys and the connection's direction.
-    pub(crate) fn keyed(protection: &Protection, outbound: bool) -> Self {
+    pub(crate) fn from_keys(protection: &Protection, outbound: bool) -> Self {
         Self::with_numbers(Arc::default(), protection, outbound)
     }
 
@@ -243,12 +243,12 @@ impl SleeveTunnel {
     }
 
     /// Returns the upper bound of the sequence numbers that the current key may use.
-    pub fn numbers_end(&self) -> u64 {
+    pub fn sequence_limit(&self) -> u64 {
         self.ends[0].max(self.ends[1])
     }
 
     /// Takes the next sequence number of the DF or non-DF space. Returns `None` if the space or the key is used up.
-    pub fn next_number(&self, is_df: bool) -> Option<u64> {
+    pub fn next_sequence(&self, is_df: bool) -> Option<u64> {
         let space = usize::from(is_df);
         let number = self.numbers.next[space].fetch_add(1, Relaxed);
         (number < self.ends[space]).then_some(number)
@@ -368,7 +368,7 @@ impl Framing for SleeveFraming {
 
     #[inline]
     fn seal(&self, tunnel: &SleeveTunnel, is_df: bool, datagram: &mut [u8]) -> bool {
-        let Some(number) = tunnel.next_number(is_df) else {
+        let Some(number) = tunnel.next_sequence(is_df) else {
             return false;
         };
         tunnel.seal(self.us, is_df, number, datagram);

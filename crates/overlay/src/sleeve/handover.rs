@@ -10,14 +10,14 @@ use super::{
 };
 
 impl Sleeve {
-    pub(crate) fn hand_over(&self, out: &mut Writer) {
+    pub(crate) fn save_state(&self, out: &mut Writer) {
         out.put(&self.address)
             .put(&(self.directions.out, self.directions.inward))
             .put(&(self.was_acknowledged, self.stack_frag))
             .put(&self.is_live())
             .put(&(self.ask_at.is_some(), self.is_on_hold()));
-        self.pmtu.hand_over(out);
-        self.batches.hand_over(out);
+        self.pmtu.save_state(out);
+        self.batches.save_state(out);
     }
 
     /// Restores the state from a handover. Called instead of [`Self::confirm`].
@@ -52,7 +52,7 @@ impl Sleeve {
             };
             self.fragmentation_test_at = (!self.is_quiet()).then_some(now + wait);
             self.fragments_tested_at = self.stack_frag.then_some(now);
-            if self.pmtu.full_size().is_none() {
+            if self.pmtu.full_probe_size().is_none() {
                 self.pmtu.discover(now);
             }
         }

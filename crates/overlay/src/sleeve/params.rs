@@ -6,7 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 use wire::sleeve::{FRAGMENTATION_TEST_BYTES, HEARTBEAT_BYTES, heartbeat_frame};
 
 use crate::protection::Protection;
-use crate::sleeve::batches::BatchTest;
+use crate::sleeve::batches::BatchProbe;
 use crate::tunnel::Signal;
 
 /// The parameters that the data plane needs to reach one neighbour over sleeve.
@@ -29,9 +29,9 @@ pub struct SleeveParams {
     /// MTU.
     pub exceeds_kernel_mtu: bool,
     /// Whether IP fragmentation was seen to work end to end.
-    pub stack_frag: bool,
+    pub fragments_arrive: bool,
     /// Whether probes showed that GSO batches get through. If not, datagrams are sent one by one.
-    pub batches: bool,
+    pub allows_gso: bool,
 }
 
 /// A heartbeat or probe for the data plane to send, which the protocol calls a special frame.
@@ -50,7 +50,7 @@ pub enum SleeveProbe {
         frame_bytes: usize,
     },
     /// Several path MTU probes in one GSO batch, with DF.
-    Batch(BatchTest),
+    Batch(BatchProbe),
 }
 
 impl SleeveProbe {
@@ -59,7 +59,7 @@ impl SleeveProbe {
         match self {
             Self::Heartbeat { connection_uid } => SpecialKind::Heartbeat { connection_uid },
             Self::FragmentationTest => SpecialKind::FragmentationTest,
-            Self::MtuTest { frame_bytes } | Self::Batch(BatchTest { frame_bytes, .. }) => {
+            Self::MtuTest { frame_bytes } | Self::Batch(BatchProbe { frame_bytes, .. }) => {
                 SpecialKind::MtuTest { frame_bytes }
             }
         }
@@ -69,7 +69,7 @@ impl SleeveProbe {
     pub const fn datagrams(self) -> usize {
         match self {
             Self::Heartbeat { .. } | Self::FragmentationTest | Self::MtuTest { .. } => 1,
-            Self::Batch(BatchTest { count, .. }) => count,
+            Self::Batch(BatchProbe { count, .. }) => count,
         }
     }
 
@@ -86,7 +86,7 @@ impl SleeveProbe {
         match self {
             Self::Heartbeat { .. } => HEARTBEAT_BYTES,
             Self::FragmentationTest => FRAGMENTATION_TEST_BYTES,
-            Self::MtuTest { frame_bytes } | Self::Batch(BatchTest { frame_bytes, .. }) => {
+            Self::MtuTest { frame_bytes } | Self::Batch(BatchProbe { frame_bytes, .. }) => {
                 frame_bytes
             }
         }

@@ -79,9 +79,9 @@ const FIRST_WAIT: Duration = Duration::from_millis(10);
 /// Sizes tested together while refining.
 const REFINE_SIZES: usize = 7;
 /// The frame length of a liveness probe, which is small enough for any path.
-pub(crate) const SMALL_PROBE_BYTES: usize = HEARTBEAT_BYTES + 1;
+pub(crate) const LIVENESS_PROBE_BYTES: usize = HEARTBEAT_BYTES + 1;
 
-const _: () = assert!(REPORT_FLOOR_BYTES + ETHERNET_BYTES > SMALL_PROBE_BYTES);
+const _: () = assert!(REPORT_FLOOR_BYTES + ETHERNET_BYTES > LIVENESS_PROBE_BYTES);
 
 /// Returns the size in bytes of the underlay IP and UDP headers towards this address.
 pub fn underlay_header_bytes(remote: IpAddr) -> usize {
@@ -213,17 +213,17 @@ impl PathMtu {
     /// Returns fresh state for the same encapsulation towards another address.
     pub fn for_address(&self, remote: IpAddr) -> Self {
         let overhead = self.overhead - self.underlay_header + underlay_header_bytes(remote);
-        Self::with_overhead(remote, overhead).quiet(self.quiet)
+        Self::with_overhead(remote, overhead).with_idle_ticks(self.quiet)
     }
 
     /// Sets the shared ticks. With them, the MTU of an idle path is confirmed only every five minutes.
     #[must_use]
-    pub fn quiet(self, quiet: Option<Ticks>) -> Self {
+    pub fn with_idle_ticks(self, quiet: Option<Ticks>) -> Self {
         Self { quiet, ..self }
     }
 
     /// Serialises the current MTU and the kernel's last report for a handover.
-    pub(super) fn hand_over(&self, out: &mut Writer) {
+    pub(super) fn save_state(&self, out: &mut Writer) {
         out.put(&(self.mtu, self.reported)).put(&self.is_settled);
     }
 
@@ -252,7 +252,7 @@ impl PathMtu {
 
     /// Returns whether probes showed a larger MTU than the kernel has cached. The kernel remembers an old
     /// "fragmentation needed" for ten minutes.
-    pub fn exceeds_kernel(&self) -> bool {
+    pub fn exceeds_kernel_mtu(&self) -> bool {
         self.reported.is_some_and(|reported| self.mtu > reported)
     }
 
@@ -274,12 +274,12 @@ impl PathMtu {
     }
 
     /// Returns the size of a probe for the current MTU, once there is one.
-    pub fn full_size(&self) -> Option<usize> {
+    pub fn full_probe_size(&self) -> Option<usize> {
         (self.mtu < INITIAL_MTU_BYTES).then(|| testable(self.mtu))
     }
 
     /// Returns whether the running round verifies exactly this size, rather than searching for another.
-    pub fn confirms(&self, size: usize) -> bool {
+    pub fn is_confirming(&self, size: usize) -> bool {
         self.round.as_ref().is_some_and(|round| {
             round.top == size && matches!(round.purpose, Purpose::Claim | Purpose::Confirm)
         })
@@ -315,7 +315,7 @@ impl PathMtu {
     }
 
     /// Confirms the current MTU at once, because the path may have changed.
-    pub fn suspect(&mut self, now: Instant) {
+    pub fn recheck_path(&mut self, now: Instant) {
         if self.round.is_none() && self.confirm_at.is_some() {
             self.confirm(now);
         }
@@ -335,7 +335,7 @@ impl PathMtu {
         let reported = path_mtu_bytes
             .saturating_sub(self.overhead)
             .clamp(REPORT_FLOOR_BYTES, INITIAL_MTU_BYTES);
-        let exceeded = self.exceeds_kernel();
+        let exceeded = self.exceeds_kernel_mtu();
         let could_fragment = self.kernel_may_fragment();
         self.reported = Some(reported);
         if reported >= self.mtu {
@@ -343,7 +343,7 @@ impl PathMtu {
                 self.outputs.push_back(PmtuOutput::Changed);
             }
         } else if exceeded {
-            self.suspect(now);
+            self.recheck_path(now);
         } else {
             self.claim(reported, now);
         }
@@ -369,7 +369,7 @@ impl PathMtu {
     }
 
     /// Gives a round that is about to end one more attempt.
-    pub fn postpone_verdict(&mut self) {
+    pub fn postpone_failure(&mut self) {
         if let Some(round) = &mut self.round {
             round.attempts = round.attempts.min(ATTEMPTS_MAX - 1);
         }
@@ -396,7 +396,7 @@ impl PathMtu {
     }
 
     fn confirm(&mut self, now: Instant) {
-        if self.exceeds_kernel() {
+        if self.exceeds_kernel_mtu() {
             // Its answer may be that the kernel has forgotten.
             self.send_discovery();
         }
@@ -461,7 +461,7 @@ impl PathMtu {
         }
         if round.attempts >= LADDER_ATTEMPT {
             self.outputs.push_back(PmtuOutput::Test {
-                frame_bytes: SMALL_PROBE_BYTES,
+                frame_bytes: LIVENESS_PROBE_BYTES,
             });
         }
         if round.purpose != Purpose::Grow || GROWTH_ATTEMPTS.contains(&round.attempts) {
@@ -541,7 +541,7 @@ impl PathMtu {
         let at = match (std::mem::take(&mut self.is_busy), self.quiet) {
             (true, _) => heard_at + BUSY_CONFIRM_INTERVAL,
             (false, None) => heard_at + CONFIRM_INTERVAL,
-            (false, Some(ticks)) => ticks.within(heard_at, FULL_PROBE_INTERVAL),
+            (false, Some(ticks)) => ticks.last_within(heard_at, FULL_PROBE_INTERVAL),
         };
         self.confirm_at = Some(now.max(at));
     }

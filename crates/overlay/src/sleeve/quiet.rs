@@ -14,28 +14,28 @@ const FRAGMENTATION_RETRY: Duration = Duration::from_mins(1);
 
 impl Sleeve {
     /// Sends a small probe, unless another probe is under way or due before `next_tick`. Returns whether it did.
-    pub fn send_small_probe(&mut self, next_tick: Instant, now: Instant) -> bool {
+    pub fn send_liveness_probe(&mut self, next_tick: Instant, now: Instant) -> bool {
         let is_idle = self.pmtu.poll_timeout().is_some_and(|at| at >= next_tick);
         let is_wanted = is_idle && self.is_live() && !self.is_on_hold();
         if is_wanted {
-            self.stopwatch.handle_small_probe(now);
-            let frame_bytes = pmtu::SMALL_PROBE_BYTES;
+            self.stopwatch.record_liveness_probe(now);
+            let frame_bytes = pmtu::LIVENESS_PROBE_BYTES;
             self.send_probe(SleeveProbe::MtuTest { frame_bytes });
         }
         is_wanted
     }
 
     /// Starts a round of probes because the path may be lost.
-    pub fn suspect(&mut self, now: Instant) {
+    pub fn recheck_path(&mut self, now: Instant) {
         if self.is_live() && !self.is_on_hold() {
-            self.stopwatch.forget_small_probe();
-            self.pmtu.suspect(now);
+            self.stopwatch.forget_liveness_probe();
+            self.pmtu.recheck_path(now);
             self.drain_pmtu(now);
         }
     }
 
     pub(super) const fn is_quiet(&self) -> bool {
-        self.config.quiet.is_some()
+        self.config.idle_ticks.is_some()
     }
 
     /// Records that the data plane has datagrams that it could send as a batch.
@@ -49,7 +49,7 @@ impl Sleeve {
 
     /// Returns whether the timer of the batch test runs.
     pub(super) const fn tests_batches(&self) -> bool {
-        !self.is_quiet() || self.needs_batches || self.batches.is_trying()
+        !self.is_quiet() || self.needs_batches || self.batches.is_probing()
     }
 
     /// Returns whether the first batch test can start now.

@@ -39,9 +39,9 @@ fn sleeve(outbound: bool, encrypted: bool) -> Sleeve {
         protection: protection(encrypted),
         ipsec_as: None,
         paths: None,
-        punched: None,
+        punched_port: None,
         tcp_seed: None,
-        quiet: None,
+        idle_ticks: None,
         local: LocalConfig {
             port: 6783,
             mtu_bytes: 1376,
@@ -113,7 +113,7 @@ fn tests_of_the_mtu_are_timed_whether_they_are_due_or_asked_for() {
         sleeve.handle_control(TAG_PMTU_VERIFIED, &1438u16.to_be_bytes(), now);
         drain(sleeve);
         let trip = sleeve.liveness().round_trip.unwrap();
-        (trip.sent_at, trip.took, trip.packet_bytes)
+        (trip.sent_at, trip.duration, trip.packet_bytes)
     };
     assert_eq!(answer(&mut sleeve, start + delay), (start, delay, 1500));
     let (later, due) = (start + 5 * delay, sleeve.poll_timeout());
@@ -284,10 +284,10 @@ fn fragmentation_is_tested_every_five_minutes() {
     sleeve.confirm(now);
     sleeve.handle_control(1, &[], now);
     drain(&mut sleeve);
-    assert!(!sleeve.stack_frag());
+    assert!(!sleeve.fragments_arrive());
     sleeve.handle_control(2, &[], now);
     assert_eq!(drain(&mut sleeve), [SleeveOutput::Changed]);
-    assert!(sleeve.stack_frag());
+    assert!(sleeve.fragments_arrive());
     sleeve.handle_control(2, &[], now);
     assert_eq!(drain(&mut sleeve), []);
     let mut tests = Vec::new();
@@ -298,7 +298,7 @@ fn fragmentation_is_tested_every_five_minutes() {
         }
         hear(&mut sleeve, "192.0.2.2:6783", at);
     }
-    assert!(!sleeve.stack_frag(), "false between test and answer");
+    assert!(!sleeve.fragments_arrive(), "false between test and answer");
     assert_eq!(
         tests,
         [FRAGMENTATION_TEST_INTERVAL, FRAGMENTATION_TEST_INTERVAL * 2]
@@ -346,18 +346,18 @@ fn answer_batch(sleeve: &mut Sleeve, mtu: u16, now: Instant) {
 fn batches_leave_only_once_they_were_seen_to_arrive_at_this_mtu() {
     let now = base();
     let mut sleeve = established(now);
-    assert!(!sleeve.params().batches);
+    assert!(!sleeve.params().allows_gso);
     answer_batch(&mut sleeve, 1438, now);
     assert_eq!(drain(&mut sleeve), [SleeveOutput::Changed]);
-    assert!(sleeve.params().batches);
+    assert!(sleeve.params().allows_gso);
     sleeve.handle_too_big(1400, now);
-    assert!(!sleeve.params().batches);
+    assert!(!sleeve.params().allows_gso);
     sleeve.handle_control(3, &1338u16.to_be_bytes(), now);
     answer_batch(&mut sleeve, 1338, now);
-    assert!(sleeve.params().batches);
+    assert!(sleeve.params().allows_gso);
     // A device that takes none says so at once.
     sleeve.handle_event(SleeveEvent::BatchRefused, now);
-    assert!(!sleeve.params().batches && sleeve.refuses_batches());
+    assert!(!sleeve.params().allows_gso && sleeve.drops_gso_batches());
 }
 
 #[test]
@@ -566,7 +566,7 @@ fn a_path_that_swallows_everything_is_noticed_within_four_seconds_of_traffic_and
 fn a_busy_path_counts_as_lost_three_seconds_after_a_test_that_was_not_answered() {
     let now = base();
     for step in 0..1000 {
-        let cut = now + Duration::from_millis(37) * step;
+        let gso_layout = now + Duration::from_millis(37) * step;
         let mut sleeve = established(now);
         let mut unanswered_at = None;
         let lost_at = loop {
@@ -582,7 +582,7 @@ fn a_busy_path_counts_as_lost_three_seconds_after_a_test_that_was_not_answered()
                 Some(frame_bytes)
             });
             for frame_bytes in tests.filter(|bytes| *bytes <= 1452) {
-                if at < cut {
+                if at < gso_layout {
                     let mtu = u16::try_from(frame_bytes - 14).unwrap();
                     sleeve.handle_control(3, &mtu.to_be_bytes(), at);
                 } else {
@@ -595,7 +595,7 @@ fn a_busy_path_counts_as_lost_three_seconds_after_a_test_that_was_not_answered()
         assert!(
             time <= Duration::from_secs(3),
             "cut after {:?}: {time:?}",
-            cut - now
+            gso_layout - now
         );
     }
 }
@@ -626,7 +626,7 @@ fn time_that_nobody_listened_says_nothing_about_the_path() {
     let mut at = now;
     for _ in 0..40 {
         at += Duration::from_secs(1);
-        sleeve.postpone_verdicts(at);
+        sleeve.postpone_failure(at);
         sleeve.handle_timeout(at);
         let outputs = drain(&mut sleeve);
         let is_blocked = |output: &SleeveOutput| matches!(output, SleeveOutput::Blocked(_));
@@ -640,7 +640,7 @@ fn the_kernel_cuts_datagrams_only_while_the_path_carries_what_it_believes() {
     let now = base();
     let mut sleeve = established(now);
     sleeve.handle_control(2, &[], now);
-    assert!(sleeve.params().stack_frag);
+    assert!(sleeve.params().fragments_arrive);
     let mut at = now;
     while sleeve.mtu_bytes() == 1438 {
         let (next, outputs) = tick(&mut sleeve);
@@ -655,7 +655,7 @@ fn the_kernel_cuts_datagrams_only_while_the_path_carries_what_it_believes() {
         }
     }
     assert!(at <= now + pmtu::BLACK_HOLE_MAX);
-    assert!(!sleeve.params().stack_frag);
+    assert!(!sleeve.params().fragments_arrive);
 }
 
 /// F48: rather than use a number twice the connection ends.

@@ -24,11 +24,11 @@ use crate::sleeve::framing::SleeveFraming;
 use crate::sleeve::params::SpecialKind;
 
 /// The overhead in bytes of a WireGuard data message: header and tag.
-pub const MESSAGE_BYTES: usize = KEEPALIVE_BYTES;
+pub const MESSAGE_OVERHEAD_BYTES: usize = KEEPALIVE_BYTES;
 /// The overhead in bytes inside WireGuard: IPv4, UDP, VXLAN and Ethernet headers.
-pub const INNER_BYTES: usize = HEADS_BYTES + ETHERNET_HEADER_BYTES;
+pub const INNER_OVERHEAD_BYTES: usize = HEADS_BYTES + ETHERNET_HEADER_BYTES;
 /// The overhead in bytes of what is sent to kernel WireGuard: VXLAN and Ethernet headers.
-pub const VXLAN_PAYLOAD_BYTES: usize = VXLAN_BYTES + ETHERNET_HEADER_BYTES;
+pub const VXLAN_OVERHEAD_BYTES: usize = VXLAN_BYTES + ETHERNET_HEADER_BYTES;
 
 const IP_BYTES: usize = 20;
 const UDP_BYTES: usize = 8;
@@ -40,15 +40,15 @@ const PLAIN_IPV4: u8 = 0x45;
 const HAS_ID: u8 = 8;
 
 /// Returns the largest inner packet that fits a UDP payload of this size, if the interface always pads.
-pub const fn padded_room_bytes(payload_bytes: usize) -> usize {
-    payload_bytes.saturating_sub(MESSAGE_BYTES) / PADDING_BYTES * PADDING_BYTES
+pub const fn padded_inner_mtu(payload_bytes: usize) -> usize {
+    payload_bytes.saturating_sub(MESSAGE_OVERHEAD_BYTES) / PADDING_BYTES * PADDING_BYTES
 }
 
 /// The WireGuard implementation that encrypts packets for a neighbour.
 #[derive(Clone)]
 pub enum Encryptor {
     /// Userspace WireGuard, with its send state for this peer.
-    Engine(Arc<SharedPeer>),
+    Userspace(Arc<SharedPeer>),
     /// Kernel WireGuard, which encrypts what is sent into its interface.
     Kernel,
 }
@@ -57,7 +57,7 @@ pub enum Encryptor {
 #[derive(Clone)]
 pub struct WireguardTunnel {
     /// The implementation that encrypts the tunnel's packets.
-    pub sealer: Encryptor,
+    pub encryptor: Encryptor,
     /// The names and short ids of this host and the neighbour.
     pub ends: [(PeerName, u16); 2],
     /// Our tunnel address.
@@ -67,7 +67,7 @@ pub struct WireguardTunnel {
     /// The neighbour's underlay address, derived from the link.
     pub endpoint: SocketAddr,
     /// The largest inner packet that the path carries, in bytes. Padding never exceeds it.
-    pub room_bytes: usize,
+    pub inner_mtu_bytes: usize,
 }
 
 /// Why an authentic packet is dropped.
@@ -177,8 +177,8 @@ impl Framing for WireguardFraming {
 
     #[inline]
     fn layout(tunnel: &WireguardTunnel) -> Layout {
-        let (head_bytes, frame_head_bytes) = match tunnel.sealer {
-            Encryptor::Engine(_) => (DATA_HEADER_BYTES, HEADS_BYTES),
+        let (head_bytes, frame_head_bytes) = match tunnel.encryptor {
+            Encryptor::Userspace(_) => (DATA_HEADER_BYTES, HEADS_BYTES),
             Encryptor::Kernel => (0, VXLAN_BYTES),
         };
         Layout {
@@ -190,9 +190,9 @@ impl Framing for WireguardFraming {
 
     #[inline]
     fn tail_bytes(tunnel: &WireguardTunnel, body_bytes: usize) -> usize {
-        match tunnel.sealer {
-            Encryptor::Engine(_) => {
-                Session::message_bytes(body_bytes, tunnel.room_bytes)
+        match tunnel.encryptor {
+            Encryptor::Userspace(_) => {
+                Session::message_bytes(body_bytes, tunnel.inner_mtu_bytes)
                     - DATA_HEADER_BYTES
                     - body_bytes
             }
@@ -221,7 +221,7 @@ impl Framing for WireguardFraming {
 
     #[inline]
     fn seal(&self, tunnel: &WireguardTunnel, _: bool, datagram: &mut [u8]) -> bool {
-        let Encryptor::Engine(lane) = &tunnel.sealer else {
+        let Encryptor::Userspace(lane) = &tunnel.encryptor else {
             return true;
         };
         let packet = &mut datagram[DATA_HEADER_BYTES..];

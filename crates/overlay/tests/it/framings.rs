@@ -7,14 +7,14 @@ use crate::support::wireguard::{NOW, engines, table};
 use crate::support::{Buffers, Host, Run, ip_frame, name, super_frame};
 use overlay::frame::counters::DropReason;
 use overlay::frame::segment::VnetHeader;
-use overlay::frame::send_mode::Limits;
+use overlay::frame::send_mode::TunnelLimits;
 use overlay::kind::Kind;
 use wire::ethernet::{MacAddr, checksum};
 use wireguard::inbound::Inbound;
 use wireguard::shared_peer::Endpoint;
 
 const FAR: MacAddr = MacAddr([2, 0, 0, 0, 0, 3]);
-const LIMITS: Limits = Limits {
+const LIMITS: TunnelLimits = TunnelLimits {
     mtu_bytes: 1388,
     may_be_fragmented: false,
     routers_fragment: true,
@@ -153,8 +153,8 @@ fn frame_beyond_the_tunnel_is_cut_or_answered() {
 fn what_is_sealed_is_vxlan_between_tunnel_addresses_with_right_checksums() {
     let frame = ip_frame(101, true);
     let mut out = captured(&mut line(), std::slice::from_ref(&frame));
-    let (sessions, mut inbound) = (engines()[1].table(), Inbound::default());
-    inbound.begin(&sessions);
+    let (sessions, mut inbound) = (engines()[1].lookup_tables(), Inbound::default());
+    inbound.begin_batch(&sessions);
     let from = Endpoint {
         address: support::address(),
         local: None,
@@ -186,11 +186,17 @@ fn segments_have_right_checksums_though_their_payload_is_summed_once() {
         local: None,
     };
     let mut inbound = Inbound::default();
-    inbound.begin(&far.table());
+    inbound.begin_batch(&far.lookup_tables());
     let datagrams = out.arena[range.clone()].chunks_mut(*datagram_bytes);
     assert_eq!(datagrams.len(), 3);
     for datagram in datagrams {
-        let opened = inbound.open(&far.table(), from, datagram, NOW.uptime, &mut |_| true);
+        let opened = inbound.open(
+            &far.lookup_tables(),
+            from,
+            datagram,
+            NOW.uptime,
+            &mut |_| true,
+        );
         let packet = &datagram[opened.unwrap().unwrap()];
         assert_eq!(checksum(&packet[..20]), 0);
         assert_eq!(
@@ -264,7 +270,7 @@ fn without_a_session_nothing_leaves() {
         NOW,
     );
     let params = device.shared_peer(&support::wireguard::key(2)).unwrap();
-    let sealer = overlay::wireguard::framing::Encryptor::Engine(params);
+    let sealer = overlay::wireguard::framing::Encryptor::Userspace(params);
     let mut hosts = line();
     hosts[0].plan =
         overlay::forward::TableCompiler::new().compile_with(&table, &|_| Some(sealer.clone()));

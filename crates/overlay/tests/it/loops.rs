@@ -83,7 +83,7 @@ proptest! {
         let mut under_way = if is_flood {
             Vec::from_iter(first.flood_hops(origin).iter().map(|hop| (origin, hop.peer, hop.peer)))
         } else {
-            Vec::from_iter(first.next(name(2)).map(|hop| (origin, hop.peer, name(2))))
+            Vec::from_iter(first.next_hop(name(2)).map(|hop| (origin, hop.peer, name(2))))
         };
         let (mut passed_on, mut copies) = (vec![origin], BTreeMap::<_, u32>::new());
         while let Some((via, at, destination)) = under_way.pop() {

@@ -7,7 +7,7 @@ use crate::support::{Buffers, Host, ip_frame, name, super_frame};
 use overlay::frame::counters::DropReason;
 use overlay::frame::receive::ReceivePath;
 use overlay::frame::segment::VnetHeader;
-use overlay::frame::send_mode::Limits;
+use overlay::frame::send_mode::TunnelLimits;
 use wire::ethernet::MacAddr;
 
 const SEGMENTS: usize = 44;
@@ -107,7 +107,7 @@ fn steady_state_allocates_nothing() {
 
 #[test]
 fn steady_state_of_wireguard_allocates_nothing() {
-    let limits = Limits {
+    let limits = TunnelLimits {
         mtu_bytes: 1388,
         may_be_fragmented: true,
         routers_fragment: true,
@@ -158,7 +158,7 @@ fn frames_that_do_not_fit_are_cut_and_answered_without_allocating() {
     assert_misfits_allocate_nothing(|n, mtu_bytes| {
         Host::new(n, |_, params| {
             params.mtu_bytes = mtu_bytes;
-            params.stack_frag = false;
+            params.fragments_arrive = false;
         })
     });
 }
@@ -166,7 +166,7 @@ fn frames_that_do_not_fit_are_cut_and_answered_without_allocating() {
 #[test]
 fn frames_that_do_not_fit_wireguard_are_cut_and_answered_without_allocating() {
     assert_misfits_allocate_nothing(|n, mtu_bytes| {
-        let limits = Limits {
+        let limits = TunnelLimits {
             mtu_bytes,
             may_be_fragmented: false,
             routers_fragment: true,

@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use nacl::SessionKey;
 use overlay::capabilities::{Capabilities, Capability};
-use overlay::kind::{Kind, ProbeKind, TunnelEventKind};
-use overlay::offer::{Costs, EncryptedPath, Interface, PathOffer, TunnelRange};
+use overlay::kind::{Kind, TunnelEventKind, TunnelProbe};
+use overlay::offer::{CryptoCosts, EncryptedPath, PathOffer, TunnelRange, WireguardInterface};
 use overlay::tunnel::{LocalConfig, Signal};
 use overlay::{ConnectionParams, Overlay, OverlayOutput, RenewalSettings};
 use wire::{LinkId, PeerName};
@@ -31,7 +31,7 @@ pub(crate) struct Pair {
     /// The largest packet that the path carries. It drops larger ones silently.
     pub(crate) path_bytes: usize,
     /// What the first end has put on the cable, and when.
-    pub(crate) sent: Vec<(Instant, ProbeKind)>,
+    pub(crate) sent: Vec<(Instant, TunnelProbe)>,
     /// How often the first end has said that the link is blocked.
     pub(crate) losses: usize,
 }
@@ -47,13 +47,13 @@ fn address(n: usize, port: u16) -> SocketAddr {
 pub(crate) fn offer(preference: EncryptedPath) -> PathOffer {
     PathOffer {
         preference: Some(preference),
-        costs: Costs {
+        costs: CryptoCosts {
             wireguard_ns: 1,
             aes_gcm_ns: 1,
             secretbox_ns: 1,
         },
         port: PORT,
-        interface: Some(Interface {
+        interface: Some(WireguardInterface {
             key: PublicKey([1; 32]),
             is_kernel: false,
             range: TunnelRange::DEFAULT,
@@ -121,8 +121,8 @@ impl Pair {
                 ipsec_as: has_ipsec.then(|| name(n)),
                 capabilities: capabilities(),
                 offer: Some(offer),
-                punched: None,
-                overlays: Some(Overlay::announced(Kind::ALL)),
+                punched_port: None,
+                overlays: Some(Overlay::feature_value(Kind::ALL)),
             };
             end.handle_connection_added(params, now);
             end

@@ -123,7 +123,7 @@ fn frame_without_df_goes_by_the_path_that_is_trusted() {
     let (mut host, mut out) = (sender(|_, _| ()), Buffers::new(true));
     host.capture(&mut plain(ip_frame(3000, false)), &mut out);
     assert_eq!((out.runs.len(), out.runs[0].is_df), (1, false));
-    let untrusted = |_: PeerName, params: &mut SleeveParams| params.stack_frag = false;
+    let untrusted = |_: PeerName, params: &mut SleeveParams| params.fragments_arrive = false;
     for frames in [
         plain(ip_frame(3000, false)),
         vec![super_frame(3000, 1460, false)],
@@ -409,7 +409,7 @@ fn an_announcement_is_noted_whatever_its_machine_said_just_before() {
     host.macs.write().unwrap().learn(NEAR, name(2), 0);
     let frames = [question, announcement].map(|frame| (1, 2, frame));
     host.receive(&mut datagram(&frames, &[]), &mut Buffers::new(true));
-    assert!(host.macs.read().unwrap().is_fresh(FAR, 0));
+    assert!(host.macs.read().unwrap().was_just_announced(FAR, 0));
 }
 
 #[test]
@@ -472,7 +472,7 @@ proptest! {
         let header = VnetHeader {
             flags: 1, gso_type: gso, header_bytes, segment_bytes, checksum_start, checksum_offset,
         };
-        let mut host = sender(|_, params| params.stack_frag = stack_frag);
+        let mut host = sender(|_, params| params.fragments_arrive = stack_frag);
         let mut out = Buffers::new(true);
         host.capture(&mut [(header, frame)], &mut out);
         for run in &out.runs {

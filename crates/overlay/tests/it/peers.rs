@@ -102,7 +102,7 @@ fn who_names_the_key_of_another_or_ours_gets_no_peer_and_takes_none_away() {
 #[test]
 fn peers_that_the_interface_has_lost_are_told_again_and_those_of_others_named() {
     let mut peers = told();
-    assert_eq!(peers.compare(&BTreeSet::from([key(1), key(9)])), [key(9)]);
+    assert_eq!(peers.reconcile(&BTreeSet::from([key(1), key(9)])), [key(9)]);
     let changed = peers.update(&usual()).changed;
     assert_eq!(
         changed.iter().map(|of| of.key).collect::<Vec<_>>(),
@@ -136,12 +136,15 @@ fn between_kernels_a_peer_outlives_its_connection_for_as_long_as_its_address_is_
     let mut peers = WireguardPeers::new(key(2));
     peers.update(&between_kernels());
     assert!(peers.update(&ForwardingTable::default()).is_empty());
-    assert_eq!(peers.compare(&BTreeSet::from([key(1), key(3)])), []);
-    assert_eq!(peers.release(|ip| ip.octets()[3] == 1).removed, [key(3)]);
+    assert_eq!(peers.reconcile(&BTreeSet::from([key(1), key(3)])), []);
+    assert_eq!(
+        peers.expire_lingering(|ip| ip.octets()[3] == 1).removed,
+        [key(3)]
+    );
     let back = peers.update(&between_kernels());
     assert_eq!((back.removed.len(), back.changed.len()), (0, 2));
     assert!(back.changed.iter().all(|of| of.preshared.is_some()));
-    assert!(peers.release(|_| false).is_empty());
+    assert!(peers.expire_lingering(|_| false).is_empty());
 }
 
 #[test]
@@ -161,7 +164,7 @@ fn a_peer_that_was_left_goes_when_its_host_is_back_with_another_key_or_without_a
 fn what_the_interface_has_refused_is_told_again() {
     let mut peers = WireguardPeers::new(key(2));
     let refused = peers.update(&usual());
-    peers.retract(&refused);
+    peers.forget_rejected(&refused);
     assert_eq!(peers.update(&usual()).changed.len(), 2);
 }
 
@@ -169,7 +172,7 @@ fn what_the_interface_has_refused_is_told_again() {
 fn a_peer_whose_path_is_put_on_hold_is_made_anew_once() {
     let (mut peers, held) = (
         told(),
-        table(2, |other, params| params.holds = u32::from(other == 3)),
+        table(2, |other, params| params.hold_count = u32::from(other == 3)),
     );
     let changes = peers.update(&held);
     assert_eq!(changes.removed, [key(3)]);

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use nacl::SessionKey;
 use overlay::capabilities::Capability;
-use overlay::kind::{Kind, ProbeKind};
+use overlay::kind::{Kind, TunnelProbe};
 use overlay::offer::EncryptedPath;
 use overlay::sleeve::params::SleeveProbe;
-use overlay::starvation::RECOVERY;
+use overlay::starvation::RECOVERY_TIME;
 use overlay::tunnel::Signal;
 
 use crate::pair::{Pair, offer};
@@ -42,18 +42,18 @@ fn idle(chosen: Kind, secs: u64) -> Pair {
     pair
 }
 
-fn count(pair: &Pair, is_meant: impl Fn(ProbeKind) -> bool) -> usize {
+fn count(pair: &Pair, is_meant: impl Fn(TunnelProbe) -> bool) -> usize {
     pair.sent
         .iter()
         .filter(|(_, probe)| is_meant(*probe))
         .count()
 }
 
-fn is_large(probe: ProbeKind) -> bool {
+fn is_large(probe: TunnelProbe) -> bool {
     probe.frame_bytes() > SMALL_BYTES_MAX
 }
 
-fn is_batch(probe: ProbeKind) -> bool {
+fn is_batch(probe: TunnelProbe) -> bool {
     probe.datagrams() > 1
 }
 
@@ -108,7 +108,7 @@ fn a_peer_without_the_capability_gets_all_probes() {
     assert_eq!(
         (
             count(&pair, is_batch),
-            count(&pair, ProbeKind::may_be_fragmented)
+            count(&pair, TunnelProbe::may_be_fragmented)
         ),
         (2, 1)
     );
@@ -144,7 +144,7 @@ fn batches_are_tested_at_once_when_needed_and_not_again_while_idle() {
         let neighbours = pair.ends[0].neighbours();
         neighbours
             .values()
-            .all(|of| of.tunnels.sleeve().unwrap().batches)
+            .all(|of| of.tunnels.sleeve().unwrap().allows_gso)
     };
     assert!(!takes_batches(&mut pair));
     pair.traffic = vec![Signal::Busy, Signal::BatchNeeded];
@@ -167,7 +167,7 @@ fn batches_are_tested_at_once_when_needed_and_not_again_while_idle() {
 fn fragments_are_tested_where_the_path_is_narrower_than_the_bridge() {
     let mut pair = unstarted(Kind::Sleeve, &Capability::ALL);
     pair.path_bytes = 1300;
-    let is_test = |probe| probe == ProbeKind::Sleeve(SleeveProbe::FragmentationTest);
+    let is_test = |probe| probe == TunnelProbe::Sleeve(SleeveProbe::FragmentationTest);
     pair.run(1000);
     assert_eq!(count(&pair, is_test), 1);
     pair.traffic = vec![Signal::Busy];
@@ -231,7 +231,7 @@ fn a_starved_daemon_blames_no_path_until_it_keeps_time_again() {
             pair.step(Duration::from_secs(2));
             pair.assert_both(chosen, "preferred");
         }
-        pair.run(RECOVERY.as_secs() + 4);
+        pair.run(RECOVERY_TIME.as_secs() + 4);
         assert_eq!(pair.losses, 1, "a path that is really cut is still noticed");
     }
 }

@@ -42,7 +42,7 @@ impl Plane {
             .put(&(self.port_name == TAP_NAME, self.taps.len()))
             .put(&(self.has_fastdp(), wireguard.is_some()))
             .put(&self.troubles);
-        self.taps.iter().for_each(|tap| tap.hand_over(parcel));
+        self.taps.iter().for_each(|tap| tap.save_state(parcel));
         self.sockets.hand_over(parcel);
         wireguard.into_iter().for_each(|of| of.hand_over(parcel));
     }
@@ -52,7 +52,7 @@ impl Plane {
     pub fn stop_for_handover(&self) -> Writer {
         let wireguard = self.shared.wireguard.as_deref();
         // The handshake thread has the lowest priority, so it is stopped first and frames do not wait for it.
-        if let Some(wireguard) = wireguard.filter(|of| of.engine().is_some()) {
+        if let Some(wireguard) = wireguard.filter(|of| of.userspace().is_some()) {
             wireguard.stop();
             lock(&self.threads).pop().map(|thread| thread.join());
         }
@@ -85,9 +85,11 @@ impl Successor {
             let setup = setup(parts.port_name, &config, wanted, None);
             let (kernel, _) = parts
                 .kernel
-                .insert(KernelDatapath::of(Fastdp::load_successor(&setup)?));
+                .insert(KernelDatapath::new(Fastdp::load_successor(&setup)?));
             if let Some(trusted) = &wanted.ipsec_exempt {
-                kernel.set_ipsec(Ipsec::guard(setup.udp_port, trusted).map_err(FastdpError::from)?);
+                kernel.set_ipsec(
+                    Ipsec::block_plaintext(setup.udp_port, trusted).map_err(FastdpError::from)?,
+                );
             }
             if let Some((wireguard, None)) = &parts.wireguard {
                 kernel.set_tunnel_range(wireguard.interface.range.cidr());
@@ -151,7 +153,7 @@ fn unpack(config: &Config, contents: &mut FdMessageReader<'_>) -> Option<(Parts,
         },
         troubles: contents.record.take()?,
         taps: (0..queues.max(1))
-            .map(|_| Tap::resume(contents))
+            .map(|_| Tap::from_handover(contents))
             .collect::<Option<_>>()?,
         sockets: Sockets::resume(contents)?,
         kernel: None,

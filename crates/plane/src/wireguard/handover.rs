@@ -21,7 +21,7 @@ impl Wireguard {
     /// Adds the kind of interface, and userspace WireGuard's key and sockets, to a handover message.
     pub(crate) fn hand_over<'d>(&'d self, parcel: &mut FdMessage<'d>) {
         parcel.record.put(&self.interface.is_kernel);
-        if let Some(engine) = self.engine() {
+        if let Some(engine) = self.userspace() {
             let device = engine.device();
             let private = device.private_key().expect("it got one at its start");
             with_stack_wiped(|| parcel.record.bytes(&*private.expose_bytes()));
@@ -56,7 +56,10 @@ impl Wireguard {
 
     /// Serialises the sessions of userspace WireGuard. All its threads must have stopped.
     pub(crate) fn hand_over_sessions(&self) -> Option<Writer> {
-        let (all, mut out) = (self.engine()?.device().peer_snapshots(), Writer::default());
+        let (all, mut out) = (
+            self.userspace()?.device().peer_snapshots(),
+            Writer::default(),
+        );
         out.put(&all.len());
         for (key, conversation) in all {
             let endpoint = conversation.endpoint.map(|at| (at.address, at.local));
@@ -70,7 +73,7 @@ impl Wireguard {
                     flags: standing,
                     created_at: born,
                     counters: numbers,
-                } = session.hand_over();
+                } = session.snapshot();
                 out.bytes(keys[0])
                     .bytes(keys[1])
                     .put(&(indices, standing))
@@ -82,7 +85,7 @@ impl Wireguard {
 
     /// Restores the sessions, once the peers are configured. A missing session is replaced by a new handshake.
     pub(crate) fn resume_sessions(&self, mut from: Reader<'_>) -> Option<()> {
-        let (mut device, now) = (self.engine()?.device(), clock::now());
+        let (mut device, now) = (self.userspace()?.device(), clock::now());
         for _ in 0..from.take::<usize>()? {
             let (key, endpoint): (_, Option<_>) = from.take()?;
             let endpoint = endpoint.map(|(address, local)| Endpoint { address, local });
@@ -98,9 +101,11 @@ impl Wireguard {
                     created_at: born,
                     counters: numbers,
                 };
-                sessions.push(with_stack_wiped(|| Arc::new(Session::resume(&handed))));
+                sessions.push(with_stack_wiped(|| {
+                    Arc::new(Session::from_snapshot(&handed))
+                }));
             }
-            device.resume(
+            device.restore_peer(
                 PublicKey(key),
                 PeerSnapshot {
                     endpoint,

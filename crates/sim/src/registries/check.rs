@@ -1,6 +1,6 @@
 //! What has to be true of a cluster of registries that has come to rest.
 
-use names::{Add, AddressRecord};
+use names::{AddName, AddressRecord};
 
 use super::book::Book;
 use super::plan::Named;
@@ -52,7 +52,7 @@ impl World<'_> {
                     registry.snapshot().entries().len() - registry.counts().live
                 }
                 Some(Table::WeavePeer(_)) if has_quarrel => 0,
-                Some(Table::Weft(registry)) => registry.footprint() - registry.counts().live,
+                Some(Table::Weft(registry)) => registry.entry_count() - registry.counts().live,
                 Some(Table::WeavePeer(original)) => original.tombstones(),
                 None => 0,
             };
@@ -78,7 +78,7 @@ impl World<'_> {
 
 /// A name of a container as it lives.
 pub fn live(site: usize, named: &Named) -> AddressRecord {
-    let Add {
+    let AddName {
         hostname, address, ..
     } = add(site, named);
     AddressRecord { hostname, address }

@@ -7,7 +7,9 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use names::{Add, Hostname, MeshView, NamesConfig, NamesOutput, Registry, Remove, encode_for_weft};
+use names::{
+    AddName, Hostname, MeshView, NamesConfig, NamesOutput, Registry, RemoveNames, encode_for_weft,
+};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use wire::PeerName;
@@ -571,9 +573,9 @@ impl<'a> World<'a> {
 }
 
 /// A name as it is asked for.
-pub fn add(n: usize, named: &Named) -> Add {
+pub fn add(n: usize, named: &Named) -> AddName {
     let (hostname, container, address) = spelled(n, named);
-    Add {
+    AddName {
         hostname: Hostname::parse(&hostname).expect("a name"),
         container,
         address,
@@ -582,14 +584,14 @@ pub fn add(n: usize, named: &Named) -> Add {
 }
 
 /// The same, to be taken away.
-pub fn remove(n: usize, named: &Named) -> Remove {
-    let Add {
+pub fn remove(n: usize, named: &Named) -> RemoveNames {
+    let AddName {
         hostname,
         container,
         address,
         ..
     } = add(n, named);
-    Remove {
+    RemoveNames {
         hostname: Some(hostname),
         container: Some(container),
         address: Some(address),

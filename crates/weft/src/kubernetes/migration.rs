@@ -80,9 +80,9 @@ pub(super) fn take_over(config: &Config, options: &KubernetesOptions) -> anyhow:
     if let Some(switch) = switch {
         // Without its tunnels, nothing that Weave Net left can send in clear.
         switch.set_tunnels_up(false)?;
-        switch.clear()?;
+        switch.reduce_to_bridge()?;
     }
-    weave::remove_protections(bridge)?;
+    weave::remove_ipsec_and_rules(bridge)?;
     if let Some(name) = name {
         state::retire(state_dir)?;
         state::import(state_dir, name, &database, &[])?;
@@ -208,7 +208,7 @@ pub(super) fn restore_weave(keeps_policy: bool) -> anyhow::Result<()> {
         linux::policy_tables::remove()?;
     }
     if let Some(bridge) = Switch::find(DEFAULT_BRIDGE, "")? {
-        let has_datapath = read("WEAVE_NO_FASTDP").is_none() && weave::can_have_datapaths();
+        let has_datapath = read("WEAVE_NO_FASTDP").is_none() && weave::supports_openvswitch();
         Switch {
             datapath: has_datapath.then(|| DEFAULT_DATAPATH.to_owned()),
             ..bridge

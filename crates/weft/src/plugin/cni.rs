@@ -135,7 +135,7 @@ fn open(path: &str) -> Result<Netns, Error> {
     let invalid = |why: String| Error::new(Code::InvalidEnvironment, format!("CNI_NETNS: {why}"));
     let netns = Netns::at(Path::new(path))
         .map_err(|error| invalid(format!("error accessing namespace {path:?}: {error}")))?;
-    netns.refuse_host().map_err(|_| {
+    netns.ensure_not_host().map_err(|_| {
         invalid("can not specify host network namespace as network namespace to which container should be added".to_owned())
     })?;
     Ok(netns)

@@ -145,9 +145,11 @@ impl Step {
             }
             Self::State => take_state(journal),
             Self::Leftovers => {
-                plan.switch().iter().try_for_each(Switch::clear)?;
+                plan.switch()
+                    .iter()
+                    .try_for_each(Switch::reduce_to_bridge)?;
                 config::plugin::remove_stale_sockets();
-                Ok(weave::remove_protections(&plan.bridge)?)
+                Ok(weave::remove_ipsec_and_rules(&plan.bridge)?)
             }
             Self::WaitProgram => plan
                 .wait_directories
@@ -320,7 +322,9 @@ fn start_original(journal: &mut Journal) -> anyhow::Result<()> {
         let plan = &mut journal.plan;
         if router::processes().is_empty() {
             // Its flows may have outlived it, and would send in clear.
-            plan.switch().iter().try_for_each(Switch::clear)?;
+            plan.switch()
+                .iter()
+                .try_for_each(Switch::reduce_to_bridge)?;
             give_kernel_back(plan)?;
         } else {
             plan.switch()
@@ -350,7 +354,7 @@ fn give_kernel_back(plan: &Plan) -> anyhow::Result<()> {
         None => plan
             .datapath
             .clone()
-            .filter(|_| weave::can_have_datapaths()),
+            .filter(|_| weave::supports_openvswitch()),
     };
     // After a boot there may be none, and then it makes all.
     let bridge = Switch::find(&plan.bridge, "")?.filter(|now| !now.is_datapath());

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use lab::Lab;
 use lab::namespace::{Namespace, next_id};
 use lab::polling::{during, wait_until};
-use linux::capture::Sender;
+use linux::capture::FrameSender;
 use linux::policy_tables::PolicyTables;
 use policy::object::{PodObject, PolicyObject};
 use policy::{Compiler, Interface, Labels, Ruleset, Settings};
@@ -30,7 +30,7 @@ const PORTS: usize = 12;
 struct Switch {
     host: Namespace,
     _pods: Namespace,
-    senders: Vec<Sender>,
+    senders: Vec<FrameSender>,
     receiver: OwnedFd,
     tables: PolicyTables,
 }
@@ -71,7 +71,7 @@ impl Switch {
         let (senders, receiver) = pods.within(|| {
             let senders = indexes
                 .iter()
-                .map(|index| Sender::open(*index, IPV4).expect("a socket"));
+                .map(|index| FrameSender::open(*index, IPV4).expect("a socket"));
             let receiver =
                 socket(AddressFamily::PACKET, SocketType::DGRAM, Some(eth::IP)).expect("a socket");
             sockopt::set_socket_recv_buffer_size_force(&receiver, 16 << 20).expect("a buffer");

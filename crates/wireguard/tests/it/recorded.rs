@@ -109,7 +109,7 @@ fn device() -> Device {
         *to_hex(&other.0),
         somewhere().address
     );
-    device.apply(Settings::read(&text).expect("right"), NOW);
+    device.apply(Settings::parse(&text).expect("right"), NOW);
     device
 }
 
@@ -123,8 +123,8 @@ fn sent(device: &mut Device) -> Vec<u8> {
 /// Opens a message and returns its packet.
 fn open(device: &Device, mut message: Vec<u8>) -> Vec<u8> {
     let mut inbound = Inbound::default();
-    let table = device.table();
-    inbound.begin(&table);
+    let table = device.lookup_tables();
+    inbound.begin_batch(&table);
     let opened = inbound.open(&table, somewhere(), &mut message, NOW.uptime, &mut |_| true);
     message[opened.expect("authentic").expect("a packet")].to_vec()
 }
@@ -134,7 +134,7 @@ fn wireguard_go_answers_a_handshake_and_a_packet() {
     let mut other = Other::find("wireguard-go-answers");
     let mut device = device();
     let lane = device
-        .table()
+        .lookup_tables()
         .allowed_ips()
         .find([10, 9, 0, 2].into())
         .cloned()

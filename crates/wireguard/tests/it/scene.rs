@@ -84,7 +84,7 @@ impl Side {
         let number = u8::try_from(side).expect("few");
         let device = Device::new([number ^ life; 32]);
         Self {
-            table: device.table(),
+            table: device.lookup_tables(),
             device,
             inbound: Inbound::default(),
             address: SocketAddr::new([192, 0, 2, number].into(), 51820),
@@ -135,7 +135,7 @@ impl Scene {
     /// Sets what a text of the configuration socket says.
     pub(crate) fn apply(&mut self, side: usize, text: &str) {
         let now = self.time();
-        let settings = Settings::read(text).expect("right settings");
+        let settings = Settings::parse(text).expect("right settings");
         self.sides[side].device.apply(settings, now);
         self.carry_out(side);
     }
@@ -167,7 +167,7 @@ impl Scene {
         let routes = self.sides[from].table.allowed_ips();
         let lane = routes.find(ip(to)).expect("a peer");
         let way = lane.send_path(self.now, &mut |_: Event| false);
-        way.expect("a session").session.skip_to(number);
+        way.expect("a session").session.advance_counter_to(number);
     }
 
     /// The allowed addresses of all its peers, as `wg show` is told.
@@ -247,7 +247,7 @@ impl Scene {
             parked,
             ..
         } = &mut self.sides[side];
-        let header = IpHeader::read(&packet).expect("a packet");
+        let header = IpHeader::parse(&packet).expect("a packet");
         let Some(lane) = table.allowed_ips().find(header.destination).cloned() else {
             return;
         };
@@ -261,7 +261,7 @@ impl Scene {
             let mut message = vec![0; Session::message_bytes(packet.len(), 1420)];
             message[DATA_HEADER_BYTES..][..packet.len()].copy_from_slice(&packet);
             if way.session.seal(&mut message) {
-                lane.note_sent(message.len(), true, now, &mut tell);
+                lane.record_sent(message.len(), true, now, &mut tell);
                 sent = Some((way.endpoint, message));
             }
         } else {
@@ -298,7 +298,7 @@ impl Scene {
             }
         }
         let Side { table, inbound, .. } = &mut self.sides[to];
-        inbound.begin(table);
+        inbound.begin_batch(table);
         let are_open = messages.iter_mut().all(|message| {
             let opened = inbound.open(table, source, message, now, &mut tell);
             matches!(opened, Ok(Some(_)))
@@ -330,7 +330,7 @@ impl Scene {
             events.push(event);
             true
         };
-        inbound.begin(table);
+        inbound.begin_batch(table);
         if let Ok(Some(packet)) = inbound.open(table, from, &mut message, now, &mut tell) {
             heard.push(message[packet][HEADER_BYTES..].to_vec());
             if self.quick == Some(side) {
@@ -361,7 +361,7 @@ impl Scene {
 
     fn unpark(&mut self, side: usize) {
         for (since, packet) in std::mem::take(&mut self.sides[side].parked) {
-            let header = IpHeader::read(&packet).expect("a packet");
+            let header = IpHeader::parse(&packet).expect("a packet");
             let routes = self.sides[side].table.allowed_ips();
             if let Some(lane) = routes.find(header.destination) {
                 lane.staged_packets.fetch_sub(1, Relaxed);

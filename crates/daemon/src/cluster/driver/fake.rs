@@ -12,8 +12,8 @@ use ipam::{Init, Ipam, IpamConfig};
 use mesh::MeshConfig;
 use names::{Hostname, NamesConfig};
 use node::Node;
-use overlay::kind::{Probe, ProbeKind, TunnelEvent};
-use overlay::mac::MacCorrection;
+use overlay::kind::{ProbeRequest, TunnelEvent, TunnelProbe};
+use overlay::mac::MacFlush;
 use overlay::table::{ForwardingTable, PlaneEvent};
 use plane::StopReason;
 use redb::StorageBackend;
@@ -129,7 +129,7 @@ impl FakePlane {
     }
 
     /// Receives a neighbour's probe frame if there is a tunnel to that neighbour.
-    fn receive(&self, from: PeerName, probe: ProbeKind) {
+    fn receive(&self, from: PeerName, probe: TunnelProbe) {
         if let Some(neighbour) = self.table().neighbours.get(&from) {
             let event = probe.arrival_event(SocketAddr::from((Ipv4Addr::LOCALHOST, 9)));
             let link = neighbour.link;
@@ -145,11 +145,11 @@ impl DataPlane for FakePlane {
         lock(&self.state).table = table;
     }
 
-    fn correct(&mut self, _: &MacCorrection) {}
+    fn correct(&mut self, _: &MacFlush) {}
 
     fn set_stream(&mut self, _: LinkId, _: Option<std::net::TcpStream>) {}
 
-    fn probe(&mut self, probe: Probe) {
+    fn probe(&mut self, probe: ProbeRequest) {
         self.journal.note(Deed::Probe(probe.link));
         let Some(remote) = self
             .table()

@@ -7,7 +7,7 @@ use std::task::Poll;
 use ipam::{Allocate, Init, WaitPolicy};
 use mesh::DirectPeer;
 use mesh::status::{TargetState, TargetStatus};
-use names::{Add, Hostname};
+use names::{AddName, Hostname};
 use node::{Addresses, Connect, Forget};
 use overlay::sleeve::params::{SleeveEvent, SpecialKind};
 use tokio::io::AsyncReadExt;
@@ -136,8 +136,8 @@ fn heartbeat() -> PlaneEvent {
     PlaneEvent::Tunnel(heartbeat.on(LinkId::outbound(1)))
 }
 
-fn given_name(hostname: &str) -> Add {
-    Add {
+fn given_name(hostname: &str) -> AddName {
+    AddName {
         hostname: Hostname::parse(hostname).expect("a name"),
         container: given_names::EXTERN.to_owned(),
         address: [10, 32, 0, 9].into(),
@@ -348,7 +348,7 @@ async fn who_got_a_reply_reads_a_state_that_contains_its_effect() {
 #[tokio::test]
 async fn who_got_a_reply_to_a_name_finds_that_it_was_told() {
     let mut stage = Stage::new(1, &Air::default());
-    let add = Add {
+    let add = AddName {
         hostname: Hostname::parse("web.weave.local").expect("a name"),
         container: "c1".to_owned(),
         address: [10, 32, 0, 1].into(),

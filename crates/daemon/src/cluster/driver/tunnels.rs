@@ -4,8 +4,8 @@ use std::net::TcpStream;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use overlay::kind::Probe;
-use overlay::mac::MacCorrection;
+use overlay::kind::ProbeRequest;
+use overlay::mac::MacFlush;
 use overlay::table::{ForwardingTable, PlaneEvent};
 use plane::{Events, Plane, StopReason};
 use wire::LinkId;
@@ -18,10 +18,10 @@ pub trait DataPlane: Send {
     fn program(&mut self, table: Arc<ForwardingTable>);
 
     /// Corrects the learned MAC addresses.
-    fn correct(&mut self, correction: &MacCorrection);
+    fn correct(&mut self, correction: &MacFlush);
 
     /// Sends a probe frame using the latest forwarding table.
-    fn probe(&mut self, probe: Probe);
+    fn probe(&mut self, probe: ProbeRequest);
 
     /// Gives a link's TCP tunnel this connection, or ends the one that it has.
     fn set_stream(&mut self, link: LinkId, stream: Option<TcpStream>);
@@ -49,11 +49,11 @@ impl DataPlane for HostPlane {
         self.plane.program(table);
     }
 
-    fn correct(&mut self, correction: &MacCorrection) {
-        self.plane.correct_macs(correction);
+    fn correct(&mut self, correction: &MacFlush) {
+        self.plane.flush_macs(correction);
     }
 
-    fn probe(&mut self, probe: Probe) {
+    fn probe(&mut self, probe: ProbeRequest) {
         self.plane.probe(probe);
     }
 

@@ -54,8 +54,8 @@ impl Watch {
     fn is_out_of_step(&mut self, seen: TcpAckState, now: Instant) -> bool {
         self.first
             .take_if(|(at, _)| seen.since_acknowledgement < now - *at);
-        let (at, before) = *self.first.get_or_insert((now, seen.bare_segments));
-        now - at >= UNANSWERED_MIN && seen.bare_segments.wrapping_sub(before) >= REFUSED_MIN
+        let (at, before) = *self.first.get_or_insert((now, seen.segments_without_data));
+        now - at >= UNANSWERED_MIN && seen.segments_without_data.wrapping_sub(before) >= REFUSED_MIN
     }
 }
 
@@ -91,7 +91,7 @@ mod tests {
                 unacknowledged: 1,
                 since_write: Duration::ZERO,
                 since_acknowledgement: Duration::from_millis(last.map_or(20_000, |at| millis - at)),
-                bare_segments: arrivals.iter().map(|at| u32::from(at <= millis)).sum(),
+                segments_without_data: arrivals.iter().map(|at| u32::from(at <= millis)).sum(),
             };
             watch.is_out_of_step(seen, start + Duration::from_millis(*millis))
         })

@@ -78,7 +78,7 @@ impl RestartOnlySettings {
             .put(&(name, Vec::from_iter(offer.as_ref().map(PathOffer::word))))
             .put(&self.peers);
         parcel.push_fd(lock);
-        inherited::hand_over(served, parcel);
+        inherited::save_state(served, parcel);
     }
 
     /// Reads the header of the first handover message and compares it with these settings. The error names every one that differs.

@@ -86,7 +86,7 @@ pub(super) fn host_config(config: &Config, name: PeerName) -> HostConfig {
             calls_iptables: config.kubernetes.is_some(),
         },
         ports: guarded_ports(mesh, host, http),
-        services: linux::firewall::Services {
+        services: linux::firewall::TrafficSettings {
             dns: config
                 .dns
                 .as_ref()

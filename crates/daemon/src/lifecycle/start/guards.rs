@@ -55,7 +55,7 @@ pub(super) struct FastdpGuard(pub(super) Arc<Plane>);
 
 impl Drop for FastdpGuard {
     fn drop(&mut self) {
-        self.0.end_fastdp();
+        self.0.stop_fastdp();
     }
 }
 

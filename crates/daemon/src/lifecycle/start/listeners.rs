@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use anyhow::Context;
 use axum::Router;
-use linux::kernel::Ports;
+use linux::kernel::FirewallConfig;
 
 use crate::base::config::{self, Config, HostOptions, HttpOptions, MeshOptions};
 use crate::base::net::{bind_error, mesh_bind_error};
@@ -92,7 +92,11 @@ impl Listeners {
 
 /// Returns the ports that containers must not reach: all of the daemon's, except DNS and the status and metrics ports
 /// that the operator has exposed beyond loopback.
-pub(super) fn guarded_ports(mesh: &MeshOptions, host: &HostOptions, http: &HttpOptions) -> Ports {
+pub(super) fn guarded_ports(
+    mesh: &MeshOptions,
+    host: &HostOptions,
+    http: &HttpOptions,
+) -> FirewallConfig {
     let control = http.control.as_deref().map_or(0, port_of);
     let readable = [&http.status, &http.metrics, &http.policy_metrics]
         .into_iter()
@@ -101,12 +105,12 @@ pub(super) fn guarded_ports(mesh: &MeshOptions, host: &HostOptions, http: &HttpO
     let tcp = private
         .map(|address| port_of(address))
         .chain([control, mesh.port]);
-    Ports {
+    FirewallConfig {
         docker_bridge: Some(host.docker_bridge.clone()).filter(|name| *name != host.bridge),
-        control,
+        control_port: control,
         preserves_client_ip: host.keeps_clients,
-        tcp: tcp.filter(|port| *port != 0).collect(),
-        udp: [0, 1, 2].map(|more| mesh.port.saturating_add(more)).into(),
+        blocked_tcp: tcp.filter(|port| *port != 0).collect(),
+        blocked_udp: [0, 1, 2].map(|more| mesh.port.saturating_add(more)).into(),
     }
 }
 

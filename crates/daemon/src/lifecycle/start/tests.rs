@@ -70,10 +70,10 @@ fn containers_are_kept_from_all_ports_but_those_the_operator_lets_others_read() 
         guarded_ports(&mesh(&[], false), &host(Path::new("/")), &http)
     };
     let all = guarded(some("127.0.0.1:6782"), some("localhost:6781"));
-    assert_eq!(all.tcp, [6781, 6782, 6783, 6784].into());
-    assert_eq!(all.udp, [6783, 6784, 6785].into());
+    assert_eq!(all.blocked_tcp, [6781, 6782, 6783, 6784].into());
+    assert_eq!(all.blocked_udp, [6783, 6784, 6785].into());
     let readable = guarded(some("0.0.0.0:6782"), some("192.0.2.1:6781"));
-    assert_eq!(readable.tcp, [6783, 6784].into());
+    assert_eq!(readable.blocked_tcp, [6783, 6784].into());
 }
 
 #[tokio::test]

@@ -1,12 +1,12 @@
 //! The `DNS` section of the report.
 
 use api::report::{Dns, DnsEntry};
-use names::{Entry, NamesSnapshot};
+use names::{NamesSnapshot, RegistryEntry};
 
 use crate::dns::ServerStatus;
 
 pub(super) fn report(names: &NamesSnapshot, service: &ServerStatus) -> Dns {
-    let entry = |entry: Entry| DnsEntry {
+    let entry = |entry: RegistryEntry| DnsEntry {
         hostname: entry.hostname.to_string(),
         origin: entry.origin.to_string(),
         container_id: entry.container.to_string(),

@@ -36,7 +36,7 @@ impl Container {
             socket: space.run(|| UdpSocket::bind("10.9.0.1:9").unwrap()),
             _space: space,
         };
-        rig.fastdp.program(tables(0, &crowd(2))).unwrap();
+        rig.fastdp.write_tables(tables(0, &crowd(2))).unwrap();
         wait_until("shortcuts are taken", || {
             for _ in 0..TRIES {
                 rig.cable.send(&packet(crowd(2)[0], &ip_frame(2)));
@@ -110,11 +110,11 @@ fn nothing_passes_to_or_from_a_neighbour_from_the_moment_it_is_forgotten() {
             copies.remove(0);
         }
         for _ in 0..TRIES {
-            rig.fastdp.program(tables(0, &crowd(2))).unwrap();
+            rig.fastdp.write_tables(tables(0, &crowd(2))).unwrap();
             rig.cable.send(&packet(first, &ip_frame(2)));
             container.send(2);
             assert_eq!(next_out(rig), (first.1.octets(), 2));
-            rig.fastdp.program(without.clone()).unwrap();
+            rig.fastdp.write_tables(without.clone()).unwrap();
             let before = counter(rig, "kernel_frames_in");
             rig.cable.send(&packet(first, &ip_frame(2)));
             assert_eq!(counter(rig, "kernel_frames_in"), before);

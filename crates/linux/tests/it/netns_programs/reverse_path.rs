@@ -3,14 +3,14 @@
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
-use linux::fastdp::Tables;
+use linux::fastdp::ForwardingTables;
 use wire::PeerName;
 
 use super::rig::{Rig, crowd, frame, packet, tables};
 use super::with_rig;
 
 /// Tables of five neighbours, by which the origin's frames are expected from neighbour 2 and flooded to neighbour 5.
-fn behind_two() -> Tables {
+fn behind_two() -> ForwardingTables {
     let (mut tables, name) = (tables(0, &crowd(5)), PeerName::from_u64);
     tables.parents.insert(name(1), name(2));
     let child = tables.next_hops[&name(5)];
@@ -44,7 +44,7 @@ fn dropped(rig: &Rig) -> u64 {
 #[test]
 fn a_flood_is_passed_on_only_from_the_parent_and_delivered_from_two_more_neighbours() {
     with_rig(|rig| {
-        rig.fastdp.program(behind_two()).unwrap();
+        rig.fastdp.write_tables(behind_two()).unwrap();
         assert_eq!(bring(rig, 2, 0), (true, Some(ip(5))));
         assert_eq!(bring(rig, 1, 0), (true, None));
         // A pause of this thread would let the second neighbour take the place of the first.
@@ -63,16 +63,16 @@ fn a_flood_is_passed_on_only_from_the_parent_and_delivered_from_two_more_neighbo
 fn a_frame_is_relayed_only_from_the_parent_or_to_its_destination_by_a_leaf() {
     with_rig(|rig| {
         let (mut tables, name) = (behind_two(), PeerName::from_u64);
-        rig.fastdp.program(tables.clone()).unwrap();
+        rig.fastdp.write_tables(tables.clone()).unwrap();
         assert_eq!(bring(rig, 2, 4), (false, Some(ip(4))));
         assert_eq!([1, 3].map(|from| bring(rig, from, 4)), [(false, None); 2]);
         assert_eq!(dropped(rig), 2);
 
         tables.floods.remove(&name(1));
-        rig.fastdp.program(tables.clone()).unwrap();
+        rig.fastdp.write_tables(tables.clone()).unwrap();
         assert_eq!(bring(rig, 3, 4), (false, Some(ip(4))));
         tables.parents.insert(name(4), name(5));
-        rig.fastdp.program(tables).unwrap();
+        rig.fastdp.write_tables(tables).unwrap();
         assert_eq!(bring(rig, 3, 4), (false, None));
     });
 }
@@ -80,7 +80,7 @@ fn a_frame_is_relayed_only_from_the_parent_or_to_its_destination_by_a_leaf() {
 #[test]
 fn a_broadcast_of_a_neighbour_is_accepted_only_from_that_neighbour() {
     with_rig(|rig| {
-        rig.fastdp.program(tables(0, &crowd(2))).unwrap();
+        rig.fastdp.write_tables(tables(0, &crowd(2))).unwrap();
         let mut broadcast = frame(2, 3);
         broadcast[..6].fill(0xff);
         for (neighbour, is_delivered) in [(2, false), (1, true)] {

@@ -7,7 +7,9 @@
 use std::io::IoSlice;
 use std::net::{IpAddr, Ipv4Addr};
 
-use linux::fastdp::{BpfEvents, Fastdp, FloodRemainder, KernelNextHop, Setup, Tables};
+use linux::fastdp::{
+    BpfEvents, Fastdp, FastdpSetup, FloodRemainder, ForwardingTables, KernelNextHop,
+};
 use linux::tap::{Layer, Tap};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use wire::PeerName;
@@ -22,12 +24,12 @@ pub const OUTER_BYTES: usize = 36;
 /// The address of the rig.
 pub const HERE: Ipv4Addr = Ipv4Addr::new(192, 168, 77, 2);
 const US: PeerName = PeerName::from_u64(1 << 40);
-pub const SETUP: Setup<'_> = Setup {
+pub const SETUP: FastdpSetup<'_> = FastdpSetup {
     port: "port",
     tap: "daemon",
     udp_port: 6784,
-    us: US,
-    has_arp_answers: false,
+    local_peer: US,
+    has_proxy_arp: false,
     mac_table_size: None,
     keep_only_range: None,
 };
@@ -91,15 +93,15 @@ impl End {
 }
 
 /// Of the hub of a star with this short id, and Weave Net peers with these around it, named by their places.
-pub fn tables(own_id: u16, others: &[(u16, Ipv4Addr)]) -> Tables {
-    let mut tables = Tables {
-        us: US,
-        ..Tables::default()
+pub fn tables(own_id: u16, others: &[(u16, Ipv4Addr)]) -> ForwardingTables {
+    let mut tables = ForwardingTables {
+        local_peer: US,
+        ..ForwardingTables::default()
     };
     for (name, &(id, ip)) in (1..).map(PeerName::from_u64).zip(others) {
         tables
             .next_hops
-            .insert(name, KernelNextHop::by_vxlan(id, ip.into(), None, false));
+            .insert(name, KernelNextHop::via_vxlan(id, ip.into(), None, false));
         tables.short_ids.insert(id, name);
         tables.parents.insert(name, name);
         tables.neighbours.insert(IpAddr::V4(ip), name);

@@ -54,7 +54,7 @@ fn weft(max: u8, password: &str, key_seed: [u8; 32], outbound: bool) -> Handshak
     let mut offer = offer(max, password, key_seed, outbound);
     offer.features.weft = Some(WeftFeature {
         version: 1,
-        capabilities: Vec::from_iter((max == 3).then(|| VERSION_3.to_owned())),
+        capabilities: Vec::from_iter((max == 3).then(|| VERSION_3_CAPABILITY.to_owned())),
     });
     offer
 }
@@ -212,7 +212,7 @@ fn what_opens_and_means_nothing_proves_no_password() {
     let mut session = Session::new(2);
     session.encrypt(&key, true);
     acceptor
-        .push(&session.seal(&[7; 300]).unwrap())
+        .push(&session.encode_frame(&[7; 300]).unwrap())
         .err()
         .unwrap();
     assert!(acceptor.take_output().is_empty());
@@ -247,7 +247,7 @@ fn in_version_1_a_heartbeat_or_gossip_proves_the_password_and_nonsense_does_not(
         let key = Arc::new(SessionKey::from_dh(&pair, &public, b"secret").unwrap());
         let mut session = Session::new(1);
         session.encrypt(&key, true);
-        let reason = acceptor.push(&session.seal(&message).unwrap());
+        let reason = acceptor.push(&session.encode_frame(&message).unwrap());
         assert_eq!(reason.is_ok(), is_proof, "{message:?}");
         assert_eq!(!acceptor.take_output().is_empty(), is_proof, "{message:?}");
     }

@@ -11,8 +11,8 @@ use wire::{LinkId, PeerName};
 
 use super::Links;
 use crate::MeshOutput;
-use crate::dial_scheduler::{Attempt, CloseReason, ExpectedPeer};
-use crate::failure::{Cause, FULL_THERE};
+use crate::dial_scheduler::{CloseReason, DialAttempt, ExpectedPeer};
+use crate::failure::{FULL_THERE, FailureCause};
 use crate::link::{Link, ReadyLink};
 use crate::mesh::listing::UNUSED;
 use crate::peers::PEERS_MAX;
@@ -29,7 +29,7 @@ impl Links<'_> {
         let Some(link) = self.table.get(id) else {
             return;
         };
-        if let Some(limit) = link.ready().and_then(|it| it.reached_limit) {
+        if let Some(limit) = link.ready().and_then(|it| it.remote_conn_limit) {
             return self.forget(
                 id,
                 &format!("{FULL_THERE} ({limit})"),
@@ -58,7 +58,7 @@ impl Links<'_> {
             None => (link.close_error_text(error), reason),
         };
         let is_by_secondary = link
-            .passphrase
+            .passphrase_id
             .as_ref()
             .and_then(|id| self.config.is_secondary(id))
             == Some(true);
@@ -104,7 +104,7 @@ impl Links<'_> {
         let outdated = self
             .table
             .iter()
-            .filter(|(_, link)| link.passphrase.as_ref().is_some_and(is_removed));
+            .filter(|(_, link)| link.passphrase_id.as_ref().is_some_and(is_removed));
         let peer = |link: &Link| {
             link.ready()
                 .filter(|it| it.is_connection)
@@ -146,7 +146,7 @@ impl Links<'_> {
         let ready = link.ready();
         let ready = ready.expect("only connections are replaced");
         if ready.listing.is_listed {
-            self.topology.peers.release(ready.remote());
+            self.topology.peers.unpin(ready.remote());
         }
         self.topology.request_routes(now);
         self.outputs.push(MeshOutput::Close { link: id });
@@ -162,7 +162,7 @@ impl Links<'_> {
         let remote = ready.remote();
         let topology = &mut *self.topology;
         if !ready.is_connection {
-            topology.peers.release(remote);
+            topology.peers.unpin(remote);
             // Its handshake may have left an entry nobody needs.
             if topology.peers.len() > PEERS_MAX {
                 topology.collect(now, self.rng, self.outputs);
@@ -181,7 +181,7 @@ impl Links<'_> {
         info!(%conn, "connection deleted");
         topology.request_routes(now);
         if ready.listing.is_listed {
-            topology.peers.release(remote);
+            topology.peers.unpin(remote);
             self.unlist(remote, now);
             self.note_loss(id, &link, now);
             self.topology.collect(now, self.rng, self.outputs);
@@ -194,16 +194,16 @@ impl Links<'_> {
         self.dials.stop_awaiting(id);
         let is_refused = id.is_outbound()
             && link.ready().is_none()
-            && Cause::of(error) == Some(Cause::WrongPassphrase);
+            && FailureCause::from_error(error) == Some(FailureCause::WrongPassphrase);
         let is_by_primary = || {
-            link.passphrase
+            link.passphrase_id
                 .as_ref()
                 .and_then(|id| self.config.is_secondary(id))
                 == Some(false)
         };
         if is_refused && self.config.secondary.is_some() && is_by_primary() {
             info!(%conn, "the peer refused the primary passphrase; trying the secondary");
-            let attempt = Attempt {
+            let attempt = DialAttempt {
                 address: link.remote,
                 expected: link.expected,
             };
@@ -224,7 +224,12 @@ impl Links<'_> {
         }
         if let (ExpectedPeer::Exactly(peer), None) = (link.expected, link.ready()) {
             // It is no target. A simultaneous open can fail for other reasons than a stranger.
-            if self.dials.searches.punched(peer, link.remote).is_none() {
+            if self
+                .dials
+                .searches
+                .punched_udp_port(peer, link.remote)
+                .is_none()
+            {
                 self.dials.searches.note_wrong_peer(peer, link.remote.ip());
             }
             return link;

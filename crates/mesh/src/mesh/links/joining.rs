@@ -73,7 +73,7 @@ impl Links<'_> {
         if self.table.ready(id).listing.is_listed {
             self.list(id, now);
         } else {
-            self.topology.peers.release(name);
+            self.topology.peers.unpin(name);
             self.topology.collect_soon(now);
             self.dials.sparse.review_by(now);
         }
@@ -122,7 +122,7 @@ impl Links<'_> {
         let Err(error) = room else {
             return Ok(());
         };
-        let is_able = self.table.ready(id).understands(wire::reach::CAPABILITY);
+        let is_able = self.table.ready(id).has_capability(wire::reach::CAPABILITY);
         if is_able && self.evict_for(id, now) {
             return Ok(());
         }
@@ -184,7 +184,7 @@ impl Links<'_> {
         if std::mem::replace(&mut ready.is_established, established) == established {
             return false;
         }
-        ready.blocked_at = (!established).then_some(now);
+        ready.tunnel_failed_at = (!established).then_some(now);
         let conn = self.table.label(id);
         if established {
             info!(%conn, "connection fully established");

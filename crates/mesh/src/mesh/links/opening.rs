@@ -12,8 +12,8 @@ use wire::{LinkId, canonical};
 use super::Links;
 use crate::dial_scheduler::{CloseReason, ExpectedPeer};
 use crate::keys::LinkSeed;
-use crate::link::handshake::{Handshake, HandshakeParams, VERSION_3};
-use crate::link::{DELTA, Link};
+use crate::link::handshake::{Handshake, HandshakeParams, VERSION_3_CAPABILITY};
+use crate::link::{DELTA_CAPABILITY, Link};
 use crate::{MeshConfig, MeshOutput};
 
 /// The limit on inbound handshakes in progress. The oldest is closed for a new one.
@@ -133,7 +133,7 @@ impl Links<'_> {
             version: WEFT_FEATURE_VERSION,
             capabilities,
         };
-        let (key_seed, conn_id) = self.keys.draw(seed);
+        let (key_seed, conn_id) = self.keys.next_key(seed);
         HandshakeParams {
             versions,
             features: Features {
@@ -157,8 +157,8 @@ impl Links<'_> {
 /// Returns the capabilities that our handshakes announce, sorted.
 pub(in crate::mesh) fn announced_words(config: &MeshConfig) -> Vec<String> {
     let mut words = config.weft_capabilities.clone();
-    words.extend([DELTA, wire::reach::CAPABILITY].map(str::to_owned));
-    words.extend((config.versions().max == 3).then(|| VERSION_3.to_owned()));
+    words.extend([DELTA_CAPABILITY, wire::reach::CAPABILITY].map(str::to_owned));
+    words.extend((config.versions().max == 3).then(|| VERSION_3_CAPABILITY.to_owned()));
     words.sort_unstable();
     words
 }

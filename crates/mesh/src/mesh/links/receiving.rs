@@ -82,10 +82,10 @@ impl Links<'_> {
             self.end(id, &error, CloseReason::Ordinary, now);
             return LinkProgress::Pending;
         }
-        self.topology.peers.hold(&outcome.features);
+        self.topology.peers.pin(&outcome.features);
         link.deadline = now + READ_DEADLINE;
         let mut ready = ReadyLink::new(outcome, now);
-        ready.punched_port = self.dials.searches.punched(name, link.remote);
+        ready.punched_port = self.dials.searches.punched_udp_port(name, link.remote);
         link.phase = Phase::ReadyLink(Box::new(ready));
         if let Err(refused) = self.check_identity(id) {
             if refused.is_duplicate {

@@ -76,7 +76,7 @@ impl Links<'_> {
         let link = link.expect("the caller has just used it");
         link.rejection = Some(PendingRejection { error, reason });
         link.deadline = now + REJECTION_LINGER;
-        let due = link.due();
+        let due = link.next_deadline();
         self.table.due_at(due);
         true
     }

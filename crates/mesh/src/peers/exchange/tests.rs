@@ -46,20 +46,20 @@ fn nine(table: &PeerTable) -> PeerSummary {
 /// Brings one table up to date with another by comparing once, and back if that was not enough.
 fn reconcile(to: &mut PeerTable, from: &mut PeerTable) {
     let source = GossipSource {
-        name: from.us(),
+        name: from.own_name(),
         uid: from.own().uid,
     };
     let asker = GossipSource {
-        name: to.us(),
+        name: to.own_name(),
         uid: to.own().uid,
     };
-    let (lacking, _) = from.compare(
+    let (lacking, _) = from.compare_versions(
         asker,
         &to.known_entries(Scope::ALL),
         Some(Scope::ALL),
         base(),
     );
-    let applied = to.apply(source, from.deltas_since(&lacking), base());
+    let applied = to.apply_deltas(source, from.deltas_since(&lacking), base());
     assert_eq!(
         applied.wanted,
         [],
@@ -98,8 +98,8 @@ fn who_knows_the_version_before_is_told_the_difference_alone() {
     };
     assert_eq!(*connections, [connection(11, false), connection(60, false)]);
     assert_eq!(*removed, [PeerName::from_u64(10)]);
-    let applied = theirs.apply(TELLER, news, base());
-    assert_eq!(applied.improved, changes);
+    let applied = theirs.apply_deltas(TELLER, news, base());
+    assert_eq!(applied.updated, changes);
     assert_eq!(nine(&theirs), nine(&ours));
     theirs.assert_consistent();
 }
@@ -122,14 +122,14 @@ fn a_difference_to_something_unknown_is_asked_for() {
         if let Some(version) = known {
             merge(&mut theirs, &summary(version, vec![connection(12, true)]));
         }
-        let applied = theirs.apply(TELLER, news(4), base());
-        assert!(applied.improved.is_empty());
+        let applied = theirs.apply_deltas(TELLER, news(4), base());
+        assert!(applied.updated.is_empty());
         assert_eq!(applied.wanted[0].version, known.unwrap_or(0));
     }
     let mut younger = table(THEM);
     merge(&mut younger, &summary(6, Vec::new()));
-    let applied = younger.apply(TELLER, news(4), base());
-    assert!(applied.improved.is_empty() && applied.wanted.is_empty());
+    let applied = younger.apply_deltas(TELLER, news(4), base());
+    assert!(applied.updated.is_empty() && applied.wanted.is_empty());
 }
 
 #[test]
@@ -232,7 +232,8 @@ fn a_claim_to_know_a_younger_version_of_ourselves_is_outrun() {
     };
     ours.change_own();
     for (uid, version, after) in [(1, 1, 1), (8, 0, 1), (8, 1, 2), (1, 7, 8), (8, u64::MAX, 8)] {
-        let (_, applied) = ours.compare(TELLER, &[claim(uid, version)], Some(Scope::ALL), base());
+        let (_, applied) =
+            ours.compare_versions(TELLER, &[claim(uid, version)], Some(Scope::ALL), base());
         assert_eq!(ours.own().version, after);
         assert!(applied.wanted.is_empty());
     }
@@ -253,17 +254,18 @@ fn of_twins_the_one_wins_that_the_next_hop_holds() {
         merge(&mut ours, &truth);
         assert_eq!(nine(&ours), forged, "anybody's word is as good as ours");
         assert_eq!(
-            ours.apply(TELLER, theirs.checksums(Scope::ALL), base())
+            ours.apply_deltas(TELLER, theirs.checksums(Scope::ALL), base())
                 .wanted,
             []
         );
 
         ours.conflicts().set_next_hops([(truth.name, THEM)].into());
         let wanted = ours
-            .apply(TELLER, theirs.checksums(Scope::ALL), base())
+            .apply_deltas(TELLER, theirs.checksums(Scope::ALL), base())
             .wanted;
-        let (lacking, _) = theirs.compare(GossipSource { name: US, uid: 1 }, &wanted, None, base());
-        ours.apply(TELLER, theirs.deltas_since(&lacking), base());
+        let (lacking, _) =
+            theirs.compare_versions(GossipSource { name: US, uid: 1 }, &wanted, None, base());
+        ours.apply_deltas(TELLER, theirs.deltas_since(&lacking), base());
         assert_eq!(nine(&ours), truth);
         assert_eq!(ours.digest_of_all(), theirs.digest_of_all());
     }

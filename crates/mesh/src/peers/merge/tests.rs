@@ -77,7 +77,7 @@ fn merging_follows_the_golden_rules() {
         }
         let update = decode(&hex(&vector["input"]["update"])).unwrap();
         let merged = table.merge(&update);
-        assert_eq!(merged.improved, set(&vector["expect"]["improved"]), "{id}");
+        assert_eq!(merged.updated, set(&vector["expect"]["improved"]), "{id}");
         assert_eq!(merged.received, set(&vector["expect"]["received"]), "{id}");
         if let Some(all) = vector["expect"]["all_peers"].as_array() {
             assert_eq!(
@@ -104,7 +104,7 @@ fn an_earlier_incarnation_of_ours_is_outrun() {
         let after = number(&vector["expect"]["our_version_after"]);
         assert_eq!(table.own().version, after, "{}", vector["id"]);
         assert_eq!(merged.bumped_own, after != before);
-        assert!(merged.improved.is_empty());
+        assert!(merged.updated.is_empty());
     }
 }
 
@@ -164,11 +164,11 @@ fn a_version_beyond_reason_loses_against_a_reasonable_one_in_any_order() {
             let forged = [summary(him, forged, uid, &[6])];
             let real = [summary(him, 3, 7, &[8])];
             table.merge(&real);
-            assert!(table.merge(&forged).improved.is_empty());
+            assert!(table.merge(&forged).updated.is_empty());
             table = self::table();
             table.merge(&forged);
-            assert_eq!(table.merge(&real).improved, BTreeSet::from([him]));
-            assert!(table.merge(&forged).improved.is_empty());
+            assert_eq!(table.merge(&real).updated, BTreeSet::from([him]));
+            assert!(table.merge(&forged).updated.is_empty());
             assert_eq!(table.get(him).unwrap().version, 3);
             table.assert_consistent();
         }
@@ -180,7 +180,7 @@ fn what_a_neighbour_says_of_itself_wins_over_what_others_say() {
     let mut table = table();
     let mut features = crate::link::handshake::tests::features(US, "bravo");
     features.name = PeerName::from_u64(2);
-    table.hold(&features);
+    table.pin(&features);
     let himself = GossipSource {
         name: features.name,
         uid: features.uid,
@@ -192,14 +192,14 @@ fn what_a_neighbour_says_of_itself_wins_over_what_others_say() {
     table.merge_from(SOMEBODY, &forged, at(1));
     assert_eq!(table.get(features.name).unwrap().version, 1 << 40);
     // Honest news may overtake each other for a moment.
-    assert!(table.merge_from(himself, &real, at(10)).improved.is_empty());
-    assert_eq!(table.merge_from(himself, &real, at(40)).improved.len(), 1);
+    assert!(table.merge_from(himself, &real, at(10)).updated.is_empty());
+    assert_eq!(table.merge_from(himself, &real, at(40)).updated.len(), 1);
     assert_eq!(table.get(features.name).unwrap().version, 3);
     // The same forgery again is not believed again, another one only until he speaks.
     assert!(
         table
             .merge_from(SOMEBODY, &forged, at(41))
-            .improved
+            .updated
             .is_empty()
     );
     // Somebody with his name on another link is not him; what others repeat for long is nothing.
@@ -209,12 +209,7 @@ fn what_a_neighbour_says_of_itself_wins_over_what_others_say() {
     };
     let older = [summary(features.name, 2, features.uid, &[])];
     for secs in (50..2000).step_by(30) {
-        assert!(
-            table
-                .merge_from(other, &older, at(secs))
-                .improved
-                .is_empty()
-        );
+        assert!(table.merge_from(other, &older, at(secs)).updated.is_empty());
     }
     table.assert_consistent();
 }
@@ -230,7 +225,7 @@ fn what_is_contradicted_for_minutes_gives_way_and_does_not_come_back() {
     let mut healed_at = None;
     for secs in (30..900).step_by(30) {
         let healed = table.merge_from(SOMEBODY, &real, base_plus(secs));
-        if !healed.improved.is_empty() {
+        if !healed.updated.is_empty() {
             assert_eq!(healed_at.replace(secs), None, "once is enough");
         }
         // Others hold on to the forgery for some minutes more.
@@ -303,7 +298,7 @@ fn several_forgeries_out_of_reach_do_not_take_turns() {
     let mut believed = 0;
     for secs in (1..880).step_by(5) {
         let merged = table.merge_from(SOMEBODY, &forged(secs), base_plus(secs));
-        believed += merged.improved.len();
+        believed += merged.updated.len();
         table.merge_from(SOMEBODY, &real, base_plus(secs + 1));
     }
     assert!(believed < 30, "{believed} times");
@@ -335,7 +330,7 @@ fn short_ids_go_to_the_lowest_name() {
             table.change_own();
         }
         table.merge(&decode(&hex(&input["topology_update"])).unwrap());
-        table.contest_short_id(&mut StdRng::from_seed([3; 32]));
+        table.resolve_short_id_conflict(&mut StdRng::from_seed([3; 32]));
         assert_eq!(
             table.own().version,
             number(&vector["expect"]["our_version_after"])
@@ -360,9 +355,9 @@ fn a_held_peer_is_not_collected_and_a_released_one_is() {
     let mut table = table();
     let mut features = crate::link::handshake::tests::features(US, "bravo");
     features.name = PeerName::from_u64(2);
-    table.hold(&features);
+    table.pin(&features);
     assert!(table.collect_garbage().is_empty());
-    table.release(features.name);
+    table.unpin(features.name);
     assert_eq!(table.collect_garbage().len(), 1);
     table.assert_consistent();
 }
@@ -390,7 +385,7 @@ fn gossip_cannot_fill_the_table_without_bound() {
         .map(|n| peer((1 << 20) + n, connections(1 << 30, 4096)))
         .collect();
     let merged = table.merge(&more);
-    assert!(merged.improved.len() < 32);
+    assert!(merged.updated.len() < 32);
     table.assert_consistent();
     let total: usize = table.iter().map(|(_, peer)| peer.adjacencies.len()).sum();
     assert!(total <= ADJACENCIES_MAX);
@@ -444,8 +439,8 @@ proptest! {
         other.merge(&first);
         prop_assert_eq!(described(&one), described(&other));
         let before = everything(&one);
-        prop_assert!(one.merge(&first).improved.is_empty());
-        prop_assert!(one.merge(&second).improved.is_empty());
+        prop_assert!(one.merge(&first).updated.is_empty());
+        prop_assert!(one.merge(&second).updated.is_empty());
         prop_assert_eq!(everything(&one), before);
         one.assert_consistent();
         for id in 0..5 {

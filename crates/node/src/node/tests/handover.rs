@@ -45,7 +45,7 @@ impl Pair {
 
     fn assert_keys_fit(&self) {
         let keys = |n| self.lane(n).unwrap().protection;
-        assert!((0..2).all(|n| keys(n).opens(keys(1 - n).key())));
+        assert!((0..2).all(|n| keys(n).accepts_key(keys(1 - n).key())));
     }
 }
 

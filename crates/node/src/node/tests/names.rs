@@ -1,6 +1,6 @@
 //! Names: two nodes whose links are perfect.
 
-use ::names::{Add, AddError, Hostname, NamesConfig, Remove, ZoneChange};
+use ::names::{AddError, AddName, Hostname, NamesConfig, RemoveNames, ZoneChange};
 use ipam::ContainerEvent;
 
 use super::allocation::{allocating, peer};
@@ -17,8 +17,8 @@ pub(super) fn naming(n: u8, is_weft: bool) -> Config {
     config
 }
 
-pub(super) fn add(hostname: &str, container: &str) -> Add {
-    Add {
+pub(super) fn add(hostname: &str, container: &str) -> AddName {
+    AddName {
         hostname: Hostname::parse(hostname).unwrap(),
         container: container.to_owned(),
         address: [10, 32, 0, 1].into(),
@@ -109,7 +109,7 @@ fn a_name_is_told_before_its_command_is_replied_to() {
     let Some(Output::Reply { reply, .. }) = outputs.pop() else {
         panic!("{outputs:?}");
     };
-    let refused = Add::read(reply).unwrap().unwrap_err();
+    let refused = AddName::read(reply).unwrap().unwrap_err();
     let text = "web.example. is not in the domain weave.local.";
     assert_eq!(refused.to_string(), text);
 }
@@ -121,7 +121,7 @@ fn who_asks_a_node_without_names_is_told_at_once() {
     drain(&mut node);
     for command_ in [
         add("a.weave.local", "a").command(),
-        Remove::default().command(),
+        RemoveNames::default().command(),
     ] {
         let (_, outputs) = command(&mut node, command_, now);
         let [Output::Reply { reply, .. }] = &outputs[..] else {

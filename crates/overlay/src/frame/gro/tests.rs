@@ -3,8 +3,8 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::frame::segment::{SuperFrame, complete_checksum};
-use crate::testing::SuperFrameSpec;
+use crate::frame::segment::{GsoLayout, complete_checksum};
+use crate::testing::GsoFrameSpec;
 
 /// What came out: header and bytes of each frame.
 type Injected = Vec<(VnetHeader, Vec<u8>)>;
@@ -35,23 +35,23 @@ fn merge_by(mut gro: GroCoalescer, frames: &[Vec<u8>]) -> Injected {
 
 /// Cuts a GSO frame; an ordinary one gets its checksum.
 fn cut(header: &VnetHeader, frame: &[u8]) -> Vec<Vec<u8>> {
-    let Some(cut) = SuperFrame::parse(header, frame).unwrap() else {
+    let Some(gso_layout) = GsoLayout::parse(header, frame).unwrap() else {
         let mut frame = frame.to_vec();
         complete_checksum(header, &mut frame).unwrap();
         return vec![frame];
     };
     let write = |index| {
-        let mut out = vec![0xee; cut.frame_bytes()];
-        let len = cut.write(frame, index, &mut out);
-        assert_eq!(len, cut.frame_bytes_of(index));
+        let mut out = vec![0xee; gso_layout.max_segment_bytes()];
+        let len = gso_layout.write(frame, index, &mut out);
+        assert_eq!(len, gso_layout.segment_len(index));
         out.truncate(len);
         out
     };
-    (0..cut.count()).map(write).collect()
+    (0..gso_layout.count()).map(write).collect()
 }
 
-fn spec(is_ipv4: bool, is_tcp: bool, payload: usize) -> SuperFrameSpec {
-    SuperFrameSpec {
+fn spec(is_ipv4: bool, is_tcp: bool, payload: usize) -> GsoFrameSpec {
+    GsoFrameSpec {
         is_ipv4,
         is_tcp,
         tcp_flags: tcp_flag::ACK | tcp_flag::PSH,
@@ -248,7 +248,7 @@ proptest! {
     ) {
         prop_assume!(payload.len() > segment && payload.len() <= segment * PARTS_MAX);
         let tcp_flags = tcp_flag::ACK | if is_push { tcp_flag::PSH } else { 0 };
-        let spec = SuperFrameSpec {
+        let spec = GsoFrameSpec {
             is_ipv4, is_tcp, tcp_flags, option_words, segment, payload, sequence, id,
         };
         let (header, frame) = spec.build();
@@ -273,10 +273,10 @@ proptest! {
         let header = VnetHeader {
             flags: 1, gso_type: gso, header_bytes, segment_bytes, checksum_start, checksum_offset,
         };
-        if let Ok(Some(cut)) = SuperFrame::parse(&header, &frame) {
-            let mut out = vec![0; cut.frame_bytes()];
-            for index in 0..cut.count() {
-                prop_assert_eq!(cut.write(&frame, index, &mut out), cut.frame_bytes_of(index));
+        if let Ok(Some(gso_layout)) = GsoLayout::parse(&header, &frame) {
+            let mut out = vec![0; gso_layout.max_segment_bytes()];
+            for index in 0..gso_layout.count() {
+                prop_assert_eq!(gso_layout.write(&frame, index, &mut out), gso_layout.segment_len(index));
             }
         }
         let _ = complete_checksum(&header, &mut frame);

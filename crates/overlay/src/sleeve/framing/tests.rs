@@ -42,8 +42,8 @@ fn lane(key: Option<Arc<SessionKey>>, outbound: bool) -> SleeveParams {
         mtu_bytes: 1414,
         max_payload_bytes: 1472,
         exceeds_kernel_mtu: false,
-        stack_frag: true,
-        batches: true,
+        fragments_arrive: true,
+        allows_gso: true,
     }
 }
 
@@ -58,7 +58,7 @@ fn path(params: &SleeveParams) -> UdpPath {
         from: None,
         max_payload_bytes: params.max_payload_bytes,
         exceeds_kernel_mtu: params.exceeds_kernel_mtu,
-        takes_batches: true,
+        allows_gso: true,
     }
 }
 
@@ -245,7 +245,7 @@ fn equal_datagrams_leave_in_one_call_and_a_shorter_one_ends_it() {
     let (mut train, _) = train(lane(None, true), true);
     for size in [1000, 1000, 1000, 900, 1000, 1200, 1200] {
         append(&mut train, &vec![0; size]).unwrap();
-        train.close();
+        train.finish_datagram();
     }
     let (datagrams, calls) = flush(&mut train);
     assert_eq!(datagrams.len(), 7);
@@ -274,7 +274,7 @@ fn numbers_end_before_the_space_does() {
         train.begin(&FRAMING, &tunnel, path(&params), true);
         for _ in 0..3 {
             append(&mut train, &[0; 60]).unwrap();
-            train.close();
+            train.finish_datagram();
         }
         let mut sent = 0;
         let is_all = train.flush(|_, _, bytes, size| sent += bytes.chunks(size).count());
@@ -298,8 +298,8 @@ fn renewed_lane(ids: &[u8], cipher: Cipher, outbound: bool) -> SleeveParams {
     };
     let ring = KeyRing {
         preshared: unused(),
-        sealing: named(&ids[0]),
-        opening: ids.iter().map(named).collect(),
+        encrypt_key: named(&ids[0]),
+        decrypt_keys: ids.iter().map(named).collect(),
     };
     SleeveParams {
         protection: Protection::Renewed(Arc::new(ring), cipher),
@@ -416,7 +416,7 @@ fn take_numbers(tunnel: &SleeveTunnel, is_df: bool, mixed: &AtomicUsize) -> Vec<
     let mut runs: Vec<Range<u64>> = Vec::new();
     let mut is_mixed = false;
     for _ in 0..NUMBERS {
-        let number = tunnel.next_number(is_df).unwrap();
+        let number = tunnel.next_sequence(is_df).unwrap();
         match runs.last_mut().filter(|run| run.end == number) {
             Some(run) => run.end += 1,
             None => runs.push(number..number + 1),
@@ -470,8 +470,8 @@ fn a_renewed_key_seals_no_more_than_its_share_of_numbers() {
         let opening = Vec::new();
         let protection = Protection::Renewed(
             Arc::new(KeyRing {
-                sealing,
-                opening,
+                encrypt_key: sealing,
+                decrypt_keys: opening,
                 preshared: unused(),
             }),
             cipher,
@@ -481,11 +481,11 @@ fn a_renewed_key_seals_no_more_than_its_share_of_numbers() {
             ..first
         });
         for is_df in [true, false] {
-            assert_eq!(same.next_number(is_df), Some(NUMBERS_PER_KEY - 1));
-            assert_eq!(same.next_number(is_df), None);
+            assert_eq!(same.next_sequence(is_df), Some(NUMBERS_PER_KEY - 1));
+            assert_eq!(same.next_sequence(is_df), None);
         }
         let next = same.rekeyed(&renewed_lane(&[1], cipher, true));
-        assert_eq!(next.next_number(true), Some(NUMBERS_PER_KEY + 1));
+        assert_eq!(next.next_sequence(true), Some(NUMBERS_PER_KEY + 1));
     }
 }
 
@@ -500,17 +500,17 @@ fn numbers_last_longer_than_any_session() {
     let key = key(&"42".repeat(32));
     let [mut sender, receiver] =
         [true, false].map(|end| tunnel_of(&lane(Some(Arc::clone(&key)), end)));
-    let end = sender.numbers_end();
+    let end = sender.sequence_limit();
     for number in (0..PARTS).map(|part| end / PARTS * part).chain([end - 1]) {
         sender = sender.with_counters_at(number);
         for is_df in [true, false] {
-            assert_eq!(sender.next_number(is_df), Some(number));
+            assert_eq!(sender.next_sequence(is_df), Some(number));
             let mut datagram = [0; 100];
             sender.seal(REMOTE, is_df, number, &mut datagram);
             assert_eq!(receiver.open(&mut datagram), Ok(true), "{number}");
         }
     }
-    assert_eq!(sender.next_number(true), None);
+    assert_eq!(sender.next_sequence(true), None);
 }
 
 /// F48: what both ends seal under one number, with the "don't fragment" bit and without, has four nonces.
@@ -551,8 +551,8 @@ fn no_lane_lets_a_sealed_datagram_in_twice() {
             mtu_bytes: 1414,
             max_payload_bytes: 1472,
             exceeds_kernel_mtu: is(2),
-            stack_frag: is(3),
-            batches: true,
+            fragments_arrive: is(3),
+            allows_gso: true,
         };
         for is_df in [true, false] {
             let mut datagram = [0; 100];

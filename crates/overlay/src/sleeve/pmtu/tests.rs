@@ -104,7 +104,7 @@ impl Bench {
         let packet = mtu + self.overhead;
         let is_discovery = frame_bytes == PMTU_DISCOVERY_BYTES;
         let heeds_kernel =
-            is_discovery || (mtu <= self.pmtu.mtu_bytes() && !self.pmtu.exceeds_kernel());
+            is_discovery || (mtu <= self.pmtu.mtu_bytes() && !self.pmtu.exceeds_kernel_mtu());
         let kernel = self.learned.unwrap_or(self.interface).min(self.interface);
         let limit = if heeds_kernel { kernel } else { self.interface };
         if packet > limit {
@@ -367,7 +367,11 @@ fn growth_is_noticed_while_it_is_silent_and_while_the_kernel_remembers_less() {
                 took <= GROWTH_INTERVAL + CONFIRM_INTERVAL + ROUND_TIME * 5,
                 "{took:?}"
             );
-            assert_eq!(bench.pmtu.exceeds_kernel(), truthful, "{narrow} to {wide}");
+            assert_eq!(
+                bench.pmtu.exceeds_kernel_mtu(),
+                truthful,
+                "{narrow} to {wide}"
+            );
             bench.run_for(Duration::from_secs(60));
             assert_eq!(bench.underlay(), wide, "and it stays");
         }
@@ -380,10 +384,10 @@ fn what_the_kernel_forgets_is_believed_again() {
     bench.learned = Some(1300);
     bench.pmtu.handle_too_big(1300, bench.now);
     bench.path = Some(1500);
-    bench.run_until(|bench| bench.pmtu.exceeds_kernel());
+    bench.run_until(|bench| bench.pmtu.exceeds_kernel_mtu());
     bench.learned = None;
     bench.run_for(CONFIRM_INTERVAL * 2 + ROUND_TIME * 4);
-    assert!(!bench.pmtu.exceeds_kernel());
+    assert!(!bench.pmtu.exceeds_kernel_mtu());
     assert_eq!(bench.underlay(), 1500);
 }
 
@@ -467,7 +471,7 @@ fn tests_of_a_steady_path_cost_little() {
 fn suspicion_confirms_at_once() {
     let mut bench = Bench::settled(V4, true, 1500, 1500);
     bench.path = Some(1300);
-    bench.pmtu.suspect(bench.now);
+    bench.pmtu.recheck_path(bench.now);
     bench.drain();
     let took = bench.run_until(Bench::full_size_passes);
     assert!(took <= ROUND_TIME);

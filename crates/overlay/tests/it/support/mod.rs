@@ -333,8 +333,8 @@ fn lane(us: u64, other: u64) -> SleeveParams {
         mtu_bytes: 1414,
         max_payload_bytes: 1472,
         exceeds_kernel_mtu: false,
-        stack_frag: true,
-        batches: true,
+        fragments_arrive: true,
+        allows_gso: true,
     }
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use nacl::SessionKey;
 use overlay::forward::{HandshakeHandler, TableCompiler};
-use overlay::frame::send_mode::Limits;
+use overlay::frame::send_mode::TunnelLimits;
 use overlay::kind::{Kind, TunnelParams};
 use overlay::offer::{TunnelRange, WireguardPairing};
 use overlay::protection::{Cipher, KeyRing, KeyWithId, Preshared, Protection};
@@ -39,11 +39,11 @@ impl HandshakeHandler for Sessions {
         &self.0
     }
 
-    fn tell(&self, _: Event) -> bool {
+    fn queue_event(&self, _: Event) -> bool {
         true
     }
 
-    fn hand_over(&self, _: Endpoint, _: &[u8]) {}
+    fn queue_handshake(&self, _: Endpoint, _: &[u8]) {}
 }
 
 /// The static key of a host.
@@ -59,11 +59,11 @@ fn private_key(n: u64) -> PrivateKey {
 pub(crate) fn keys(number: u64, sealing: u8) -> Protection {
     let key = Arc::new(SessionKey::from_bytes([number as u8; 32]));
     let ring = KeyRing {
-        sealing: KeyWithId {
+        encrypt_key: KeyWithId {
             id: sealing,
             key: Arc::clone(&key),
         },
-        opening: Vec::new(),
+        decrypt_keys: Vec::new(),
         preshared: Preshared { number, key },
     };
     Protection::Renewed(Arc::new(ring), Cipher::AesGcm)
@@ -79,12 +79,12 @@ pub(crate) fn table(us: u64, change: impl Fn(u64, &mut WireguardParams)) -> Forw
         let other = other.to_u64();
         let mut lane = WireguardParams {
             uid: 7,
-            holds: 0,
+            hold_count: 0,
             is_punched: false,
             path: SleeveParams {
                 protection: keys(0, 0),
                 mtu_bytes: 1390,
-                stack_frag: false,
+                fragments_arrive: false,
                 ..lane(us, other)
             },
             pairing: WireguardPairing {
@@ -128,7 +128,7 @@ pub(crate) fn engines() -> [Device; 3] {
             };
             all[other].handle_datagram(from, &message, false, NOW);
             if message::message_type(&message) == Some(message::MessageType::Data) {
-                let table = all[other].table();
+                let table = all[other].lookup_tables();
                 let opened =
                     Inbound::default().open(&table, from, &mut message, NOW.uptime, &mut |_| true);
                 assert_eq!(opened, Ok(None));
@@ -140,10 +140,10 @@ pub(crate) fn engines() -> [Device; 3] {
 
 impl Host {
     /// Host `us` of the line, whose frames go by WireGuard.
-    pub(crate) fn wireguard(us: u64, limits: Limits) -> Self {
+    pub(crate) fn wireguard(us: u64, limits: TunnelLimits) -> Self {
         Self::with_engine(&table(us, |_, lane| {
             lane.path.mtu_bytes = limits.mtu_bytes;
-            lane.path.stack_frag = limits.may_be_fragmented;
+            lane.path.fragments_arrive = limits.may_be_fragmented;
         }))
     }
 
@@ -153,10 +153,10 @@ impl Host {
         let sealer = |link| {
             device
                 .shared_peer(&key(far_end(link).to_u64()))
-                .map(Encryptor::Engine)
+                .map(Encryptor::Userspace)
         };
         Self {
-            engine: Some(Engine(Sessions(device.table()), Inbound::default())),
+            engine: Some(Engine(Sessions(device.lookup_tables()), Inbound::default())),
             ..Self::by(TableCompiler::new().compile_with(table, &sealer))
         }
     }

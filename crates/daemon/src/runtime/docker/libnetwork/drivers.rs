@@ -218,7 +218,7 @@ impl Plugin {
         Ok(json!({
             "Err": "",
             "InterfaceName": {
-                "SrcName": endpoint.guest(), "DstName": "", "DstPrefix": INSIDE_PREFIX
+                "SrcName": endpoint.container_end_name(), "DstName": "", "DstPrefix": INSIDE_PREFIX
             },
             "Gateway": "",
             "GatewayIPv6": "",

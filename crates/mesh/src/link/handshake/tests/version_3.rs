@@ -213,7 +213,7 @@ fn a_sealed_introduction_of_version_2_that_speaks_of_version_3_ends_the_link() {
             true,
         );
         let theirs = weft(max, "secret", [8; 32], true).features.encode_v2();
-        let error = ours.push(&session.seal(&theirs).unwrap()).err();
+        let error = ours.push(&session.encode_frame(&theirs).unwrap()).err();
         assert_eq!(error, is_refused.then_some(HandshakeFailure::Downgraded));
         assert_eq!(ours.take_output().is_empty(), is_refused);
     }

@@ -2,7 +2,7 @@
 
 use std::net::{Ipv4Addr, SocketAddrV4};
 
-use linux::capture::Sender;
+use linux::capture::FrameSender;
 use wire::ethernet::MacAddr;
 
 use super::*;
@@ -40,7 +40,7 @@ impl Pod {
 fn inject(namespace: &Namespace, interface: &str, frame: &[u8]) {
     let index = namespace.index(interface);
     namespace
-        .within(|| Sender::open(index, IPV4)?.send(frame))
+        .within(|| FrameSender::open(index, IPV4)?.send(frame))
         .expect("it is sent");
 }
 
