@@ -9,7 +9,7 @@ use wire::ethernet::MacAddr;
 
 use crate::netlink::Link;
 
-/// Broadcasts an announcement for each address from a link of the calling thread's namespace.
+/// Broadcasts a gratuitous ARP request for each address, from a link in the calling thread's namespace.
 ///
 /// Best effort: neighbours with an old entry find out by themselves a few seconds later.
 pub(crate) fn announce(link: &Link, addresses: impl IntoIterator<Item = Ipv4Addr>) {

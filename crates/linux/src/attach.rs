@@ -26,7 +26,7 @@ use pair::VethPair;
 pub use crate::attach_config::AttachConfig;
 pub(crate) use pair::is_container_port;
 
-/// What attaching changed.
+/// The result of attaching a container: its interface, and what was changed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Attached {
     /// Whether the interface was created; otherwise it already existed.
@@ -37,15 +37,15 @@ pub struct Attached {
     pub mac: MacAddr,
     /// The name of the container interface.
     pub interface: String,
-    /// The name of its host end.
+    /// The name of the host's end of the veth pair, which is a bridge port.
     pub port: String,
-    /// The MAC address of its host end.
+    /// The MAC address of the host's end of the veth pair.
     pub port_mac: Option<MacAddr>,
     /// The MTU of the container interface.
     pub mtu_bytes: u32,
 }
 
-/// What detaching changed.
+/// The result of detaching addresses from a container's interface.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Detached {
     /// Addresses that were removed.
@@ -61,7 +61,7 @@ pub struct AttachmentState {
     pub mac: MacAddr,
     /// The interface's addresses, excluding IPv6 link-local ones.
     pub addresses: Vec<Cidr>,
-    /// The ifalias tag of the host end, which names the owner.
+    /// The tag in the ifalias of the veth pair's host end, which names the container or endpoint that owns it.
     pub tag: Option<IfaliasTag>,
 }
 
@@ -74,7 +74,7 @@ pub enum AttachError {
     /// The bridge is missing or not a bridge.
     #[error(transparent)]
     Bridge(#[from] BridgeError),
-    /// The identifier cannot be part of an interface name.
+    /// The container's identifier cannot be part of an interface name.
     #[error("invalid container identifier {0:?}")]
     Id(String),
     /// The veth pair could not be created.
@@ -96,10 +96,10 @@ pub enum AttachError {
     /// The container ended while it was being attached.
     #[error("Container {0} died")]
     Died(String),
-    /// The interface now belongs to another owner.
+    /// The interface is tagged as belonging to another container or endpoint, which this names.
     #[error("the namespace now belongs to {0}: try again")]
     OwnedByOther(String),
-    /// The interface was moved to another namespace, with its address.
+    /// The container's interface was moved to another namespace, with its address. This names its host end.
     #[error(
         "the container's interface is in another namespace (its host end is {0}): \
          detach or delete it there first"
@@ -113,8 +113,8 @@ pub enum AttachError {
     Link(#[from] LinkError),
 }
 
-/// An attachable network namespace, with a netlink socket inside it so that netlink requests need no thread in the
-/// namespace.
+/// A container's network namespace, opened for attaching. It has a netlink socket inside, so that netlink requests need
+/// no thread in the namespace.
 #[derive(Debug)]
 pub struct Sandbox {
     netns: Netns,
@@ -123,7 +123,7 @@ pub struct Sandbox {
 }
 
 impl Sandbox {
-    /// Opens a namespace. Rejects the host's own.
+    /// Opens a netlink socket inside a container's namespace. Rejects the host's own namespace.
     pub fn enter(netns: Netns) -> Result<Self, AttachError> {
         netns.ensure_not_host()?;
         let (cookie, is_first, inner) = run_in(&netns, || {
@@ -256,7 +256,7 @@ impl Sandbox {
         Ok(plugged?)
     }
 
-    /// Removes the interface if it is still a placeholder.
+    /// Removes the interface if it is still a placeholder: down and without addresses.
     pub fn remove_placeholder(&mut self, interface: &str) -> Result<(), AttachError> {
         if let Some(pair) = self.find(&mut Netlink::open()?, interface)?
             && self.is_bare(&pair)?
@@ -447,7 +447,7 @@ impl Sandbox {
     }
 }
 
-/// Recreates the interface that had this index, if its container is still alive.
+/// Recreates a container's deleted interface, whose host end had this interface index, if the container is still alive.
 pub(crate) fn restore(containers: &Containers, index: u32) -> Result<(), AttachError> {
     let Some(lost) = containers.by_port_index(index) else {
         return Ok(());

@@ -6,17 +6,18 @@ use wire::ethernet::MacAddr;
 
 use crate::netlink::StaticRoute;
 
-/// The name prefix of host ends.
+/// The name prefix of the host's end of a container's veth pair.
 pub const PORT_PREFIX: &str = "vethwepl";
 
-/// The desired configuration of one attachment.
+/// The desired configuration of one container interface and its veth pair.
 #[derive(Clone, Debug)]
 pub struct AttachConfig {
     /// The container's process id in decimal, or its identifier. The first 7 characters name the veth pair.
     pub id: String,
-    /// The fallback for `id` if a link with that name already exists.
+    /// Names the veth pair in place of `id` if a link with the name from `id` already exists.
     pub fallback_id: Option<String>,
-    /// The owner's tag. An interface not named `ethwe` is a separate owner ([`host::EndpointId::Interface`]).
+    /// The tag for the host end's ifalias, which names the container or endpoint that owns the interface. An interface
+    /// not named `ethwe` counts as a separate owner ([`host::EndpointId::Interface`]).
     pub tag: Option<IfaliasTag>,
     /// The interface name inside the container. The interface is still found if the container renames it.
     pub interface: String,
@@ -28,7 +29,8 @@ pub struct AttachConfig {
     pub mtu_bytes: Option<u32>,
     /// The addresses that the interface should have. Any others are kept.
     pub addresses: Vec<Cidr>,
-    /// Whether to route multicast through this interface. The wait program treats the route as the readiness signal.
+    /// Whether to route multicast through this interface. The program that delays a container's entry point until the
+    /// network is ready waits for this route.
     pub multicast_route: bool,
     /// Further routes. They are restored with the interface or its addresses, but not if they alone are removed,
     /// because a chained CNI plugin may do that.

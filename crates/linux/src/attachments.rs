@@ -19,13 +19,13 @@ use crate::netns::{Netns, namespaces, run_in};
 /// A container interface that is attached to the bridge.
 #[derive(Debug)]
 pub struct Attachment {
-    /// The bridge port.
+    /// The host's end of the veth pair, which is a bridge port.
     pub port: Link,
     /// The container's namespace.
     pub netns: Netns,
     /// The namespace's unique id.
     pub id: NamespaceId,
-    /// A process in that namespace; `None` if only a name keeps it alive.
+    /// A process in that namespace; `None` if none is known, as when only a name in `/run/netns` keeps it alive.
     pub pid: Option<u32>,
     /// Interface name inside the container.
     pub interface: String,
@@ -42,7 +42,8 @@ pub struct Attachment {
 }
 
 impl Attachment {
-    /// Reads the container's end of a port. Returns `None` if that is not in this namespace.
+    /// Reads the container's end of the veth pair whose host end is `port`. Returns `None` if that end is not in
+    /// `netns`.
     pub fn read(port: Link, netns: Netns) -> Result<Option<Self>, LinkError> {
         let Ok((netlink, cookie)) = run_in(&netns, || (Netlink::open(), netns_cookie())) else {
             return Ok(None);
@@ -123,7 +124,7 @@ pub fn find_attachments(bridge: &str) -> Result<Vec<Attachment>, BridgeError> {
     Ok(found)
 }
 
-/// Deletes the interface of an endpoint while no daemon runs, with its rules if the namespace can be found.
+/// Deletes an endpoint's interface while no daemon runs, with its multicast filter if the namespace can be found.
 pub fn delete_offline(owner: &ManagedId) -> Result<(), LinkError> {
     let (mut host, ident) = (Netlink::open()?, owner.to_string());
     let is_meant = |port: &Link| port.label.as_ref().is_some_and(|tag| tag.ident() == ident);
@@ -141,8 +142,8 @@ pub fn delete_offline(owner: &ManagedId) -> Result<(), LinkError> {
     host.delete_link(&port).map(drop)
 }
 
-/// Deletes the interfaces of these owners whose namespace has no process and no name any more, which the kernel can take
-/// long to do. Returns the owners that have no interface left.
+/// Deletes the interfaces of those `owners` whose namespace no longer has a process or a name. The kernel would delete
+/// them too, but can take long. Returns the owners that have no interface left.
 pub fn remove_orphaned(
     mut owners: BTreeSet<EndpointId>,
 ) -> Result<BTreeSet<EndpointId>, LinkError> {

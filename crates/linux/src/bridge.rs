@@ -20,7 +20,8 @@ pub const DEFAULT_MTU_BYTES: u32 = 1376;
 /// both sleeve and WireGuard, a segment fills a datagram of up to 1472 bytes on a 1500-byte path, and 44 of those fit
 /// one send. So the limit allows exactly 44 segments of 1324 bytes (the MSS at the default MTU).
 pub const GSO_MAX_BYTES: u32 = 59_500;
-/// The GSO limit where the kernel forwards unencrypted traffic and sleeve is the exception. It is the kernel's default.
+/// The largest GSO packet, in bytes, on hosts where the kernel forwards unencrypted traffic and the userspace tunnel
+/// (sleeve) is only a fallback. It is the kernel's default.
 pub const KERNEL_GSO_MAX_BYTES: u32 = 65_536;
 
 /// The desired configuration of the bridge.
@@ -28,7 +29,7 @@ pub const KERNEL_GSO_MAX_BYTES: u32 = 65_536;
 pub struct BridgeConfig {
     /// Interface name.
     pub name: String,
-    /// Hardware address: the peer name.
+    /// The bridge's MAC address, which is this host's peer name.
     pub mac: MacAddr,
     /// MTU in bytes.
     pub mtu_bytes: u32,
@@ -64,7 +65,7 @@ pub enum BridgeError {
         "cannot attach {0:?}: name a bridge other than Weft's own; 'ip link show type bridge' lists them"
     )]
     NotAttachable(String),
-    /// The port is plugged into another bridge.
+    /// The interface is already a port of another bridge.
     #[error("interface {port} belongs to another bridge")]
     PortTaken {
         /// The interface that was to be plugged in.

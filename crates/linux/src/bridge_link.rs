@@ -14,7 +14,7 @@ const FAR_PREFIX: &str = "vethwebg";
 /// The number of bytes that an interface name has left after either prefix.
 const SUFFIX_BYTES_MAX: usize = 7;
 
-/// Connects `other` to `bridge`. Repeating it changes nothing.
+/// Connects the bridge `other` to Weft's `bridge` with a veth pair. It is idempotent.
 pub fn attach(bridge: &str, other: &str) -> Result<(), BridgeError> {
     let mut netlink = Netlink::open()?;
     let own = require_bridge(&mut netlink, bridge)?;
@@ -51,7 +51,7 @@ pub fn attach(bridge: &str, other: &str) -> Result<(), BridgeError> {
     Ok(())
 }
 
-/// Returns the IPv4 subnets of the attached bridges.
+/// Returns the IPv4 subnets of the bridges that [`attach`] has connected. `addresses` are by interface index.
 pub(crate) fn subnets(links: &[Link], addresses: &[(u32, Cidr)]) -> BTreeSet<Cidr> {
     let ends = links
         .iter()

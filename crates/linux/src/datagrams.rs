@@ -65,7 +65,7 @@ impl ServerSocket {
         Ok(Self { socket, local })
     }
 
-    /// The address it is bound to.
+    /// Returns the address that the socket is bound to.
     pub const fn local_address(&self) -> SocketAddr {
         self.local
     }

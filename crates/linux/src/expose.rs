@@ -11,8 +11,8 @@ use crate::arp;
 use crate::bridge::{BridgeError, require_bridge};
 use crate::netlink::Netlink;
 
-/// Adds an address to the bridge and announces it; `false` if it was there already, also with
-/// another prefix length.
+/// Gives the host an address on the bridge, and sends gratuitous ARP for an IPv4 one. Returns `false` if the bridge
+/// already had the address, with any prefix length.
 pub fn expose(bridge: &str, cidr: Cidr) -> Result<bool, BridgeError> {
     let mut netlink = Netlink::open()?;
     let link = require_bridge(&mut netlink, bridge)?;
@@ -25,7 +25,8 @@ pub fn expose(bridge: &str, cidr: Cidr) -> Result<bool, BridgeError> {
     Ok(added)
 }
 
-/// Removes an address from the bridge, whatever its prefix length; `false` if it was not there.
+/// Undoes [`expose`], as `weft hide` does: removes an address from the bridge, whatever its prefix length. Returns
+/// `false` if it was not there.
 pub fn hide(bridge: &str, cidr: Cidr) -> Result<bool, BridgeError> {
     let mut netlink = Netlink::open()?;
     let link = require_bridge(&mut netlink, bridge)?;
@@ -36,7 +37,7 @@ pub fn hide(bridge: &str, cidr: Cidr) -> Result<bool, BridgeError> {
     Ok(netlink.delete_address(&link, present)?)
 }
 
-/// The addresses the bridge has.
+/// Returns the host's addresses on the bridge, except IPv6 link-local ones.
 pub fn exposed_addresses(bridge: &str) -> Result<Vec<Cidr>, BridgeError> {
     let mut netlink = Netlink::open()?;
     let link = require_bridge(&mut netlink, bridge)?;

@@ -42,8 +42,8 @@ pub use values::{FloodRemainder, ForwardingTables, KernelNextHop};
 /// The eBPF object, which `cargo xtask bpf` compiles.
 static OBJECT: &[u8] = include_bytes_aligned!("../../../bpf/fastdp.o");
 
-/// The names of the programs' counters, in their order. Where the threads count the same, the name is that of
-/// `overlay::frame::counters`.
+/// The names of the eBPF programs' counters, in their order. Where the daemon's data threads count the same, the name
+/// is that of `overlay::frame::counters`.
 const COUNTERS: [&str; 17] = [
     "kernel_frames_out",
     "kernel_frames_in",
@@ -69,21 +69,23 @@ const COUNTERS: [&str; 17] = [
 pub struct FastdpSetup<'a> {
     /// The name of the VXLAN device, which is created as a bridge port.
     pub port: &'a str,
-    /// The name of the TAP, which must exist.
+    /// The name of the TAP device through which the eBPF programs exchange frames with the daemon. It must exist.
     pub tap: &'a str,
     /// The UDP port on which VXLAN packets are sent and received.
     pub udp_port: u16,
     /// This host's peer name.
     pub local_peer: PeerName,
-    /// Whether ARP requests and neighbour solicitations for known addresses are answered on this host.
+    /// Whether ARP requests and neighbour solicitations for known addresses are answered on this host instead of
+    /// flooded.
     pub has_proxy_arp: bool,
     /// The number of MAC addresses to remember, within [`MAC_TABLE_SIZES`]; `None` for the default.
     pub mac_table_size: Option<u32>,
-    /// If set, forwarding that is inherited from the previous daemon continues only with neighbours in this range.
+    /// If set, the forwarding state that is inherited from the previous daemon is kept only for neighbours whose VXLAN
+    /// address is in this range.
     pub keep_only_range: Option<Cidr>,
 }
 
-/// The fast datapath of one host. Dropping it removes the device and with it the programs.
+/// The in-kernel VXLAN forwarding of one host. Dropping it removes the VXLAN device, and with it the eBPF programs.
 pub struct Fastdp {
     port: Link,
     tap: Link,
@@ -107,9 +109,9 @@ pub struct Fastdp {
 }
 
 impl Fastdp {
-    /// Creates the VXLAN device in the network namespace of the calling thread, and attaches the programs to it and to
-    /// the TAP. Nothing is forwarded before [`Self::write_tables`], unless a killed daemon with our peer name left its
-    /// device behind: that is taken over, and forwarding continues with its tables ([`Self::tables`]).
+    /// Creates the VXLAN device in the network namespace of the calling thread, and attaches the eBPF programs to it
+    /// and to the TAP. Nothing is forwarded before [`Self::write_tables`], unless a killed daemon with our peer name
+    /// left its device behind: that is taken over, and forwarding continues with its tables ([`Self::tables`]).
     pub fn start(setup: &FastdpSetup<'_>) -> Result<(Self, BpfEvents), FastdpError> {
         let is_there = Netlink::open()?.link(setup.port)?.is_some();
         let started = Self::start_on(setup);
@@ -137,8 +139,8 @@ impl Fastdp {
         }
     }
 
-    /// Loads programs for the device and TAP of a running daemon, whose own programs keep forwarding until
-    /// [`Self::replace_programs`].
+    /// Loads the eBPF programs during an upgrade, for the VXLAN device and TAP of the daemon that is still running. Its
+    /// own programs keep forwarding until [`Self::replace_programs`].
     pub fn load_successor(setup: &FastdpSetup<'_>) -> Result<(Self, BpfEvents), FastdpError> {
         let find = |netlink: &mut _, setup: &FastdpSetup<'_>, ours| {
             let (left, link) = find_port(netlink, setup, ours)?.ok_or(FastdpError::Incompatible)?;
@@ -147,7 +149,8 @@ impl Fastdp {
         Self::load(setup, find).map(|(fastdp, events, _)| (fastdp, events))
     }
 
-    /// Replaces the running daemon's programs. Each is swapped atomically, so every frame meets the old or the new one.
+    /// Replaces the running daemon's eBPF programs. Each is swapped atomically, so every frame meets the old or the new
+    /// one.
     pub fn replace_programs(&mut self) -> Result<(), FastdpError> {
         self.attach(|_| true)
     }
@@ -243,8 +246,8 @@ impl Fastdp {
         Ok(())
     }
 
-    /// Reattaches detached programs and sets the TAP up. Returns `false` if the VXLAN device is gone, and the fast
-    /// datapath must be started again.
+    /// Reattaches any eBPF programs that were detached, and sets the TAP up. Returns `false` if the VXLAN device is
+    /// gone, and the fast datapath must be started again.
     pub fn reconcile(&mut self) -> Result<bool, FastdpError> {
         let mut netlink = Netlink::open()?;
         let port = netlink.link(&self.port.name)?;
@@ -345,8 +348,8 @@ impl Fastdp {
         Ok(())
     }
 
-    /// Sets the addresses of this host's containers, so that ARP requests and neighbour solicitations for them stay
-    /// local.
+    /// Sets the addresses of this host's containers, so that ARP requests and neighbour solicitations for them are not
+    /// sent to other hosts.
     pub fn set_local_addresses(
         &mut self,
         addresses: impl Iterator<Item = IpAddr>,
@@ -374,7 +377,7 @@ impl Fastdp {
         self.mac_map.clone()
     }
 
-    /// Returns the name and value of each of the programs' counters.
+    /// Returns the name and value of each of the eBPF programs' counters, summed over all CPUs.
     pub fn counters(&self) -> impl Iterator<Item = (&'static str, u64)> {
         (0..).zip(COUNTERS).map(|(index, name)| {
             let values = self.counters.get(&index, 0);
@@ -462,8 +465,8 @@ pub fn remove_leftover(port: &str) -> Result<(), LinkError> {
     }
 }
 
-/// Sets the TAP up, with its GSO limit and an MTU that leaves room for the metadata that the programs put before a
-/// frame.
+/// Sets the TAP up, with its GSO limit and an MTU that leaves room for the metadata that the eBPF programs put before
+/// each frame that they pass to the daemon.
 pub fn prepare_tap(tap: &str, mtu_bytes: u32, gso_max_bytes: u32) -> Result<(), LinkError> {
     let mut netlink = Netlink::open()?;
     let link = netlink.require_link(tap)?;

@@ -30,7 +30,8 @@ const SEALS: SealFlags = SealFlags::SEAL
     .union(SealFlags::GROW)
     .union(SealFlags::WRITE);
 
-/// An outgoing message of a record and descriptors. The receiver gets the descriptors in the order they were added.
+/// An outgoing message of serialised data (the record) and file descriptors. The receiver gets the descriptors in the
+/// order they were added.
 #[derive(Default)]
 pub struct FdMessage<'d> {
     /// The serialised data.

@@ -1,7 +1,7 @@
 //! Other programs' firewalls: opens them for Weft's traffic, and probes whether that traffic passes.
 //!
-//! A packet must be accepted by every table, so a table of Weft's own cannot overrule another. Where a default policy or
-//! a catch-all rule would drop its traffic, Weft therefore adds marked rules directly before that point.
+//! A packet must be accepted by every table, so a table of Weft's own cannot overrule another. Where a default policy
+//! or a catch-all rule would drop its traffic, Weft therefore adds marked rules directly before that point.
 
 mod iptables;
 mod nftables;
@@ -31,7 +31,8 @@ pub enum FirewallError {
     Nftables(#[from] std::io::Error),
 }
 
-/// The firewalls in the network namespace of the calling thread.
+/// Keeps Weft's accept rules in other programs' firewall tables, in the network namespace of the calling thread, and
+/// tracks which traffic those still block.
 #[derive(Debug, Default)]
 pub(crate) struct Firewall {
     /// The traffic that the tables were last opened for.
@@ -44,7 +45,8 @@ pub(crate) struct Firewall {
 }
 
 impl Firewall {
-    /// Updates Weft's rules if the traffic has changed or the tables may have, and probes.
+    /// Updates Weft's accept rules if `traffic` has changed or the other programs' tables may have. Then sends test
+    /// packets to find out what is still blocked.
     pub(crate) fn reconcile(&mut self, traffic: &RequiredTraffic, may_have_changed: bool) {
         let is_outdated = may_have_changed || traffic.openings() != self.traffic.openings();
         self.traffic.clone_from(traffic);
@@ -71,7 +73,7 @@ impl Firewall {
         }
     }
 
-    /// Describes the traffic that did not pass, with the commands that allow it.
+    /// Describes each kind of traffic whose test packets were dropped, with the commands that would allow it.
     pub(crate) fn blocked_traffic(&self) -> impl Iterator<Item = String> {
         self.failures
             .iter()
@@ -124,8 +126,8 @@ pub fn remove_rules() -> Result<(), FirewallError> {
     errors.pop().map_or(Ok(()), Err)
 }
 
-/// Returns whether this host's firewall drops a packet that arrives on an interface from `source` for `destination`. The
-/// packet is real, but reaches no program and does not leave the host.
+/// Returns whether this host's firewall drops a UDP or TCP packet from `source` to `destination` that arrives on the
+/// interface with this index. It sends a real test packet, which reaches no program and does not leave the host.
 pub fn drops_input(
     index: u32,
     source: wire::Cidr,
@@ -153,8 +155,8 @@ fn exists() -> bool {
         || std::path::Path::new("/sys/module/ebtables").exists()
 }
 
-/// Reads every table that filters input or forwarded packets. Those of the `previous` tables that still show where Weft's
-/// rules belong are returned as they are.
+/// Reads every table that filters input or forwarded packets. Those of the `previous` tables that still show where
+/// Weft's rules belong are returned as they are.
 fn read(mut previous: Vec<Table>) -> (Vec<Table>, Vec<FirewallError>) {
     let (mut tables, mut errors) = (Vec::new(), Vec::new());
     let is_first = previous.is_empty();

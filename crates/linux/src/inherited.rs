@@ -93,7 +93,8 @@ pub fn listening_sockets() -> io::Result<Vec<Socket>> {
     Ok(listening)
 }
 
-/// Adds these sockets to a handover message.
+/// Adds these server sockets, and the paths of systemd's, to the handover message for the daemon that replaces this
+/// one.
 pub fn save_state<'d>(served: &'d [Socket], message: &mut FdMessage<'d>) {
     let text = |path: &PathBuf| path.to_string_lossy().into_owned();
     let of_manager = Vec::from_iter(stock().of_manager.iter().map(text));
@@ -101,7 +102,7 @@ pub fn save_state<'d>(served: &'d [Socket], message: &mut FdMessage<'d>) {
     served.iter().for_each(|socket| message.push_fd(socket));
 }
 
-/// Takes the sockets from a handover message, and sets [`is_handover_pending`].
+/// Takes the server sockets from the previous daemon's handover message, and sets [`is_handover_pending`].
 pub fn adopt_from_handover(reader: &mut FdMessageReader<'_>) -> Option<()> {
     IS_HANDOVER_PENDING.store(true, Ordering::Release);
     let (of_manager, count): (Vec<String>, usize) = reader.record.take()?;
@@ -121,12 +122,14 @@ pub fn is_handover_pending() -> bool {
     IS_HANDOVER_PENDING.load(Ordering::Acquire)
 }
 
-/// Records that the previous daemon has stopped using them, so that this process owns them.
+/// Records that the previous daemon has stopped using the inherited files, devices and eBPF programs, so that this
+/// process owns them.
 pub fn complete_handover() {
     IS_HANDOVER_PENDING.store(false, Ordering::Release);
 }
 
-/// Returns whether this process should remove a Unix socket's file when it closes the socket.
+/// Returns whether this process should remove a Unix socket's file when it closes the socket. It must not while systemd
+/// or the previous daemon listens there.
 pub fn is_ours_to_remove(path: &Path) -> bool {
     !is_handover_pending() && !stock().of_manager.iter().any(|theirs| theirs == path)
 }

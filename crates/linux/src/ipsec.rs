@@ -17,10 +17,11 @@ use crate::netlink::xfrm::{self, Direction, XfrmHandle};
 use crate::nft::{self, NftError};
 use crate::wireguard::NAME as WIREGUARD;
 
-/// The firewall table. The port listens for IPv6 too.
+/// The nftables table that drops unencrypted VXLAN packets. Its family is `inet`, because the VXLAN port listens for
+/// IPv6 too.
 pub(crate) const GUARD_TABLE: &str = "inet weft_esp_guard";
-/// Its chains, with where each finds the interface and the other host's address, and what it drops. Other datagrams than of VXLAN may go to a
-/// port of that number elsewhere.
+/// Its chains, with where each finds the interface and the other host's address, and what it drops. Other datagrams
+/// than of VXLAN may go to a port of that number elsewhere.
 const CHAINS: [(&str, &str, &str, &str); 2] = [
     ("input", "iifname", "saddr", "meta ipsec missing"),
     (
@@ -37,7 +38,7 @@ pub enum IpsecError {
     /// The kernel lacks ESP with AES-GCM, or another program's association or policy conflicts.
     #[error("IPsec: {0}")]
     Kernel(#[from] io::Error),
-    /// The firewall table was not loaded.
+    /// The nftables table that blocks unencrypted VXLAN could not be loaded or removed.
     #[error(transparent)]
     Nft(#[from] NftError),
 }
@@ -54,7 +55,8 @@ pub struct Ipsec {
 #[derive(Debug, Default)]
 pub struct SecurityAssociations(Vec<XfrmHandle>);
 
-/// Tests whether the kernel accepts a security association, with one that matches no packet.
+/// Checks that the kernel supports ESP with AES-GCM, by adding and removing a security association that matches no
+/// packet.
 pub fn check_support() -> Result<(), IpsecError> {
     let here = Ipv4Addr::LOCALHOST;
     let trial = Association {
@@ -67,7 +69,8 @@ pub fn check_support() -> Result<(), IpsecError> {
 }
 
 impl Ipsec {
-    /// Blocks plaintext on the port, except with `trusted` subnets, until [`remove_all`].
+    /// Loads the nftables table that drops unencrypted VXLAN on this port, except to and from `trusted` subnets. It
+    /// stays until [`remove_all`].
     pub fn block_plaintext(udp_port: u16, trusted: &[Cidr]) -> Result<Self, IpsecError> {
         let mut guard = nft::begin_replacement(GUARD_TABLE);
         for (chain, interface, other, is_clear) in CHAINS {
@@ -114,8 +117,8 @@ impl Ipsec {
         Ok(SecurityAssociations(xfrm::weft_handles()?))
     }
 
-    /// Moves one connection's associations and policies out of `all`, if they are complete. Their sequence numbers
-    /// continue.
+    /// Moves one connection's security associations and policies out of the inherited set `all`, if all four are there.
+    /// Their sequence numbers continue.
     pub fn take_existing(
         &self,
         all: &mut SecurityAssociations,
@@ -131,8 +134,8 @@ impl Ipsec {
         })
     }
 
-    /// Restores the firewall table if it is gone. Returns whether the kernel still has all these associations and
-    /// policies.
+    /// Restores the nftables table that blocks plaintext, if it is gone. Returns whether the kernel still has all the
+    /// given security associations and policies.
     pub fn reconcile<'s>(
         &self,
         seals: impl Iterator<Item = &'s SecurityAssociations>,

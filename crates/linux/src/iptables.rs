@@ -4,7 +4,7 @@ use std::io;
 
 use crate::{netlink, program};
 
-/// Why foreign tables could not be read or changed.
+/// Why an iptables command failed.
 #[derive(Debug, thiserror::Error)]
 pub enum IptablesError {
     /// The program could not be run.
@@ -15,7 +15,7 @@ pub enum IptablesError {
         /// The kernel's reason.
         source: io::Error,
     },
-    /// The program refused.
+    /// The iptables program exited with an error.
     #[error("{program} {arguments}: {message}")]
     Refused {
         /// Its name.
@@ -27,14 +27,16 @@ pub enum IptablesError {
     },
 }
 
-/// One of the four forms of iptables.
+/// One of the four iptables commands: for IPv4 or IPv6, with the nftables or the legacy back end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct IptablesCommand {
+    /// Whether this is `ip6tables`.
     pub(crate) is_ipv6: bool,
     is_legacy: bool,
 }
 
 impl IptablesCommand {
+    /// All four commands.
     pub(crate) const ALL: [Self; 4] = [
         Self {
             is_ipv6: false,
@@ -54,7 +56,8 @@ impl IptablesCommand {
         },
     ];
 
-    /// Returns those that have a table, given the tables of nftables. Listing a legacy table would create it.
+    /// Returns the commands whose back end already has `table`, such as `filter`. `nftables` lists the existing
+    /// nftables tables. This check is needed because listing a legacy table would create it.
     pub(crate) fn in_use(nftables: &[String], table: &str) -> Vec<Self> {
         let has_table = |program: &Self| match program.nftables_name(table) {
             Some(name) => nftables.contains(&name),
@@ -63,12 +66,13 @@ impl IptablesCommand {
         Self::ALL.into_iter().filter(has_table).collect()
     }
 
-    /// Returns what nftables calls a table, unless this is a legacy program.
+    /// Returns the name that an iptables table has in nftables, such as `ip filter`, or `None` for the legacy back end.
     pub(crate) fn nftables_name(self, table: &str) -> Option<String> {
         (!self.is_legacy).then(|| format!("{} {table}", self.family()))
     }
 
-    /// Returns the command. A system with only one back end may install it without a suffix.
+    /// Returns the name of the executable, such as `iptables-nft`. A system with only one back end may install it
+    /// without a suffix.
     pub(crate) fn name(self) -> String {
         let plain = format!("{}tables", self.family());
         let exact = format!("{plain}-{}", if self.is_legacy { "legacy" } else { "nft" });
@@ -81,7 +85,8 @@ impl IptablesCommand {
         }
     }
 
-    /// Returns the rules of a table, or `None` if the program is missing or the table has rules that only `nft` knows.
+    /// Returns the output of `iptables -S` for a table, or `None` if the program is missing or the table has rules that
+    /// only `nft` can read.
     pub(crate) fn list(self, table: &str) -> Result<Option<String>, IptablesError> {
         match run(self.name(), &["-t", table, "-S"], "") {
             Ok(listing) => {
@@ -137,7 +142,8 @@ impl IptablesCommand {
     }
 }
 
-/// Removes Weave Net's chains and rules (`docs/protocol/cli-api.md` section 9), except the rules for these ports.
+/// Removes Weave Net's chains and rules (`docs/protocol/cli-api.md` section 9), except the rules whose destination port
+/// is in `kept_ports`.
 pub fn remove_weave_rules(bridge: &str, kept_ports: &[&str]) -> Result<(), IptablesError> {
     let nftables = netlink::tables().unwrap_or_default();
     let mut listings = Vec::new();
@@ -177,7 +183,8 @@ pub fn remove_weave_rules(bridge: &str, kept_ports: &[&str]) -> Result<(), Iptab
     Ok(())
 }
 
-/// Returns whether Weave Net's policy controller has written its base rules, and its router sends packets to them.
+/// Returns whether Weave Net's network policy controller has written its `WEAVE-NPC` rules, and the `FORWARD` chain
+/// jumps to them.
 pub fn has_weave_policy_rules() -> bool {
     let programs = IptablesCommand::in_use(&netlink::tables().unwrap_or_default(), "filter");
     let mut listings = programs
@@ -242,7 +249,7 @@ fn rule_of(line: &str) -> Option<(String, Rule)> {
     (words.len() > 1).then(|| (words.remove(0), words))
 }
 
-/// Splits a line as a shell would, as far as `iptables -S` quotes: double quotes and backslashes.
+/// Splits a line of `iptables -S` into arguments, undoing its double quotes and backslash escapes.
 pub(crate) fn split_words(line: &str) -> Vec<String> {
     let (mut words, mut word, mut quoted, mut begun) = (Vec::new(), String::new(), false, false);
     let mut characters = line.chars();

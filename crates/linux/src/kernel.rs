@@ -17,16 +17,17 @@ use crate::nft::{self, BlockedPorts, Exposed, HostRules, NftError};
 use crate::sandbox_reconcile::{Containers, RepairError};
 use crate::{expose, sysctl};
 
-/// The settings that Weft's firewall table needs besides [`Desired`].
+/// The fixed settings that Weft's nftables table needs besides [`Desired`].
 #[derive(Clone, Debug)]
 pub struct FirewallConfig {
-    /// Docker's bridge, whose containers must not reach ours through the host; `None` if it uses ours.
+    /// Docker's default bridge, whose containers must not reach Weft's through the host; `None` if Docker uses Weft's
+    /// bridge.
     pub docker_bridge: Option<String>,
-    /// Port of the control API, if it listens on TCP.
+    /// The TCP port of the control API, which is blocked for non-local clients.
     pub control_port: u16,
-    /// TCP ports that containers must not reach.
+    /// The TCP ports of this host that containers must not reach.
     pub blocked_tcp: BTreeSet<u16>,
-    /// UDP ports that containers must not reach.
+    /// The UDP ports of this host that containers must not reach.
     pub blocked_udp: BTreeSet<u16>,
     /// Whether connections to published ports keep their client's address.
     pub preserves_client_ip: bool,
@@ -37,18 +38,22 @@ pub struct FirewallConfig {
 pub struct FirewallInputs {
     /// The addresses at which peers listen, which containers must not reach.
     pub peers: BTreeSet<SocketAddr>,
-    /// The addresses that certainly belong to peers. A bridge that leads to one of them is not blocked.
+    /// The IP addresses that certainly belong to peers. Traffic from a bridge that leads to one of them is not blocked,
+    /// because that peer connects through it.
     pub confirmed_peers: BTreeSet<IpAddr>,
     /// The bridges of Docker networks whose names do not show that they are Docker's.
     pub docker_bridges: BTreeSet<String>,
-    /// The bridges that Docker Engine has been asked about; `None` means all. Newer ones are guarded like Docker's.
+    /// The bridges that Docker Engine has been asked about; `None` means all. Any other bridge may be Docker's, so
+    /// Weft's ports are blocked for it too.
     pub examined_bridges: Option<BTreeSet<String>>,
 }
 
 /// Reads and changes the host's bridge, ports and firewall, in the network namespace of the calling thread.
 #[derive(Debug)]
 pub struct Kernel {
-    /// The exposed addresses that only serve as gateways, and admit no connection from other networks.
+    /// The host's addresses on the bridge that exist only as containers' gateways. New IPv4 connections that are routed
+    /// from other interfaces into their subnets are dropped, unless they go to a published port (DNAT) or to a subnet
+    /// that is also exposed in the ordinary way.
     pub gateway_only_addresses: BTreeSet<IpAddr>,
     ports: FirewallConfig,
     inputs: FirewallInputs,
@@ -58,7 +63,8 @@ pub struct Kernel {
     loaded: Option<(HostRules, Fingerprint)>,
     /// The table that [`Change::LoadTable`] loads, as of the last look.
     rules: HostRules,
-    /// The addresses that are allocated on this host. Until they are known, the table keeps those of the previous daemon.
+    /// The addresses that are allocated on this host. Until they are known, the table keeps those of the previous
+    /// daemon.
     allocated: Option<BTreeSet<Ipv4Addr>>,
     /// What the last look at the firewall found.
     table: Rules,
@@ -121,15 +127,16 @@ impl Kernel {
         }
     }
 
-    /// Sets the firewall's inputs. Returns whether they have changed, or end the use of the previous daemon's firewall.
+    /// Sets the run-time inputs of Weft's nftables table. Returns whether the table must be checked again: the inputs
+    /// have changed, or the previous daemon's table was being kept until they were known.
     pub fn set_firewall_inputs(&mut self, inputs: FirewallInputs) -> bool {
         let is_news = std::mem::take(&mut self.is_inherited) || self.inputs != inputs;
         self.inputs = inputs;
         is_news
     }
 
-    /// Returns what containers must not reach, and from which bridges. A bridge of the engine is left open if a peer or a
-    /// default route is behind it, because peers may connect through it.
+    /// Returns what containers must not reach, and from which bridges. A bridge of the engine is left open if a peer or
+    /// a default route is behind it, because peers may connect through it.
     fn guarded(&self, netlink: &mut Netlink, own: &str, links: &[Link]) -> BlockedPorts {
         let FirewallInputs {
             peers,
@@ -171,7 +178,8 @@ impl Kernel {
         }
     }
 
-    /// Pins the MAC address of Docker's bridge whenever that bridge is new or has been recreated.
+    /// Pins the MAC address of Docker's bridge whenever that bridge is new or has been recreated, so that it does not
+    /// change with the bridge's ports.
     pub fn pin_docker_mac(&mut self, observed: &Observed) {
         let Some(name) = &self.ports.docker_bridge else {
             return;
@@ -194,8 +202,8 @@ impl Kernel {
         }
     }
 
-    /// Reads the links and addresses, and Weft's table if `firewall` says that it may have changed or other rules are
-    /// needed.
+    /// Reads the host's links and addresses, and the state inside containers. Also checks Weft's nftables table if
+    /// `firewall` says that it may have changed, or if it now needs other rules.
     pub fn observe(&mut self, desired: &Desired, firewall: bool) -> Result<Observed, LinkError> {
         let mut netlink = Netlink::open()?;
         let mut changing = self.containers.ports_being_changed();
@@ -260,12 +268,14 @@ impl Kernel {
         }
     }
 
-    /// Returns whether the table has a set of the addresses that are allocated on this host.
+    /// Returns whether Weft's nftables table has a set of the container addresses allocated on this host, which
+    /// [`Self::set_allocated`] must fill. The set is used to preserve client addresses.
     pub const fn needs_allocated_addresses(&self) -> bool {
         self.rules.has_allocated_set()
     }
 
-    /// Updates the addresses that are allocated on this host, without reloading the table.
+    /// Updates the nftables set of the container addresses that are allocated on this host, without reloading Weft's
+    /// table.
     pub fn set_allocated(&mut self, addresses: BTreeSet<Ipv4Addr>) -> io::Result<()> {
         self.allocated = Some(addresses);
         self.update_allocated()
@@ -278,19 +288,20 @@ impl Kernel {
         }
     }
 
-    /// Opens other programs' firewalls for the traffic that [`Self::observe`] last derived, and probes them.
+    /// Adds accept rules to other programs' firewalls for the traffic that [`Self::observe`] last derived, and checks
+    /// with test packets that it passes.
     pub fn reconcile_firewall(&mut self, may_have_changed: bool) {
         if !self.is_inherited {
             self.firewall.reconcile(&self.traffic, may_have_changed);
         }
     }
 
-    /// Describes the traffic that those firewalls block.
+    /// Describes Weft's traffic that other programs' firewalls block, with the commands that would allow it.
     pub fn blocked_traffic(&self) -> impl Iterator<Item = String> {
         self.firewall.blocked_traffic()
     }
 
-    /// Returns whether the bridge is still the link in `observed`, or is still missing.
+    /// Returns whether the bridge has not been created, deleted or replaced since `observed` was read.
     pub fn is_same_bridge(&self, desired: &Desired, observed: &Observed) -> bool {
         let name = &desired.bridge.name;
         let seen = observed.links.iter().find(|link| link.name == *name);
@@ -298,7 +309,7 @@ impl Kernel {
         now.is_ok_and(|now| now.map(|link| link.index) == seen.map(|link| link.index))
     }
 
-    /// Applies one change. It is idempotent.
+    /// Makes one change to the kernel's state, towards `desired`. It is idempotent.
     pub fn apply(&mut self, desired: &Desired, change: &Change) -> Result<(), ApplyError> {
         match change {
             Change::MakeBridge => make_bridge(desired)?,

@@ -38,7 +38,8 @@ impl LibnetworkVeth {
         })
     }
 
-    /// Lists the pairs whose other end is not in a container, by the start of their id and their tag.
+    /// Lists the veth pairs that are not in use by a container. Each is given as the start of its endpoint id, and its
+    /// ifalias tag.
     pub fn unused() -> Result<Vec<(String, IfaliasTag)>, AttachError> {
         let links = Netlink::open()?.links()?.into_iter();
         let unused = links.filter(|link| link.peer_netns_id.is_none());
@@ -123,13 +124,13 @@ impl LibnetworkVeth {
         Ok(())
     }
 
-    /// Returns the host end's ifalias tag, if the pair exists and has one.
+    /// Returns the host end's ifalias tag, which names its owner, if the pair exists and has one.
     pub fn tag(&self) -> Result<Option<IfaliasTag>, AttachError> {
         let port = Netlink::open()?.link(&self.port)?;
         Ok(port.and_then(|port| port.label))
     }
 
-    /// Sets the host end's ifalias tag.
+    /// Sets the host end's ifalias tag, which names its owner.
     pub fn set_tag(&self, label: &IfaliasTag) -> Result<(), AttachError> {
         let mut netlink = Netlink::open()?;
         let port = netlink.require_link(&self.port)?;

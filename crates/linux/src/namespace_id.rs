@@ -9,7 +9,7 @@ use rustix::net::{AddressFamily, SocketType, socket};
 
 use crate::netns::Netns;
 
-/// Returns a namespace's id from the cookie that was read inside it, or from its inode if the kernel has no cookies.
+/// Returns a namespace's unique id from its `SO_NETNS_COOKIE`, or from its inode if the kernel has no such cookies.
 pub(crate) fn namespace_id(netns: &Netns, cookie: Option<u64>) -> NamespaceId {
     let boot = boot_id();
     if let Some(cookie) = cookie {
@@ -23,7 +23,8 @@ pub(crate) fn namespace_id(netns: &Netns, cookie: Option<u64>) -> NamespaceId {
     }
 }
 
-/// The cookie of the calling thread's namespace; `None` before Linux 5.14.
+/// Returns the `SO_NETNS_COOKIE` of the calling thread's namespace, a number that is never reused within one boot;
+/// `None` before Linux 5.14.
 pub(crate) fn netns_cookie() -> Option<u64> {
     let socket = socket(AddressFamily::UNIX, SocketType::DGRAM, None).ok()?;
     let mut cookie = 0_u64;

@@ -1,7 +1,8 @@
 //! Detects the end of a network namespace in which Weft has no interface, without keeping it alive.
 //!
-//! The host's number for a namespace (nsid) lasts exactly as long as the namespace, even if this process cannot see it in
-//! `/proc` or `/run/netns`. Numbers are reused, so a namespace that can be found under the number is compared by its id.
+//! The nsid that the host assigns to a namespace lasts exactly as long as the namespace, even if this process cannot
+//! see it in `/proc` or `/run/netns`. An nsid can be reused, so a namespace that is found under it is compared by its
+//! unique id.
 
 use std::os::fd::AsFd;
 
@@ -12,14 +13,14 @@ use crate::namespace_id::boot_id;
 use crate::netlink::Netlink;
 use crate::netns::{Netns, namespaces};
 
-/// What identifies a namespace until it ends.
+/// A network namespace whose end is to be detected. This does not keep the namespace alive.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WatchedNetns {
-    /// Its unique id.
+    /// The namespace's unique id, which tells it from a later one with the same nsid.
     pub id: NamespaceId,
-    /// The host's number for it.
+    /// The nsid that the host's namespace has assigned to it, as `ip netns list-id` shows.
     pub nsid: i32,
-    /// The path at which it is looked for first.
+    /// The path or name by which the namespace was opened. It is tried before all namespaces are searched.
     pub path: String,
 }
 

@@ -63,7 +63,7 @@ impl NetnsLocator {
         file.is_ok_and(|file| (file.dev(), file.ino()) == (device, inode))
     }
 
-    /// Returns the namespace's identity.
+    /// Returns the device and inode that the namespace had when it was opened.
     pub fn identity(&self) -> NetnsInode {
         self.identity
     }
@@ -92,7 +92,7 @@ pub enum NetnsError {
     /// There is no such namespace.
     #[error("network namespace {0} not found")]
     NotFound(String),
-    /// There is no such process, or it ended while we looked.
+    /// There is no such process, or it ended while its namespace was being opened.
     #[error("process {0} not found")]
     NoProcess(u32),
     /// The file is not the handle of a network namespace.
@@ -104,7 +104,7 @@ pub enum NetnsError {
          connected to weave - perhaps the container was started with --net=host"
     )]
     Host,
-    /// The path leads this process to another namespace than the caller, or to none.
+    /// The daemon cannot see the namespace that its client named: here the path leads to another namespace, or to none.
     #[error(
         "the daemon cannot see the network namespace {0}: share its directory /run/weft with the \
          host, or run its container with --pid host and -v /run:/run:rslave"
@@ -162,7 +162,8 @@ impl Netns {
         Self::of_file(safe_open::open(path, &label)?, label)
     }
 
-    /// The namespace of a descriptor that another process has passed, which knows it as `label`.
+    /// Opens the namespace of a descriptor that another process has passed. `label` is that process's name or path for
+    /// it.
     pub fn of_descriptor(descriptor: BorrowedFd<'_>, label: &str) -> Result<Self, NetnsError> {
         // No `ioctl` may be sent to any other kind of file.
         if !safe_open::is_handle(descriptor) {
@@ -210,6 +211,8 @@ impl Netns {
         Self::of_file(file, label)
     }
 
+    /// Wraps an open namespace file, and fails unless it is a network namespace. `label` is its name or path, for error
+    /// messages and for opening it again.
     pub(crate) fn of_file(file: File, label: String) -> Result<Self, NetnsError> {
         let metadata = file.metadata();
         let metadata = metadata.map_err(|e| NetnsError::unusable(&label, e))?;
@@ -229,7 +232,7 @@ impl Netns {
         })
     }
 
-    /// Returns the namespace's identity.
+    /// Returns the namespace's device and inode, which distinguish it from all other live namespaces.
     pub fn identity(&self) -> NetnsInode {
         self.identity
     }
@@ -243,12 +246,12 @@ impl Netns {
         }
     }
 
-    /// The name, path or process it was opened by.
+    /// Returns the name, path or process by which the namespace was opened, as error messages show it.
     pub fn label(&self) -> &str {
         &self.label
     }
 
-    /// Whether the process it was opened by is known to have ended.
+    /// Returns whether the namespace was opened through a process that is known to have ended since.
     pub fn process_has_ended(&self) -> bool {
         let Some(process) = &self.process else {
             return false;
@@ -261,7 +264,7 @@ impl Netns {
         matches!(poll(&mut fds, Some(&now)), Ok(n) if n > 0)
     }
 
-    /// Fails if this is the caller's own namespace or that of process 1.
+    /// Fails if this is the host's namespace: the caller's own, or that of process 1.
     pub fn ensure_not_host(&self) -> Result<(), NetnsError> {
         let is_own = Self::current()?.identity == self.identity;
         // The first process may be out of sight; then only our own namespace is the host's.

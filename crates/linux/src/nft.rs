@@ -17,7 +17,7 @@ use crate::netlink::nftables::{Nftables, Transaction};
 use crate::netlink::{Fingerprint, rule_count};
 use crate::program;
 
-/// Everything the host's own table should contain.
+/// The content of Weft's nftables table on the host, `inet weft`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HostRules {
     /// Name of the bridge.
@@ -28,7 +28,7 @@ pub struct HostRules {
     pub docker_bridge: Option<String>,
     /// The ports of this host and of its peers that containers must not reach.
     pub blocked_ports: BlockedPorts,
-    /// The subnets the host is exposed to.
+    /// The host's own addresses on the bridge, each with how its subnet is masqueraded and filtered.
     pub exposed: Vec<Exposed>,
     /// The IPv4 subnets of the bridges that `attach-bridge` has connected.
     pub attached_bridge_subnets: BTreeSet<Cidr>,
@@ -45,7 +45,8 @@ pub struct HostRules {
 pub struct BlockedPorts {
     /// The interfaces on which packets from containers arrive.
     pub source_interfaces: BTreeSet<String>,
-    /// The bridges that are known to have no containers. If given, every other bridge is guarded, even before Weft has seen it.
+    /// The bridges that are exempt from the block. If given, the ports are blocked for every other bridge, even before
+    /// Weft has seen it.
     pub exempt_bridges: Option<BTreeSet<String>>,
     /// The blocked TCP ports of this host, on any address.
     pub tcp: BTreeSet<u16>,
@@ -68,14 +69,15 @@ impl BlockedPorts {
     }
 }
 
-/// An address of the host on the bridge.
+/// An address that the host has on the bridge, which exposes it to that container subnet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Exposed {
     /// The host's address and its subnet.
     pub cidr: Cidr,
     /// Whether traffic between the subnet and other networks is masqueraded.
     pub masquerade: bool,
-    /// Whether other networks reach the subnet only through published ports.
+    /// Whether the address exists only as the containers' gateway, so that other networks reach its IPv4 subnet only
+    /// through published ports.
     pub is_gateway_only: bool,
 }
 
@@ -88,13 +90,13 @@ pub enum NftError {
     /// The program could not be run.
     #[error("nft: {0}")]
     Io(#[source] io::Error),
-    /// The program refused the text, or was killed.
+    /// `nft` rejected the rules, or was killed.
     #[error("nft: {0}")]
     Refused(String),
 }
 
 impl HostRules {
-    /// The transaction that makes the host's table contain exactly these rules.
+    /// Returns the `nft` script that replaces Weft's table on the host with exactly these rules.
     pub fn render(&self) -> String {
         let mut text = begin_replacement(HOST_TABLE);
         if self.has_allocated_set() {
@@ -110,6 +112,8 @@ impl HostRules {
         text
     }
 
+    /// Returns whether the table needs a set of the container addresses allocated on this host, to preserve client
+    /// addresses only for those.
     pub(crate) const fn has_allocated_set(&self) -> bool {
         self.preserves_client_ip && self.allocation_subnet.is_some()
     }
@@ -281,8 +285,8 @@ impl HostRules {
     }
 }
 
-/// Loads the host's rules and returns their fingerprint, for [`is_intact`]. If the addresses that are `allocated` on this
-/// host are not known, the table keeps those that it has.
+/// Loads Weft's table on the host and returns its fingerprint, for [`is_intact`]. `allocated` has the container
+/// addresses allocated on this host; with `None` the table keeps those that it has.
 pub fn apply(
     rules: &HostRules,
     allocated: Option<&BTreeSet<Ipv4Addr>>,
@@ -299,7 +303,8 @@ pub fn apply(
     fingerprint().map_err(NftError::Io)
 }
 
-/// Replaces the allocated addresses in a table that has these rules.
+/// Updates the set of the container addresses allocated on this host, in the table that was loaded from `rules`. Does
+/// nothing if those rules have no such set.
 pub fn update_allocated(rules: &HostRules, wanted: &BTreeSet<Ipv4Addr>) -> io::Result<()> {
     if !rules.has_allocated_set() {
         return Ok(());
@@ -321,20 +326,21 @@ fn read_allocated() -> io::Result<BTreeSet<Ipv4Addr>> {
     Ok(keys.copied().map(Ipv4Addr::from).collect())
 }
 
-/// Whether the host's table still is what [`apply`] loaded.
+/// Returns whether Weft's table on the host is still what [`apply`] loaded.
 ///
 /// Someone who flushes all rules removes it; the caller then applies the rules again.
 pub fn is_intact(loaded: &Fingerprint) -> io::Result<bool> {
     Ok(fingerprint()? == *loaded)
 }
 
-/// Removes the host's table; not an error if it is gone.
+/// Removes Weft's table from the host. It is not an error if the table is already gone.
 pub fn remove() -> Result<(), NftError> {
     load(&[HOST_TABLE, SCRATCH_TABLE].map(removing).concat())
 }
 
-/// Removes the table that guarded a tunnel. If `nft` is missing the table stays, which is harmless: it only drops
-/// traffic of the kernel's tunnels, and those that need the table cannot be set up without `nft`.
+/// Removes the nftables table that protects IPsec or kernel WireGuard from plaintext and spoofed packets. If `nft` is
+/// missing the table stays, which is harmless: it only drops traffic of the kernel's tunnels, and those that need the
+/// table cannot be set up without `nft`.
 pub(crate) fn remove_guard_table(table: &str) -> Result<(), NftError> {
     match load(&removing(table)) {
         Err(error @ NftError::Missing) => {
@@ -351,8 +357,8 @@ fn fingerprint() -> io::Result<Fingerprint> {
     client.fingerprint(HOST_TABLE, &bases)
 }
 
-/// Rules of a container's namespace: multicast is accepted from its own subnets only, so that
-/// subnets stay isolated on the shared switch.
+/// Returns the `nft` script for a container's multicast filter. It accepts multicast only from the container's own
+/// subnets, so that subnets stay isolated on the shared switch.
 ///
 /// The rules match the interface by index, because a container could rename it to text that `nft` would interpret.
 pub(crate) fn render_multicast_filter(
@@ -382,12 +388,12 @@ pub(crate) fn render_multicast_filter(
     text
 }
 
-/// Whether a container's namespace has the rules of [`render_multicast_filter`].
+/// Returns whether the calling thread's namespace has the rules of [`render_multicast_filter`] for this interface.
 pub(crate) fn has_multicast_filter(interface: &str) -> io::Result<bool> {
     Ok(rule_count(&guard_table(interface), "input")? > 0)
 }
 
-/// The transaction that removes what [`render_multicast_filter`] made.
+/// Returns the `nft` script that removes the multicast filter of [`render_multicast_filter`].
 pub(crate) fn render_filter_removal(interface: &str) -> String {
     removing(&guard_table(interface))
 }
@@ -405,15 +411,16 @@ fn guard_table(interface: &str) -> String {
     name
 }
 
-/// Runs one transaction in the network namespace of the calling thread. It must declare every table and set that it uses.
+/// Runs an `nft` script as one transaction, in the network namespace of the calling thread. The script must declare
+/// every table and set that it uses.
 pub(crate) fn load(script: &str) -> Result<(), NftError> {
     load_changes(script, String::new)
 }
 
 /// Like [`load`], for a transaction that uses the existing tables and sets that `declarations` declares.
 ///
-/// Before any change, `nft` reads the sets of all tables, and versions up to 1.1.1 crash on those that a later version has
-/// created. Once that has happened, `nft` is kept from reading anything.
+/// Before any change, `nft` reads the sets of all tables, and versions up to 1.1.1 crash on those that a later version
+/// has created. Once that has happened, `nft` is kept from reading anything.
 pub(crate) fn load_changes(
     script: &str,
     declarations: impl FnOnce() -> String,
@@ -472,6 +479,8 @@ fn removing(table: &str) -> String {
     format!("add table {table}\ndelete table {table}\n")
 }
 
+/// Returns the start of an `nft` script that deletes a table, if it exists, and defines it again. The caller appends
+/// the content and the closing brace.
 pub(crate) fn begin_replacement(table: &str) -> String {
     format!("{}table {table} {{\n", removing(table))
 }
@@ -499,10 +508,11 @@ fn close_chain(text: &mut String) {
     text.push_str("\t}\n");
 }
 
+/// Weft's main nftables table on the host, as `FAMILY NAME`.
 pub(crate) const HOST_TABLE: &str = "inet weft";
 /// Its set of the addresses that are allocated on this host.
 const ALLOCATED: &str = "allocated";
-/// An empty table that exists only while [`run_blind`] runs.
+/// An empty table that exists only for a moment, to keep `nft` from reading other tables: see [`run_blind`].
 pub(crate) const SCRATCH_TABLE: &str = "inet weft_scratch";
 
 #[cfg(test)]

@@ -29,9 +29,9 @@ impl fmt::Display for Overlap {
     }
 }
 
-/// Routes of the calling thread's namespace that overlap `wanted`: a subnet when its host bits are
-/// zero, else the one address. Routes by the interface `except`, our own bridge, do not count. For one address, only
-/// the route that the host would use counts, so that an attach does not list all routes.
+/// Returns the routes of the calling thread's namespace that overlap `wanted`. That is a subnet if its host bits are
+/// zero, and otherwise a single address. Routes through the interface `except`, our own bridge, do not count. For a
+/// single address only the route that the host would use counts, so that an attach does not list all routes.
 pub fn routes_overlapping(wanted: Cidr, except: &str) -> Result<Vec<Overlap>, LinkError> {
     let mut netlink = Netlink::open()?;
     let mut routes = if wanted.network() == wanted {
@@ -59,8 +59,8 @@ pub fn routes_overlapping(wanted: Cidr, except: &str) -> Result<Vec<Overlap>, Li
     Ok(overlaps)
 }
 
-/// A private range of `2^(32 - prefix_len)` addresses to which no route of this host leads; the same
-/// one for the same routes. `None` when there is none.
+/// Finds a private IPv4 range with this prefix length that overlaps no route of this host, apart from the default route
+/// and those through the interface `except`. The same routes always give the same range.
 pub fn free_range(prefix_len: u8, except: &str) -> Result<Option<Cidr>, LinkError> {
     let mut netlink = Netlink::open()?;
     let routes = netlink.routes()?;

@@ -12,7 +12,8 @@ use crate::arp::packet_socket_address;
 
 /// The number of bytes that are read of each frame: its headers, and those that an ICMP error quotes.
 const HEAD_BYTES: usize = 128;
-/// Places in `struct tcp_info`, in words of 32 bits: `tcpi_unacked`, `_last_data_sent`, `_last_ack_recv`, `_pmtu`, `_rtt`,
+/// Places in `struct tcp_info`, in words of 32 bits: `tcpi_unacked`, `_last_data_sent`, `_last_ack_recv`, `_pmtu`,
+/// `_rtt`,
 /// `_segs_in`, `_min_rtt`, `_data_segs_in`.
 const UNACKNOWLEDGED: usize = 6;
 const SINCE_WRITE: usize = 11;
@@ -23,7 +24,7 @@ const SEGMENTS_IN: usize = 35;
 const LEAST: usize = 37;
 const DATA_SEGMENTS_IN: usize = 38;
 
-/// What the kernel has measured on a TCP connection.
+/// The round-trip times and path MTU that the kernel has measured on a TCP connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TcpPath {
     /// The minimum round-trip time of the last five minutes.
@@ -55,7 +56,7 @@ pub struct TcpAckState {
     pub since_write: Duration,
     /// The time since the last acknowledgement was accepted, even a duplicate one.
     pub since_acknowledgement: Duration,
-    /// The number of received segments without data, including rejected ones. It wraps.
+    /// The number of received segments without data, such as pure ACKs, including rejected ones. It wraps.
     pub segments_without_data: u32,
 }
 
@@ -140,7 +141,8 @@ impl FrameSockets {
     }
 }
 
-/// Prepares a connection that carries frames. Little data waits in it unsent, and it fails soon when nothing is acknowledged.
+/// Tunes a TCP connection for tunnelling frames: limits unsent data (`TCP_NOTSENT_LOWAT`), and sets keepalives and
+/// `TCP_USER_TIMEOUT` so that it fails after 6 s without an acknowledgement.
 pub fn configure_tcp_tunnel(stream: &std::net::TcpStream) -> io::Result<()> {
     const UNSENT_BYTES_MAX: u32 = 256 << 10;
     let socket = socket2::SockRef::from(stream);

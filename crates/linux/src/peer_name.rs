@@ -20,15 +20,16 @@ const MACHINE_ID_BYTES_MAX: usize = 4 << 10;
 /// Everything a peer name can come from, in the order of preference.
 #[derive(Clone, Debug)]
 pub struct PeerNameSources {
-    /// Named by the user.
+    /// The peer name that the user has configured, if any.
     pub configured: Option<MacAddr>,
-    /// The name of an earlier run.
+    /// The peer name that an earlier run stored, if any.
     pub stored: Option<StoredName>,
     /// Hardware address of the existing bridge.
     pub bridge: Option<MacAddr>,
-    /// What identifies the machine.
+    /// The machine id and hardware UUID, whose hash is the default name.
     pub identity: MachineIdentity,
-    /// What distinguishes this host from another machine with the same identity; zero unless one was found.
+    /// Bytes that are mixed into the default name. They are zero unless another machine was found to have the same
+    /// identity.
     pub salt: [u8; 6],
     /// The [fingerprint](node_fingerprint) of this machine's Node, in Kubernetes.
     pub node: Option<MacAddr>,
@@ -39,7 +40,7 @@ pub struct PeerNameSources {
 /// The peer name that an earlier run stored, and where it was used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StoredName {
-    /// The name.
+    /// The stored peer name.
     pub name: MacAddr,
     /// The [fingerprint](MachineIdentity::fingerprint) of the machine that it was used on, if that had one.
     pub machine: Option<MacAddr>,
@@ -50,7 +51,7 @@ pub struct StoredName {
 /// The result of choosing a peer name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ChosenName {
-    /// The name to take.
+    /// The peer name that this host is to use.
     pub name: MacAddr,
     /// Whether the stored state was copied from another machine, and so belongs to a different peer.
     pub is_copy: bool,
@@ -59,9 +60,9 @@ pub struct ChosenName {
 /// The identity files of a machine, byte for byte; absent files are `None`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MachineIdentity {
-    /// Identity of the installation.
+    /// The content of `/etc/machine-id` or its D-Bus equivalent, which identifies the installation.
     pub machine_id: Option<Vec<u8>>,
-    /// Identity of the hardware or virtual machine.
+    /// The DMI product UUID or the hypervisor's UUID, which identifies the hardware or virtual machine.
     pub uuid: Option<Vec<u8>>,
 }
 
@@ -113,7 +114,7 @@ impl PeerNameSources {
     }
 }
 
-/// Returns the part of a machine's identity that comes from the name of its Kubernetes Node.
+/// Returns a hash of a Kubernetes Node's name. It is mixed into the peer name, so that machines from one image differ.
 pub fn node_fingerprint(node: &str) -> Option<MacAddr> {
     // The prefix keeps it from cancelling out a machine ID with the same text.
     hash(format!("node/{node}").as_bytes())

@@ -1,4 +1,4 @@
-//! Loads the two tables of network policy, and notices when another program changes them.
+//! Loads the two nftables tables that enforce network policy, and notices when another program changes them.
 
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
@@ -8,7 +8,7 @@ use policy::{Ruleset, SPARE_TABLE, TABLE};
 use crate::netlink::{self, Watch};
 use crate::nft::{self, NftError};
 
-/// The tables in the namespace of the calling thread.
+/// The nftables tables that enforce network policy, in the namespace of the calling thread.
 #[derive(Debug)]
 pub struct PolicyTables {
     watch: Watch,
@@ -25,7 +25,7 @@ enum Content {
 }
 
 impl PolicyTables {
-    /// Starts watching the tables, without changing them.
+    /// Starts to watch the network policy tables for changes, without changing them.
     pub fn open() -> io::Result<Self> {
         let watch = Watch::local_firewall().map_err(io::Error::other)?;
         let content = if has_rules() {
@@ -36,12 +36,13 @@ impl PolicyTables {
         Ok(Self { watch, content })
     }
 
-    /// Returns a descriptor that becomes readable when any table changes. Call [`is_intact`](Self::is_intact) then.
+    /// Returns a descriptor that becomes readable when any nftables table changes. Call [`is_intact`](Self::is_intact)
+    /// then.
     pub fn notifications(&self) -> io::Result<OwnedFd> {
         self.watch.as_fd().try_clone_to_owned()
     }
 
-    /// Returns whether the tables still have what this process or the previous one loaded.
+    /// Returns whether the network policy tables still have what this process or the previous one loaded.
     pub fn is_intact(&mut self) -> bool {
         if self.transactions() != Some(0) {
             self.content = Content::Unknown;
@@ -49,7 +50,8 @@ impl PolicyTables {
         !matches!(self.content, Content::Unknown)
     }
 
-    /// Gives the tables this content, atomically. Only the differences are sent, if the present content is known.
+    /// Loads a ruleset into the network policy tables, atomically. Only the differences are sent, if the present
+    /// content is known.
     pub fn load(&mut self, ruleset: &Ruleset) -> Result<(), NftError> {
         if self.is_intact()
             && let Content::Loaded(old) = std::mem::replace(&mut self.content, Content::Unknown)
@@ -120,13 +122,13 @@ fn has_rules() -> bool {
     })
 }
 
-/// Returns whether a table, given as `FAMILY NAME`, is one of network policy.
+/// Returns whether an nftables table, given as `FAMILY NAME`, is one of Weft's network policy tables.
 pub(crate) fn is_policy_table(table: &str) -> bool {
     let name = table.split_once(' ').map(|(_, name)| name);
     name.is_some_and(|name| [TABLE, SPARE_TABLE].contains(&name))
 }
 
-/// Removes the tables, if there are any.
+/// Removes Weft's network policy tables, if there are any.
 pub fn remove() -> Result<(), NftError> {
     let tables = netlink::tables().unwrap_or_default();
     let own = tables.iter().filter(|table| is_policy_table(table));

@@ -22,7 +22,7 @@ use crate::udp::{
 /// How often another port is tried if the chosen one is free only in IPv4.
 const DRAWS: usize = 100;
 
-/// A UDP port that is bound in IPv4 and IPv6.
+/// The sockets of a UDP port that is bound in IPv4 and IPv6.
 #[derive(Debug)]
 pub struct UdpPort {
     /// One for each thread that receives; none where the host does not speak that protocol.
@@ -36,9 +36,9 @@ pub struct UdpPort {
 /// The datagrams that one receive call returned (a GRO batch).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ReceivedBatch {
-    /// Bytes in the buffer.
+    /// The total length of the datagrams in the buffer, in bytes.
     pub bytes: usize,
-    /// Length of each datagram in it but the last, which may be shorter.
+    /// The length of each datagram in bytes, except that the last may be shorter.
     pub datagram_bytes: usize,
     /// Their sender, and the local address that they were sent to.
     pub from: UdpPeer,
@@ -100,7 +100,8 @@ impl UdpPort {
         both.filter_map(move |sockets| sockets.get(thread).map(AsFd::as_fd))
     }
 
-    /// Sends datagrams of `datagram_bytes` each (the last may be shorter); at most 64, and 65507 bytes in all.
+    /// Sends `bytes` as datagrams of `datagram_bytes` each (the last may be shorter), with these ECN bits, by UDP GSO.
+    /// The limits are 64 datagrams and 65507 bytes in all.
     pub fn send(
         &self,
         to: UdpPeer,
@@ -127,8 +128,9 @@ impl UdpPort {
         Err(error)
     }
 
-    /// Returns the fraction of the send buffer that is in use, on the socket for the IP version of `to`. Datagrams for
-    /// a neighbour that does not exist stay there for seconds, and at 1 nothing can be sent to anybody.
+    /// Returns the fraction of the send buffer that is in use, on the socket for the IP version of `to`. Datagrams to
+    /// an on-link address that does not answer ARP or neighbour discovery stay there for seconds, and a full buffer
+    /// blocks all sending.
     pub fn send_buffer_usage(&self, to: SocketAddr) -> f64 {
         let mut bytes: c_int = 0;
         if let Some(socket) = self.sender(to) {

@@ -10,11 +10,10 @@ use std::process::{Child, Command, Stdio};
 
 use rustix::process::{DumpableBehavior, Resource, Rlimit, set_dumpable_behavior, setrlimit};
 
-/// Overwrites a secret among this process's arguments, so that the process list no longer shows it;
-/// `true` if it was there.
+/// Overwrites a secret among this process's arguments, so that the process list no longer shows it or its length.
+/// Returns whether it was there.
 ///
-/// Finds `SECRET` as an argument of its own and at the end of `--flag=SECRET`. What is left does not
-/// tell its length. Read the arguments before.
+/// Finds `SECRET` as an argument of its own and at the end of `--flag=SECRET`. Parse the arguments before calling this.
 pub fn scrub_argument(secret: &str) -> io::Result<bool> {
     if secret.is_empty() {
         return Ok(false);
@@ -69,9 +68,10 @@ pub fn spawn_session(command: &mut Command) -> io::Result<Child> {
     command.stdin(Stdio::null()).spawn()
 }
 
-/// Leaves the terminal this process was started from: new session, root directory, no input.
+/// Detaches from the terminal: starts a new session, changes to the root directory, and reads standard input from
+/// `/dev/null`.
 ///
-/// A process that leads its group already, as one started by a service manager, stays where it is.
+/// A process that already leads its process group, such as one that a service manager started, keeps its session.
 pub fn detach_from_terminal() -> io::Result<()> {
     match rustix::process::setsid() {
         Ok(_) | Err(rustix::io::Errno::PERM) => {}

@@ -13,28 +13,28 @@ use crate::sandbox_reconcile::remove_multicast_filter;
 use crate::weave::{self, WeaveError};
 use crate::wireguard::{self, WireguardError};
 
-/// What could not be removed.
+/// A part of the kernel state that [`reset`] could not remove.
 #[derive(Debug, thiserror::Error)]
 pub enum ResetError {
-    /// A link, or the list of links.
+    /// The host's links could not be listed.
     #[error(transparent)]
     Link(#[from] LinkError),
-    /// A link that may be Weave Net's.
+    /// A link of Weft or Weave Net, or an Open vSwitch datapath, could not be deleted.
     #[error(transparent)]
     Weave(#[from] WeaveError),
-    /// Our own firewall table.
+    /// One of Weft's own nftables tables could not be removed.
     #[error(transparent)]
     Nft(#[from] NftError),
-    /// IPsec associations, policies or their firewall table.
+    /// IPsec security associations, policies or their nftables table could not be removed.
     #[error(transparent)]
     Ipsec(#[from] IpsecError),
-    /// The kernel's WireGuard interface, or its routes or firewall table.
+    /// The kernel's WireGuard interface, or its routes or nftables table, could not be removed.
     #[error(transparent)]
     Wireguard(#[from] WireguardError),
-    /// Weft's rules in other programs' tables.
+    /// Weft's rules in other programs' firewall tables could not be removed.
     #[error(transparent)]
     Firewall(#[from] FirewallError),
-    /// Weave Net's rules.
+    /// Weave Net's iptables rules could not be removed.
     #[error(transparent)]
     Iptables(#[from] IptablesError),
 }

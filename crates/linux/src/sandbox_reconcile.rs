@@ -19,7 +19,8 @@ use crate::nft::{self, NftError};
 
 /// The maximum number of subnets whose multicast one container may receive.
 const SUBNETS_MAX: usize = 256;
-/// The number of addresses above which a container is expensive to inspect.
+/// The number of IP addresses in a container above which it is too expensive to inspect after each change, so only
+/// periodic scans do.
 pub(crate) const MANY_ADDRESSES: usize = 1024;
 
 /// The containers attached to this host. Clones share state.
@@ -30,7 +31,8 @@ pub struct Containers {
     changing: Arc<Mutex<Vec<String>>>,
 }
 
-/// A guard that stops the reconciler from repairing these host ends until it is dropped.
+/// A guard that keeps the reconciler from repairing some containers' veth pairs while they are being changed, until it
+/// is dropped.
 #[derive(Debug)]
 pub(crate) struct ChangeGuard {
     names: Vec<String>,
@@ -68,7 +70,7 @@ pub(crate) struct Container {
     is_crowded: bool,
 }
 
-/// The desired state of a container.
+/// The desired configuration of a container's interface, and how to open the container's namespace.
 #[derive(Debug)]
 pub(crate) struct DesiredSandbox {
     locator: NetnsLocator,
@@ -79,6 +81,7 @@ pub(crate) struct DesiredSandbox {
 }
 
 impl DesiredSandbox {
+    /// Adds to the addresses that the interface should have. One that is already listed keeps its prefix length.
     pub(crate) fn add_addresses(&mut self, addresses: &[Cidr]) {
         for cidr in addresses {
             if !self.has(cidr) {
@@ -87,31 +90,36 @@ impl DesiredSandbox {
         }
     }
 
+    /// Removes these addresses, whatever their prefix length, from those that the interface should have.
     pub(crate) fn remove_addresses(&mut self, addresses: &[Cidr]) {
         let is_meant = |cidr: &Cidr| addresses.iter().any(|a| a.address() == cidr.address());
         self.config.addresses.retain(|cidr| !is_meant(cidr));
     }
 
+    /// Records that the interface should have the multicast route, if `has_route` is set. It never clears that.
     pub(crate) fn want_multicast_route(&mut self, has_route: bool) {
         self.config.multicast_route |= has_route;
     }
 
-    /// Takes over the options of a repeated request.
+    /// Copies the static routes and the hairpin setting from a repeated attach request.
     pub(crate) fn update_options(&mut self, config: &AttachConfig) {
         self.config.routes.clone_from(&config.routes);
         self.config.hairpin = config.hairpin;
     }
 
-    /// Makes a recreated interface have this host end and this MAC address, by which policy rules know it.
+    /// Records the host end's name and the interface's MAC address, so that a recreated interface gets the same ones.
+    /// Network policy rules identify it by them.
     pub(crate) fn pin_port_and_mac(&mut self, port: &str, mac: MacAddr) {
         self.config.id = port.strip_prefix(PORT_PREFIX).unwrap_or(port).to_owned();
         (self.config.fallback_id, self.config.mac) = (None, Some(mac));
     }
 
+    /// Returns the addresses that the interface should have.
     pub(crate) fn addresses(&self) -> &[Cidr] {
         &self.config.addresses
     }
 
+    /// Returns the configuration with which the interface can be recreated.
     pub(crate) fn config(&self) -> &AttachConfig {
         &self.config
     }
@@ -128,6 +136,7 @@ impl Container {
         self.changes += 1;
     }
 
+    /// Locks and returns the container's desired state. Hold the lock while changing anything in its namespace.
     pub(crate) fn lock(&self) -> MutexGuard<'_, DesiredSandbox> {
         self.desired.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -137,7 +146,7 @@ impl Container {
         self.port.starts_with(PORT_PREFIX)
     }
 
-    /// Returns the container's namespace, if its identity can be verified.
+    /// Opens the container's namespace. Fails if it has ended, or cannot be verified to be this container's.
     pub(crate) fn netns(&self, desired: &mut DesiredSandbox) -> Result<Netns, MissingReason> {
         let netns = follow(&mut desired.locator).ok_or(MissingReason::Ended)?;
         match self.is_in_netns(&netns) {
@@ -148,7 +157,7 @@ impl Container {
     }
 
     /// Returns whether `netns` is really this container's namespace, or `None` if that cannot be determined. A matching
-    /// handle is no proof, because handles are reused as soon as a namespace ends.
+    /// inode is no proof, because inodes are reused as soon as a namespace ends.
     pub(crate) fn is_in_netns(&self, netns: &Netns) -> Option<bool> {
         let (id, interface) = &self.place;
         let look = || match (id, netns_cookie()) {
@@ -188,14 +197,14 @@ impl Container {
 pub(crate) enum MissingReason {
     /// The container exited, or no interface is expected.
     Ended,
-    /// The interface was deleted externally.
+    /// Another program deleted the interface while the container is still running.
     Deleted,
-    /// Undetermined; the interface may be about to appear.
+    /// The reason cannot be determined yet; the interface may be about to appear.
     Unknown,
 }
 
 impl Containers {
-    /// Marks these host ends as being created or changed until the guard is dropped.
+    /// Marks the veth pairs whose host ends have these names as being created or changed, until the guard is dropped.
     pub(crate) fn begin_change(&self, names: Vec<String>) -> ChangeGuard {
         let all = Arc::clone(&self.changing);
         let mut changing = all.lock().unwrap_or_else(PoisonError::into_inner);
@@ -204,14 +213,15 @@ impl Containers {
         ChangeGuard { names, all }
     }
 
-    /// Returns the host ends that are being changed.
+    /// Returns the names of the host ends of the veth pairs that are being created or changed.
     pub(crate) fn ports_being_changed(&self) -> BTreeSet<String> {
         let changing = self.changing.lock();
         let changing = changing.unwrap_or_else(PoisonError::into_inner);
         changing.iter().cloned().collect()
     }
 
-    /// Returns the container behind a host end. An unknown one is registered with `config`, but without addresses.
+    /// Returns the container whose veth pair has the host end `port`. An unknown one is registered with `config`, but
+    /// without addresses.
     pub(crate) fn get_or_register(
         &self,
         port: &Link,
@@ -242,16 +252,19 @@ impl Containers {
         container.clone()
     }
 
-    /// Returns the container behind a host end, if it is known.
+    /// Returns the container whose veth pair's host end has this interface index, if it is known.
     pub(crate) fn by_port_index(&self, index: u32) -> Option<Container> {
         self.lock().get(&index).cloned()
     }
 
+    /// Removes the record of the container whose host end has this interface index, so that its interface is not
+    /// restored.
     pub(crate) fn forget(&self, index: u32) {
         self.lock().remove(&index);
     }
 
-    /// Returns the indices of the current and former host ends of an interface in a namespace.
+    /// Returns the interface indexes of the host ends that are recorded for a container's interface, including deleted
+    /// ones.
     pub(crate) fn ports_of(&self, namespace: NamespaceId, interface: &str) -> Vec<u32> {
         let known = self.lock();
         let is_meant = |container: &Container| {
@@ -272,7 +285,8 @@ impl Containers {
         desired.is_adopted = true;
     }
 
-    /// Removes one address, or all, from an owner's desired state. Its interfaces are not changed.
+    /// Removes one address, or with `None` all, from the desired state of the containers whose ifalias tag names the
+    /// owner `ident`. Their interfaces are not changed.
     pub fn release(&self, ident: &str, address: Option<IpAddr>) {
         let is_meant = |container: &&Container| {
             let label = container.label.as_ref();
@@ -285,12 +299,14 @@ impl Containers {
         }
     }
 
-    /// Opens the namespace behind a host end, if the container is known and its namespace can be found.
+    /// Opens the namespace of the container whose veth pair has the host end `port`, if the container is known and its
+    /// namespace can be found.
     pub fn netns_behind(&self, port: &Link) -> Option<Netns> {
         follow(&mut self.by_port_index(port.index)?.lock().locator)
     }
 
-    /// Returns how the namespace behind a host end was last opened, unless its container is being changed.
+    /// Returns the process id or path for opening the namespace of the container whose host end has this interface
+    /// index. Returns `None` if the container is unknown or is being changed.
     pub(crate) fn locator_of(&self, index: u32) -> Option<NetnsLocator> {
         Some(
             self.by_port_index(index)?
@@ -302,14 +318,14 @@ impl Containers {
         )
     }
 
-    /// Returns the owner ids of all known containers.
+    /// Returns the endpoint ids in the ifalias tags of all known containers.
     pub fn owners(&self) -> BTreeSet<EndpointId> {
         let known = self.lock();
         let labels = known.values().filter_map(|known| known.label.as_ref());
         labels.map(IfaliasTag::id).collect()
     }
 
-    /// Returns whether a known container has this owner.
+    /// Returns whether the ifalias tag of any known container names the owner `ident`.
     pub fn has_owner(&self, ident: &str) -> bool {
         let known = self.lock();
         let mut labels = known.values().filter_map(|known| known.label.as_ref());
@@ -334,7 +350,8 @@ impl Containers {
         desired.collect()
     }
 
-    /// Handles a change in the namespace with this nsid. Returns whether a container needs to be inspected again.
+    /// Discards the cached state of the containers in the namespace with this nsid, after a change there. Returns
+    /// whether any needs to be inspected again.
     pub fn invalidate(&self, netns_id: i32) -> bool {
         let mut is_known = false;
         for container in self.lock().values_mut() {
@@ -351,8 +368,9 @@ impl Containers {
         self.lock().values_mut().for_each(Container::note_change);
     }
 
-    /// Returns the state inside each container that could be inspected, and the interfaces that were deleted. `links`
-    /// are the host's links. Containers whose link is gone because they exited are forgotten.
+    /// Returns the state inside each container that could be inspected, and the names of the host ends that another
+    /// program deleted, both by interface index. `links` are the host's links. Containers whose link is gone because
+    /// they exited are forgotten.
     pub(crate) fn observe(
         &self,
         host: &mut Netlink,
@@ -400,7 +418,8 @@ impl Containers {
         (seen.collect(), lost)
     }
 
-    /// Restores the missing configuration that a container should still have.
+    /// Restores configuration inside the container whose host end has this interface index: the `lost` addresses that
+    /// it should still have, its routes, and its multicast filter if `is_unguarded` says that this is missing.
     pub(crate) fn repair(
         &self,
         index: u32,
@@ -455,7 +474,7 @@ pub enum RepairError {
     /// Configuring the interface failed.
     #[error(transparent)]
     Link(#[from] LinkError),
-    /// Loading the multicast rules failed.
+    /// Loading the container's multicast filter failed.
     #[error(transparent)]
     Nft(#[from] NftError),
 }
@@ -517,8 +536,9 @@ fn observe_inside(desired: &mut DesiredSandbox, port: &Link) -> Option<(Inside, 
     Some(seen)
 }
 
-/// Restricts the interface to multicast from its own subnets: first the desired ones, then those of `present`. Without
-/// these rules subnets receive each other's multicast, which is no reason to reject a container.
+/// Loads the nftables rules that restrict a container's interface to multicast from its own subnets: those of the
+/// `desired` addresses, then of the `present` ones. A failure is only logged: subnets then receive each other's
+/// multicast, which is no reason to reject a container.
 pub(crate) fn filter_multicast(link: &Link, desired: &[Cidr], present: &[Cidr]) {
     warn_unless(load_guard(link, desired, present), &link.name);
 }
@@ -536,6 +556,7 @@ fn load_guard(link: &Link, desired: &[Cidr], present: &[Cidr]) -> Result<(), Nft
     nft::load(&rules).or_else(|_| nft::load(&(nft::render_filter_removal(&link.name) + &rules)))
 }
 
+/// Removes an interface's multicast filter from the calling thread's namespace. A failure is only logged.
 pub(crate) fn remove_multicast_filter(interface: &str) {
     warn_unless(nft::load(&nft::render_filter_removal(interface)), interface);
 }

@@ -24,7 +24,7 @@ const ANSWER_BYTES: usize = HEADER_BYTES + 72;
 /// The kernel answers at once.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// An accepted connection.
+/// The addresses and socket inode of an accepted TCP connection, by which [`owner_of`] finds the client's user.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Connection {
     ours: SocketAddr,

@@ -133,7 +133,8 @@ fn program(frame_at: Option<u8>) -> Vec<Instruction> {
     whole
 }
 
-/// Loads the steering program. `frame_at` is the offset of the Ethernet header, or `None` if packets have none.
+/// Loads the eBPF program that picks a flow's TUN or TAP queue. `frame_at` is the offset of the Ethernet header, or
+/// `None` if packets have none.
 pub(crate) fn load(frame_at: Option<u8>) -> io::Result<OwnedFd> {
     /// The beginning of `union bpf_attr` for this call; the kernel takes the rest for zero.
     #[repr(C)]

@@ -11,20 +11,20 @@ pub(crate) fn ignore_router_advertisements(interface: &str) {
     set("ipv6/conf", interface, "accept_ra", 0);
 }
 
-/// Keeps the kernel from giving the interface an IPv6 address by itself.
+/// Keeps the kernel from generating an IPv6 link-local address for the interface.
 pub(crate) fn disable_ipv6_link_local(interface: &str) {
     set("ipv6/conf", interface, "addr_gen_mode", 1);
 }
 
-/// Makes neighbours notice within seconds that an address moved to another container: the address
-/// cache entry is checked after 5 s, 2 s after the first use of a stale one, by one unicast probe.
+/// Shortens an interface's ARP timers, so that it notices within seconds when an address moves to another container. An
+/// entry goes stale after about 5 s, and 2 s after its next use it is checked with one unicast ARP request.
 pub(crate) fn shorten_arp_cache(interface: &str) {
     set("ipv4/neigh", interface, "base_reachable_time_ms", 5000);
     set("ipv4/neigh", interface, "delay_first_probe_time", 2);
     set("ipv4/neigh", interface, "ucast_solicit", 1);
 }
 
-/// Lets the host route IPv4 packets. Returns whether that was off.
+/// Turns on IPv4 forwarding. Returns whether it was off before.
 pub fn enable_forwarding() -> io::Result<bool> {
     const PATH: &str = "/proc/sys/net/ipv4/ip_forward";
     let is_off = fs::read_to_string(PATH)?.trim() == "0";

@@ -16,8 +16,7 @@ use crate::netns::{Netns, run_in};
 use crate::steering;
 
 const DEVICE: &std::ffi::CStr = c"/dev/net/tun";
-/// Largest frame with its virtio header the kernel hands over, bytes: buffers of this size lose
-/// nothing.
+/// The size of a read buffer that holds the largest GSO frame with its virtio header, in bytes.
 pub const READ_BYTES: usize = 65_536 + 128;
 
 // From <linux/if_tun.h>; the libc crate lacks the offload bits.
@@ -97,8 +96,8 @@ fn advice(error: &io::Error) -> &'static str {
     }
 }
 
-/// Returns the number of queues for a device, each of which gets two threads: `told` if given, or else one for each
-/// usable core, up to [`QUEUES_MAX`]. On a single core it is always one queue, with one thread.
+/// Returns the number of queues for a device, each of which gets two threads: the number passed in, if any, or else one
+/// for each usable core, up to [`QUEUES_MAX`]. On a single core it is always one queue, with one thread.
 pub fn queue_count(told: Option<usize>) -> usize {
     match std::thread::available_parallelism().map_or(1, usize::from) {
         1 => 1,
@@ -106,7 +105,7 @@ pub fn queue_count(told: Option<usize>) -> usize {
     }
 }
 
-/// Whether a device passes frames or packets.
+/// Whether a device is a TAP, which passes Ethernet frames, or a TUN, which passes IP packets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Layer {
     /// Ethernet frames: a TAP.
@@ -117,7 +116,7 @@ pub enum Layer {
     Packets,
 }
 
-/// An open TAP, or TUN, or a queue of one. The link vanishes when the last is dropped.
+/// An open TAP or TUN device, or one queue of it. The link is deleted when its last queue is closed.
 #[derive(Debug)]
 pub struct Tap {
     file: File,
@@ -210,13 +209,14 @@ impl Tap {
         Ok(Self { file, takes_udp })
     }
 
-    /// Adds the queue to a handover message. The link lasts as long as either process has it open.
+    /// Adds this queue to the handover message for the daemon that replaces this one. The link lasts as long as either
+    /// process has it open.
     pub fn save_state<'d>(&'d self, message: &mut FdMessage<'d>) {
         message.record.put(&self.takes_udp);
         message.push_fd(&self.file);
     }
 
-    /// Takes a queue from a handover message.
+    /// Takes a queue from the previous daemon's handover message.
     pub fn from_handover(reader: &mut FdMessageReader<'_>) -> Option<Self> {
         Some(Self {
             takes_udp: reader.record.take()?,

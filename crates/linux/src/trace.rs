@@ -1,7 +1,8 @@
-//! The probes of `weft explain` and `weft doctor --peer`, and packet sockets that record where they get to (`packet(7)`).
+//! The diagnostic probes of `weft explain` and `weft doctor --peer` (ARP, ICMP echo, TCP and UDP), and packet sockets
+//! that record which interfaces they reach (`packet(7)`).
 //!
-//! A token marks the probes: it is the identifier of echoes, and the first of four source ports. Sockets belong to the network
-//! namespace of the thread that opens them.
+//! A 16-bit token marks the probes of one run: it is the identifier of the ICMP echoes, and the first of four source
+//! ports. Sockets belong to the network namespace of the thread that opens them.
 
 use std::io::{self, ErrorKind, Read as _};
 use std::mem::MaybeUninit;
@@ -12,7 +13,7 @@ use wire::ethernet::{MacAddr, checksum, ethertype, protocol};
 
 use crate::arp::packet_socket_address;
 
-/// The bits that the source ports of one token have in common.
+/// Recovers a run's token from a probe's source port, which is the token plus 0 to 3.
 pub const TOKEN_MASK: u16 = !3;
 /// The most packets that are read from a socket at once.
 const READS_MAX: usize = 256;
@@ -26,25 +27,25 @@ const SMALL_BYTES: usize = 16;
 /// A packet of more bytes than this is a large echo, or its first fragment.
 const SMALL_BYTES_MAX: u16 = 128;
 
-/// A kind of probe.
+/// The type of a diagnostic probe packet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ProbeType {
-    /// ARP.
+    /// An ARP request or reply.
     Arp,
-    /// A small echo.
+    /// A small ICMP echo request or reply.
     Echo,
-    /// A large echo.
+    /// An ICMP echo request or reply that fills the MTU.
     LargeEcho,
-    /// TCP or UDP.
+    /// A TCP or UDP packet that tests whether a port is reachable.
     Port,
 }
 
-/// A probe, or a reply to one, on an interface.
+/// A diagnostic probe, or a reply to one, that was captured on an interface.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RecordedProbe {
     /// The index of the interface.
     pub interface: u32,
-    /// Its kind.
+    /// The type of the packet.
     pub probe: ProbeType,
     /// Its source address.
     pub from: Ipv4Addr,
@@ -52,7 +53,8 @@ pub struct RecordedProbe {
     pub to_mac: MacAddr,
 }
 
-/// Records the probes between two addresses on all interfaces, in both directions. No interface becomes promiscuous.
+/// Captures the diagnostic probes between two addresses on all interfaces, in both directions. No interface becomes
+/// promiscuous.
 #[derive(Debug)]
 pub struct Recorder {
     socket: Socket,
@@ -62,7 +64,8 @@ pub struct Recorder {
 }
 
 impl Recorder {
-    /// Begins to record frames that follow `offset` other bytes. The kernel leaves out all other traffic.
+    /// Starts to capture ARP and the probes marked with `token` between the addresses `ends`. The Ethernet header is
+    /// expected after `offset` bytes. The kernel filters out all other traffic.
     pub fn open(ends: [Ipv4Addr; 2], token: u16, offset: u8) -> io::Result<Self> {
         let socket = Socket::new(libc::AF_PACKET.into(), Type::RAW, None)?;
         socket.attach_filter(&filter(ends, token, offset.into()))?;
@@ -76,7 +79,7 @@ impl Recorder {
         })
     }
 
-    /// Returns what was recorded.
+    /// Returns the probes and replies that were captured since the last call.
     pub fn collect(&self) -> Vec<RecordedProbe> {
         let next = || {
             let mut frame = [0_u8; HEAD_BYTES];
@@ -180,15 +183,16 @@ fn filter(ends: [Ipv4Addr; 2], token: u16, offset: u32) -> Vec<SockFilter> {
 /// The replies that have reached the sockets of a [`Prober`].
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Replies {
-    /// Whether any echo was answered.
+    /// Whether any ICMP echo request was answered.
     pub echo: bool,
-    /// Whether the large echo was answered.
+    /// Whether the ICMP echo request that fills the MTU was answered.
     pub large_echo: bool,
-    /// Whether the probed port is open; `None` if nothing came back.
+    /// Whether the probed TCP or UDP port is open; `None` if nothing came back.
     pub is_port_open: Option<bool>,
 }
 
-/// Sends probes through ordinary sockets, so that they meet the routes and the firewall that a program would meet.
+/// Sends diagnostic probes through ordinary sockets, so that they take the routes and pass the firewall rules that a
+/// program's packets would.
 #[derive(Debug)]
 pub struct Prober {
     ends: [Ipv4Addr; 2],
@@ -199,7 +203,7 @@ pub struct Prober {
 }
 
 impl Prober {
-    /// Prepares probes from the first address to the second.
+    /// Prepares to send probes marked with `token` from the first address of `ends` to the second.
     pub fn open(ends: [Ipv4Addr; 2], token: u16) -> io::Result<Self> {
         let echoes = Socket::new(
             Domain::IPV4,
@@ -224,7 +228,8 @@ impl Prober {
         })
     }
 
-    /// Sends an echo that fills this MTU, first in case echoes are rate-limited, and a small one. A probe that cannot be sent is one that nobody records.
+    /// Sends two ICMP echo requests: one that fills this MTU, and then a small one. The large one goes first in case
+    /// echoes are rate-limited. Send errors are ignored; such a probe is just never captured.
     pub fn send_echoes(&self, mtu_bytes: usize) {
         for bytes in [mtu_bytes.clamp(576, 65_000) - 20, SMALL_BYTES] {
             let mut echo = vec![0; bytes];
@@ -238,7 +243,8 @@ impl Prober {
         }
     }
 
-    /// Opens a TCP connection or sends an empty UDP datagram, from the next source port.
+    /// Probes a destination port: opens a TCP connection or sends an empty UDP datagram, from the next of the token's
+    /// four source ports.
     pub fn probe_port(&mut self, port: u16, is_udp: bool) -> io::Result<()> {
         let kind = if is_udp { Type::DGRAM } else { Type::STREAM };
         let socket = Socket::new(Domain::IPV4, kind.nonblocking(), None)?;
@@ -255,7 +261,7 @@ impl Prober {
         Ok(())
     }
 
-    /// Returns the replies so far.
+    /// Reads the sockets, and returns which probes have been answered so far.
     pub fn replies(&mut self) -> Replies {
         let mut head = [0; 64];
         for _ in 0..READS_MAX {
@@ -287,12 +293,13 @@ impl Prober {
     }
 }
 
-/// Records marked UDP datagrams that this host's firewall lets in, whether a program listens or not.
+/// Raw sockets that record the UDP probes that this host's firewall lets in, whether or not a program listens on their
+/// port.
 #[derive(Debug)]
 pub struct UdpProbeListener(Vec<(Socket, u32)>);
 
 impl UdpProbeListener {
-    /// Begins to record datagrams whose payload is the token, over both IP versions where the host has them.
+    /// Starts to record the UDP datagrams whose payload is `token`, over both IP versions where the host has them.
     pub fn open(token: u16) -> io::Result<Self> {
         let open = |domain, header: u32| {
             let socket = Socket::new(domain, Type::RAW.nonblocking(), Some(Protocol::UDP))?;
@@ -310,7 +317,8 @@ impl UdpProbeListener {
         Ok(Self(sockets.chain(open(Domain::IPV6, 0)).collect()))
     }
 
-    /// Returns the destination ports of the datagrams.
+    /// Returns the destination ports of the probes that have arrived since the last call, sorted and without
+    /// duplicates.
     pub fn collect(&self) -> Vec<u16> {
         let mut ports = Vec::new();
         for (socket, header) in &self.0 {

@@ -9,18 +9,19 @@ use crate::fastdp::{Fastdp, FastdpSetup, prepare_tap};
 use crate::netlink::{Netlink, VethConfig};
 use crate::tap::{Layer, Tap};
 
-/// A feature that does not work.
+/// A kernel feature that Weft uses, and that failed when it was tried.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MissingFeature {
     /// The name of the feature.
     pub feature: &'static str,
     /// Whether Weft cannot run without it.
     pub is_needed: bool,
-    /// The error.
+    /// The error with which the attempt failed.
     pub error: String,
 }
 
-/// Tries bridges, veth pairs, TAP devices, nftables and, if asked, the fast datapath.
+/// Tries bridges, veth pairs, TAP devices, nftables and, if asked, the fast datapath, in a temporary network namespace.
+/// Returns the features that failed.
 pub fn run(with_fastdp: bool) -> io::Result<Vec<MissingFeature>> {
     let trials = move || {
         // SAFETY: only the network namespace of this thread changes, and the thread ends with the trials.

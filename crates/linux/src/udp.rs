@@ -23,14 +23,15 @@ use socket2::{Domain, Protocol, SockAddr, Socket, Type};
 
 use crate::cmsg::{CONTROL_BYTES, CmsgBuffer, UDP_SEGMENT, UdpPeer, put_cmsg, write_control};
 
-/// Largest result of one receive call, bytes.
+/// The most bytes that one receive call can return, which is a full GRO batch.
 pub const RECEIVE_BYTES: usize = 65_536;
 /// Size of socket buffers, bytes: the default loses bursts of super-frames.
 const SOCKET_BUFFER_BYTES: c_int = 4 << 20;
-/// A send blocks while the buffer is full, which slows the capturing thread down as it should, but
-/// not for ever.
+/// How long a send may block while the socket's buffer is full. Blocking slows the sending thread down, as it should,
+/// but must not last for ever.
 pub(crate) const SEND_TIMEOUT: Duration = Duration::from_millis(200);
 
+/// The socket option that enables UDP GRO, and the type of the control message that reports the segment size.
 pub(crate) const UDP_GRO: c_int = 104;
 const IPV6_DONTFRAG: c_int = 62;
 /// The fragment size for IPv6, in bytes. IPv6 routers do not fragment, so it is the MTU that every path has.
@@ -45,9 +46,9 @@ struct ControlBuffer([u8; 32]);
 /// The datagrams that one receive call returned (a GRO batch).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Received {
-    /// Bytes in the buffer.
+    /// The total length of the datagrams in the buffer, in bytes.
     pub bytes: usize,
-    /// Length of each datagram in it but the last, which may be shorter.
+    /// The length of each datagram in bytes, except that the last may be shorter.
     pub datagram_bytes: usize,
     /// The sender of all the datagrams.
     pub from: SocketAddr,
@@ -57,7 +58,7 @@ pub struct Received {
 #[derive(Debug, thiserror::Error)]
 #[error("UDP {address}: {source}")]
 pub struct UdpError {
-    /// Where it should have been bound.
+    /// The address that the socket was to be bound to.
     pub address: SocketAddr,
     /// The kernel's reason.
     pub source: io::Error,
@@ -66,14 +67,15 @@ pub struct UdpError {
 /// Whether a datagram may be fragmented, and which MTU limits it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fragmentation {
-    /// It may be fragmented on the way.
+    /// "Don't fragment" is not set, so the datagram may be fragmented.
     Allowed,
-    /// "Don't fragment"; refused beyond the path MTU the kernel knows.
+    /// Sets "don't fragment". Sending fails if the datagram exceeds the path MTU that the kernel knows.
     DontFragment,
-    /// Like `DontFragment`, and no kernel on the path coalesces it with others. On IPv4 it has no UDP checksum for that; on
-    /// IPv6, which requires one, its hop limit differs from that of its neighbours.
+    /// Like `DontFragment`, and GRO on the path cannot coalesce the datagram with others. For that it has no UDP
+    /// checksum on IPv4; on IPv6, which requires one, consecutive datagrams get different hop limits.
     DontFragmentNoGro,
-    /// "Don't fragment"; refused beyond the interface's MTU only, whatever routers once said.
+    /// Sets "don't fragment", but ignores the kernel's path MTU (`IP_PMTUDISC_PROBE`). Sending fails only if the
+    /// datagram exceeds the interface's MTU.
     DontFragmentIgnorePmtu,
 }
 
@@ -161,7 +163,8 @@ impl UdpSocketGroup {
         })
     }
 
-    /// Binds all sockets to an interface, so that nothing leaves by another one, whatever the routes say.
+    /// Binds all sockets to the interface with this index, so that nothing leaves by another one, whatever the routes
+    /// say.
     pub(crate) fn bind_to_interface(&mut self, index: u32) -> io::Result<()> {
         self.unwatched = None;
         let mut all = self
@@ -178,7 +181,7 @@ impl UdpSocketGroup {
         })
     }
 
-    /// The address all are bound to.
+    /// Returns the address that all the sockets are bound to.
     pub const fn local_address(&self) -> SocketAddr {
         self.local
     }
@@ -188,8 +191,8 @@ impl UdpSocketGroup {
         self.df.get(thread).map(AsFd::as_fd)
     }
 
-    /// Sends datagrams of `datagram_bytes` each (the last may be shorter) by one call; at most 64,
-    /// and 65507 bytes in all. `EMSGSIZE` or `EINVAL`: they exceed the path MTU.
+    /// Sends `bytes` as datagrams of `datagram_bytes` each (the last may be shorter) with one UDP GSO call. The limits
+    /// are 64 datagrams and 65507 bytes in all. `EMSGSIZE` or `EINVAL` means that they exceed the path MTU.
     pub fn send(
         &self,
         fragmentation: Fragmentation,
@@ -342,12 +345,13 @@ pub fn is_too_big(error: &io::Error) -> bool {
     matches!(error.raw_os_error(), Some(libc::EMSGSIZE | libc::EINVAL))
 }
 
-/// Whether a batch may have been refused for being one, so that sending one by one is worth a try.
+/// Returns whether a send may have failed only because it used UDP GSO, so that sending the datagrams one by one is
+/// worth a try.
 pub fn is_batch_refused(error: &io::Error) -> bool {
     is_too_big(error) || is_batching_unavailable(error)
 }
 
-/// Whether the outgoing device or this kernel cannot take batches at all.
+/// Returns whether a send error means that the outgoing device or this kernel does not support UDP GSO at all.
 pub fn is_batching_unavailable(error: &io::Error) -> bool {
     matches!(error.raw_os_error(), Some(libc::EIO | libc::EOPNOTSUPP))
 }
@@ -395,6 +399,7 @@ fn set_fragmentation(socket: &Socket, is_ipv4: bool, how: Fragmentation) -> io::
     )
 }
 
+/// Creates a UDP socket that is bound to `address`, with `SO_REUSEPORT` if `is_shared`. An IPv6 socket takes no IPv4.
 pub(crate) fn bind_udp(address: SocketAddr, is_shared: bool) -> io::Result<Socket> {
     let domain = Domain::for_address(address);
     let socket = Socket::new(domain, Type::DGRAM, Some(Protocol::UDP))?;
@@ -460,11 +465,14 @@ fn distributor(is_ipv4: bool, threads: usize) -> Vec<libc::sock_filter> {
     code
 }
 
+/// Enlarges a socket's send or receive buffer. It tries the privileged option `force`, such as `SO_RCVBUFFORCE`, and
+/// then `ask`, such as `SO_RCVBUF`, which the kernel caps.
 pub(crate) fn set_buffer_size(socket: &Socket, force: c_int, ask: c_int) -> io::Result<()> {
     set_option(socket, libc::SOL_SOCKET, force, SOCKET_BUFFER_BYTES)
         .or_else(|_| set_option(socket, libc::SOL_SOCKET, ask, SOCKET_BUFFER_BYTES))
 }
 
+/// Sets an integer socket option (`setsockopt`).
 pub(crate) fn set_option(
     socket: &Socket,
     level: c_int,

@@ -18,12 +18,12 @@ use crate::netlink::{Link, LinkError, LinkKind, LinkProperty, Netlink, openvswit
 use crate::netns::run_in;
 use crate::nft::{self, NftError};
 
-/// The default name of Weave Net's datapath.
+/// The default name of Weave Net's Open vSwitch datapath.
 pub const DEFAULT_DATAPATH: &str = "datapath";
 /// The bridge port that leads to Weave Net's router: one end of a veth pair.
 const PORT: &str = "vethwe-bridge";
 
-/// The bridge or datapath that Weave Net's containers are attached to.
+/// The Linux bridge or Open vSwitch datapath that Weave Net's containers are attached to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Switch {
     /// The interface name.
@@ -32,7 +32,8 @@ pub struct Switch {
     pub mac: MacAddr,
     /// The MTU in bytes.
     pub mtu_bytes: u32,
-    /// The Open vSwitch datapath, if any. It is either behind the bridge or, if it has the same name, the switch itself.
+    /// The name of the Open vSwitch datapath, if there is one. If it equals `name`, containers are attached directly to
+    /// the datapath; otherwise it is connected to the bridge.
     pub datapath: Option<String>,
     /// The host ends of the containers' veth pairs.
     pub ports: Vec<String>,
@@ -70,7 +71,8 @@ pub enum WeaveError {
 }
 
 impl Switch {
-    /// Finds the switch named `name`. `datapath` is the expected name of its datapath.
+    /// Finds the bridge or datapath named `name`. `datapath` is the name that Weave Net was told to give its Open
+    /// vSwitch datapath.
     pub fn find(name: &str, datapath: &str) -> Result<Option<Self>, LinkError> {
         let mut netlink = Netlink::open()?;
         let links = netlink.links()?;
@@ -102,13 +104,13 @@ impl Switch {
         }))
     }
 
-    /// Returns whether the switch is a bare datapath, without a bridge.
+    /// Returns whether containers are attached directly to an Open vSwitch datapath, without a Linux bridge.
     pub fn is_datapath(&self) -> bool {
         self.datapath.as_ref() == Some(&self.name)
     }
 
-    /// Sets the datapath's VXLAN tunnels up or down. A stopping router removes its IPsec state but leaves its flows, so
-    /// the tunnels would send plaintext.
+    /// Sets the VXLAN tunnels of Weave Net's datapath up or down. A stopping Weave Net router removes its IPsec state
+    /// but leaves its flows, so the tunnels would send plaintext.
     pub fn set_tunnels_up(&self, is_up: bool) -> Result<(), LinkError> {
         let mut netlink = Netlink::open()?;
         let links = netlink.links()?;
@@ -124,7 +126,7 @@ impl Switch {
             .try_for_each(|link| netlink.change(link, &[LinkProperty::Up(is_up)]))
     }
 
-    /// Removes the datapath and the router's port, leaving only a bridge with the containers on it.
+    /// Removes Weave Net's datapath and its router's bridge port, leaving only a bridge with the containers on it.
     pub fn reduce_to_bridge(&self) -> Result<(), WeaveError> {
         let mut netlink = Netlink::open()?;
         for link in netlink.links()? {
@@ -145,7 +147,8 @@ impl Switch {
         Ok(())
     }
 
-    /// Restores the bridge type that Weave Net expects to find. Weave Net sets up the rest itself.
+    /// Prepares for a return to Weave Net: recreates its Open vSwitch datapath or, if it had none, disables checksum
+    /// offload in the containers. Weave Net sets up the rest itself.
     pub fn restore(&self) -> Result<(), WeaveError> {
         match &self.datapath {
             None => self.end_offload(),
@@ -230,7 +233,7 @@ pub fn remove_our_rules() -> Result<(), WeaveError> {
     }
 }
 
-/// Removes a link. A datapath is deleted through its own netlink family.
+/// Deletes a link. An Open vSwitch datapath is deleted through Open vSwitch's own netlink family.
 pub(crate) fn remove_link(netlink: &mut Netlink, link: &Link) -> Result<(), WeaveError> {
     if is_datapath(link) {
         return openvswitch::delete(link.index)

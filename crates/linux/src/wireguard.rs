@@ -20,9 +20,11 @@ use crate::udp::UdpSocketGroup;
 
 /// Name of the interface, one per network namespace.
 pub const NAME: &str = "weft-wg";
-/// The interface's MTU in bytes, which is all that a datagram can hold. Each path's own MTU is discovered separately.
+/// The interface's MTU in bytes: the most that fits one UDP datagram after WireGuard's overhead. Each path's own MTU is
+/// discovered separately.
 pub const MTU_BYTES: usize = 65_440;
 
+/// The nftables table that keeps tunnel addresses off other interfaces, and lets only VXLAN in through this one.
 pub(crate) const GUARD_TABLE: &str = "inet weft_wireguard_guard";
 const CHAINS: [&str; 3] = ["input", "forward", "output"];
 /// A route to all of this says only that such addresses are on some link (RFC 3927).
@@ -37,7 +39,7 @@ pub enum WireguardError {
     /// The kernel rejected the interface, its address or a route.
     #[error(transparent)]
     Link(#[from] LinkError),
-    /// The firewall table was not loaded.
+    /// The nftables table that protects the interface could not be loaded or removed.
     #[error(transparent)]
     Nft(#[from] NftError),
     /// The tunnel range overlaps one of the host's routes.
@@ -60,7 +62,7 @@ pub enum WireguardError {
 pub struct InterfaceConfig {
     /// WireGuard's UDP port.
     pub port: u16,
-    /// The range of all peers' tunnel addresses.
+    /// The range of all peers' tunnel addresses, which are their IP addresses inside WireGuard.
     pub range: Cidr,
     /// The UDP port of the VXLAN packets inside the tunnel.
     pub vxlan_port: u16,
@@ -160,8 +162,8 @@ impl Interface {
         self.link.index
     }
 
-    /// Restores the firewall table and unreachable route, and then all other settings except the peers. Returns `false`
-    /// if the interface is gone and must be created again.
+    /// Restores the interface's nftables table and the tunnel range's unreachable route, and then all other settings
+    /// except the peers. Returns `false` if the interface is gone and must be created again.
     pub fn reconcile(&self) -> Result<bool, WireguardError> {
         let (mut netlink, setup) = (Netlink::open()?, &self.setup);
         if !CHAINS.into_iter().all(has_rules) {
@@ -234,7 +236,8 @@ impl Interface {
 }
 
 impl WireguardError {
-    /// Returns whether frames may be misrouted or forged while this error lasts.
+    /// Returns whether frames may be misrouted or forged while this error lasts, because the protective nftables table
+    /// is missing or the tunnel range is routed elsewhere.
     pub const fn is_unsafe(&self) -> bool {
         matches!(
             self,

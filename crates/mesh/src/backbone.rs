@@ -4,13 +4,16 @@
 //! As in consistent hashing, a hash of its name gives each member a position on each of four hash rings. It wants its
 //! predecessor and its successor on each. All members have the same peer table, so both ends of a link reach the same
 //! result without negotiating.
+//!
+//! The *backbone* is the set of links that keeps a partial (sparse) mesh connected. Its *members* are the Weft peers
+//! that have discovery on and are not configured for a full mesh.
 
 use std::collections::BTreeSet;
 
 use wire::PeerName;
 use wire::digest::mix;
 
-/// The largest number of members that keep a full mesh.
+/// The largest number of backbone members that still connect as a full mesh. With more, the mesh becomes sparse.
 pub(crate) const FULL_MESH_MAX: usize = 64;
 const RING_COUNT: usize = 4;
 /// How many later peers on a hash ring are tried in place of an unreachable successor.
@@ -34,7 +37,7 @@ fn distance(one: PeerName, other: PeerName) -> u64 {
     (0..RING_COUNT).map(on).fold(u64::MAX, u64::min)
 }
 
-/// What one member knows about the others.
+/// What one backbone member knows about the other members, as input to its choice of links.
 pub(crate) trait MemberView {
     /// Returns whether a link to this peer has been wanted for a while without success.
     fn has_failed(&self, peer: PeerName) -> bool;
@@ -48,6 +51,7 @@ pub(crate) trait MemberView {
 pub(crate) struct HashRings([Vec<(u64, PeerName)>; RING_COUNT]);
 
 impl HashRings {
+    /// Places each member on every hash ring, by a hash of its name.
     pub(crate) fn new(members: &[PeerName]) -> Self {
         Self(std::array::from_fn(|ring| {
             let mut order =
@@ -57,7 +61,9 @@ impl HashRings {
         }))
     }
 
-    /// Returns the peers that a member wants links to. Those that have failed stay wanted, so that they are tried again.
+    /// Returns the peers that the member `us` wants links to: its predecessor and successor on each hash ring,
+    /// substitutes for unreachable successors, and nearby peers if those are too few. Peers whose links have failed
+    /// stay wanted, so that they are tried again.
     pub(crate) fn wanted_peers(&self, us: PeerName, view: &impl MemberView) -> BTreeSet<PeerName> {
         let mut wanted = BTreeSet::new();
         for (ring, order) in self.0.iter().enumerate() {

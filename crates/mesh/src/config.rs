@@ -19,10 +19,11 @@ pub struct MeshConfig {
     pub nickname: String,
     /// The primary passphrase. With `None`, links are not encrypted.
     pub password: Option<Credentials>,
-    /// The other passphrase during a passphrase rotation. Only dials use it, after the primary has failed.
+    /// The other passphrase during a passphrase rotation. It is used only for outbound connections, after the remote
+    /// peer has refused the primary.
     pub secondary: Option<SecondaryPassphrase>,
-    /// The [`Password::id`] of the previous process. It is assumed for links handed over by a release that does not
-    /// record the passphrase of each link.
+    /// The [`Password::id`] of the primary passphrase of the daemon process that this one replaced in a live upgrade.
+    /// It is assumed for links inherited from a release that does not record the passphrase of each link.
     pub former_passphrase: Option<String>,
     /// Our TCP port. It is also the default port of peers that are given without one.
     pub port: u16,
@@ -49,9 +50,11 @@ pub struct MeshConfig {
     /// Whether to announce the `Weft` feature. Tests turn it off to imitate Weave Net, which sends encrypted data
     /// without waiting for the other end to authenticate.
     pub announce_weft: bool,
-    /// Our previous short id, if packets may still carry it. It is claimed at once.
+    /// The short id (the 12-bit peer id in tunnel headers) that we used before, if packets may still carry it. It is
+    /// claimed at once.
     pub short_id: Option<u16>,
-    /// The short id of the previous run. It is claimed unless another peer has taken it meanwhile.
+    /// The short id (the 12-bit peer id in tunnel headers) that the daemon's previous run stored. It is claimed unless
+    /// another peer has taken it meanwhile.
     pub stored_short_id: Option<u16>,
     /// The addresses of the previous process's neighbours that listen on our port. With discovery, each is dialled
     /// once.
@@ -85,7 +88,8 @@ impl MeshConfig {
         }
     }
 
-    /// Returns whether this peer takes part in the backbone of a large network.
+    /// Returns whether these settings allow a partial (sparse) mesh in a large network. That needs the `Weft` feature,
+    /// discovery on, and `full_mesh` off.
     pub(crate) const fn may_be_sparse(&self) -> bool {
         self.announce_weft && self.discovery && !self.full_mesh
     }
@@ -163,7 +167,7 @@ impl std::fmt::Debug for Credentials {
 }
 
 impl Credentials {
-    /// Derives the credentials by key stretching. That takes 32 MiB and about 0.1 s, so the shell does it once.
+    /// Derives the credentials by key stretching. That takes 32 MiB and about 0.1 s, so the I/O shell does it once.
     pub fn stretch(password: Password) -> Self {
         let stretched = Arc::new(Stretched::new(password.expose().as_bytes()));
         Self {
@@ -184,11 +188,12 @@ impl Credentials {
         })
     }
 
+    /// Returns the passphrase itself, from which protocol versions 1 and 2 derive their session key.
     pub(crate) const fn password(&self) -> &Password {
         &self.password
     }
 
-    /// Returns the stretched key that protocol version 3 uses.
+    /// Returns the key derived from the passphrase by key stretching, which protocol version 3 uses.
     pub(crate) fn stretched(&self) -> &Stretched {
         &self.stretched
     }
@@ -210,8 +215,8 @@ impl Password {
         &self.0
     }
 
-    /// Returns an identifier of the passphrase for use within this host. It is a [`proof`](Self::proof), and equally
-    /// secret.
+    /// Returns a hash that identifies the passphrase within this host. Like any [`proof`](Self::proof) it allows
+    /// offline guessing, so it must be kept secret.
     pub fn id(&self) -> String {
         self.proof("handover")
     }

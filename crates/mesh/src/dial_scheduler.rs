@@ -13,6 +13,9 @@
 //! This file holds the scheduler's state, and updates it when an attempt or a link ends. [`direct`] keeps the peers
 //! that the operator named, [`candidates`] chooses the addresses that are worth dialling, and [`scan`] decides which of
 //! them to dial now.
+//!
+//! A *target* is an address that the scheduler may dial, with its retry state. A *direct peer* is one that the operator
+//! named, rather than one discovered through gossip.
 
 mod attempt;
 mod candidates;
@@ -43,11 +46,11 @@ const WORTH_AFTER: Duration = Duration::from_secs(1);
 const FAST_RETRY_FOR: Duration = Duration::from_secs(30);
 /// How often a host with our peer name is redialled, to learn whether it is still there. Weave Net never redials it.
 const COLLISION_INTERVAL: Duration = Duration::from_secs(60);
-/// The limit on targets learned from gossip. Those that the user gave are always kept.
+/// The limit on dial targets (addresses) learned from gossip. Those that the operator gave are always kept.
 pub(crate) const DISCOVERED_MAX: usize = 2048;
 /// The limit on concurrent attempts, so that gossip cannot make us open thousands of sockets.
 pub(crate) const ATTEMPTS_MAX: usize = 512;
-/// How many attempts beyond that limit are allowed for a few peers that the operator has just named.
+/// How many attempts beyond [`ATTEMPTS_MAX`] are allowed for a few peers that the operator has just named.
 pub(crate) const URGENT_MAX: usize = 32;
 
 /// Restricts which addresses are dialled in a large network.
@@ -74,6 +77,7 @@ pub(crate) struct DialScheduler {
     /// The remote address and start time of each connection.
     connections: BTreeMap<LinkId, (SocketAddr, Instant)>,
     terminations: u64,
+    /// Which addresses may be dialled in a large network. By default all may.
     pub(crate) restriction: DialRestriction,
     /// When all targets were last scanned.
     scanned_at: Option<Instant>,
@@ -96,7 +100,8 @@ impl DialScheduler {
         }
     }
 
-    /// Schedules one dial to each former neighbour, if discovery is on.
+    /// Schedules one dial to each IP address, on our own port, if discovery is on. `former` has the neighbours of the
+    /// previous daemon process.
     pub(crate) fn dial_once(&mut self, former: &[IpAddr], now: Instant) {
         for ip in former {
             self.dial_once_at(SocketAddr::new(*ip, self.port), ExpectedPeer::Any, now);
@@ -129,7 +134,7 @@ impl DialScheduler {
         self.terminations
     }
 
-    /// Records that a link has become a connection.
+    /// Records that a link has completed its handshake and was admitted, so that its address is no longer dialled.
     pub(crate) fn connection_created(&mut self, link: LinkId, remote: SocketAddr, now: Instant) {
         self.connections.insert(link, (remote, now));
         self.former.retain(|former, _| former.ip() != remote.ip());
@@ -140,7 +145,8 @@ impl DialScheduler {
         }
     }
 
-    /// Returns whether a connection has stood for long enough to have been accepted by its other end.
+    /// Returns whether a connection has been up for over a second, which suggests that its other end has accepted it
+    /// too.
     pub(crate) fn has_lasted(&self, link: LinkId, now: Instant) -> bool {
         self.connections
             .get(&link)
@@ -244,7 +250,7 @@ impl DialScheduler {
         targets.filter(|address| !direct.contains(address)).count()
     }
 
-    /// Returns a copy of all targets, sorted by address.
+    /// Returns a copy of every dial target with its retry state, sorted by address.
     pub(crate) fn snapshot(&self) -> Vec<(SocketAddr, DialTarget)> {
         let targets = self.targets.iter();
         targets
@@ -252,12 +258,12 @@ impl DialScheduler {
             .collect()
     }
 
-    /// Returns the addresses of all targets.
+    /// Returns the addresses of all dial targets, whatever their state.
     pub(crate) fn addresses(&self) -> impl Iterator<Item = SocketAddr> {
         self.targets.keys().copied()
     }
 
-    /// Returns the number of targets in each state that the status shows.
+    /// Counts the unconnected dial targets by state: connecting, retrying, failed or waiting.
     pub(crate) fn counts(&self) -> TargetCounts {
         let mut counts = TargetCounts::default();
         for target in self.targets.values() {

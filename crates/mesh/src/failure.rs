@@ -13,13 +13,15 @@ const REJECTED_MAX: usize = 16;
 const MEMORY: Duration = Duration::from_secs(600);
 /// How long a host has to come back with its secondary passphrase before its rejection counts.
 const GRACE: Duration = Duration::from_secs(2);
-/// The suffixes of the errors for a passphrase mismatch: on the side that detects it, and on the other side.
+/// The suffix of the error text on the side that detects a passphrase mismatch.
 pub(crate) const WRONG_PASSPHRASE: &str = "wrong passphrase; both peers need the same one";
+/// The suffix of the error text on the side that only sees its peer close the link during authentication.
 pub(crate) const PROBABLY_WRONG_PASSPHRASE: &str =
     "the two hosts probably have different passphrases";
 
-/// The prefixes of the errors for a reached connection limit: this host's, and the remote host's.
+/// The prefix of the error text when this host has reached its connection limit.
 pub(crate) const FULL_HERE: &str = "Connection limit reached";
+/// The prefix of the error text when the remote host has reached its connection limit.
 pub(crate) const FULL_THERE: &str = "the peer has reached its connection limit";
 
 /// The suffix of the error for a link whose packets would be routed through Weft's own overlay.
@@ -40,14 +42,14 @@ pub enum FailureCause {
     RemoteConnLimit,
     /// The path to the address leads through Weft's own network.
     InsideOverlay,
-    /// The TCP connection was refused.
+    /// The TCP connection was refused (`ECONNREFUSED`).
     Refused,
-    /// Nothing responded, or an ICMP error did.
+    /// The dial timed out, or failed with an error other than a refusal, such as an ICMP unreachable.
     Unreachable,
 }
 
 impl FailureCause {
-    /// Classifies the error that the status shows for a connection.
+    /// Classifies the error text of a failed connection. Returns `None` if it shows none of these causes.
     pub fn from_error(error: &str) -> Option<Self> {
         if error.ends_with(WRONG_PASSPHRASE) || error.ends_with(PROBABLY_WRONG_PASSPHRASE) {
             Some(Self::WrongPassphrase)
@@ -75,7 +77,7 @@ impl FailureCause {
 pub(crate) struct Rejections(BTreeMap<IpAddr, (FailureCause, Range<Instant>)>);
 
 impl Rejections {
-    /// Records a failed handshake, if its cause is a common one.
+    /// Records a failed inbound handshake, if its error text shows a [`FailureCause`] other than `InsideOverlay`.
     pub(crate) fn record(&mut self, remote: SocketAddr, error: &str, now: Instant) {
         // Introductions lead to such paths by themselves, and the operator has nothing to fix.
         if let Some(cause) =

@@ -1,5 +1,9 @@
 //! Keeps the gossip channels: those that a local component owns, and surrogates for those that this peer only relays
 //! (docs/protocol/mesh.md 7). Also chooses the random neighbours for epidemic gossip.
+//!
+//! A *channel* is a named gossip stream, such as that of IPAM or DNS. Its *owner* is the local component that consumes
+//! it and supplies its state. A *surrogate* (Weave Net's term) stands in for a missing owner, and only forwards
+//! messages.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -85,7 +89,8 @@ impl Channels {
         }
     }
 
-    /// Returns the number of surrogates, of the payloads that they remember, and of the bytes in those.
+    /// Returns three counts for memory accounting: the surrogate channels, the payloads that they remember for
+    /// duplicate suppression, and the bytes in those payloads.
     pub(crate) fn footprint(&self) -> (usize, usize, usize) {
         let surrogates = self.surrogates.values();
         let payloads = surrogates.clone().map(|s| s.remembered.len()).sum();

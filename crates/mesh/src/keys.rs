@@ -14,7 +14,7 @@ use zeroize::Zeroizing;
 
 const SEED_BYTES: usize = 32;
 
-/// Random bytes that the shell gets from the operating system for one new link, and uses for nothing else. Never
+/// Random bytes that the I/O shell gets from the operating system for one new link, and uses for nothing else. Never
 /// printed; wiped when dropped.
 pub struct LinkSeed(pub Zeroizing<[u8; SEED_BYTES]>);
 

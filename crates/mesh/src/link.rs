@@ -1,4 +1,7 @@
 //! The state of one TCP connection to another peer, from the handshake until it closes.
+//!
+//! The *overlay* is the data plane, whose UDP *tunnels* carry container traffic beside the link. The *I/O shell* is the
+//! code that owns the sockets and drives this state machine.
 
 pub(crate) mod differences;
 pub(crate) mod handshake;
@@ -38,12 +41,12 @@ pub const FAILURE_DETECTION_MAX: Duration = READ_DEADLINE.saturating_add(Duratio
 pub(crate) const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(30);
 /// The longest silence on a live link, given that every peer sends heartbeats regardless of other traffic.
 const SILENCE_MAX: Duration = HEARTBEAT_INTERVAL.saturating_add(Duration::from_secs(5));
-/// A link with more unwritten bytes than this in the shell is congested, and relayed messages for it are dropped.
+/// A link with more unwritten bytes than this in the I/O shell is congested, and relayed messages for it are dropped.
 pub(crate) const CONGESTED_BYTES: usize = 4 << 20;
 
 /// The name prefix of the channels that only Weft peers receive.
 const WEFT_CHANNELS: &str = "weft-";
-/// The capability of peers that understand topology deltas.
+/// The capability string that a peer announces in its handshake if it understands topology deltas.
 pub(crate) const DELTA_CAPABILITY: &str = "delta";
 
 /// Returns whether a channel is only for Weft peers, and never sent to Weave Net.
@@ -53,26 +56,32 @@ pub(crate) fn is_weft_channel(channel: &str) -> bool {
 
 /// An open TCP connection to a peer, during or after its handshake.
 pub(crate) struct Link {
+    /// The local TCP address.
     pub(crate) local: SocketAddr,
+    /// The remote TCP address.
     pub(crate) remote: SocketAddr,
     /// Which peers are acceptable at the other end.
     pub(crate) expected: ExpectedPeer,
     /// The id of the passphrase that authenticates the link.
     pub(crate) passphrase_id: Option<Arc<str>>,
+    /// Whether the handshake is complete, with the state for that phase.
     pub(crate) phase: Phase,
     /// When the link times out unless more arrives.
     pub(crate) deadline: Instant,
+    /// The gossip that waits until earlier bytes have been written to the socket.
     pub(crate) outbox: Outbox,
-    /// The bytes given to the shell since it last reported that all were written.
+    /// The bytes given to the I/O shell since it last reported that all were written.
     pub(crate) unflushed_bytes: usize,
-    /// Set if the link was rejected. It then closes at its deadline whatever arrives, and stays only so that the other
-    /// end can read why.
+    /// Set if we have rejected the link. It then closes at its deadline whatever arrives, and stays open until then
+    /// only so that the other end can read why.
     pub(crate) rejection: Option<PendingRejection>,
 }
 
 /// The error and reason with which a rejected link will close after a short delay.
 pub(crate) struct PendingRejection {
+    /// The error text for the log and the status.
     pub(crate) error: String,
+    /// The reason for the dial scheduler, which decides when to redial.
     pub(crate) reason: CloseReason,
 }
 
@@ -84,12 +93,13 @@ pub(crate) enum Phase {
     ReadyLink(Box<ReadyLink>),
 }
 
-/// What the check of a link's peer name means for its messages.
+/// Whether a link's messages are processed. That depends on the check that no other running daemon has the same peer
+/// name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Admission {
     /// Messages are processed.
     Open,
-    /// Messages stay unread until the check is over.
+    /// Messages stay buffered and unread until the duplicate-name check is over.
     Held,
     /// Messages are discarded, because another daemon has the name of one end.
     Denied,
@@ -97,6 +107,7 @@ pub(crate) enum Admission {
 
 /// The state of a link whose handshake is complete.
 pub(crate) struct ReadyLink {
+    /// The framing and encryption state of the TCP stream.
     pub(crate) session: Session,
     /// The negotiated protocol version.
     pub(crate) version: u8,
@@ -104,7 +115,8 @@ pub(crate) struct ReadyLink {
     pub(crate) features: Arc<Features>,
     /// Whether the link's messages are encrypted.
     pub(crate) is_encrypted: bool,
-    /// The key for the tunnels, until the overlay takes it. It must not stay here, because the tunnels renew it.
+    /// The session key for the data-plane tunnels, until the overlay takes it. It must not stay here, because the
+    /// tunnels rekey.
     pub(crate) key: Option<Arc<SessionKey>>,
     /// The connection UID: the XOR of both ends' random connection ids.
     pub(crate) uid: u64,
@@ -112,21 +124,23 @@ pub(crate) struct ReadyLink {
     pub(crate) mutually_trusted: bool,
     /// Whether both ends announced themselves as Weft peers.
     pub(crate) between_wefts: bool,
-    /// Whether overlay control messages carry an overlay index (tag 7), unlike those of compatibility mode (tags 1 to
-    /// 3).
+    /// Whether overlay control messages say which overlay they are for (message tag 7). If either end announced no list
+    /// of overlays, they do not, and use Weave Net's older tags 1 to 3.
     pub(crate) uses_control_index: bool,
     /// Whether the link was admitted as our connection to its peer.
     pub(crate) is_connection: bool,
-    /// Whether the check of the peer name lets its messages through.
+    /// Whether messages are processed, held or discarded, as decided by the check for a duplicate peer name.
     pub(crate) admission: Admission,
-    /// The age of our claim to our peer name, as announced in the handshake.
+    /// How long we had held our peer name, and whether peers had accepted it, as announced in the handshake. It decides
+    /// which of two daemons with the same name keeps it.
     pub(crate) name_claim_age: Option<Age>,
     /// How many messages have arrived.
     pub(crate) received_count: u64,
-    /// What each end needs the link for, and whether the topology lists it.
+    /// Both ends' preferences for keeping the link, and whether it is advertised in the topology.
     pub(crate) listing: Listing,
     /// Whether the overlay reports a working tunnel.
     pub(crate) is_established: bool,
+    /// When the next heartbeat message is due on this link.
     pub(crate) heartbeat_at: Instant,
     /// When the overlay reported that the tunnel, which had worked, stopped working.
     pub(crate) tunnel_failed_at: Option<Instant>,
@@ -136,7 +150,7 @@ pub(crate) struct ReadyLink {
     pub(crate) punched_port: Option<u16>,
     /// The peer's connection limit, if it has said that it closes the link because of that limit.
     pub(crate) remote_conn_limit: Option<u32>,
-    /// The state for sending the IPAM ring as diffs.
+    /// The state for delta-encoding the IPAM ring (the table of which peer owns which address range) on this link.
     pub(crate) ring_diffs: RingDiffState,
 }
 
@@ -201,14 +215,16 @@ impl ReadyLink {
 
 /// A message received on a link.
 pub(crate) struct ReceivedMessage {
+    /// The decoded message, or why it could not be decoded.
     pub(crate) message: Result<Message, MessageError>,
     /// The encoded bytes of a unicast, which is relayed unchanged.
     pub(crate) raw: Option<Vec<u8>>,
-    /// Whether it is an IPAM ring message large enough to be sent as a diff.
+    /// Whether it is an IPAM gossip message that is large enough to be delta-encoded.
     pub(crate) is_large_ring: bool,
 }
 
 impl ReceivedMessage {
+    /// Decodes the plaintext of one frame. Keeps the bytes of a unicast, so that it can be relayed unchanged.
     pub(crate) fn decode(bytes: Cow<'_, [u8]>) -> Self {
         let message = Message::decode(&bytes);
         let is_unicast = matches!(message, Ok(Message::GossipUnicast { .. }));
@@ -229,7 +245,8 @@ impl ReceivedMessage {
 }
 
 impl Link {
-    /// Creates a link at the start of its handshake.
+    /// Creates a link at the start of its handshake. `addresses` has the local and the remote TCP address, in that
+    /// order.
     pub(crate) fn new(
         addresses: (SocketAddr, SocketAddr),
         expected: ExpectedPeer,

@@ -11,6 +11,10 @@
 //! ```
 //!
 //! The parts do not call each other. They return values, which `Mesh` passes on.
+//!
+//! Terms: the *I/O shell* is the caller, which owns the sockets. A *link* is a TCP connection to a peer, and a
+//! *connection* is a link that has been admitted. The *overlay* is the data plane, whose tunnels carry container
+//! traffic. A *sparse* mesh is the partial mesh of a large network.
 
 mod admission;
 mod delta_gossip;
@@ -127,7 +131,7 @@ impl Mesh {
         }
     }
 
-    /// Returns the next output for the shell to carry out.
+    /// Returns the next output for the I/O shell to carry out.
     pub fn poll_output(&mut self) -> Option<MeshOutput> {
         self.outputs.pop()
     }
@@ -147,7 +151,7 @@ impl Mesh {
         self.settle(now);
     }
 
-    /// Starts the handshake on a TCP connection that the shell has accepted and given an id.
+    /// Starts the handshake on a TCP connection that the I/O shell has accepted and given an id.
     pub fn handle_link_accepted(
         &mut self,
         link: LinkId,
@@ -207,7 +211,7 @@ impl Mesh {
         }
     }
 
-    /// Records that the shell has written all bytes of a link, and sends the gossip that waited for that.
+    /// Records that the I/O shell has written all bytes of a link, and sends the gossip that waited for that.
     pub fn handle_link_flushed(&mut self, link: LinkId, now: Instant) {
         if self.table.flushed(link) {
             self.settle(now);
@@ -220,9 +224,9 @@ impl Mesh {
         self.settle(now);
     }
 
-    /// Removes a link that failed in response to a write, because its other end had dropped it or is out of step. This
-    /// host may have been suspended, so it redials the peer at once, whichever end had dialled, and probes all other
-    /// links.
+    /// Removes a link that failed in response to a write, because its other end had already dropped it or is further
+    /// along in the stream than we are. This host may have been suspended, so it redials the peer at once, whichever
+    /// end had dialled, and sends a heartbeat on all other connections to test them.
     pub fn handle_link_stale(&mut self, link: LinkId, error: &str, now: Instant) {
         let Some(connection) = self.table.find_ready(link).filter(|it| it.is_connection) else {
             return self.handle_link_closed(link, error, now);
@@ -245,14 +249,14 @@ impl Mesh {
         self.set_established(link, false, now);
     }
 
-    /// Closes a connection that the overlay, or the owner of a gossip channel, has given up.
+    /// Closes a connection on which the overlay, or a component that handles a gossip channel, has found a fatal error.
     pub fn connection_failed(&mut self, link: LinkId, error: &str, now: Instant) {
         self.links().end(link, error, CloseReason::Ordinary, now);
         self.settle(now);
     }
 
-    /// Replaces the passphrases of a mesh that has one. Returns the peers whose connection has ended, because neither
-    /// passphrase had authenticated it.
+    /// Replaces the passphrases of an encrypted mesh, and closes the links that were authenticated with neither new
+    /// passphrase. Returns the peers whose connections were closed. Panics if the mesh is not encrypted.
     pub fn set_passphrases(
         &mut self,
         primary: Credentials,
@@ -278,12 +282,13 @@ impl Mesh {
         }
     }
 
-    /// Sets the addresses of this host that other peers are told in introductions.
+    /// Sets this host's IP addresses, which it offers to other peers as candidates for NAT traversal.
     pub fn set_addresses(&mut self, addresses: Vec<IpAddr>) {
         self.dials.searches.addresses = addresses;
     }
 
-    /// Notes where the sleeve datagrams of a connection come from, for introductions.
+    /// Records the source address of a connection's sleeve (UDP tunnel) datagrams. It is passed on when this peer acts
+    /// as the rendezvous for NAT traversal between two others.
     pub fn note_udp_address(&mut self, link: LinkId, address: Option<SocketAddr>) {
         if let Some(ready) = self.table.get_mut(link).and_then(|it| it.ready_mut()) {
             ready.udp_address = address;
@@ -322,8 +327,8 @@ impl Mesh {
         self.gossip.channels.register(channel);
     }
 
-    /// Registers both forms of a channel, as [`Self::register_channel`] does. Each neighbour gets only the form that it
-    /// supports best.
+    /// Registers a gossip channel that has one form for Weave Net and one for Weft peers, as [`Self::register_channel`]
+    /// does for each. A neighbour gets the Weft form if it announced the capability, and otherwise Weave Net's.
     pub fn register_extended_channel(&mut self, extended: ExtendedChannel) {
         self.register_channel(extended.weave_name);
         self.register_channel(extended.weft_name);

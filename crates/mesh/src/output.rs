@@ -1,4 +1,7 @@
-//! The outputs of the mesh: actions and notifications for the shell.
+//! The outputs of the mesh: actions and notifications for the I/O shell.
+//!
+//! The *I/O shell* is the code that owns the sockets and drives the mesh. The *overlay* is the data plane, which
+//! carries container traffic in tunnels between peers.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -22,18 +25,19 @@ pub struct Connection {
     pub remote_address: SocketAddr,
     /// The connection UID: the XOR of both ends' random connection ids.
     pub uid: u64,
-    /// Key for the data plane; `None` without a password or when mutually trusted.
+    /// The session key for encrypting tunnel traffic. `None` without a passphrase, or if each end is in a trusted
+    /// subnet of the other.
     pub data_key: Option<Arc<nacl::SessionKey>>,
     /// Whether the TCP link itself is encrypted.
     pub link_encrypted: bool,
     /// The features that the remote peer announced in the handshake.
     pub features: Features,
     /// The peer's UDP port, if the link was made by NAT hole punching (a TCP simultaneous open). Both ends must then
-    /// send first.
+    /// send UDP without waiting for the other, to open their NAT mappings.
     pub punched_port: Option<u16>,
 }
 
-/// An action or notification for the shell (through `Node`). Outputs must be handled in order.
+/// An action or notification for the I/O shell (through `Node`). Outputs must be handled in order.
 pub enum MeshOutput {
     /// Open a TCP connection; answer with `handle_link_connected` or `handle_dial_failed`.
     Dial {
@@ -64,9 +68,9 @@ pub enum MeshOutput {
         /// The link.
         link: LinkId,
     },
-    /// A connection was added to our peer entry: prepare and confirm its overlay.
+    /// A link was admitted as our connection to a peer: set up its tunnels.
     ConnectionAdded(Box<Connection>),
-    /// A connection was removed; drop its overlay.
+    /// A connection was removed: tear down its tunnels.
     ConnectionRemoved {
         /// The link of the connection.
         link: LinkId,
@@ -95,13 +99,13 @@ pub enum MeshOutput {
         /// Channel name.
         channel: String,
     },
-    /// Routes were recalculated; read `unicast_established` and
-    /// `broadcast_established`.
+    /// Routes were recalculated; read `unicast_routes` and
+    /// `broadcast_next_hops`.
     RoutesChanged,
-    /// A short id has gained, changed or lost its owner; read `short_ids`.
+    /// A short id (the 12-bit peer id in tunnel headers) has gained, changed or lost its owner; read `short_ids`.
     ShortIdsChanged,
-    /// Peers were garbage collected.
+    /// These peers became unreachable, and were removed from the topology.
     PeersRemoved(Vec<PeerName>),
-    /// The direct peers changed; persist them.
+    /// The list of peers that the operator named has changed to this one; store it on disk.
     DirectPeersChanged(Vec<String>),
 }

@@ -1,4 +1,7 @@
 //! Derives the progress of a passphrase rotation from the peers' reports.
+//!
+//! Each peer gossips a *report* that identifies its primary and secondary passphrases by random labels, without
+//! revealing them.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -15,6 +18,7 @@ const SETTLING: Duration = Duration::from_secs(2);
 pub(crate) struct Reports {
     /// Each report and its time of arrival, by peer name and incarnation.
     pub(crate) by_peer: BTreeMap<(PeerName, u64), (Report, Instant)>,
+    /// When a report was last added or replaced, or `None` if there has been none.
     pub(crate) changed_at: Option<Instant>,
 }
 

@@ -10,7 +10,7 @@ use wire::PeerName;
 
 use crate::peers::{AdjacencyLists, Graph};
 
-/// The routes of frames, as the topology was when they were calculated.
+/// The data plane's unicast next hops and broadcast trees, calculated from one state of the topology.
 #[derive(Debug)]
 pub(crate) struct Routes {
     graph: Arc<Graph>,
@@ -22,6 +22,7 @@ pub(crate) struct Routes {
 }
 
 impl Routes {
+    /// Calculates the local peer's routes, over the connections that both ends list as established.
     pub(crate) fn calculate(graph: Arc<Graph>) -> Self {
         let edges = graph.mutually_established();
         let neighbours = Vec::from_iter(edges.neighbours_of(graph.own_index));
@@ -43,7 +44,7 @@ impl Routes {
         }
     }
 
-    /// Returns the next hop to each destination. Our own name maps to the unknown name.
+    /// Returns the next hop to each reachable destination. Our own name maps to the all-zero `PeerName::UNKNOWN`.
     pub(crate) fn unicast(&self) -> &BTreeMap<PeerName, PeerName> {
         &self.unicast
     }
@@ -147,7 +148,8 @@ fn floods(edges: &AdjacencyLists, us: usize, neighbours: &[usize]) -> Vec<u64> {
     copies
 }
 
-/// Returns the next hop to each destination, over paths on which only the peers that `may_relay` are relays.
+/// Returns the next hop on a shortest path over `edges` to each reachable peer. A path passes only through peers for
+/// whose index `may_relay` returns `true`.
 pub(crate) fn next_hops(
     graph: &Graph,
     edges: &AdjacencyLists,
@@ -171,10 +173,11 @@ pub(crate) fn next_hops(
         .collect()
 }
 
-/// Returns the neighbours that get a copy of the gossip that `origin` broadcasts.
+/// Returns the neighbours to which we forward the gossip that `origin` broadcasts.
 ///
-/// A silent peer stays listed for a minute, and in a sparse mesh many others would hear through it. Members therefore use
-/// working links first. They can do so only among themselves, because trees that differ can form a loop.
+/// A dead peer stays in the topology for a minute, and in a partial (sparse) mesh many peers would depend on it as a
+/// relay. The tree therefore prefers links whose tunnels work. It does so only if every peer is a member of the sparse
+/// mesh's backbone, because peers that compute different trees can form a loop.
 pub(crate) fn gossip_broadcast(graph: &Graph, origin: PeerName) -> Vec<PeerName> {
     let (mut copies, mut reached) = (Vec::new(), Vec::from_iter(graph.index(origin)));
     let working = graph
@@ -192,7 +195,7 @@ pub(crate) fn gossip_broadcast(graph: &Graph, origin: PeerName) -> Vec<PeerName>
     copies
 }
 
-/// Returns whether frames can get to a peer.
+/// Returns whether a path leads to a peer over connections that both ends list as established.
 pub(crate) fn has_established_route(graph: &Graph, to: PeerName) -> bool {
     graph
         .index(to)

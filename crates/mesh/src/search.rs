@@ -1,5 +1,8 @@
 //! Schedules the NAT traversal attempts for each peer that is reached only through relays, with exponential backoff,
 //! and records their results. `mesh::introductions` sends and receives the messages.
+//!
+//! An attempt begins with an *offer*, in which a peer sends its candidate addresses through a common neighbour. The
+//! other peer receives that as an *introduction*, and replies with its own offer.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -19,17 +22,17 @@ const INTERVAL_MIN: Duration = Duration::from_secs(5);
 const INTERVAL_MAX: Duration = Duration::from_mins(6);
 /// The shortest interval at which one peer's offers are followed.
 const OFFER_INTERVAL_MIN: Duration = Duration::from_secs(2);
-/// The burst and the refill interval of the rate limit on dials to addresses from introductions.
+/// The burst size of the rate limit on dials to addresses from introductions. `DIAL_INTERVAL` is its refill interval.
 pub(crate) const DIALS_BURST: u32 = 64;
 const DIAL_INTERVAL: Duration = Duration::from_secs(1);
 /// The most addresses that are dialled for one peer, until they are forgotten after this time.
 const TRIED_MAX: usize = 32;
 const TRIED_MEMORY: Duration = Duration::from_hours(24);
 
-/// The searches for a direct path, one for each wanted peer without an established connection.
+/// The NAT traversal state of every peer that we want a direct connection to, but have no established one.
 #[derive(Debug)]
 pub(crate) struct NatTraversals {
-    /// This host's addresses. Without any, no search runs.
+    /// This host's IP addresses, which it offers as candidates. Without any, no attempt is started.
     pub(crate) addresses: Vec<IpAddr>,
     by_peer: BTreeMap<PeerName, NatTraversal>,
     /// A lower bound of the time at which the next search is due.
@@ -37,14 +40,14 @@ pub(crate) struct NatTraversals {
     budget: TokenBucket,
 }
 
-/// The state of the search for a direct path to one peer.
+/// The state of NAT traversal to one peer: its backoff, and the addresses that were tried.
 #[derive(Debug, Clone)]
 pub(crate) struct NatTraversal {
     due: Instant,
     /// The attempts so far, whichever peer began them.
     pub(crate) attempts: u32,
     followed_at: Option<Instant>,
-    /// The source port for hole punching in our offer that awaits its reply.
+    /// The local TCP port for hole punching that we sent in our last offer, until the peer replies.
     pub(crate) offered_port: Option<u16>,
     /// The remote addresses of the last two simultaneous opens, each with the peer's UDP port behind it. There are two at
     /// once if the peers' offers cross.
@@ -57,6 +60,7 @@ pub(crate) struct NatTraversal {
 }
 
 impl NatTraversals {
+    /// Creates the state without peers or addresses.
     pub(crate) fn new(now: Instant) -> Self {
         Self {
             addresses: Vec::new(),
@@ -66,7 +70,8 @@ impl NatTraversals {
         }
     }
 
-    /// Keeps a search for exactly these peers, to which we have no established connection.
+    /// Sets the peers to attempt NAT traversal to. Keeps the state of those that remain, and drops that of all others.
+    /// `us` is our own name: the peer with the lower name tries first.
     pub(crate) fn set_peers(
         &mut self,
         us: PeerName,
@@ -82,23 +87,25 @@ impl NatTraversals {
         self.reschedule();
     }
 
-    /// Adds the search for one peer.
+    /// Adds a peer to attempt NAT traversal to, unless it is already there.
     pub(crate) fn begin(&mut self, us: PeerName, peer: PeerName, now: Instant) {
         self.by_peer
             .entry(peer)
             .or_insert_with(|| NatTraversal::new(now + FIRST_WAIT + stagger(us, peer)));
     }
 
+    /// Returns the NAT traversal state of a peer, if it has any.
     pub(crate) fn get_mut(&mut self, peer: PeerName) -> Option<&mut NatTraversal> {
         self.by_peer.get_mut(&peer)
     }
 
+    /// Returns when the next attempt may be due, or `None` if there are no peers or this host has no addresses.
     pub(crate) fn due(&self) -> Option<Instant> {
         self.due.filter(|_| !self.addresses.is_empty())
     }
 
-    /// Returns the peers whose attempt is due, and schedules their next one. Those that `must_wait` are postponed
-    /// without counting an attempt.
+    /// Returns the peers whose attempt is due, and schedules their next one. A peer for which `must_wait` returns
+    /// `true` is postponed instead, without counting an attempt.
     pub(crate) fn take_due(
         &mut self,
         us: PeerName,
@@ -118,7 +125,8 @@ impl NatTraversals {
         due
     }
 
-    /// Returns whether to take part in an attempt that a peer has begun. If so, it counts as an attempt of ours.
+    /// Returns whether to answer a peer's offer: only if we want a connection to it, and at most every two seconds. If
+    /// so, it counts as an attempt of ours.
     pub(crate) fn accept_offer(&mut self, us: PeerName, peer: PeerName, now: Instant) -> bool {
         let search = self.by_peer.get_mut(&peer);
         let is_rested = |search: &&mut NatTraversal| {
@@ -135,7 +143,8 @@ impl NatTraversals {
         true
     }
 
-    /// Returns whether this address may be dialled for a peer, and counts it if so.
+    /// Returns whether this candidate address of a peer may be dialled, and if so charges it to the rate limit. An
+    /// address at which another host answered is refused, and so are new ones after `TRIED_MAX`.
     pub(crate) fn may_dial(&mut self, peer: PeerName, ip: IpAddr, now: Instant) -> bool {
         let Some(search) = self.by_peer.get_mut(&peer) else {
             return false;
@@ -159,7 +168,7 @@ impl NatTraversals {
         }
     }
 
-    /// Returns the UDP port of a peer, if a link to this address of it is a simultaneous open.
+    /// Returns the peer's UDP port if `remote` is an address of it at which we recently tried TCP hole punching.
     pub(crate) fn punched_udp_port(&self, peer: PeerName, remote: SocketAddr) -> Option<u16> {
         let mut punched = self.by_peer.get(&peer)?.punched.into_iter().flatten();
         punched.find_map(|(address, udp_port)| (address == remote).then_some(udp_port))

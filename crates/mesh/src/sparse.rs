@@ -1,6 +1,10 @@
 //! Decides whether the mesh is full or sparse (a partial mesh). In a sparse mesh it chooses the peers to link to: this
 //! peer's neighbours in the [backbone](crate::backbone), and those that its containers send to. `mesh::listing` acts on
 //! the choice.
+//!
+//! The *backbone* is the set of links that keeps a sparse mesh connected, and its *members* are the peers that take
+//! part in it. An *unlisted* link is not advertised in the topology, and carries only the traffic of its two ends. A
+//! *review* re-evaluates which links to open, advertise and close.
 
 mod growth;
 mod healing;
@@ -65,6 +69,7 @@ pub(crate) struct SparseState {
     pub(crate) wanted_since: BTreeMap<PeerName, Instant>,
     /// The wanted peers that are due to be dialled.
     pub(crate) to_dial: Vec<PeerName>,
+    /// The state for reconnecting the network after a partition.
     pub(crate) repair: PartitionRepair,
     own_budget: TokenBucket,
     invitation_budget: TokenBucket,
@@ -76,6 +81,7 @@ pub(crate) struct SparseState {
 pub(crate) type Connected = BTreeMap<PeerName, bool>;
 
 impl SparseState {
+    /// Creates the state of a small network, which is a full mesh.
     pub(crate) fn new(now: Instant) -> Self {
         Self {
             mode: Mode::Small,
@@ -93,17 +99,19 @@ impl SparseState {
         }
     }
 
+    /// Returns whether this peer currently runs a sparse mesh rather than a full one.
     pub(crate) const fn is_sparse(&self) -> bool {
         matches!(self.mode, Mode::Sparse(_))
     }
 
-    /// Returns whether every peer of a table of this size is to be dialled.
+    /// Returns whether discovery should dial every known peer, given that `peers` are known. That is so in a full mesh,
+    /// except while many peers are joining or the mode is undecided.
     pub(crate) fn dials_all(&self, peers: usize) -> bool {
         self.mode == Mode::Mixed
             || self.mode == Mode::Small && peers <= FULL_MESH_MAX && !self.growth.is_paused(peers)
     }
 
-    /// Continues the sparse mesh of the previous process.
+    /// Switches to sparse mode at once, because the daemon process that this one replaces was in that mode.
     pub(crate) fn resume(&mut self) {
         self.mode = Mode::Sparse(None);
     }
@@ -152,7 +160,8 @@ impl SparseState {
         is_admitted
     }
 
-    /// Begins a review: forgets what has expired, and decides the mode. Without `members` this peer does not take part.
+    /// Begins a review: drops expired traffic records and link requests, and decides between a full and a sparse mesh.
+    /// `members` is the number of backbone members, or `None` if our settings rule out a sparse mesh.
     pub(crate) fn update_mode(&mut self, peers: &PeerTable, members: Option<usize>, now: Instant) {
         (self.reviewed_at, self.due) = (now, None);
         self.traffic

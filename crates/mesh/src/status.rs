@@ -1,4 +1,8 @@
 //! A readable copy of the mesh's state for status, report and metrics.
+//!
+//! A *link* is a TCP connection to a peer, and a *connection* is a link that has been admitted. It is *established*
+//! while its data-plane tunnel works. A *target* is an address that the mesh tries to connect to. A *direct peer* is
+//! one that the operator named. A *sparse* mesh is the partial mesh of a large network.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -24,26 +28,29 @@ pub struct MeshStatus {
     pub all_use_version_3: bool,
     /// Whether a password is set.
     pub encryption: bool,
-    /// Whether the process that handed over to this one had another primary passphrase.
+    /// Whether the primary passphrase differs from that of the daemon process that this one replaced in an upgrade or
+    /// reload.
     pub is_primary_replaced: bool,
-    /// If this peer has a secondary passphrase, whether that was its primary before.
+    /// During a passphrase rotation, whether the secondary passphrase is the former primary. `None` without a
+    /// secondary.
     pub is_swapped: Option<bool>,
     /// The progress of a passphrase rotation, while any peer has a secondary passphrase.
     pub passphrase_change: Option<crate::rotation_progress::RotationProgress>,
-    /// Whether discovery is on.
+    /// Whether peers learned from the topology are dialled automatically.
     pub discovery: bool,
-    /// Whether this peer keeps only backbone connections and those that its traffic needs.
+    /// Whether this peer runs a partial mesh: it keeps only the few connections that hold the network together, and
+    /// those that its traffic needs.
     pub is_sparse: bool,
     /// All peers known, ourselves included, ascending by name.
     pub peers: Vec<PeerSummary>,
-    /// Each destination with its next hop, over established symmetric connections. Our own next hop is the unknown
-    /// name.
+    /// Each destination with its next hop, over connections that both ends report as established. Our own next hop is
+    /// the all-zero `PeerName::UNKNOWN`.
     pub unicast_routes: Vec<(PeerName, PeerName)>,
     /// Each origin with the neighbours to which we forward its broadcasts.
     pub broadcast_routes: Vec<(PeerName, Vec<PeerName>)>,
     /// Our live connections.
     pub connections: Vec<ConnectionStatus>,
-    /// Targets that are not connected, in the states the status shows.
+    /// The addresses that are being dialled or wait for a retry, each with its state.
     pub targets: Vec<TargetStatus>,
     /// The peers that the user asked for, as typed.
     pub direct_peers: Vec<String>,
@@ -64,13 +71,13 @@ pub struct MeshStatus {
 /// Why frames for a peer are relayed through another peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RelayReason {
-    /// The first attempt at a direct path is not over.
+    /// The first NAT traversal attempt has not finished yet.
     Searching,
-    /// The attempts at a direct path have failed.
+    /// The NAT traversal attempts so far have failed.
     NoDirectPath,
     /// The peer shares no neighbour with us that can introduce the two for NAT traversal.
     NoIntroducer,
-    /// The peer or the introducer declines NAT traversal.
+    /// The peer, or the common neighbour that should introduce the two, declines NAT traversal.
     PeerDeclines,
     /// This host has discovery off.
     NoDiscovery,
@@ -80,12 +87,12 @@ pub enum RelayReason {
     NoTunnel,
     /// The mesh is sparse, and no container here has sent to the peer lately.
     OnDemand,
-    /// The mesh is sparse, and this host has as many direct connections as it may.
+    /// The mesh is sparse, and this host has reached its limit of on-demand direct connections.
     DirectLimit,
 }
 
 impl RelayReason {
-    /// Returns the stable word that the status shows.
+    /// Returns the reason's stable identifier in the status, such as `no-direct-path`.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Searching => "searching",
@@ -116,7 +123,7 @@ pub struct ConnectionStatus {
     pub outbound: bool,
     /// Whether the connection has a working tunnel.
     pub established: bool,
-    /// Whether it is in the topology. Other connections carry only frames for their two ends.
+    /// Whether the connection is advertised in the topology. If not, it carries only traffic between its two ends.
     pub is_listed: bool,
     /// Whether the data plane is encrypted.
     pub data_encrypted: bool,
@@ -129,18 +136,18 @@ pub struct ConnectionStatus {
 /// One address we would like to be connected to.
 #[derive(Debug, Clone)]
 pub struct TargetStatus {
-    /// The address.
+    /// The remote TCP address to dial.
     pub address: SocketAddr,
     /// The state of the attempts to connect.
     pub state: TargetState,
 }
 
-/// States shown by `status connections` (docs/protocol/mesh.md 10.4).
+/// The dial state of an unconnected address, as `status connections` shows it (docs/protocol/mesh.md 10.4).
 #[derive(Debug, Clone)]
 pub enum TargetState {
     /// First attempt under way.
     Connecting,
-    /// A later attempt under way; the last error.
+    /// Another attempt is in progress. Holds the error of the previous one.
     Retrying(String),
     /// The last attempt failed, and the target waits for the next.
     Failed {
@@ -149,7 +156,7 @@ pub enum TargetState {
         /// Time from now to the next attempt, or never.
         retry_in: Option<Duration>,
     },
-    /// Waiting without an error.
+    /// No attempt has failed, and the next has not started yet.
     Waiting {
         /// Time from now to the next attempt.
         until: Duration,
@@ -161,8 +168,8 @@ pub fn no_answer_error(address: SocketAddr) -> String {
     format!("no answer from {address}")
 }
 
-/// Returns the error text of a dial. A [`no_answer_error`] error, which took a timeout to arise, gets the time until the next
-/// attempt appended.
+/// Returns the error text of a failed dial. If it is a timeout ([`no_answer_error`]), appends `wait`, the time until
+/// the next attempt.
 pub fn with_retry_time(address: SocketAddr, error: &str, wait: Option<Duration>) -> String {
     match wait.filter(|_| error == no_answer_error(address)) {
         Some(wait) => format!("{error}, next try in {} s", wait.as_millis().div_ceil(1000)),
@@ -170,16 +177,16 @@ pub fn with_retry_time(address: SocketAddr, error: &str, wait: Option<Duration>)
     }
 }
 
-/// Addresses that are not connected, by the state the status shows.
+/// The number of unconnected dial targets in each [`TargetState`].
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct TargetCounts {
-    /// First attempt under way.
+    /// Addresses whose first attempt is in progress.
     pub connecting: u64,
-    /// A later attempt under way.
+    /// Addresses that are being dialled again after a failure.
     pub retrying: u64,
-    /// Waiting after an error.
+    /// Addresses that wait for a retry after a failure.
     pub failed: u64,
-    /// Waiting without an error.
+    /// Addresses that wait for an attempt, and have not failed.
     pub waiting: u64,
 }
 
@@ -190,14 +197,15 @@ pub struct MeshCounts {
     pub peers: usize,
     /// Our live connections, and whether each is established.
     pub connections: Vec<(LinkId, bool)>,
-    /// Targets that are not connected.
+    /// The number of unconnected dial targets in each state.
     pub targets: TargetCounts,
     /// The number of links that have ended, not counting unused links and those to ourselves.
     pub termination_count: u64,
     /// Handshakes that ended because the other end has another passphrase.
     pub wrong_passphrases: u64,
-    /// The addresses at which peers listen, for the firewall. Our own port is assumed for peers that dialled us.
-    /// Gossiped addresses with another port are omitted, or a lying peer could choose what containers cannot reach.
+    /// The addresses at which peers listen, which the firewall blocks for containers. Our own port is assumed for peers
+    /// that dialled us. Gossiped addresses with another port are omitted, or a lying peer could choose what containers
+    /// cannot reach.
     pub addresses: BTreeSet<SocketAddr>,
     /// The IP addresses of connected peers, and those that the operator gave.
     pub confirmed_ips: BTreeSet<IpAddr>,
@@ -216,7 +224,7 @@ pub struct Footprint {
     pub outbound_handshakes: usize,
     /// Links that were admitted as connections.
     pub connections: usize,
-    /// Dials the shell has not answered.
+    /// Outbound TCP connects that are still in progress.
     pub dials: usize,
     /// Addresses to dial that the user did not give.
     pub discovered_targets: usize,
@@ -224,15 +232,16 @@ pub struct Footprint {
     pub peers: usize,
     /// Connections listed in all entries of the peer table.
     pub adjacencies: usize,
-    /// Topology entries that are contradicted or refused.
+    /// Records of topology entries that neighbours contradict, or that are refused as probably forged.
     pub entry_conflicts: usize,
-    /// Remembered earlier incarnations of peers.
+    /// Earlier daemon runs of peers that are remembered, so that two hosts with one name cannot displace each other for
+    /// ever.
     pub superseded: usize,
     /// Gossip channels that are only relayed.
     pub surrogates: usize,
-    /// Payloads that those channels remember for duplicate suppression.
+    /// Payloads that relay-only gossip channels remember for duplicate suppression.
     pub remembered_payloads: usize,
-    /// Bytes of the remembered payloads.
+    /// Bytes in the payloads that are remembered for duplicate suppression.
     pub remembered_bytes: usize,
     /// Bytes buffered during a handshake.
     pub handshake_bytes_max: usize,
@@ -242,9 +251,9 @@ pub struct Footprint {
     pub outbox_items_max: usize,
     /// Bytes of the gossip that waits for a link.
     pub outbox_bytes_max: usize,
-    /// Bytes given to the shell and not written yet.
+    /// Bytes given to the I/O shell and not written yet.
     pub unflushed_bytes_max: usize,
-    /// Outputs not taken; none once the shell has drained them.
+    /// Outputs that the caller has not yet taken with `poll_output`.
     pub outputs: usize,
 }
 

@@ -32,7 +32,7 @@ pub struct Responder {
     root: ZoneName,
 }
 
-/// What to do with a DNS query.
+/// What the DNS server must do with a received message, as decided by the [`Responder`].
 #[derive(Debug, PartialEq, Eq)]
 pub enum QueryAction<'a> {
     /// Send this response.

@@ -37,6 +37,7 @@ pub(crate) struct Clock {
 }
 
 impl Clock {
+    /// Creates a clock that reads `unix_time`, the time since the Unix epoch, at the instant `now`.
     pub(crate) fn new(unix_time: Duration, now: Instant) -> Self {
         Self {
             known: (now, whole_secs(unix_time)),
@@ -46,7 +47,7 @@ impl Clock {
         }
     }
 
-    /// Sets the wall clock, and adjusts the stored offsets.
+    /// Sets the wall clock, and shifts the stored offsets of Weave Net neighbours by the size of the step.
     pub(crate) fn set(&mut self, unix_time: Duration, now: Instant) {
         let step = whole_secs(unix_time).saturating_sub(self.unix_secs(now));
         self.known = (now, whole_secs(unix_time));

@@ -52,7 +52,7 @@ impl Hostname {
         above.is_some_and(|above| above.is_empty() || above.ends_with('.'))
     }
 
-    /// Returns the name in lower case, the form in which names are compared.
+    /// Returns the name in lower case (case-folded), the form in which names are compared.
     pub fn folded(&self) -> &str {
         &self.folded
     }

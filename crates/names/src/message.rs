@@ -26,8 +26,8 @@ pub(crate) const NO_EDNS_BYTES_MAX: usize = 512;
 /// The largest UDP response that we send, or accept for our own queries, in bytes. Larger ones are fragmented, and one
 /// lost fragment loses the whole response.
 pub(crate) const DATAGRAM_BYTES_MAX: usize = 4096;
-/// The UDP payload size that our responses advertise, in bytes. It holds the longest name many times, and is never
-/// fragmented.
+/// The EDNS UDP payload size that our responses advertise, in bytes: the largest query that clients may send us. It is
+/// ample for any query, and small enough to avoid IP fragmentation.
 pub(crate) const EDNS_PAYLOAD_BYTES: u16 = 1232;
 /// The largest DNS message in bytes, given the two-byte length prefix on TCP.
 pub(crate) const MESSAGE_BYTES_MAX: usize = 65_535;
@@ -153,7 +153,7 @@ impl<'a> Query<'a> {
         }
     }
 
-    /// Returns the key of the queried name (QNAME).
+    /// Returns the queried name (QNAME) in the form in which the zone looks names up.
     pub(crate) fn key(&self) -> NameKey {
         NameKey::from_labels(labels(self.question.qname()))
     }

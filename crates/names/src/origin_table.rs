@@ -6,6 +6,9 @@
 //! Each entry is a last-writer-wins register. The greater version wins. At equal versions a tombstone beats a live
 //! entry, and the later of two tombstones wins. This is a total order, so peers converge even if updates are reordered
 //! or duplicated.
+//!
+//! The *origin* is the peer that registered a name. A *spelling* is one combination of upper and lower case. An entry
+//! is *live* unless it is a tombstone.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -17,7 +20,7 @@ use wire::digest::mix;
 
 use crate::{AddressRecord, Hostname, ZoneChange};
 
-/// Seconds since the registry began.
+/// A time in seconds since the local name registry was created.
 pub(crate) type Secs = u32;
 
 /// How long a tombstone is gossiped after it first arrived, as in Weave Net.
@@ -32,8 +35,11 @@ const DIGEST_MASK: u64 = (1 << 48) - 1;
 /// Identifies an entry within its origin's table. The name's case matters.
 #[derive(Clone, Debug)]
 pub(crate) struct EntryKey {
+    /// The DNS name, in the case in which it was registered.
     pub(crate) hostname: Hostname,
+    /// The id of the container that the name belongs to.
     pub(crate) container: Arc<str>,
+    /// The IPv4 address that the name resolves to.
     pub(crate) address: Ipv4Addr,
 }
 
@@ -90,6 +96,7 @@ pub(crate) struct Revision {
 }
 
 impl Revision {
+    /// Returns whether the entry exists, rather than being a tombstone.
     pub(crate) fn is_live(self) -> bool {
         self.tombstone == 0
     }
@@ -98,6 +105,7 @@ impl Revision {
 /// An entry's replicated state, with our local bookkeeping.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct EntryState {
+    /// The entry's version and tombstone, which all peers replicate.
     pub(crate) revision: Revision,
     /// A hash of the key and the version, by which neighbours compare entries.
     pub(crate) digest: u64,
@@ -107,7 +115,7 @@ pub(crate) struct EntryState {
     pub(crate) is_expired: bool,
 }
 
-/// Entries by identity.
+/// The name entries of one origin, sorted by name, container and address.
 pub(crate) type Entries = BTreeMap<EntryKey, EntryState>;
 
 /// All name entries that one peer has registered, including tombstones.
@@ -151,6 +159,7 @@ impl OriginTable {
         Arc::clone(&self.entries)
     }
 
+    /// Returns the state of the entry with exactly this key, including the case of its name. It may be a tombstone.
     pub(crate) fn get(&self, key: &EntryKey) -> Option<&EntryState> {
         self.entries.get(key)
     }

@@ -67,17 +67,20 @@ pub struct NamesConfig {
 /// The facts about the mesh that the registry needs.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct MeshView {
-    /// Every reachable peer with its incarnation (UID), which is 0 if only the name is known.
+    /// Every reachable peer with its UID, which identifies one run of its daemon. The UID is 0 if only the peer's name
+    /// is known.
     pub peers: BTreeMap<PeerName, u64>,
     /// The number of neighbours that understand [`WEFT_CHANNEL`](crate::WEFT_CHANNEL).
     pub weft_neighbours: usize,
     /// The number of neighbours that use only Weave Net's channel.
     pub weave_neighbours: usize,
-    /// Whether each peer has only a few neighbours in a large network.
+    /// Whether the mesh is a partial one, as in large networks, where each peer has only a few neighbours.
     pub is_sparse: bool,
-    /// The neighbours that support bucketed digests, which narrow down where two tables differ.
+    /// The neighbours that can compare name tables by hash buckets, as in a Merkle tree, to narrow down which entries
+    /// differ.
     pub bucket_neighbours: BTreeSet<PeerName>,
-    /// The neighbours that understand markers for the incarnation of each entry's origin.
+    /// The neighbours that can be told which run (incarnation) of a peer's daemon registered each entry, so that they
+    /// can ignore names from before that peer's restart.
     pub incarnation_neighbours: BTreeSet<PeerName>,
     /// Whether another machine has our peer name. If so, we do not correct entries under that name.
     pub has_duplicate_peer: bool,
@@ -278,7 +281,8 @@ impl Registry {
         count
     }
 
-    /// Deletes the outdated names of a container's address.
+    /// Deletes the names of one container address, except those listed in `which.hostnames` and those that were added
+    /// manually.
     pub fn retain(&mut self, which: &RetainNames, now: Instant) {
         let live = self.tables[&self.us]
             .table

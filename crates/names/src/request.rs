@@ -1,51 +1,54 @@
-//! The requests that a registry accepts, and the errors of a registration.
+//! The requests that change this peer's entries in the replicated DNS name table, and the errors of a registration.
 
 use std::net::Ipv4Addr;
 
 use crate::Hostname;
 
-/// Registers an address of a container under a name.
+/// A request to register a DNS name for an address of a container.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AddName {
-    /// The name.
+    /// The fully qualified DNS name to register.
     pub hostname: Hostname,
-    /// The container's id, or a word that begins with `weave:`.
+    /// The container's id, or a pseudo id that begins with `weave:` for an address that belongs to no container.
     pub container: String,
-    /// The address.
+    /// The IPv4 address that the name resolves to.
     pub address: Ipv4Addr,
     /// Whether a user added the name manually, so that it must be stored on disk. A container's own names are
     /// rediscovered instead.
     pub is_manual: bool,
 }
 
-/// Deletes our own entries that match all given fields. With no field given, it deletes all of them.
+/// A request to delete this peer's DNS entries that match all given fields. With no field given, it deletes all of
+/// them.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct RemoveNames {
-    /// The name, in whatever case.
+    /// The DNS name to match, ignoring case.
     pub hostname: Option<Hostname>,
-    /// The container's id.
+    /// The container id to match.
     pub container: Option<String>,
-    /// The address.
+    /// The IPv4 address to match.
     pub address: Option<Ipv4Addr>,
 }
 
-/// Deletes the names of a container's address, except the listed ones and those that were added manually.
+/// A request to delete the DNS names of a container's address, except the listed ones and those that were added
+/// manually.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RetainNames {
     /// The container's id.
     pub container: String,
-    /// The address.
+    /// The container address whose names are pruned.
     pub address: Ipv4Addr,
     /// The names to keep.
     pub hostnames: Vec<Hostname>,
 }
 
-/// Takes all present and future names of a container out of DNS without forgetting them, or puts them back.
+/// A request to take all present and future names of a container out of DNS without forgetting them, or to put them
+/// back.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SuspendNames {
     /// The container's id.
     pub container: String,
-    /// Whether the names are out of DNS.
+    /// `true` takes the names out of DNS, and `false` puts them back.
     pub is_suspended: bool,
 }
 
@@ -55,7 +58,7 @@ pub enum AddError {
     /// DNS is turned off.
     #[error("DNS is disabled (--no-dns)")]
     Disabled,
-    /// The name must be stored, and the state cannot be written for this reason.
+    /// A manually added name could not be saved to disk. Holds the error text.
     #[error("{0}")]
     NotSaved(String),
     /// The name is outside our domain. This is not reported to users as a failure.

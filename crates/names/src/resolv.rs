@@ -18,7 +18,8 @@ pub struct Nameserver {
 }
 
 impl Nameserver {
-    /// Returns the resolver's socket address. `index` is that of its interface, if it names one.
+    /// Returns the resolver's address with port 53. `index` is the interface index, which becomes the scope id of an
+    /// IPv6 address.
     pub fn socket_address(&self, index: u32) -> SocketAddr {
         match self.address {
             IpAddr::V4(address) => (address, PORT).into(),

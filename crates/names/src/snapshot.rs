@@ -9,37 +9,43 @@ use crate::Hostname;
 use crate::clock::ClockSkew;
 use crate::origin_table::Entries;
 
-/// One entry of the table all peers share.
+/// One entry of the replicated DNS name table: a name that a peer has registered for a container address, or the
+/// tombstone of a deleted one.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RegistryEntry {
-    /// The name.
+    /// The fully qualified DNS name.
     pub hostname: Hostname,
     /// The peer that registered it.
     pub origin: PeerName,
-    /// Its container.
+    /// The id of the container that the name belongs to.
     pub container: Arc<str>,
-    /// Its address.
+    /// The IPv4 address that the name resolves to.
     pub address: Ipv4Addr,
     /// The version, which grows with each change.
     pub version: u64,
-    /// When it was deleted, Unix seconds by the clock of its origin; 0 if it lives.
+    /// When the entry was deleted, in Unix seconds by the clock of the peer that registered it, or 0 if it is not
+    /// deleted.
     pub tombstone: i64,
 }
 
-/// The state of a registry at one moment; the entries are shared with it.
+/// The DNS entries of this peer and all reachable peers at one moment. The entries that the registry still keeps for
+/// unreachable peers are omitted. Taking it is cheap, because the entries are shared copy-on-write.
 #[derive(Debug, Clone)]
 pub struct NamesSnapshot {
+    /// The DNS domain in which names are registered.
     pub(crate) domain: Hostname,
+    /// Each reachable peer, including this one, with the entries that it has registered.
     pub(crate) tables: Vec<(PeerName, Arc<Entries>)>,
+    /// The neighbours whose clocks are more than 900 s from ours.
     pub(crate) skews: Vec<ClockSkew>,
 }
 
-/// Counts for metrics.
+/// The numbers of registered DNS entries, without tombstones, for metrics.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct NamesCounts {
-    /// Live entries registered here.
+    /// The number of entries that this peer has registered and not deleted.
     pub own: usize,
-    /// Live entries of all peers that can be reached.
+    /// The number of entries, not deleted, of this peer and all reachable peers.
     pub live: usize,
 }
 
@@ -49,7 +55,7 @@ impl NamesSnapshot {
         &self.domain
     }
 
-    /// Peers whose clock is more than 900 s from ours.
+    /// Returns the neighbours whose clocks are more than 900 s from ours.
     pub fn skews(&self) -> &[ClockSkew] {
         &self.skews
     }

@@ -1,9 +1,9 @@
 //! The DNS forwarder: a state machine that sends queries to upstream resolvers, with failover, hedged requests and
 //! loop detection. Performs no I/O.
 //!
-//! Call a `handle_*` method or [`set_servers`](Upstream::set_servers), then drain
-//! [`poll_output`](Upstream::poll_output) and do each output in order, then wait until
-//! [`poll_timeout`](Upstream::poll_timeout) or the next input. Time must not go backwards.
+//! Call a `handle_*` method or [`set_servers`](DnsForwarder::set_servers), then drain
+//! [`poll_output`](DnsForwarder::poll_output) and do each output in order, then wait until
+//! [`poll_timeout`](DnsForwarder::poll_timeout) or the next input. Time must not go backwards.
 //!
 //! ```text
 //!   query ─► first responsive server ── response ────────────────► all waiting clients
@@ -35,8 +35,8 @@ use ports::{Ports, Purpose};
 use servers::Servers;
 pub use servers::{SERVERS_MAX, ServerHealth};
 
-/// The limit on client queries that wait for a response. One client address can have half of them, a little over
-/// 10,000.
+/// The limit on client queries that wait for an upstream response. One client IP address may use at most half of these
+/// slots.
 pub const WAITING_MAX: usize = 20_480;
 /// The limit on concurrent TCP exchanges.
 const EXCHANGES_MAX: usize = 256;
@@ -51,7 +51,7 @@ const SWEEP_EVERY: Duration = Duration::from_millis(50);
 /// A DNS client that waits for the response to a forwarded query.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DnsClient<R> {
-    /// The client's address. No single address may take all waiting slots.
+    /// The client's IP address, by which its share of the pending queries is limited.
     pub address: IpAddr,
     /// The transport on which the query arrived.
     pub transport: Transport,
@@ -89,7 +89,7 @@ pub enum ForwarderOutput<R> {
     },
     /// Send a query over a new TCP connection, and close that after the response.
     TcpExchange {
-        /// The id to pass to `handle_exchange`.
+        /// The id to pass to `handle_tcp_response`.
         exchange: ExchangeId,
         /// The server.
         server: SocketAddr,
@@ -103,7 +103,7 @@ pub enum ForwarderOutput<R> {
         /// The response, within the client's size limit.
         message: Vec<u8>,
     },
-    /// A server's condition has changed, which the operator should be told.
+    /// The health of an upstream resolver has changed, which the operator should be told.
     ConditionChanged {
         /// The server.
         server: SocketAddr,
@@ -192,7 +192,7 @@ impl<R: Clone + PartialEq> DnsForwarder<R> {
         self.look_for_loops(now);
     }
 
-    /// Returns each server with its condition.
+    /// Returns each upstream resolver with its health.
     pub fn servers(&self) -> impl Iterator<Item = (SocketAddr, ServerHealth)> + '_ {
         self.servers.conditions()
     }
@@ -202,7 +202,8 @@ impl<R: Clone + PartialEq> DnsForwarder<R> {
         self.held_count
     }
 
-    /// Forwards a client's query, for which the responder returned `Forward`.
+    /// Forwards a client's query upstream. Call it when [`Responder::answer`](crate::answer::Responder::answer) has
+    /// returned `Forward`.
     pub fn handle_query(&mut self, client: DnsClient<R>, message: &[u8], now: Instant) {
         let Some((id, _)) = message.split_first_chunk::<2>() else {
             return;

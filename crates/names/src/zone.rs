@@ -116,12 +116,13 @@ impl Zone {
         }
     }
 
-    /// Returns the part of a name that is below the domain; empty for the domain itself.
+    /// Strips the zone's domain from a name in [`NameKey`] form. The result is empty for the domain itself, and `None`
+    /// for a name outside it.
     pub(crate) fn below_domain<'a>(&self, key: &'a [u8]) -> Option<&'a [u8]> {
         key.strip_prefix(&*self.domain_key)
     }
 
-    /// Looks up a name, given as the part of its key below the domain.
+    /// Looks up a name in the zone. `below` is the result of [`Self::below_domain`].
     pub(crate) fn find(&self, below: &[u8]) -> ZoneLookup<'_> {
         if let Some(addresses) = self.addresses.get(below) {
             return ZoneLookup::Addresses(addresses);
@@ -148,7 +149,8 @@ impl Zone {
     }
 }
 
-/// Returns the address of a reverse name, given as the part of its key below `in-addr.arpa.`.
+/// Parses the IPv4 address of a reverse-lookup (PTR) name. `below` is the name in [`NameKey`] form, without
+/// `in-addr.arpa.`.
 pub(crate) fn reverse_address(below: &[u8]) -> Option<Ipv4Addr> {
     let mut labels = Labels(below);
     let mut octets = [0; 4];

@@ -41,13 +41,13 @@ const ARP_BYTES: usize = 28;
 /// The result of a probe run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ArpProbeResult {
-    /// The MAC address of the owner.
+    /// The MAC address of the interface that owns the probed IP address.
     pub mac: MacAddr,
-    /// The shortest round-trip time of its replies.
+    /// The shortest round-trip time from an ARP probe to its reply.
     pub round_trip: Duration,
     /// The path MTU in bytes: the largest IP packet for which no tunnel on the path returns an ICMP error.
     pub mtu_bytes: usize,
-    /// Whether the owner replied to a frame of that size.
+    /// Whether the address's owner replied to an ARP probe that was padded to `mtu_bytes`.
     pub is_confirmed: bool,
 }
 
@@ -59,7 +59,8 @@ enum Step {
     Done,
 }
 
-/// One probe run. Drain [`Self::poll_frame`] after each call, until [`Self::poll_timeout`] is `None`.
+/// The state machine that probes one IPv4 address. Drain [`Self::poll_frame`] after each call, until
+/// [`Self::poll_timeout`] is `None`.
 #[derive(Debug)]
 pub struct ArpProbe {
     us: MacAddr,

@@ -14,7 +14,8 @@ pub enum Capability {
     AesGcm,
     /// The fast datapath also goes over IPv6, and its packets have UDP checksums (docs/internals/datapath.md).
     Fastdp,
-    /// Idle tunnels send small probes, and test batches and fragments only when needed (docs/protocol/extensions.md).
+    /// Idle tunnels send short liveness probes instead of full-size ones, and probe for GSO batch and IP fragment
+    /// support only when traffic needs it (docs/protocol/extensions.md).
     Quiet,
     /// Frames travel over TCP where UDP is blocked (docs/protocol/extensions.md).
     TcpTunnel,
@@ -74,7 +75,7 @@ impl Capabilities {
         self.0.contains(&capability)
     }
 
-    /// Returns the cipher for datagrams under renewed keys, if both ends have these capabilities.
+    /// Returns the cipher for a connection that renews its keys. Call it on the capabilities that both ends share.
     pub fn cipher(&self) -> Cipher {
         if self.contains(Capability::AesGcm) {
             Cipher::AesGcm

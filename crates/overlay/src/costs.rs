@@ -1,5 +1,5 @@
 //! Micro-benchmarks of the encrypted paths. Each workload processes one full-size packet: it writes the headers,
-//! encrypts, decrypts and parses the frame. The caller has the clock and times it (`offer::Costs`). Nothing leaves the
+//! encrypts, decrypts and parses the frame. The caller times it (`offer::CryptoCosts`). Nothing leaves the
 //! process, so the keys need not be secret.
 
 use std::collections::BTreeMap;

@@ -51,7 +51,7 @@ pub const BUSY_HEARTBEAT: Duration = Duration::from_millis(500);
 const ANSWER_WAIT: Duration = Duration::from_millis(800);
 /// The number of unacknowledged heartbeats after which the tunnel is blocked.
 const UNANSWERED_MAX: u32 = 3;
-/// Without a heartbeat for this long the tunnel is on hold.
+/// After this long without a heartbeat the tunnel is put on hold: it carries no traffic until one arrives.
 pub const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The size of a small heartbeat as an overlay IP packet, in bytes. It fits the wrapper and is not mistaken for a
@@ -126,7 +126,7 @@ impl FastdpProbe {
 /// An event that the data plane reports about a fast datapath tunnel.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FastdpEvent {
-    /// A heartbeat arrived.
+    /// A heartbeat arrived from the peer.
     Heard {
         /// The heartbeat's source address.
         from: SocketAddr,
@@ -135,7 +135,7 @@ pub enum FastdpEvent {
     },
     /// The tunnel is carrying traffic.
     Busy,
-    /// The BPF maps are incomplete. No heartbeat is sent or received until they are complete.
+    /// The BPF maps could not be written in full. No heartbeat is sent or received until they are complete.
     Suspended,
     /// The kernel rejected the tunnel's configuration.
     Broken,
@@ -159,7 +159,7 @@ impl FastdpEvent {
     }
 }
 
-/// The state machine of one tunnel.
+/// The state machine of one fast datapath tunnel.
 #[derive(Debug)]
 pub struct Fastdp {
     config: TunnelConfig,
@@ -323,7 +323,8 @@ impl Fastdp {
         }
     }
 
-    /// Sends a heartbeat, which is small while the tunnel is idle, unless one is under way. Returns whether it did.
+    /// Sends a heartbeat to check that the peer is reachable, unless one is awaiting its acknowledgement. It is a short
+    /// one while the tunnel is idle. Returns whether it was sent.
     pub fn send_liveness_probe(&mut self, now: Instant) -> bool {
         let is_wanted = self.awaits_nothing() && self.small_until.is_some();
         if is_wanted {

@@ -67,7 +67,8 @@ pub fn build_fib(table: &ForwardingTable) -> Fib {
 /// The compiled forwarding table that the data-plane threads use, for all kinds of tunnel.
 pub type ThreadTable = CompiledTable<Framings>;
 
-/// Compiles forwarding tables for the threads, and keeps each tunnel's sequence numbers and counters across them.
+/// Compiles forwarding tables for the data-plane threads, and carries each tunnel's sequence numbers and counters over
+/// from one table to the next.
 #[derive(Default)]
 pub struct TableCompiler {
     /// The neighbours of the newest table, each with its tunnel once it needs one.
@@ -123,7 +124,7 @@ impl TableCompiler {
         self.compile_with(table, &|_| None)
     }
 
-    /// Compiles a table. `sealer` returns the encryptor of each connection that has a WireGuard peer. A removed tunnel
+    /// Compiles a table. `encryptor` looks up the encryptor of each link that has a WireGuard peer. A removed tunnel
     /// is freed when the last thread releases the old table.
     pub fn compile_with(
         &mut self,

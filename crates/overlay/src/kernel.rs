@@ -11,7 +11,8 @@ use wire::PeerName;
 use crate::kind::{Kind, TunnelParams};
 use crate::table::{ForwardingTable, Neighbour};
 
-/// The maximum number of copies that the eBPF programs make of one frame. For larger floods the threads make all.
+/// The maximum number of copies that the eBPF programs make of one flooded frame. If more are needed, the data-plane
+/// threads make all of them.
 pub const COPIES_MAX: usize = 1024;
 
 /// The underlay addresses of a next hop that is reached by VXLAN.
@@ -50,7 +51,7 @@ pub struct KernelPeer {
 pub enum FloodRemainder {
     /// The threads send no copies.
     Nothing,
-    /// The threads send copies to the neighbours that they serve.
+    /// The data-plane threads send the copies for neighbours whose tunnels run in userspace.
     Some,
     /// The threads send all copies.
     All,
@@ -61,7 +62,7 @@ pub enum FloodRemainder {
 pub struct FloodList {
     /// The copies that the eBPF programs send: each neighbour's short id and VXLAN endpoint.
     pub copies: Vec<(u16, VxlanEndpoint)>,
-    /// The copies that are left to the threads.
+    /// The copies that are left to the data-plane threads.
     pub remainder: FloodRemainder,
 }
 
@@ -72,7 +73,7 @@ pub struct KernelTable {
     pub us: PeerName,
     /// All peers, ourselves included.
     pub peers: BTreeMap<PeerName, KernelPeer>,
-    /// The owner of each short id.
+    /// The peer that owns each short id (the 12-bit peer id in VXLAN headers).
     pub short_ids: BTreeMap<u16, PeerName>,
     /// The flood list of each origin that has one.
     pub floods: BTreeMap<PeerName, FloodList>,

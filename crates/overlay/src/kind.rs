@@ -33,7 +33,7 @@ pub enum Kind {
 impl Kind {
     /// All kinds that a handshake lists, in the order of their numbers.
     pub const ALL: &[Self] = &[Self::Wireguard, Self::Fastdp, Self::Sleeve];
-    /// The kind used with a peer that announces no list of kinds.
+    /// The kind used with a peer whose handshake announces no list of tunnel kinds (compatibility mode).
     pub const COMPATIBLE: Self = Self::Sleeve;
 
     /// Returns the kind's name in the handshake.
@@ -259,16 +259,16 @@ pub struct ProbeRequest {
     pub probe: TunnelProbe,
 }
 
-/// A heartbeat or probe, tagged with the kind of tunnel that sends it.
+/// A heartbeat or path probe with its parameters. The variant says which kind of tunnel sends it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TunnelProbe {
-    /// For a sleeve tunnel.
+    /// A heartbeat, MTU probe or fragmentation probe for a sleeve tunnel.
     Sleeve(SleeveProbe),
-    /// For a fast datapath tunnel.
+    /// A heartbeat for a fast datapath tunnel.
     Fastdp(FastdpProbe),
     /// For a WireGuard tunnel, which uses sleeve's probes.
     Wireguard(SleeveProbe),
-    /// For the TCP tunnel.
+    /// A probe that measures the round-trip time of the TCP tunnel.
     Tcp(SleeveProbe),
 }
 
@@ -377,7 +377,8 @@ pub enum TunnelEventKind {
 }
 
 impl TunnelEventKind {
-    /// Converts a signal to this kind's event, or returns `None` if it has none. `from` is the source of an arrival.
+    /// Converts a kind-independent [`Signal`] to the event of this kind of tunnel, or returns `None` if the kind has no
+    /// such event. `from` is the source address if the signal is a received heartbeat or probe.
     pub const fn from_signal(kind: Kind, signal: Signal, from: SocketAddr) -> Option<Self> {
         match kind {
             Kind::Fastdp => match FastdpEvent::from_signal(signal, from) {

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 /// A probe that is unacknowledged for this long counts as lost, and the next one is timed separately.
 pub const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The round trip of one full-size probe.
+/// One round-trip measurement, made with a heartbeat or MTU probe as large as the tunnel's MTU.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RoundTrip {
     /// When the probe was sent.
@@ -26,7 +26,7 @@ pub struct TunnelLiveness {
     pub heard_at: Option<Instant>,
     /// When the peer last acknowledged one of our probes, of any size.
     pub acked_at: Option<Instant>,
-    /// The newest full-size probe that was timed.
+    /// The newest round-trip measurement with a probe as large as the tunnel's MTU.
     pub round_trip: Option<RoundTrip>,
     /// The newest round-trip time, of a probe of any size.
     pub rtt: Option<Duration>,
@@ -38,9 +38,10 @@ pub struct TunnelLiveness {
 /// acknowledgement therefore counts only once all are acknowledged: if the first probe was lost, it would be too long.
 #[derive(Debug, Default)]
 pub(crate) struct RttTimer {
+    /// The measurements so far.
     pub(crate) liveness: TunnelLiveness,
     series: Option<Series>,
-    /// When the small probe that awaits its answer was sent.
+    /// When the liveness probe that awaits its answer was sent.
     small_at: Option<Instant>,
 }
 
@@ -55,7 +56,7 @@ struct Series {
 }
 
 impl RttTimer {
-    /// Records that a probe was sent in an IP packet of this size.
+    /// Records that a full-size heartbeat or MTU probe was sent, in an underlay IP packet of this size.
     pub(crate) fn record_probe(&mut self, packet_bytes: usize, now: Instant) {
         let goes_on = |series: &&mut Series| {
             series.packet_bytes == packet_bytes
@@ -76,17 +77,17 @@ impl RttTimer {
         });
     }
 
-    /// Records that a small probe was sent.
+    /// Records that a liveness probe, the short probe of an idle tunnel, was sent.
     pub(crate) const fn record_liveness_probe(&mut self, now: Instant) {
         self.small_at = Some(now);
     }
 
-    /// Treats the pending small probe as lost.
+    /// Treats the unacknowledged liveness probe, if any, as lost.
     pub(crate) const fn forget_liveness_probe(&mut self) {
         self.small_at = None;
     }
 
-    /// Records an acknowledgement that may be the small probe's. Returns whether one was pending.
+    /// Records an acknowledgement that may be for a liveness probe. Returns whether such a probe was awaiting one.
     pub(crate) fn record_liveness_ack(&mut self, now: Instant) -> bool {
         let Some(sent_at) = self.small_at.take() else {
             return false;
@@ -96,7 +97,7 @@ impl RttTimer {
         true
     }
 
-    /// Records the acknowledgement of a probe of this size.
+    /// Records the acknowledgement of a probe that was sent in an underlay IP packet of this size.
     pub(crate) fn record_ack(&mut self, packet_bytes: usize, now: Instant) {
         self.liveness.acked_at = Some(now);
         let series = self.series.as_mut();

@@ -1,7 +1,7 @@
 //! The MAC learning table: the peer at which each MAC address was last seen (docs/protocol/sleeve.md 9).
 //!
 //! The data plane owns the table and learns into it directly. The control plane receives new entries in batches
-//! ([`MacSighting`]) and sends corrections ([`MacFlush`]); it never replaces the table.
+//! ([`MacSighting`]) and removes those of departed peers ([`MacFlush`]); it never replaces the table.
 //!
 //! Time is coarse monotonic milliseconds from the caller. When the table is full, the least recently refreshed entry is
 //! evicted.
@@ -13,10 +13,12 @@ use wire::ethernet::MacAddr;
 
 /// Entries are forgotten after this long without being refreshed, in milliseconds.
 pub const EXPIRY_MILLIS: u64 = 600_000;
-/// A refresh is recorded at most once in this time, in milliseconds, so that reading stays cheap.
+/// An entry's timestamp is refreshed at most once in this many milliseconds, so that most frames need only read access
+/// to the table.
 pub const REFRESH_MILLIS: u64 = 60_000;
-/// How long in milliseconds a remote address must be captured locally, with no frame from its peer, before it counts as
-/// moved here. A looped frame would have arrived from that peer just before.
+/// For how many milliseconds frames from a remote MAC address must appear on the local bridge, with none arriving from
+/// its peer, before the address counts as moved to this host. A looped frame would have arrived from that peer just
+/// before.
 pub const CLAIM_MILLIS: u64 = 2000;
 /// Claims are at least this far apart, in milliseconds, however fast a loop turns.
 const CLAIM_PAUSE_MILLIS: u64 = 1000;
@@ -65,7 +67,7 @@ pub struct MacSighting {
     pub peer: PeerName,
 }
 
-/// An incremental correction of the MAC table from the control plane.
+/// A request from the control plane to remove the MAC table's entries of peers that have left the network.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MacFlush {
     /// Peers that have left, whose addresses are to be removed.
@@ -149,7 +151,7 @@ impl MacTable {
             })
     }
 
-    /// Returns whether `claim` with these arguments would change anything.
+    /// Returns whether [`Self::record_local_move`] with these arguments would change anything.
     pub fn is_local_move_due(&self, mac: MacAddr, is_announced: bool, now_millis: u64) -> bool {
         let record = self.records.get(&mac);
         record.is_some_and(|record| match record.claimed_millis {
@@ -159,9 +161,10 @@ impl MacTable {
         })
     }
 
-    /// Records that a frame from `mac`, which is known at another peer, was captured locally. Returns the previous peer
-    /// if the address has now moved. One [announcement](is_announcement) is enough, because a looped one would have
-    /// [renewed](Self::renew) the entry first.
+    /// Records that a frame from `mac`, which is known at another peer, was captured from the local bridge. Returns the
+    /// previous peer if the address now counts as moved to this host (see [`CLAIM_MILLIS`]). One
+    /// [announcement](is_announcement) is enough, because a looped one would have [renewed](Self::renew) the entry
+    /// first.
     pub fn record_local_move(
         &mut self,
         mac: MacAddr,
@@ -194,13 +197,15 @@ impl MacTable {
         self.renew(mac, peer, false, now_millis)
     }
 
-    /// Returns whether an announcement of an address was recorded just now.
+    /// Returns whether an [announcement](is_announcement) of this address, such as a gratuitous ARP, was recorded
+    /// within the last `FRESH_MILLIS`.
     pub fn was_just_announced(&self, mac: MacAddr, now_millis: u64) -> bool {
         let record = self.records.get(&mac);
         record.is_some_and(|record| is_within(FRESH_MILLIS, record.announced_millis, now_millis))
     }
 
-    /// Like [`Self::learn`], but always updates the timestamp.
+    /// Like [`Self::learn`], but always updates the timestamp. `is_announced` says whether the frame is an
+    /// [announcement](is_announcement).
     pub fn renew(
         &mut self,
         mac: MacAddr,

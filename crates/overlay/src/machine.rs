@@ -23,7 +23,7 @@ const PROBATION: Duration = Duration::from_secs(10);
 pub struct Ranking {
     /// The usable kinds, most preferred first.
     pub kinds: Vec<Kind>,
-    /// The kind that is started only when all more preferred ones are blocked.
+    /// The standby kind, which is started only when all more preferred ones are blocked.
     pub reserve: Option<Kind>,
     /// The hold-down time: how long a recovered tunnel must work before it is preferred to another working one.
     pub hold_down: Option<Duration>,
@@ -158,7 +158,8 @@ impl TunnelStateMachine {
         }
     }
 
-    /// Sends a small probe, unless another probe is under way or due before `next_tick`. Returns whether it did.
+    /// Sends a short probe to check that the peer is reachable, unless another probe is under way or due before
+    /// `next_tick`. Returns whether it did.
     pub fn send_liveness_probe(&mut self, next_tick: Instant, now: Instant) -> bool {
         match self {
             Self::Sleeve(sleeve) => sleeve.send_liveness_probe(next_tick, now),

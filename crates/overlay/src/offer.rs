@@ -57,6 +57,7 @@ pub struct TunnelRange(Ipv4Addr);
     "give an IPv4 network of 4096 unicast addresses, such as {}",
     TunnelRange::DEFAULT
 )]
+/// The error for text that is not a valid [`TunnelRange`].
 pub struct InvalidTunnelRange;
 
 impl TunnelRange {
@@ -138,7 +139,7 @@ pub struct WireguardInterface {
     pub range: TunnelRange,
 }
 
-/// One end's announcement of its encrypted paths.
+/// One end's handshake announcement of the encrypted tunnels that it supports and prefers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PathOffer {
     /// The path that the operator requested, if any.
@@ -297,7 +298,7 @@ pub enum PathChoiceReason {
     Cheaper,
     /// WireGuard is chosen because it costs less than 10% more than sleeve.
     AboutAsCheap,
-    /// There is nothing to choose: an end has no WireGuard, or the kernels have different ranges.
+    /// There is no choice: one end has no WireGuard, or both use kernel WireGuard with different tunnel ranges.
     NoWireguard,
 }
 

@@ -51,7 +51,8 @@ pub struct ConnectionParams {
     pub capabilities: Capabilities,
     /// The peer's offer of encrypted paths.
     pub offer: Option<PathOffer>,
-    /// Overlay names the other end announced; `None` for compatibility mode.
+    /// The names of the tunnel kinds that the peer announced; `None` if it announced no list, in which case only sleeve
+    /// is used (compatibility mode).
     pub overlays: Option<Vec<String>>,
     /// The peer's sleeve port, if the link was made by NAT hole punching (TCP simultaneous open).
     pub punched_port: Option<u16>,
@@ -386,7 +387,8 @@ impl Overlay {
         }
     }
 
-    /// Mixes fresh system entropy into the generator, so that a past memory disclosure does not reveal later keys.
+    /// Mixes fresh system entropy into the random generator for key renewal, so that a past memory disclosure does not
+    /// reveal later keys.
     pub fn reseed(&mut self, fresh: &[u8; 32]) {
         self.keying.entropy.reseed(fresh);
     }
@@ -475,7 +477,8 @@ impl Overlay {
         self.outputs.pop_front()
     }
 
-    /// Returns the registered connections for the next forwarding table. Unchanged entries keep their `Arc`.
+    /// Returns the neighbours and their tunnels for the next forwarding table, from the newest connection to each peer.
+    /// Unchanged entries keep their `Arc`.
     pub fn neighbours(&mut self) -> BTreeMap<PeerName, Arc<Neighbour>> {
         let connections = &mut self.connections;
         let neighbour = |(remote, link): (&PeerName, &LinkId)| {

@@ -47,7 +47,7 @@ pub struct KeyRing {
     pub preshared: Preshared,
 }
 
-/// WireGuard's pre-shared key, derived from the newest secret.
+/// WireGuard's pre-shared key, derived from the secret of the connection's latest key renewal.
 #[derive(Clone)]
 pub struct Preshared {
     /// The number of the renewal that produced the key.

@@ -77,11 +77,15 @@ pub struct KeyStatus {
 
 /// The parameters of the connection whose keys are renewed.
 pub(crate) struct RenewalConfig {
+    /// The peer names of the connection's two ends.
     pub(crate) names: Names,
+    /// Whether this host dialled the connection.
     pub(crate) outbound: bool,
+    /// The cipher that the datagram keys are for.
     pub(crate) cipher: Cipher,
+    /// The longest time between two renewals.
     pub(crate) interval: Duration,
-    /// Connection UID: connections that began together do not renew together.
+    /// The connection UID. It staggers the renewals of connections that began together.
     pub(crate) uid: u64,
 }
 
@@ -206,6 +210,7 @@ impl Renewal {
         Protection::Renewed(Arc::new(ring), self.config.cipher)
     }
 
+    /// Returns the number of renewals and the time of the last one.
     pub(crate) const fn status(&self) -> KeyStatus {
         self.status
     }

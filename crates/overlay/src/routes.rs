@@ -9,13 +9,16 @@ use wire::PeerName;
 pub struct Routes {
     /// All peers known, ascending; frames from or to others are ignored.
     pub peers: Vec<PeerName>,
-    /// Destination to next hop over established symmetric connections (docs/protocol/mesh.md 12.1).
+    /// For each destination peer, the next hop. Only connections that both ends report as established are used
+    /// (docs/protocol/mesh.md 12.1).
     pub unicast: BTreeMap<PeerName, PeerName>,
-    /// Origin to the neighbours that get a copy (docs/protocol/mesh.md 12.2), established and symmetric.
+    /// For each origin of a broadcast, the neighbours to which this host forwards it (docs/protocol/mesh.md 12.2). Only
+    /// connections that both ends report as established are used.
     pub broadcast: BTreeMap<PeerName, Vec<PeerName>>,
-    /// Origin to our parent in its broadcast tree: the only neighbour whose frames of that origin are passed on.
+    /// For each origin, this host's parent in its broadcast tree: the only neighbour from which that origin's frames
+    /// are forwarded.
     pub parents: BTreeMap<PeerName, PeerName>,
-    /// The owner of each short id in use (docs/protocol/mesh.md 9).
+    /// The peer that owns each short id in use, the 12-bit peer id in VXLAN headers (docs/protocol/mesh.md 9).
     pub short_ids: BTreeMap<u16, PeerName>,
 }
 

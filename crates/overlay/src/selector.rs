@@ -23,7 +23,7 @@ use crate::renewal::RenewalError;
 use crate::tunnel::{Direction, StreamRequest, TunnelConfig};
 use idle::IdleWatch;
 
-/// The index in control messages that marks them as key renewal, which concerns all tunnels.
+/// The value of a control message's tunnel index that marks it as key renewal, which concerns all tunnels.
 pub(crate) const KEYS_INDEX: u8 = 255;
 /// Entries of a common list that the other indices can name.
 const COMMON_LIST_MAX: usize = KEYS_INDEX as usize;
@@ -37,7 +37,7 @@ pub enum SelectorError {
     /// Every tunnel has failed. The string is the peer as `name(nick)`.
     #[error("no working forwarders to {0}")]
     NoWorkingForwarder(String),
-    /// Compatibility mode: the error of the one tunnel itself.
+    /// The peer announced no list of tunnel kinds, and sleeve, the only tunnel, failed with this error.
     #[error("{0}")]
     OnlyTunnel(String),
     /// Key renewal failed, so no tunnel has keys.
@@ -76,8 +76,8 @@ pub fn common_kinds(ours: &[Kind], theirs: &[String]) -> Result<Vec<Kind>, Selec
     }
 }
 
-/// Returns the index of the tunnel to use: the first established one, those on probation last, or else the first usable
-/// one.
+/// Returns the index of the tunnel to use: the first established one that is not in hold-down, or else the first
+/// established one, or else the first that has not failed and is not on hold.
 pub fn choose_tunnel(health: &[TunnelHealth]) -> Option<usize> {
     let usable = |h: &TunnelHealth| h.is_alive && !h.on_hold;
     let established = |h: &TunnelHealth| usable(h) && h.established;
@@ -240,8 +240,8 @@ pub struct PathSelector {
 }
 
 impl PathSelector {
-    /// Negotiates and prepares the tunnels of a connection. `theirs` is what the remote announced,
-    /// `None` for compatibility mode.
+    /// Negotiates and prepares the tunnels of a connection. `theirs` is the list of tunnel kinds that the peer
+    /// announced; without one, only sleeve is used.
     pub fn new(
         ours: &[Kind],
         theirs: Option<&[String]>,
@@ -281,7 +281,7 @@ impl PathSelector {
         Ok(selector)
     }
 
-    /// Starts all usable tunnels that are not in reserve. Called once the connection is registered.
+    /// Starts all usable tunnels except the standby one. Called once the connection is registered.
     pub fn confirm(&mut self, now: Instant) {
         let begun = self.entries.iter_mut().filter(|entry| !entry.is_in_reserve);
         begun.for_each(|entry| entry.begin(now));

@@ -48,7 +48,7 @@ pub const FIRST_HEARTBEAT: Duration = Duration::from_millis(10);
 pub const FAST_HEARTBEAT: Duration = Duration::from_millis(500);
 /// The heartbeat interval once the peer has acknowledged one.
 pub const SLOW_HEARTBEAT: Duration = Duration::from_secs(10);
-/// Without a valid heartbeat for this long the tunnel is dead: six slow ones.
+/// After this long without a valid heartbeat (six slow intervals), the tunnel fails or is put on hold.
 pub const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(60);
 /// The heartbeat interval of a tunnel on hold.
 const HELD_HEARTBEAT: Duration = Duration::from_secs(5);
@@ -78,7 +78,7 @@ pub enum SleeveError {
     /// 60 s without a valid heartbeat.
     #[error("timed out waiting for UDP heartbeat")]
     HeartbeatTimeout,
-    /// No datagram number is left under this session key.
+    /// The sequence numbers of this session key are used up.
     #[error("datagram counter exhausted")]
     CounterExhausted,
 }

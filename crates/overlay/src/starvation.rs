@@ -8,7 +8,7 @@ pub const LATE_THRESHOLD: Duration = Duration::from_millis(250);
 /// How long timers must be punctual again before a path may be declared blocked.
 pub const RECOVERY_TIME: Duration = Duration::from_millis(2500);
 
-/// When timers were last handled late.
+/// Detects CPU starvation of the daemon by remembering when a timer was last handled late.
 #[derive(Debug, Default)]
 pub(crate) struct Starvation {
     late_at: Option<Instant>,

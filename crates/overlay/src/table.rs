@@ -45,7 +45,7 @@ pub struct Neighbour {
     pub remote: PeerName,
     /// The parameters of each kind of tunnel to the peer.
     pub tunnels: NeighbourTunnels,
-    /// The kind that carries traffic; probes are sent regardless.
+    /// The kind of tunnel that is selected to carry traffic. Heartbeats and MTU probes are sent on the others too.
     pub chosen: Option<Kind>,
 }
 

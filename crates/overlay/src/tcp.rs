@@ -56,7 +56,7 @@ pub enum TcpEvent {
     Probe(usize),
 }
 
-/// The state machine of one tunnel.
+/// The state machine of one TCP tunnel.
 #[derive(Debug)]
 pub struct Tcp {
     config: TunnelConfig,
@@ -76,7 +76,7 @@ pub struct Tcp {
 }
 
 impl Tcp {
-    /// Prepares a tunnel, whose tokens derive from this secret.
+    /// Prepares a tunnel. The one-time tokens that identify its TCP connections derive from the secret `seed`.
     pub fn new(config: TunnelConfig, seed: &[u8; 32]) -> Self {
         Self {
             config,
@@ -155,7 +155,7 @@ impl Tcp {
         }
     }
 
-    /// Sends a small probe if the tunnel works. Returns whether it did.
+    /// Sends a short probe to check that the peer is reachable, if the tunnel works. Returns whether it did.
     pub fn send_liveness_probe(&mut self, now: Instant) -> bool {
         if self.established {
             self.stopwatch.record_liveness_probe(now);

@@ -28,21 +28,28 @@ pub(crate) fn vectors(text: &str, kind: &str) -> Vec<serde_json::Value> {
         .collect()
 }
 
-/// A TCP or UDP GSO frame as a kernel with these offloads hands it over: partial checksum.
+/// The description of a TCP or UDP GSO frame for a test. It is built as the kernel delivers it, with a partial
+/// checksum.
 #[derive(Debug, Clone)]
 pub(crate) struct GsoFrameSpec {
+    /// Whether the packet is IPv4 rather than IPv6.
     pub(crate) is_ipv4: bool,
+    /// Whether the packet is TCP rather than UDP.
     pub(crate) is_tcp: bool,
     pub(crate) tcp_flags: u8,
+    /// The length of the TCP options in 32-bit words.
     pub(crate) option_words: usize,
+    /// The payload bytes of each segment.
     pub(crate) segment: usize,
     pub(crate) payload: Vec<u8>,
+    /// The TCP sequence number.
     pub(crate) sequence: u32,
+    /// The IPv4 identification field.
     pub(crate) id: u16,
 }
 
 impl GsoFrameSpec {
-    /// Header for the TAP and the frame.
+    /// Returns the frame and its virtio-net header.
     pub(crate) fn build(&self) -> (VnetHeader, Vec<u8>) {
         let mut transport = [0x1f, 0x90, 0xc3, 0x50].to_vec();
         if self.is_tcp {

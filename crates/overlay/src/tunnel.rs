@@ -46,11 +46,11 @@ pub struct TunnelConfig {
     pub idle_ticks: Option<Ticks>,
     /// The peer's sleeve port, if the link was made by NAT hole punching. Both ends then send first.
     pub punched_port: Option<u16>,
-    /// The seed for the TCP tunnel's tokens, if the connection may have that tunnel.
+    /// The seed for the one-time [`Token`]s of the TCP tunnel, or `None` if the connection may not have that tunnel.
     pub tcp_seed: Option<[u8; 32]>,
 }
 
-/// The random bytes by which the acceptor recognises the connection of a TCP tunnel. Each is used once.
+/// The random bytes by which the accepting peer recognises the TCP connection of a TCP tunnel. Each is used once.
 pub type Token = [u8; 16];
 
 /// A request to the daemon to open or close the TCP connection of a TCP tunnel.
@@ -169,10 +169,10 @@ pub enum Signal {
         /// The kernel's path MTU towards the peer: bytes of IP packet, header included.
         path_mtu_bytes: usize,
     },
-    /// The tunnel can never send again.
+    /// The tunnel has used up its sequence numbers and can never send again.
     Exhausted,
     /// The first frame since the last probe was sent over the tunnel.
     Busy,
-    /// The first batch of datagrams since the last probe was ready for the tunnel.
+    /// The data plane had several datagrams to send at once, so GSO would help. Reported once after each probe.
     BatchNeeded,
 }

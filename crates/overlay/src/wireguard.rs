@@ -58,7 +58,7 @@ pub struct WireguardParams {
     pub uses_ebpf: bool,
     /// Whether both ends are behind NAT, so that both must send first.
     pub is_punched: bool,
-    /// How often the tunnel was put on hold after a minute of silence. Each time, its WireGuard peer is recreated.
+    /// How many times the tunnel was put on hold after a minute of silence. Each time, its WireGuard peer is recreated.
     pub hold_count: u32,
 }
 
@@ -72,14 +72,14 @@ impl WireguardParams {
         Some((&ring.preshared, is_common))
     }
 
-    /// Returns whether this end initiates the handshake after each new pre-shared key. Kernel WireGuard cannot be told
-    /// to.
+    /// Returns whether this end initiates the WireGuard handshake after each new pre-shared key. Kernel WireGuard has
+    /// no command to start a handshake.
     pub const fn begins_handshakes(&self) -> bool {
         !self.pairing.is_kernel && (self.path.outbound || self.pairing.is_peer_kernel)
     }
 }
 
-/// The state machine of one tunnel.
+/// The state machine of one WireGuard tunnel.
 #[derive(Debug)]
 pub struct Wireguard {
     /// The sleeve state machine that probes the path.

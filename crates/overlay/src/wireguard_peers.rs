@@ -70,7 +70,8 @@ impl WireguardPeers {
         Self::with_lingering(own, [])
     }
 
-    /// Creates a set with the lingering peers, and their addresses, that a killed daemon left on the interface.
+    /// Creates a set from the peers that a killed daemon left on the interface, given by public key and tunnel address.
+    /// They are kept for the graceful restart period.
     pub fn with_lingering(
         own: PublicKey,
         left: impl IntoIterator<Item = (PublicKey, Ipv4Addr)>,
@@ -93,8 +94,8 @@ impl WireguardPeers {
         self.configured.iter().map(|(link, peer)| (*link, peer.key))
     }
 
-    /// Compares with the peers that the interface really has. Missing ones are configured again by the next update.
-    /// Returns the foreign ones.
+    /// Compares the set with `there`, the peers that the interface really has. Missing ones are configured again by the
+    /// next update. Returns the keys of the interface's peers that Weft did not configure.
     pub fn reconcile(&mut self, there: &BTreeSet<PublicKey>) -> Vec<PublicKey> {
         self.keep(|_, peer| there.contains(&peer.key));
         let others = there.difference(&self.keys).copied();
@@ -108,7 +109,8 @@ impl WireguardPeers {
         self.keep(|link, _| changes.changed.iter().all(|change| change.link != link));
     }
 
-    /// Returns the updates that remove the lingering peers whose addresses are no longer served.
+    /// Returns the updates that remove the peers whose connection and graceful restart have both ended. `is_served`
+    /// says whether a tunnel address is still in use.
     pub fn expire_lingering(&mut self, is_served: impl Fn(Ipv4Addr) -> bool) -> PeerDiffs {
         let over = self.lingering.extract_if(.., |_, ip| !is_served(*ip));
         PeerDiffs {

@@ -29,7 +29,8 @@ const PAUSE: Duration = Duration::from_millis(50);
 /// requests are forwarded instead of answered locally.
 const INQUIRIES_MAX: usize = 128;
 
-/// Starts the thread, which uses the last waker. If that fails, all other threads are stopped.
+/// Starts the thread that reads the eBPF ring buffers. It is woken through the last of `Shared::wakers`. If it cannot
+/// be started, all other data-plane threads are stopped.
 pub(crate) fn spawn(
     shared: &Arc<Shared>,
     bpf_events: BpfEvents,

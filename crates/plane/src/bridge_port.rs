@@ -51,6 +51,7 @@ pub(crate) struct HairpinWatch {
 }
 
 impl HairpinWatch {
+    /// Creates a watch for the bridge port with this interface name.
     pub(crate) fn new(port: &'static str) -> Self {
         Self {
             port,

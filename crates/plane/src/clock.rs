@@ -7,6 +7,7 @@ use std::time::Instant;
     clippy::disallowed_methods,
     reason = "the one place that reads the monotonic clock"
 )]
+/// Returns the current monotonic time.
 pub(crate) fn now() -> Instant {
     Instant::now()
 }

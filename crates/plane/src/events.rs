@@ -84,7 +84,8 @@ impl Sender {
         true
     }
 
-    /// Queues an event that must not be lost, even beyond the limit. Each connection of a TCP tunnel causes two.
+    /// Queues an event that must not be lost, even if the queue is full. This is for the opening and closing of a TCP
+    /// tunnel's connection, so each connection causes two.
     pub(crate) fn push_lossless(&self, event: TunnelEvent) {
         let mut state = lock(&self.0);
         if state.ended.is_none() {
@@ -102,7 +103,7 @@ impl Sender {
         }
     }
 
-    /// Notes that containers of this host send to a peer.
+    /// Reports that containers of this host are sending frames to this peer.
     pub(crate) fn report_sent_to(&self, peer: PeerName) {
         let mut state = lock(&self.0);
         if state.ended.is_none() && state.destinations.insert(peer) {

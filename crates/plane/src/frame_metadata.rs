@@ -41,26 +41,30 @@ pub(crate) enum FrameAction {
     AsFromBridge = 5,
     /// To eBPF only: deliver the frame to the bridge without learning from it.
     ForBridge = 6,
-    /// To eBPF only: like `Frame`, but no copies are passed on, because it did not come from the parent in its origin's tree.
+    /// To eBPF only: like `Frame`, but the frame is not flooded, because it did not come from this host's parent in its
+    /// origin's broadcast tree.
     NotToFlood = 7,
 }
 
-/// The remote end of a probe.
+/// The underlay addresses between which a fast datapath heartbeat travels.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct ProbeEndpoint {
+    /// The neighbour's IP address.
     pub(crate) remote: IpAddr,
-    /// The local address that the remote end expects.
+    /// The local source address that the neighbour expects.
     pub(crate) local: Option<IpAddr>,
-    /// Whether packets to it have UDP checksums.
+    /// Whether VXLAN packets to the neighbour have UDP checksums.
     pub(crate) has_checksums: bool,
 }
 
-/// The metadata of one frame.
+/// The header that accompanies one frame between the eBPF programs and the data-plane threads.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct FrameMetadata {
+    /// What the receiver must do with the frame.
     pub(crate) action: FrameAction,
+    /// The frame's origin and destination peers.
     pub(crate) envelope: Envelope,
-    /// The remote end, if the frame is a probe.
+    /// The underlay addresses, if the action is [`FrameAction::Probe`].
     pub(crate) address: Option<ProbeEndpoint>,
 }
 

@@ -18,7 +18,8 @@ const CONVERGENCE: Duration = Duration::from_secs(2);
 /// How long a neighbour that is back is served as before, while its new connection tests the path.
 const TRIAL: Duration = Duration::from_secs(1);
 
-/// The control plane's latest tables, and the stale entries that are added to them.
+/// The latest contents of the BPF maps that the control plane asked for, and the withdrawn (stale) routes, neighbours
+/// and short ids that stay in the maps for a grace period.
 #[derive(Debug, Default)]
 pub(crate) struct GracefulRestart {
     current: ForwardingTables,
@@ -62,7 +63,7 @@ struct HoldDown {
 }
 
 impl GracefulRestart {
-    /// Continues with the tables that a killed daemon left.
+    /// Starts from the contents of the BPF maps that a killed daemon left.
     pub(crate) fn from_tables(left: &ForwardingTables) -> Self {
         Self {
             current: left.clone(),
@@ -70,8 +71,9 @@ impl GracefulRestart {
         }
     }
 
-    /// Takes new tables from the control plane, and returns the tables for the kernel. No stale unencrypted route may
-    /// lead to a peer in `refused`.
+    /// Takes the map contents that the control plane wants, and returns them with the stale entries added. `refused`
+    /// lists the peers, with their addresses, that must not be reached unencrypted: no stale unencrypted route may lead
+    /// to them.
     pub(crate) fn update(
         &mut self,
         tables: ForwardingTables,
@@ -134,7 +136,7 @@ impl GracefulRestart {
         self.departing.insert(peer);
     }
 
-    /// Returns the tables for the kernel as of now.
+    /// Expires stale entries, and returns what the BPF maps must now contain.
     pub(crate) fn refresh(&mut self, now: Instant) -> ForwardingTables {
         self.expire(now);
         let mut tables = self.current.clone();
@@ -176,7 +178,8 @@ impl GracefulRestart {
         tables
     }
 
-    /// Iterates over the addresses of present and recent neighbours whose keys are still needed.
+    /// Iterates over the addresses of current neighbours, and of former ones that keep their WireGuard keys during the
+    /// grace period.
     pub(crate) fn keyed_addresses(&self) -> impl Iterator<Item = IpAddr> {
         let recent = self.keyed.keys();
         self.current.neighbours.keys().chain(recent).copied()

@@ -22,6 +22,7 @@ pub(crate) struct IpsecAssociations {
 }
 
 impl IpsecAssociations {
+    /// Creates an empty set. `ipsec` is the handle to the kernel's IPsec state, or `None` if IPsec is not in use.
     pub(crate) const fn new(ipsec: Option<Ipsec>) -> Self {
         Self {
             ipsec,
@@ -108,7 +109,8 @@ impl IpsecAssociations {
         Ok(all)
     }
 
-    /// Repairs what can be repaired. Returns whether all associations are intact.
+    /// Repairs the kernel's IPsec state after changes by other programs, as far as possible. Returns whether all
+    /// associations are intact.
     pub(crate) fn reconcile(&self) -> Result<bool, IpsecError> {
         let seals = self.tried.values().flatten();
         self.ipsec

@@ -73,7 +73,8 @@ struct State {
 }
 
 impl KernelDatapath {
-    /// Wraps loaded eBPF programs, which so far forward only by the previous daemon's tables.
+    /// Wraps loaded eBPF programs, and passes their event reader through. Until the first table is written, they
+    /// forward only by what a previous daemon left in the BPF maps.
     pub(crate) fn new((fastdp, bpf_events): (Fastdp, BpfEvents)) -> (Self, BpfEvents) {
         let places = fastdp.mac_map();
         let state = State {
@@ -105,7 +106,8 @@ impl KernelDatapath {
         lock(&self.state).graceful_restart.tunnel_range = Some(range);
     }
 
-    /// Returns the addresses of present and recent neighbours whose keys are still needed.
+    /// Returns the addresses of current neighbours, and of former ones that keep their WireGuard keys during the
+    /// graceful restart period.
     pub(crate) fn keyed_addresses(&self) -> BTreeSet<IpAddr> {
         lock(&self.state)
             .graceful_restart
@@ -142,7 +144,7 @@ impl KernelDatapath {
         lock(&self.state).fastdp.replace_programs()
     }
 
-    /// Ends the grace period of these former neighbours.
+    /// Ends the graceful restart period of these former neighbours, so that the kernel stops forwarding to them.
     pub(crate) fn skip_grace(&self, peers: &[PeerName], events: &Sender) {
         let mut state = lock(&self.state);
         peers
@@ -152,7 +154,7 @@ impl KernelDatapath {
         self.refresh(events);
     }
 
-    /// Returns this host's short id in the BPF maps.
+    /// Returns this host's short id (its 12-bit id in VXLAN headers) as the BPF maps have it.
     pub(crate) fn short_id(&self) -> Option<u16> {
         let state = lock(&self.state);
         let tables = state.fastdp.tables();
@@ -242,7 +244,7 @@ impl KernelDatapath {
         ))
     }
 
-    /// Builds a farewell (shutdown notice) and its metadata for each Weft neighbour.
+    /// Builds, for each Weft neighbour, the frame that announces this host's shutdown (a farewell), with its metadata.
     pub(crate) fn shutdown_notices(&self) -> Vec<(FrameMetadata, Vec<u8>)> {
         let state = lock(&self.state);
         let farewell = |(peer, uid): (&PeerName, &u64)| {
@@ -255,8 +257,8 @@ impl KernelDatapath {
         state.uids.iter().filter_map(farewell).collect()
     }
 
-    /// Handles a heartbeat, probe or farewell from the eBPF programs. Returns the event to report, if it is from a
-    /// neighbour.
+    /// Handles a heartbeat, MTU probe or shutdown notice that the eBPF programs passed up. Returns the event to report,
+    /// if it is from a neighbour.
     pub(crate) fn handle_probe(
         &self,
         metadata: &FrameMetadata,

@@ -46,11 +46,15 @@ const LOG_PAUSE: Duration = Duration::from_secs(5);
 
 /// The handles through which one thread, or the control plane for its probes, writes to the TAP and the sockets.
 pub(crate) struct PacketIo {
+    /// The TAP device through which frames reach the bridge or the eBPF programs.
     pub(crate) tap: Arc<Tap>,
     /// Sleeve's UDP sockets.
     pub(crate) sockets: Arc<Sockets>,
+    /// This host's WireGuard interface, if it has one.
     pub(crate) wireguard: Option<Arc<Wireguard>>,
+    /// The connections of the TCP tunnels.
     pub(crate) streams: Arc<Streams>,
+    /// The traffic and drop counters of the thread that owns these handles.
     pub(crate) counters: Arc<Counters>,
     /// Whether eBPF programs receive what is written to the TAP, so that frames need metadata.
     has_ebpf: bool,
@@ -63,6 +67,7 @@ pub(crate) struct PacketIo {
 }
 
 impl PacketIo {
+    /// Bundles the handles. `has_ebpf` says whether the TAP leads to the eBPF programs rather than to the bridge.
     pub(crate) fn new(
         tap: Arc<Tap>,
         (sockets, wireguard, streams): (Arc<Sockets>, Option<Arc<Wireguard>>, Arc<Streams>),

@@ -97,8 +97,8 @@ pub struct FastdpConfig {
     pub has_proxy_arp: bool,
     /// The number of MAC addresses that the kernel remembers; `None` for the default.
     pub mac_table_size: Option<u32>,
-    /// Whether any tunnel can use the eBPF programs. If not, they only bypass the bridge, and failing to load them is
-    /// no error.
+    /// Whether any tunnel can use the eBPF programs. If not, they only speed up local traffic by bypassing the bridge,
+    /// and failing to load them is not an error.
     pub can_tunnel: bool,
     /// If set, the VXLAN port accepts only IPsec traffic, except from these trusted subnets.
     pub ipsec_exempt: Option<Vec<Cidr>>,
@@ -155,7 +155,7 @@ pub struct LinkTraffic {
     pub counters: BTreeMap<String, u64>,
     /// The eBPF programs' share of those counters. Their lifetime differs from the connection's.
     pub ebpf_counters: BTreeMap<&'static str, u64>,
-    /// How long ago the last frame came.
+    /// How long ago the last frame arrived from the peer.
     pub since_last_frame: Option<Duration>,
 }
 
@@ -370,7 +370,7 @@ impl Plane {
         }
     }
 
-    /// Drops the keys of peers whose connection has ended. The kernel would keep them for a while, in case they restart.
+    /// Removes the keys of these disconnected peers now, instead of keeping them for a graceful restart.
     pub fn drop_keys(&self, peers: &[PeerName]) {
         if let Some(kernel) = &self.shared.kernel {
             kernel.skip_grace(peers, &self.shared.events);
@@ -433,7 +433,7 @@ impl Plane {
         }
     }
 
-    /// Applies a correction to the threads' MAC table.
+    /// Removes the addresses of departed peers from the userspace MAC table.
     pub fn flush_macs(&self, correction: &MacFlush) {
         if let Some(macs) = self.shared.macs() {
             let macs = macs.write();
@@ -442,7 +442,7 @@ impl Plane {
         }
     }
 
-    /// Sends a probe at once. Without an address to send to it is dropped.
+    /// Sends a heartbeat or path probe at once. It is dropped if the peer's address is not known.
     pub fn probe(&self, probe: ProbeRequest) {
         let ProbeRequest { link, probe } = probe;
         match probe {
@@ -454,7 +454,7 @@ impl Plane {
         }
     }
 
-    /// Gives a link's TCP tunnel this non-blocking connection, or ends the one that it has.
+    /// Sets the non-blocking TCP connection of a link's TCP tunnel. `None` closes the current one.
     pub fn set_stream(&self, link: LinkId, socket: Option<std::net::TcpStream>) {
         self.streams.retain(|other| other != link);
         let socket = socket.filter(|_| self.shared.table.load().link(link).is_some());
@@ -503,7 +503,7 @@ impl Plane {
         self.shared.kernel.is_some()
     }
 
-    /// Returns the interface's name and forwarding method, for reports.
+    /// Returns the bridge port's name and forwarding method for reports, such as `vethwe-bridge (via ebpf)`.
     pub fn describe_interface(&self) -> String {
         let via = if self.has_fastdp() { "ebpf" } else { "tap" };
         format!("{} (via {via})", self.port_name)
@@ -601,12 +601,13 @@ impl Plane {
         Some(self.shared.kernel.as_ref()?.macs().len())
     }
 
-    /// Returns the short id with which the eBPF programs are still forwarding for this host, if any.
+    /// Returns this host's short id (its 12-bit id in VXLAN headers) as the BPF maps have it, if any.
     pub fn short_id(&self) -> Option<u16> {
         self.shared.kernel.as_ref()?.short_id()
     }
 
-    /// Sends farewells and stops in-kernel forwarding, which would otherwise outlive the process. Safe to repeat.
+    /// Sends shutdown notices and stops in-kernel forwarding, which would otherwise outlive the process. Safe to
+    /// repeat.
     pub fn stop_fastdp(&self) {
         if let Some(kernel) = &self.shared.kernel {
             for (metadata, frame) in kernel.shutdown_notices() {

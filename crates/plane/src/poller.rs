@@ -11,15 +11,15 @@ use rustix::time::{
     Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, timerfd_create, timerfd_settime,
 };
 
-/// An event source that can wake a thread. The waker is not one and is never reported: its writer passes the
-/// request by other means.
+/// An event source that can wake a data-plane thread. The thread's wake-up eventfd is not one and is never reported:
+/// whoever writes to it passes the request by other means.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Source {
     /// Frames on the TAP.
     Tap,
     /// Datagrams on the thread's socket with this index.
     Socket(usize),
-    /// The timer for expiring old addresses.
+    /// The timer for expiring old entries of the MAC table.
     Sweep,
 }
 
@@ -65,7 +65,7 @@ pub(crate) struct Poller {
 }
 
 impl Poller {
-    /// Creates a poller with only the waker registered.
+    /// Creates a poller with only `waker`, the thread's wake-up eventfd, registered.
     pub(crate) fn new(waker: BorrowedFd<'_>) -> Result<Self> {
         let epoll = epoll::create(epoll::CreateFlags::CLOEXEC)?;
         let poller = Self { epoll, timer: None };

@@ -21,13 +21,15 @@ use wire::sleeve::{PMTU_DISCOVERY_BYTES, UDP_PAYLOAD_MAX_BYTES};
 
 use crate::packet_io::PacketIo;
 
-/// The buffer and I/O handles for sending probes.
+/// Sends heartbeats and path probes through the tunnels that run in userspace.
 pub(crate) struct ProbeSender {
     batch: GsoBatch<Framings>,
+    /// The sockets, TAP and counters through which probes are sent.
     pub(crate) io: PacketIo,
 }
 
 impl ProbeSender {
+    /// Creates a sender that writes through these handles.
     pub(crate) fn new(port: PacketIo) -> Self {
         let batch = GsoBatch::new();
         Self { batch, io: port }

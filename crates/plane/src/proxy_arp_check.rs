@@ -33,6 +33,7 @@ const SOLICITATION_BYTES: usize = 86;
 
 /// The verification of one proxy-ARP reply.
 pub(crate) struct ProxyArpCheck {
+    /// The proxy reply that is being verified.
     pub(crate) reply: ProxyReply,
     /// When [`Self::advance`] must be called next.
     pub(crate) due: Instant,
@@ -57,7 +58,8 @@ impl ProxyArpCheck {
         inquiry
     }
 
-    /// Advances the check. `owner` has claimed the address since the proxy reply. Returns whether the check continues.
+    /// Advances the check. `owner` is the MAC address that has answered for the IP address since the proxy reply, if
+    /// any. Returns whether the check continues.
     pub(crate) fn advance(
         &mut self,
         owner: Option<MacAddr>,

@@ -16,12 +16,15 @@ use crate::wireguard::Wireguard;
 
 /// The state that the threads and the control plane share.
 pub(crate) struct Shared {
+    /// The current compiled forwarding table, which the control plane replaces atomically.
     pub(crate) table: ArcSwap<ThreadTable>,
     /// The eBPF datapath, if it is in use.
     pub(crate) kernel: Option<KernelDatapath>,
     /// This host's WireGuard interface, if there is a passphrase.
     pub(crate) wireguard: Option<Arc<Wireguard>>,
+    /// The userspace MAC learning table. It is not used for forwarding if the eBPF programs keep their own.
     pub(crate) macs: RwLock<MacTable>,
+    /// Set to make all data-plane threads exit.
     pub(crate) stopped: AtomicBool,
     /// One eventfd for each thread, written to make it check `stopped`.
     pub(crate) wakers: Vec<OwnedFd>,
@@ -55,7 +58,7 @@ impl Shared {
         }
     }
 
-    /// Removes the WireGuard peers whose grace period is over.
+    /// Removes the WireGuard peers whose graceful restart period is over.
     pub(crate) fn expire_wireguard_peers(&self) {
         if let (Some(kernel), Some(wireguard)) = (&self.kernel, &self.wireguard) {
             wireguard.expire_peers(|| kernel.keyed_addresses());
@@ -69,6 +72,7 @@ impl Shared {
         }
     }
 
+    /// Returns whether the threads have been told to exit.
     pub(crate) fn is_stopped(&self) -> bool {
         self.stopped.load(Ordering::Acquire)
     }

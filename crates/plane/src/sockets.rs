@@ -6,9 +6,11 @@ use std::os::fd::BorrowedFd;
 use linux::fd_message::{FdMessage, FdMessageReader};
 use linux::udp::{UdpError, UdpSocketGroup, has_ipv6};
 
-/// The UDP sockets of each family we have.
+/// The UDP sockets of one port, for each IP version that is in use.
 pub(crate) struct Sockets {
+    /// The IPv4 sockets.
     pub(crate) v4: Option<UdpSocketGroup>,
+    /// The IPv6 sockets.
     pub(crate) v6: Option<UdpSocketGroup>,
 }
 

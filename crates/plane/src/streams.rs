@@ -32,7 +32,9 @@ const WAKER: u64 = 0;
 
 /// The TCP connection of one TCP tunnel.
 pub(crate) struct Stream {
+    /// The link that the tunnel belongs to.
     pub(crate) link: LinkId,
+    /// The remote address of the TCP connection.
     pub(crate) remote: SocketAddr,
     token: u64,
     socket: TcpStream,
@@ -52,6 +54,7 @@ pub(crate) struct Streams {
 }
 
 impl Streams {
+    /// Creates an empty set, which reports opened and closed connections to `events`.
     pub(crate) fn new(events: Sender) -> io::Result<Self> {
         Ok(Self {
             by_link: ArcSwap::default(),
@@ -61,7 +64,7 @@ impl Streams {
         })
     }
 
-    /// Takes a non-blocking connection, in place of any that the link has.
+    /// Sets the non-blocking TCP connection of a link's tunnel, replacing any that it has.
     pub(crate) fn add(&self, link: LinkId, socket: TcpStream) -> io::Result<()> {
         linux::path::configure_tcp_tunnel(&socket)?;
         let mut token = lock(&self.changes);
@@ -147,8 +150,9 @@ impl Streams {
         }
     }
 
-    /// Serves all connections until `is_stopped`, which is asked whenever `waker` is readable. `take` gets the whole records of
-    /// one read: where each is in the arena, and the length of its datagrams.
+    /// Reads all connections until `is_stopped` returns true; it is called whenever `waker` is readable. After each
+    /// read, `take` gets the connection, the receive buffer, and each complete record's range in that buffer and
+    /// datagram length.
     pub(crate) fn serve(
         &self,
         waker: &OwnedFd,

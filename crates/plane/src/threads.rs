@@ -115,7 +115,7 @@ pub(crate) fn spawn_handshakes(
     spawned.inspect_err(|_| shared.stop(StopReason::Stopped))
 }
 
-/// Starts the thread that reads the TCP tunnels, with the waker of this index.
+/// Starts the thread that reads the TCP tunnels. `waker` is the index of its eventfd in `Shared::wakers`.
 pub(crate) fn spawn_streams(
     shared: &Arc<Shared>,
     waker: usize,

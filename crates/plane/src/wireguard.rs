@@ -56,17 +56,20 @@ pub struct WireguardSession {
     pub endpoint: Option<SocketAddr>,
     /// How long ago the last handshake was.
     pub handshake_age: Option<Duration>,
-    /// The renewal number and the age of the pre-shared key that the last handshake used.
+    /// The pre-shared key that the last handshake used: the number of the key renewal that produced it, and its age.
     pub key: Option<(u64, Duration)>,
 }
 
 /// Why WireGuard could not be started.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum WireguardStartError {
+    /// WireGuard's port, which is this router port + 2, exceeds 65535.
     #[error("the WireGuard port, {0} + 2, is out of range")]
     NoPort(u16),
+    /// WireGuard's UDP port could not be bound.
     #[error(transparent)]
     Bind(#[from] UdpError),
+    /// Another system call failed.
     #[error(transparent)]
     System(#[from] io::Error),
 }
@@ -156,8 +159,8 @@ struct State {
 }
 
 impl Wireguard {
-    /// Starts WireGuard, adopted or with a fresh key, for a router at this address and port. For userspace WireGuard,
-    /// also returns the inbox to pass to [`Self::run`].
+    /// Starts WireGuard for a router at this address and port. It reuses the `adopted` kernel interface, or else makes
+    /// a new key. For userspace WireGuard, also returns the input queue to pass to [`Self::run`].
     pub(crate) fn start(
         config: &WireguardConfig,
         (listen, router_port): (Option<IpAddr>, u16),
@@ -319,7 +322,8 @@ impl Wireguard {
         Ok(())
     }
 
-    /// Removes the peers without a connection whose tunnel address is not among these.
+    /// Removes the kernel's WireGuard peers that have no connection and whose graceful restart is over. `served`
+    /// returns the tunnel addresses that are still in use.
     pub(crate) fn expire_peers(&self, served: impl FnOnce() -> BTreeSet<IpAddr>) {
         let Backend::Kernel(interface) = &self.backend else {
             return;

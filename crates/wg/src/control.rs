@@ -13,7 +13,7 @@ use crate::shared::{InterfaceState, signal_eventfd};
 /// The minimum time between two logged notices of one kind, because remote senders can cause them.
 const NOTICE_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The handshake thread's view of the TUN interface and the UDP port.
+/// Sends the handshake thread's messages on the UDP port, and tells it when the TUN interface goes up or down.
 pub(crate) struct HandshakeIo<'s> {
     shared: &'s InterfaceState,
     is_up: bool,
@@ -22,6 +22,7 @@ pub(crate) struct HandshakeIo<'s> {
 }
 
 impl<'s> HandshakeIo<'s> {
+    /// Creates the handshake thread's I/O for an interface, which counts as down until it is first read.
     pub(crate) const fn new(shared: &'s InterfaceState) -> Self {
         Self {
             shared,

@@ -61,7 +61,7 @@ impl WireguardEngine {
         Ok((engine, InputReceiver(input)))
     }
 
-    /// Locks the device. Data threads never call this.
+    /// Locks and returns the WireGuard state machine. Data threads never call this, so they never wait for a handshake.
     pub fn device(&self) -> MutexGuard<'_, Device> {
         self.device.lock().unwrap_or_else(PoisonError::into_inner)
     }

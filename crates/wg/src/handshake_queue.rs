@@ -36,7 +36,7 @@ pub(crate) enum EngineInput {
         /// Whether so many datagrams from that address are queued that this one needs a cookie.
         needs_cookie: bool,
     },
-    /// A wake-up after a change: see [`HandshakeQueue::take_changed`].
+    /// Only wakes the thread, after the configuration or the link has changed: see [`HandshakeQueue::take_changed`].
     Changed,
 }
 
@@ -54,6 +54,7 @@ pub(crate) struct HandshakeQueue {
 }
 
 impl HandshakeQueue {
+    /// Creates an empty queue, and returns it with its receiving end.
     pub(crate) fn new() -> (Self, Receiver<EngineInput>) {
         let (input, receiver) = sync_channel(ALL_MAX);
         let waiting = Self {
@@ -79,12 +80,13 @@ impl HandshakeQueue {
         self.push(EngineInput::Changed);
     }
 
-    /// Returns whether a change was recorded since the last call.
+    /// Returns whether [`Self::notify_changed`] was called since the last call, and clears that flag.
     pub(crate) fn take_changed(&self) -> bool {
         self.changed.swap(false, SeqCst)
     }
 
-    /// Sets the addresses that may use the reserved room, which a flood from other addresses cannot fill.
+    /// Sets the addresses of known peers. Part of the queue is reserved for them, so a flood from other addresses
+    /// cannot fill it.
     pub(crate) fn reserve_for(&self, addresses: Arc<BTreeSet<IpAddr>>) {
         self.known.store(addresses);
     }
@@ -107,7 +109,7 @@ impl HandshakeQueue {
         }
     }
 
-    /// Updates the counters. It must be called for every input that is taken from the queue.
+    /// Updates the counts of queued datagrams. It must be called for every input that is taken from the queue.
     pub(crate) fn note_dequeued(&self, input: &EngineInput) {
         if let EngineInput::Datagram { from, .. } = input {
             self.leave(*from);

@@ -36,7 +36,7 @@ const RECEIVES_MAX: usize = 128;
 /// The number of consecutive batches without an authenticated data message that counts as a flood.
 const FLOOD_FROM: u8 = 8;
 
-/// The state of the receive path of one queue.
+/// Decrypts received datagrams, and writes their packets to one TUN queue.
 pub(crate) struct Receiver<'s> {
     shared: &'s InterfaceState,
     tun: &'s Tap,
@@ -48,6 +48,7 @@ pub(crate) struct Receiver<'s> {
 }
 
 impl<'s> Receiver<'s> {
+    /// Creates the receive path that writes to this TUN queue.
     pub(crate) fn new(shared: &'s InterfaceState, queue: &'s Queue) -> Self {
         let tun = &queue.tun;
         Self {

@@ -37,7 +37,7 @@ const PACKETS_MAX: usize = 64;
 /// The most packets that are staged (queued until there is a session) for one peer, and in total.
 const STAGED_MAX: usize = 128;
 const STAGED_ALL_MAX: usize = 1024;
-/// How often staged packets are retried without a wake-up.
+/// How often staged packets (those that wait for a session) are retried if nothing wakes the sending thread.
 pub(crate) const STAGED_RETRY: Duration = Duration::from_secs(1);
 /// How often the handshake thread rereads a busy interface's MTU. One in another namespace sends no notifications.
 const MTU_REFRESH: Duration = Duration::from_secs(1);
@@ -52,7 +52,7 @@ struct StagedPacket {
     frame: Vec<u8>,
 }
 
-/// The state of the send path of one queue.
+/// Reads packets from one TUN queue, encrypts them and sends them to their peers.
 pub(crate) struct Sender<'s> {
     shared: &'s InterfaceState,
     queue: &'s Queue,
@@ -67,6 +67,7 @@ pub(crate) struct Sender<'s> {
 }
 
 impl<'s> Sender<'s> {
+    /// Creates the send path that reads from this TUN queue.
     pub(crate) fn new(shared: &'s InterfaceState, queue: &'s Queue) -> Self {
         Self {
             shared,
@@ -80,13 +81,13 @@ impl<'s> Sender<'s> {
         }
     }
 
-    /// Whether packets wait for a session.
+    /// Returns whether any packets are staged, that is, queued until their peer has a session.
     pub(crate) fn has_staged(&self) -> bool {
         !self.staged.is_empty()
     }
 
-    /// Reads and sends one batch of packets. `is_called` means that there are new sessions, so staged packets are
-    /// retried. Returns `false` if the interface was removed.
+    /// Reads and sends one batch of packets. `has_new_session` makes it retry the packets that wait for a session
+    /// first. Returns `false` if the interface was removed.
     pub(crate) fn send_batch(&mut self, has_new_session: bool) -> io::Result<bool> {
         self.now = clock::uptime();
         self.recent = None;

@@ -21,30 +21,36 @@ pub(crate) const GSO_PACKET_BYTES_MAX: u32 = 62_000;
 
 /// One TUN queue, served by one thread for each direction.
 pub(crate) struct Queue {
+    /// The descriptor of this queue of the TUN device.
     pub(crate) tun: Tap,
-    /// An eventfd that is signalled when staged packets can be sent.
+    /// An eventfd that is signalled when packets that waited for a session can be sent.
     pub(crate) session_ready: OwnedFd,
     /// An eventfd that is signalled when the UDP port has changed.
     pub(crate) port_changed: OwnedFd,
 }
 
-/// The queues, UDP port and WireGuard engine of an interface.
+/// The TUN queues, UDP port and WireGuard engine of an interface, which all its threads share.
 pub(crate) struct InterfaceState {
     /// The TUN queues; there is at least one. A flow always uses the same queue.
     pub(crate) queues: Vec<Queue>,
+    /// The UDP sockets of the listen port. They are replaced when another port is configured.
     pub(crate) port: ArcSwap<UdpPort>,
+    /// The fwmark of outgoing datagrams; 0 means none.
     pub(crate) fwmark: AtomicUsize,
     /// The interface's MTU, as the handshake thread last read it.
     pub(crate) mtu_bytes: AtomicUsize,
     /// Whether the interface was set down since the handshake thread last checked.
     pub(crate) was_set_down: AtomicBool,
+    /// The WireGuard state machine, with the queue of the handshake thread.
     pub(crate) engine: WireguardEngine,
-    /// An eventfd that is signalled when a thread has ended.
+    /// An eventfd that is signalled when a thread has ended, which stops the interface.
     pub(crate) thread_exited: OwnedFd,
     why: Mutex<Option<io::Error>>,
 }
 
 impl InterfaceState {
+    /// Creates the state of an interface that is down, from its TUN queues and UDP port. Also returns the receiving end
+    /// of the handshake queue.
     pub(crate) fn new(tuns: Vec<Tap>, port: UdpPort) -> io::Result<(Self, InputReceiver)> {
         let event_fd = || eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK);
         let queue = |tun| {
@@ -75,7 +81,7 @@ impl InterfaceState {
         &self.queues[0].tun
     }
 
-    /// Takes the result of the thread that ended.
+    /// Takes the result of the interface's thread that ended last: its error, or `Ok` if it had none.
     pub(crate) fn exit_result(&self) -> io::Result<()> {
         let mut why = self.why.lock().unwrap_or_else(PoisonError::into_inner);
         why.take().map_or(Ok(()), Err)
@@ -94,7 +100,7 @@ pub(crate) fn clear_eventfd(event_fd: &OwnedFd) {
     let _ = rustix::io::read(event_fd, &mut [0; 8]);
 }
 
-/// Starts a thread; when it ends, so does the interface.
+/// Starts a thread that runs `work`. When it ends or panics, the whole interface stops.
 pub(crate) fn spawn(
     name: &'static str,
     shared: &Arc<InterfaceState>,

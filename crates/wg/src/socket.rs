@@ -97,16 +97,17 @@ impl UapiSocket {
         listener.map_err(failed)
     }
 
+    /// Returns the path of the socket's file.
     pub(crate) fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Returns whether the path still leads to this socket.
+    /// Returns whether the socket's file still exists, and has not been replaced by another.
     pub(crate) fn is_still_at_path(&self) -> bool {
         std::fs::metadata(&self.path).is_ok_and(|file| file.ino() == self.inode)
     }
 
-    /// Serves clients on threads of their own.
+    /// Starts a thread that accepts clients, and answers each one's `get` and `set` requests on a thread of its own.
     pub(crate) fn serve(&self, shared: &Arc<InterfaceState>) -> io::Result<()> {
         let listener = self.listener.try_clone()?;
         let answer = answering(shared);

@@ -12,7 +12,7 @@ use zeroize::Zeroizing;
 
 use crate::keys::{KEY_BYTES, Secret};
 
-/// Length of an authenticator, bytes.
+/// The length of a Poly1305 authentication tag, in bytes.
 pub(crate) const TAG_BYTES: usize = 16;
 /// The message length from which AVX-512 makes up for its setup cost, in bytes.
 const AVX512_FROM_BYTES: usize = 1024;
@@ -25,6 +25,7 @@ pub(crate) struct Key {
 }
 
 impl Key {
+    /// Creates a ChaCha20-Poly1305 key from its raw bytes.
     pub(crate) fn new(key: &[u8; KEY_BYTES]) -> Self {
         Self {
             bytes: Zeroizing::new(*key),
@@ -71,7 +72,8 @@ impl Key {
     }
 }
 
-/// Returns the nonce for a counter: four zero bytes, then the counter in little-endian order (the paper, 5.4).
+/// Returns the nonce for a message counter: four zero bytes, then the counter in little-endian order (the WireGuard
+/// paper, 5.4).
 #[inline]
 pub(crate) fn nonce(number: u64) -> [u8; 12] {
     let mut bytes = [0; 12];

@@ -1,4 +1,4 @@
-//! Cryptokey routing: finds the peer that owns an IP address, by longest-prefix match (the paper, 2).
+//! Cryptokey routing: finds the peer that owns an IP address, by longest-prefix match (the WireGuard paper, 2).
 //!
 //! Prefixes are either nested or disjoint, so they divide the address space into ranges with one owner each. A lookup
 //! is a binary search among those ranges, whatever the prefix lengths; there is no trie.

@@ -13,16 +13,20 @@ use crate::session::Session;
 
 /// The device-wide state that is passed to each peer's methods.
 pub(crate) struct DeviceContext {
+    /// This interface's static private key, once it is configured.
     pub(crate) private_key: Option<Arc<PrivateKey>>,
+    /// The cryptographic random generator for ephemeral keys, indices, cookies and timer jitter.
     pub(crate) rng: StdRng,
+    /// The allowed IPs and sessions, in which the data threads look up each packet's peer.
     pub(crate) lookup_tables: Arc<LookupTables>,
-    /// The peers of our pending initiations, by sender index.
+    /// The peer to which each of our unanswered handshake initiations was sent, by the initiation's sender index.
     pub(crate) handshakes: HashMap<u32, PublicKey>,
+    /// The actions that the device's caller has yet to carry out, oldest first.
     pub(crate) outputs: VecDeque<Output>,
 }
 
 impl DeviceContext {
-    /// Returns a random index that no handshake or session uses.
+    /// Returns a random index that no handshake or session uses. The peer will send it back as the receiver index.
     pub(crate) fn new_index(&mut self) -> u32 {
         loop {
             let index = self.rng.random();
@@ -37,13 +41,14 @@ impl DeviceContext {
         self.rng = StdRng::from_seed(self.rng.random());
     }
 
-    /// Removes sessions from the index table, so that they receive nothing more.
+    /// Removes sessions from the receiver index table, so that they receive nothing more.
     pub(crate) fn remove_sessions(&self, sessions: impl IntoIterator<Item = Arc<Session>>) {
         for session in sessions {
             self.lookup_tables.remove_session(session.local_index);
         }
     }
 
+    /// Queues a notice for the device's caller to log.
     pub(crate) fn push_notice(&mut self, notice: Notice) {
         self.outputs.push_back(Output::Notice(notice));
     }

@@ -1,4 +1,4 @@
-//! Denial-of-service mitigation with MACs and cookies (the paper, 5.4.4 and 5.4.7).
+//! Denial-of-service mitigation with MACs and cookies (the WireGuard paper, 5.4.4 and 5.4.7).
 //!
 //! `mac1` of a handshake message proves that the sender knows the receiver's public key. Under load the receiver also
 //! requires `mac2`, which proves that the sender can receive packets at its source address.
@@ -94,7 +94,7 @@ impl CookieChecker {
         }
     }
 
-    /// Returns whether the rate limit allows one more cookie reply, and if so counts it.
+    /// Returns whether the rate limit for cookie replies allows one more, and if so counts it.
     pub(crate) fn take_reply_token(&mut self, now: Duration) -> bool {
         let told = self.spent_until.max(now.saturating_sub(REPLY_BURST)) + REPLY_INTERVAL;
         if told <= now {
@@ -171,7 +171,8 @@ impl CookieGenerator {
         }
     }
 
-    /// Stores the cookie from a reply to the last message sent. Only one reply is accepted for each message.
+    /// Decrypts a cookie reply to the last handshake message that we sent, and stores its cookie. Only one reply is
+    /// accepted for each message.
     pub(crate) fn consume_reply(&mut self, reply: &[u8], now: Duration) {
         let Some(mac1) = self.last_mac1 else { return };
         let nonce = array_at(reply, cookie::NONCE.start);

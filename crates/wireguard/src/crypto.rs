@@ -1,4 +1,4 @@
-//! The protocol's cryptographic primitives, as the paper defines them (5.4). All come from libraries.
+//! The protocol's cryptographic primitives, as the WireGuard paper defines them (5.4). All come from libraries.
 
 use blake2::digest::consts::U16;
 use blake2::{Blake2s256, Blake2sMac, Digest};
@@ -17,14 +17,14 @@ pub(crate) const MAC_BYTES: usize = 16;
 /// The length of the XChaCha20 nonce in a cookie reply, in bytes.
 pub(crate) const XNONCE_BYTES: usize = 24;
 
-/// HASH: BLAKE2s (RFC 7693).
+/// Returns the BLAKE2s hash (RFC 7693) of the concatenated `parts`: the protocol's `HASH`.
 pub(crate) fn hash(parts: &[&[u8]]) -> [u8; 32] {
     let mut state = Blake2s256::new();
     parts.iter().for_each(|part| state.update(part));
     state.finalize().into()
 }
 
-/// MAC: keyed BLAKE2s of 16 bytes.
+/// Returns the 16-byte keyed BLAKE2s of `message`: the protocol's `MAC`.
 pub(crate) fn mac(key: &[u8], message: &[u8]) -> [u8; MAC_BYTES] {
     let mut state = <Blake2sMac<U16> as KeyInit>::new_from_slice(key).expect("at most 32 bytes");
     state.update(message);
@@ -42,7 +42,7 @@ fn hmac(key: &[u8; 32], parts: &[&[u8]]) -> Secret {
     Zeroizing::new(state.finalize().into_bytes().into())
 }
 
-/// KDF of `N` keys: HKDF (RFC 5869) with BLAKE2s.
+/// Derives `N` keys from the chaining key and `input` by HKDF (RFC 5869) with BLAKE2s: the protocol's `KDF`.
 pub(crate) fn kdf<const N: usize>(chain: &Secret, input: &[u8]) -> [Secret; N] {
     let root = hmac(chain, &[input]);
     let mut last: Option<Secret> = None;
@@ -56,7 +56,8 @@ pub(crate) fn kdf<const N: usize>(chain: &Secret, input: &[u8]) -> [Secret; N] {
     })
 }
 
-/// AEAD with a single-use key: encrypts `text` in place. `text` must end with room for the tag.
+/// Encrypts `text` in place with ChaCha20-Poly1305 and a zero nonce, so the key must be used only once. `text` must end
+/// with room for the tag.
 pub(crate) fn seal(key: &Secret, text: &mut [u8], aad: &[u8]) {
     Key::new(key).seal(nonce(0), text, aad);
 }
@@ -66,7 +67,7 @@ pub(crate) fn open<'t>(key: &Secret, text: &'t mut [u8], aad: &[u8]) -> Option<&
     Key::new(key).open(nonce(0), text, aad)
 }
 
-/// XAEAD: XChaCha20-Poly1305.
+/// Encrypts `msg` with XChaCha20-Poly1305 (the protocol's `XAEAD`), and returns the ciphertext and its tag.
 pub(crate) fn xaead_seal(
     key: &[u8; KEY_BYTES],
     nonce: [u8; XNONCE_BYTES],

@@ -1,7 +1,8 @@
 //! The control half of a WireGuard interface: its private key, peers, handshakes, timers and rate limits.
 //!
-//! Call a `handle_*` method or [`apply`](Device::apply), then do what [`poll_output`](Device::poll_output) says until it
-//! says nothing, then wait until [`poll_timeout`](Device::poll_timeout) or the next input. Time must not go backwards.
+//! Call a `handle_*` method or [`apply`](Device::apply), then do what [`poll_output`](Device::poll_output) says until
+//! it says nothing, then wait until [`poll_timeout`](Device::poll_timeout) or the next input. Time must not go
+//! backwards.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::fmt::Write as _;
@@ -73,12 +74,12 @@ impl Device {
         self.context.rng = StdRng::from_seed(hash(&[&seed, entropy]));
     }
 
-    /// Returns the tables in which data threads look up peers and sessions.
+    /// Returns the tables in which data threads look up peers by IP address and sessions by receiver index.
     pub fn lookup_tables(&self) -> Arc<LookupTables> {
         Arc::clone(&self.context.lookup_tables)
     }
 
-    /// Returns the state of a peer that data threads share. It is valid until the peer is removed.
+    /// Returns the part of a peer's state that the data threads use. It is valid until the peer is removed.
     pub fn shared_peer(&self, key: &PublicKey) -> Option<Arc<SharedPeer>> {
         Some(Arc::clone(&self.peers.get(key)?.shared))
     }
@@ -96,7 +97,8 @@ impl Device {
             .collect()
     }
 
-    /// Restores a peer from a snapshot, if the peer is configured. It must not have had a handshake on this device.
+    /// Restores a peer's sessions after a handover from another process, if the peer is configured. The peer must not
+    /// have had a handshake on this device.
     pub fn restore_peer(&mut self, key: PublicKey, snapshot: PeerSnapshot, now: Now) {
         self.with_peer(key, |peer, context| peer.resume(context, snapshot, now));
     }
@@ -131,7 +133,7 @@ impl Device {
     }
 
     /// Counts the entries held besides peers and sessions: pending handshakes, timers, outputs and rate-limited
-    /// addresses. An idle peer needs none.
+    /// addresses. An idle peer needs none, so a count that keeps growing shows a leak.
     pub fn transient_entries(&self) -> usize {
         let DeviceContext {
             handshakes,
@@ -141,7 +143,7 @@ impl Device {
         handshakes.len() + outputs.len() + self.timers.len() + self.limiter.address_count()
     }
 
-    /// When to call [`handle_timeout`](Self::handle_timeout).
+    /// Returns when [`handle_timeout`](Self::handle_timeout) must be called next, or `None` if no timer is running.
     pub fn poll_timeout(&self) -> Option<Duration> {
         let first = self.timers.first().filter(|_| self.is_up);
         first.map(|(at, _)| *at)
@@ -177,7 +179,8 @@ impl Device {
         }
     }
 
-    /// Handles an event from a data thread.
+    /// Handles an event from a data thread, such as a request for a handshake. It is ignored while the interface is
+    /// down.
     pub fn handle_event(&mut self, event: Event, now: Now) {
         if !self.is_up {
             return;

@@ -18,7 +18,9 @@ use crate::shared_peer::{Endpoint, Event, EventSink, SharedPeer};
 /// An entry of the receiver index table: a session and its peer.
 #[derive(Clone)]
 pub(crate) struct IndexEntry {
+    /// The session that decrypts the messages with this receiver index.
     pub(crate) session: Arc<Session>,
+    /// The peer at the other end of the session.
     pub(crate) peer: Arc<SharedPeer>,
 }
 
@@ -40,6 +42,7 @@ impl LookupTables {
         Arc::clone(&routes)
     }
 
+    /// Replaces the table of allowed IPs. Data threads see it from their next lookup of the table on.
     pub(crate) fn set_allowed_ips(&self, routes: AllowedIps<Arc<SharedPeer>>) {
         let mut place = self
             .allowed_ips
@@ -60,6 +63,7 @@ impl LookupTables {
         self.entry(index).map(|entry| entry.peer.public_key())
     }
 
+    /// Registers a session under its local index, so that it can receive messages.
     pub(crate) fn insert_session(&self, entry: IndexEntry) {
         let mut by_index = self
             .by_index
@@ -68,6 +72,7 @@ impl LookupTables {
         by_index.insert(entry.session.local_index, entry);
     }
 
+    /// Removes the session with this receiver index, if there is one.
     pub(crate) fn remove_session(&self, index: u32) {
         let mut by_index = self
             .by_index
@@ -85,7 +90,8 @@ impl LookupTables {
     }
 }
 
-/// A thread's receive state. It caches the last lookup, because consecutive messages nearly always share a session.
+/// A data thread's state for decrypting received messages. It caches the last session lookup, because consecutive
+/// messages nearly always share a session.
 #[derive(Default)]
 pub struct Inbound {
     current: Option<Current>,
@@ -102,12 +108,13 @@ struct Current {
 }
 
 impl Inbound {
-    /// Starts a batch of messages, with the current allowed IPs.
+    /// Starts a batch of received messages, and takes the snapshot of the allowed IPs to check them against.
     pub fn begin_batch(&mut self, table: &LookupTables) {
         self.allowed_ips = table.allowed_ips();
     }
 
-    /// Decrypts a data message in place. Returns the position of its packet, or `None` for a keepalive.
+    /// Decrypts a data message in place, and checks its packet's source address against the peer's allowed IPs. Returns
+    /// the packet's byte range in `message`, or `None` for a keepalive.
     #[inline]
     pub fn open(
         &mut self,
@@ -158,7 +165,7 @@ impl Inbound {
         Ok(Some(packet.start..packet.start + header.bytes))
     }
 
-    /// Returns the peer of the last message's session, if that session exists.
+    /// Returns the peer whose session the last message named, if that session exists.
     #[inline]
     pub fn peer(&self) -> Option<PublicKey> {
         Some(self.current.as_ref()?.entry.peer.public_key())

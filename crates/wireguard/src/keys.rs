@@ -5,7 +5,7 @@ use std::fmt;
 use x25519_dalek::StaticSecret;
 use zeroize::Zeroizing;
 
-/// Length of every key, bytes.
+/// The length of a public, private, pre-shared or session key, in bytes.
 pub const KEY_BYTES: usize = 32;
 
 /// Key material that is zeroed when dropped.

@@ -1,5 +1,5 @@
 //! The WireGuard protocol as state machines: J. Donenfeld, "WireGuard: Next Generation Kernel Network Tunnel", NDSS
-//! 2017 (here *the paper*), wire-compatible with every other implementation.
+//! 2017 (*the WireGuard paper*), wire-compatible with every other implementation.
 //!
 //! ```text
 //!   control     Device ── peers, handshakes, timers, cookies ──► Output

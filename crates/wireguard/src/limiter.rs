@@ -12,7 +12,7 @@ const PERIOD: Duration = Duration::from_millis(50);
 /// The most addresses tracked; further ones are rejected. Each has proved with a cookie that it is not spoofed.
 const ADDRESSES_MAX: usize = 8192;
 
-/// The handshake rate limiter.
+/// A token bucket for each source address, which limits how many handshakes it may send.
 #[derive(Debug, Default)]
 pub(crate) struct RateLimiter {
     /// For each address, the time up to which its allowance is used up.
@@ -21,7 +21,8 @@ pub(crate) struct RateLimiter {
 }
 
 impl RateLimiter {
-    /// Returns whether `from` may have one more handshake, and counts it. An IPv6 /64 counts as one address.
+    /// Returns whether the rate limit allows one more handshake from `from`, and if so counts it. An IPv6 /64 counts as
+    /// one address.
     pub(crate) fn allow(&mut self, from: IpAddr, now: Duration) -> bool {
         if now > self.swept + PERIOD * BURST {
             self.swept = now;
@@ -43,7 +44,7 @@ impl RateLimiter {
         is_admitted
     }
 
-    /// Returns the number of tracked addresses.
+    /// Returns the number of source addresses that are being tracked.
     pub(crate) fn address_count(&self) -> usize {
         self.spent.len()
     }

@@ -1,4 +1,4 @@
-//! The wire format of the four message types (the paper, 5.4). Integers are little-endian.
+//! The wire format of the four message types (the WireGuard paper, 5.4). Integers are little-endian.
 //!
 //! ```text
 //! initiation  1 000 | sender 4 | ephemeral 32 | static 32+16 | timestamp 12+16 | mac1 16 | mac2 16
@@ -33,25 +33,32 @@ pub enum MessageType {
     Data = 4,
 }
 
-/// The positions of the fields of an initiation.
+/// The byte ranges of the fields of a handshake initiation.
 pub(crate) mod initiation {
     use super::Range;
+    /// The initiator's ephemeral public key.
     pub(crate) const EPHEMERAL: Range<usize> = 8..40;
+    /// The initiator's encrypted static public key, with its tag.
     pub(crate) const STATIC: Range<usize> = 40..88;
+    /// The encrypted TAI64N timestamp, with its tag.
     pub(crate) const TIMESTAMP: Range<usize> = 88..116;
 }
 
-/// The positions of the fields of a response.
+/// The byte ranges of the fields of a handshake response.
 pub(crate) mod response {
     use super::Range;
+    /// The responder's ephemeral public key.
     pub(crate) const EPHEMERAL: Range<usize> = 12..44;
+    /// The authentication tag of the encrypted empty payload.
     pub(crate) const EMPTY: Range<usize> = 44..60;
 }
 
-/// The positions of the fields of a cookie reply.
+/// The byte ranges of the fields of a cookie reply.
 pub(crate) mod cookie {
     use super::Range;
+    /// The XChaCha20 nonce.
     pub(crate) const NONCE: Range<usize> = 8..32;
+    /// The encrypted cookie, with its tag.
     pub(crate) const COOKIE: Range<usize> = 32..64;
 }
 

@@ -1,4 +1,5 @@
-//! The handshake: Noise IKpsk2 (the paper, 5.4.1 to 5.4.5; T. Perrin, "The Noise Protocol Framework", revision 34).
+//! The handshake: Noise IKpsk2 (the WireGuard paper, 5.4.1 to 5.4.5; T. Perrin, "The Noise Protocol Framework",
+//! revision 34).
 //!
 //! ```text
 //!   initiator                                                     responder
@@ -24,7 +25,9 @@ const IDENTIFIER: &[u8] = b"WireGuard v1 zx2c4 Jason@zx2c4.com";
 
 /// The keys of a session, one for each direction.
 pub(crate) struct SessionKeys {
+    /// The key that encrypts our data messages.
     pub(crate) send: Secret,
+    /// The key that decrypts the peer's data messages.
     pub(crate) receive: Secret,
 }
 
@@ -99,7 +102,9 @@ pub(crate) struct SentInitiation {
     ephemeral: PrivateKey,
 }
 
-/// Creates a handshake initiation. The secret is the Diffie-Hellman result of the two static keys.
+/// Creates a handshake initiation to `peer`, and the state that is needed to process the response. `static_static` is
+/// the Diffie-Hellman result of the two static keys, and `sender` is our index for the session. Returns `None` if the
+/// peer's key is a low-order point.
 pub(crate) fn create_initiation(
     us: &PrivateKey,
     (peer, static_static): (&PublicKey, &Secret),
@@ -128,7 +133,8 @@ pub(crate) fn create_initiation(
 }
 
 impl SentInitiation {
-    /// Returns the session keys if `message` is the valid response. Otherwise the valid one may still arrive.
+    /// Returns the session keys if `message` is the authentic response to this initiation. Otherwise returns `None` and
+    /// keeps the state, because the authentic one may still arrive.
     pub(crate) fn consume_response(
         &self,
         us: &PrivateKey,
@@ -167,7 +173,8 @@ pub(crate) struct VerifiedInitiation {
 }
 
 impl DecryptedInitiation {
-    /// Decrypts the static key in an initiation. Returns `None` if it was not encrypted for us.
+    /// Decrypts the sender's static public key in an initiation. Returns `None` if it was not encrypted for our key
+    /// `us`.
     pub(crate) fn decrypt(us: &PrivateKey, message: &[u8]) -> Option<Self> {
         let ephemeral = PublicKey(array_at(message, initiation::EPHEMERAL.start));
         let mut state = SymmetricState::new(&us.public());
@@ -196,7 +203,7 @@ impl DecryptedInitiation {
 }
 
 impl VerifiedInitiation {
-    /// Returns the peer's index for the session.
+    /// Returns the initiation's sender index, which our messages on the new session carry as their receiver index.
     pub(crate) const fn remote_index(&self) -> u32 {
         self.opened.sender
     }

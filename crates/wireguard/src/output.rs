@@ -33,7 +33,7 @@ pub enum Output {
         /// Whether the destination is the address of a known peer.
         is_known: bool,
     },
-    /// Retry the packets that are queued for lack of a session.
+    /// Retry the staged packets: those that the caller has queued because their peer had no session.
     SendStaged,
     /// Log a notice for the operator.
     Notice(Notice),
@@ -58,7 +58,7 @@ pub enum Notice {
         /// How much older it is than the peer's previous initiation.
         by: Duration,
     },
-    /// The peer answered none of the retransmitted initiations.
+    /// The peer answered none of the retransmitted handshake initiations, so the attempt was abandoned.
     #[error("peer {0} is not responding; will retry when there is traffic to send")]
     GaveUp(PublicKey),
     /// A handshake is needed, but the peer's endpoint is unknown.

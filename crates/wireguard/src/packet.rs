@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-/// Explicit congestion notification (RFC 3168): the two lowest bits of the traffic class.
+/// The mask of the ECN field (explicit congestion notification, RFC 3168): the two lowest bits of the traffic class.
 pub const ECN_MASK: u8 = 3;
 /// "ECN-capable transport", ECT(0).
 const ECT_0: u8 = 2;

@@ -1,4 +1,4 @@
-//! The control half of one peer: its handshake, its sessions and its timers (the paper, 5 and 6).
+//! The control half of one peer: its handshake, its sessions and its timers (the WireGuard paper, 5 and 6).
 //!
 //! ```text
 //!             something to send, or 15 s of silence, or an old session
@@ -43,16 +43,19 @@ pub struct PeerSnapshot {
     pub last_timestamp: [u8; 12],
     /// The Unix time of the last completed handshake.
     pub last_handshake: Option<Duration>,
-    /// The sessions, oldest first. All but the last are confirmed.
+    /// The sessions, oldest first. The peer is known to have the keys of all, except perhaps the last.
     pub sessions: Vec<Arc<Session>>,
 }
 
 /// The control state of one peer. Its secrets are boxed, because moving a value leaves a copy that is never zeroed.
 pub(crate) struct Peer {
     key: PublicKey,
+    /// The part of the peer's state that the data threads use too: sending session, endpoint and traffic timers.
     pub(crate) shared: Arc<SharedPeer>,
-    /// The precomputed Diffie-Hellman result of the two static keys; `None` while the device has no private key.
+    /// The precomputed Diffie-Hellman result of our static key and the peer's. It is `None` while the device has no
+    /// private key, or if the peer's key is a low-order point.
     pub(crate) static_static: Option<Box<Secret>>,
+    /// The pre-shared key that handshakes mix in; all zeros if none is configured.
     pub(crate) preshared: PresharedKey,
     /// The peer's allowed IPs.
     pub(crate) allowed_ips: BTreeSet<Prefix>,
@@ -60,8 +63,9 @@ pub(crate) struct Peer {
     pub(crate) keepalive: Option<Duration>,
     /// The earliest time from which that interval counts.
     keepalive_from: Duration,
-    /// The peer's entry in the device's timer queue.
+    /// The deadline under which this peer is in the device's timer queue, if it is in there.
     pub(crate) next_timer: Option<Duration>,
+    /// Adds `mac1` and `mac2` to our handshake messages for this peer.
     pub(crate) cookie_generator: CookieGenerator,
     /// Our initiation that awaits a response, with its sender index.
     pending: Option<(u32, Box<SentInitiation>)>,
@@ -84,6 +88,8 @@ pub(crate) struct Peer {
 }
 
 impl Peer {
+    /// Creates a peer without an endpoint or sessions. `static_static` is the Diffie-Hellman result of our static key
+    /// and the peer's `key`.
     pub(crate) fn new(key: PublicKey, static_static: Option<Secret>) -> Self {
         Self {
             key,
@@ -111,7 +117,8 @@ impl Peer {
         }
     }
 
-    /// Returns the state for a handover. A handshake in progress is left out.
+    /// Returns the peer's sessions and endpoint, for a handover to another process. A handshake in progress is left
+    /// out.
     pub(crate) fn snapshot(&self) -> PeerSnapshot {
         let sessions = self.previous.iter().chain(&self.current).chain(&self.next);
         PeerSnapshot {
@@ -285,7 +292,7 @@ impl Peer {
         }
     }
 
-    /// Responds to the peer's initiation, unless it is a replay or follows the last one too soon.
+    /// Responds to the peer's handshake initiation, unless it is a replay or follows the previous one too soon.
     pub(crate) fn handle_initiation(
         &mut self,
         context: &mut DeviceContext,
@@ -367,7 +374,8 @@ impl Peer {
         }
     }
 
-    /// Handles the peer's first use of the newest session.
+    /// Handles the peer's first message on the session that we created as responder: makes it the current session, and
+    /// has the waiting packets sent.
     pub(crate) fn handle_confirmed(&mut self, context: &mut DeviceContext, now: Now) {
         self.promote_next(context, now);
         self.last_handshake = Some(now.unix);

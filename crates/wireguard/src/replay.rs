@@ -1,15 +1,15 @@
-//! Replay protection: a sliding window over a session's message counters (the paper, 5.4.6; RFC 6479).
+//! Replay protection: a sliding window over a session's message counters (the WireGuard paper, 5.4.6; RFC 6479).
 
 use crate::limits::REJECT_AFTER_MESSAGES;
 
-/// How far a counter may lag behind the highest one received.
+/// The size of the replay window: how far a message counter may lag behind the highest one received.
 pub const WINDOW_SIZE: u64 = 8192;
 /// Words of 64 numbers, twice what the window needs: a power of two, and room to clear ahead.
 const WORDS: usize = 256;
 
 const _: () = assert!(WORDS as u64 * 64 >= WINDOW_SIZE + 64);
 
-/// The counters received on one session.
+/// A bitmap of the message counters recently received on one session, which detects replays.
 #[derive(Debug, Clone)]
 pub struct ReplayWindow {
     /// One more than the highest.

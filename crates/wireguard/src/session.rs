@@ -1,4 +1,5 @@
-//! A transport session (wireguard-go's `Keypair`): the keys and message counters of both directions (the paper, 5.4.6).
+//! A transport session (wireguard-go's `Keypair`): the keys and message counters of both directions (the WireGuard
+//! paper, 5.4.6).
 
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
@@ -14,10 +15,10 @@ use crate::message::{DATA_HEADER_BYTES, KEEPALIVE_BYTES, MessageType, array_at};
 use crate::noise::SessionKeys;
 use crate::replay::ReplayWindow;
 
-/// Packets are padded to a multiple of this, bytes.
+/// Before encryption a packet is padded to a multiple of this many bytes, but never beyond the MTU.
 pub const PADDING_BYTES: usize = 16;
 
-/// A session, shared by all data threads. It is never printed.
+/// The keys and message counters that result from one handshake, shared by all data threads. It is never printed.
 ///
 /// Invariant: no sending counter is used twice.
 pub struct Session {
@@ -43,13 +44,14 @@ pub struct Session {
 pub struct SessionSnapshot<'k> {
     /// The sending key and the receiving key.
     pub keys: [&'k [u8; KEY_BYTES]; 2],
-    /// The local index and the remote index.
+    /// The two receiver indices of the session: the one in the peer's messages to us, and the one in ours to the peer.
     pub indices: (u32, u32),
-    /// Whether we are the initiator, and whether the peer is known to have the keys.
+    /// The pair `(is_initiator, is_confirmed)`: whether we initiated the handshake, and whether the peer is known to
+    /// have the keys.
     pub flags: (bool, bool),
     /// When the session was created, on a clock that both processes share.
     pub created_at: Duration,
-    /// One more than the highest counter sent, and one more than the highest received.
+    /// The next message counter to send, and one more than the highest counter received.
     pub counters: (u64, u64),
 }
 
@@ -59,7 +61,7 @@ pub enum ReceiveError {
     /// The receiver index is unknown, or its session has expired.
     #[error("no such session")]
     NoSession,
-    /// Authentication failed.
+    /// The message failed authentication, or its counter is beyond the protocol's limit.
     #[error("not authentic")]
     Forged,
     /// The counter is a duplicate, or older than the replay window.
@@ -74,6 +76,8 @@ pub enum ReceiveError {
 }
 
 impl Session {
+    /// Creates a session from the keys of a handshake. `local` is the receiver index in the peer's messages to us, and
+    /// `remote` the one in ours to the peer. An initiator's session starts as confirmed.
     pub(crate) fn new(
         keys: &SessionKeys,
         (local, remote): (u32, u32),
@@ -95,7 +99,8 @@ impl Session {
         }
     }
 
-    /// Returns the session's state for a handover. The session must not encrypt anything afterwards.
+    /// Returns the session's state, for a handover to another process. The session must not encrypt anything
+    /// afterwards.
     pub fn snapshot(&self) -> SessionSnapshot<'_> {
         let replay = self.replay.lock().unwrap_or_else(PoisonError::into_inner);
         SessionSnapshot {
@@ -145,6 +150,7 @@ impl Session {
         is_old || self.next.load(Relaxed) >= REKEY_AFTER_MESSAGES
     }
 
+    /// Returns whether sending on this session should also start a new handshake, because of its age or message count.
     #[inline]
     pub(crate) fn needs_rekey_on_send(&self, now: Duration) -> bool {
         self.needs_rekey(now, REKEY_AFTER_TIME)
@@ -174,7 +180,7 @@ impl Session {
         self.seal(&mut message).then_some(message)
     }
 
-    /// Decrypts a data message in place and checks for replay. Returns the position of the packet with its padding.
+    /// Decrypts a data message in place and checks for replay. Returns the byte range of the packet with its padding.
     #[inline]
     pub fn open(&self, message: &mut [u8]) -> Result<Range<usize>, ReceiveError> {
         let number = u64::from_le_bytes(array_at(message, 8));
@@ -191,13 +197,14 @@ impl Session {
         Ok(DATA_HEADER_BYTES..DATA_HEADER_BYTES + bytes)
     }
 
-    /// Returns whether a decrypted message has the highest counter so far. Only then may it update the peer's endpoint.
+    /// Records a decrypted message's counter, and returns whether it is the highest that this function has seen. Only
+    /// such a message may update the peer's endpoint (roaming).
     pub(crate) fn is_newest(&self, message: &[u8]) -> bool {
         let number = u64::from_le_bytes(array_at(message, 8));
         self.roaming_counter.fetch_max(number + 1, Relaxed) <= number
     }
 
-    /// Records that the peer has the keys. Returns `true` the first time.
+    /// Records that the peer has the session keys, because it has used them. Returns `true` the first time.
     #[inline]
     pub(crate) fn confirm(&self) -> bool {
         !self.is_confirmed.load(Relaxed) && !self.is_confirmed.swap(true, Relaxed)

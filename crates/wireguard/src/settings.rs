@@ -18,7 +18,7 @@ pub struct Settings {
     pub fwmark: Option<u32>,
     /// Whether to remove all existing peers first.
     pub replace_peers: bool,
-    /// Changes of peers, in order.
+    /// The changes to individual peers, in the order in which they are applied.
     pub peers: Vec<PeerSettings>,
 }
 
@@ -42,7 +42,8 @@ pub struct PeerSettings {
     pub allowed_ips: Vec<(Prefix, bool)>,
 }
 
-/// Why a line is invalid, with its number. The value is left out, because it may be a secret.
+/// Why a line of a `set` request is invalid. Each variant holds the line number, but not the value, which may be a
+/// secret.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SettingsError {
     /// The line is not `key=value`.
@@ -57,7 +58,7 @@ pub enum SettingsError {
 }
 
 impl Settings {
-    /// Parses a request. One invalid line rejects all of it.
+    /// Parses the lines of a `set` request. One invalid line rejects all of it.
     pub fn parse(text: &str) -> Result<Self, SettingsError> {
         let mut settings = Self::default();
         for (at, line) in (1..).zip(text.lines()) {

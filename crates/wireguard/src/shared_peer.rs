@@ -1,8 +1,9 @@
 //! The state of one peer that the control half and the data threads share: the sending session, the endpoint, and the
 //! timers that depend on traffic.
 //!
-//! Three of a peer's five timers (the paper, 6) depend on packets. The passive keepalive is sent 10 s after receiving a
-//! packet if nothing was sent since. A new handshake starts 15 s after sending a packet if nothing was received since.
+//! Three of a peer's five timers (the WireGuard paper, 6) depend on packets. The passive keepalive is sent 10 s after
+//! receiving a packet if nothing was sent since. A new handshake starts 15 s after sending a packet if nothing was
+//! received since.
 //! The persistent keepalive, if configured, is sent when there was no traffic in either direction for its interval.
 //!
 //! Data threads only record *since when* each condition holds. The control half wakes at the earliest deadline, and
@@ -26,12 +27,12 @@ pub struct Endpoint {
     pub local: Option<IpAddr>,
 }
 
-/// A notification from a data thread to the control half.
+/// A notification from a data thread to the [`Device`](crate::device::Device), which runs handshakes and timers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Event {
     /// There is a packet to send and no session, or the session needs rekeying.
     HandshakeNeeded(PublicKey),
-    /// A timer of this peer expires earlier than the control half has scheduled.
+    /// A timer of this peer now expires before the time at which the device planned to run its timers.
     TimerChanged(PublicKey),
     /// The peer has used the newest session, which confirms that it has the keys.
     Confirmed(PublicKey),
@@ -108,6 +109,7 @@ pub struct SendPath {
 }
 
 impl SharedPeer {
+    /// Creates the state of a peer that has no session, endpoint or running timer.
     pub(crate) const fn new(peer: PublicKey) -> Self {
         Self {
             public_key: peer,
@@ -137,7 +139,7 @@ impl SharedPeer {
     }
 
     /// Like [`Self::send_path`], for a packet that was queued at `since`. A queued packet does not request another
-    /// handshake: only new packets prolong the attempts (the paper, 6.4).
+    /// handshake: only new packets prolong the attempts (the WireGuard paper, 6.4).
     #[inline]
     pub fn send_path_since(
         &self,
@@ -166,8 +168,8 @@ impl SharedPeer {
             .is_some_and(|session| session.seal(message))
     }
 
-    /// Requests a handshake for something that happened `at` a time, unless the last request was less than
-    /// `REKEY_TIMEOUT` before that time, or after it.
+    /// Asks the device for a handshake because of something that happened at the time `at`. Does nothing unless `at` is
+    /// at least `REKEY_TIMEOUT` later than that of the previous request.
     pub(crate) fn request_handshake(&self, at: Duration, sink: &mut impl EventSink) {
         let is_new = self
             .handshake_requested
@@ -178,7 +180,8 @@ impl SharedPeer {
         }
     }
 
-    /// Counts sent bytes and updates the timers. `is_data` means that the messages carried packets.
+    /// Counts sent bytes, and updates the keepalive and new-handshake timers. `is_data` means that the messages carried
+    /// packets.
     #[inline]
     pub fn record_sent(
         &self,
@@ -205,9 +208,9 @@ impl SharedPeer {
         self.last_traffic.set(Some(now));
     }
 
-    /// Updates the timers for an authenticated message; `is_data` means that it carries a packet. Call it before
-    /// delivering the packet, whose reply could otherwise be sent first. It writes shared memory only if something was
-    /// sent since the last call.
+    /// Updates the keepalive and new-handshake timers for a received, authenticated message; `is_data` means that it
+    /// carries a packet. Call it before delivering the packet, whose reply could otherwise be sent first. It writes
+    /// shared memory only if something was sent since the last call.
     #[inline]
     pub(crate) fn record_authenticated(
         &self,
@@ -269,11 +272,13 @@ impl SharedPeer {
         }
     }
 
+    /// Returns the session that encrypts outgoing packets, if there is one. It may have expired.
     pub(crate) fn session(&self) -> Option<Arc<Session>> {
         let sending = self.sending.read().unwrap_or_else(PoisonError::into_inner);
         sending.clone()
     }
 
+    /// Replaces the session that encrypts outgoing packets.
     pub(crate) fn set_session(&self, session: Option<Arc<Session>>) {
         let mut sending = self.sending.write().unwrap_or_else(PoisonError::into_inner);
         let before = std::mem::replace(&mut *sending, session);
@@ -281,7 +286,7 @@ impl SharedPeer {
         drop(before);
     }
 
-    /// Allows the next handshake request at once.
+    /// Resets the rate limit of [`Self::request_handshake`], so that the next request goes through at once.
     pub(crate) fn clear_handshake_request(&self) {
         self.handshake_requested.end();
     }
@@ -314,6 +319,8 @@ impl SharedPeer {
         self.last_traffic.get()
     }
 
+    /// Publishes when the device will next run this peer's timers, so that data threads wake it only for an earlier
+    /// deadline.
     pub(crate) fn set_next_timer(&self, look: Option<Duration>) {
         self.next_timer.set(look);
     }

@@ -10,7 +10,7 @@ const GRAIN: u32 = 1 << 24;
 /// A TAI64N timestamp: big-endian seconds and nanoseconds, so that byte order is time order.
 pub(crate) type Timestamp = [u8; 12];
 
-/// Generates strictly increasing timestamps.
+/// Generates strictly increasing timestamps for handshake initiations, even if the clock is set back.
 #[derive(Debug, Default)]
 pub(crate) struct TimestampGenerator {
     last: Duration,
@@ -30,7 +30,8 @@ impl TimestampGenerator {
     }
 }
 
-/// Returns by how many whole seconds `one` is earlier than `other`, or `None` if not by at least one.
+/// Returns by how much the seconds field of `one` is less than that of `other`, or `None` if it is not less. The
+/// nanoseconds are ignored.
 pub(crate) fn earlier_by(one: &Timestamp, other: &Timestamp) -> Option<Duration> {
     let secs = |stamp: &Timestamp| u64::from_be_bytes(crate::message::array_at(stamp, 0));
     let by = secs(other).checked_sub(secs(one))?;

@@ -9,12 +9,12 @@ use crate::attach_config::PORT_PREFIX;
 use crate::netlink::{Link, LinkError, LinkKind, Netlink, cached_links};
 use crate::netns::Netns;
 
-/// Both ends of an attachment.
+/// Both ends of the veth pair that attaches a container.
 #[derive(Debug)]
 pub(crate) struct VethPair {
     /// The container's end.
     pub(crate) inner: Link,
-    /// The host's end.
+    /// The host's end, which is a bridge port.
     pub(crate) port: Link,
 }
 

@@ -76,11 +76,11 @@ pub struct LearnedMac {
     pub mac: MacAddr,
     /// The peer behind which it is now.
     pub peer: PeerName,
-    /// The peer behind which it was before, if it has moved.
+    /// The peer behind which the MAC address was before, if it has moved.
     pub previous_peer: Option<PeerName>,
 }
 
-/// The event that the programs answered an ARP request or a neighbour solicitation locally (`struct proxy_reply`).
+/// The event that the eBPF programs answered an ARP request or a neighbour solicitation locally (`struct proxy_reply`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ProxyReply {
     /// The requested IP address, in IPv6 form.
@@ -93,8 +93,8 @@ pub struct ProxyReply {
     pub request: [u8; QUESTION_BYTES],
 }
 
-/// The ring buffers through which the eBPF programs report events. An event is lost if its ring is full; a request is
-/// then not answered by proxy.
+/// The ring buffers through which the eBPF programs report events. An event is lost if its ring is full. While the ring
+/// for proxy replies is full, no ARP request or neighbour solicitation is answered by proxy.
 pub struct BpfEvents {
     learned_macs: RingBuf<MapData>,
     busy_neighbours: RingBuf<MapData>,
@@ -138,8 +138,8 @@ impl BpfEvents {
         })
     }
 
-    /// Returns the neighbours that frames other than floods were sent to. Each is reported twice a second while that
-    /// lasts.
+    /// Returns the neighbouring peers that frames other than floods were sent to since the last call. Each is reported
+    /// twice a second while that traffic lasts.
     pub fn busy_neighbours(&mut self) -> BTreeSet<PeerName> {
         records(&mut self.busy_neighbours)
             .map(u64::from_ne_bytes)
@@ -147,7 +147,8 @@ impl BpfEvents {
             .collect()
     }
 
-    /// Peers that this host has sent unicast IP frames to, by whatever next hop. Each is named once a second.
+    /// Returns the peers that this host has sent unicast IP frames to since the last call, directly or through a relay.
+    /// Each is reported once a second while that traffic lasts.
     pub fn destination_peers(&mut self) -> impl Iterator<Item = PeerName> {
         records(&mut self.destinations)
             .map(u64::from_ne_bytes)
@@ -164,7 +165,8 @@ impl BpfEvents {
         })
     }
 
-    /// Returns the MAC address that has claimed a proxy reply's IP address since that reply, if any has.
+    /// Returns the MAC address that has claimed a proxy reply's IP address since that reply was sent, if any has. The
+    /// caller can compare it with the one in the reply.
     pub fn mac_claimed_since(&self, answer: &ProxyReply) -> Option<MacAddr> {
         let [mac, stated_millis, _] = self.bindings.get(&answer.target, 0).ok()?;
         (stated_millis >= answer.time_millis).then(|| MacAddr(six_bytes(mac)))

@@ -12,12 +12,12 @@ use crate::netlink::LinkError;
 /// Why the fast datapath could not be started or updated.
 #[derive(Debug, thiserror::Error)]
 pub enum FastdpError {
-    /// Another program has the UDP port.
+    /// Another process has bound this UDP port, which the VXLAN device needs.
     #[error(
         "UDP port {0} is in use; stop the process that uses it, then stop and launch Weft again"
     )]
     PortTaken(u16),
-    /// The running daemon's programs are incompatible, so ours cannot replace them.
+    /// The running daemon's eBPF programs are incompatible, so ours cannot replace them.
     #[error("the loaded eBPF programs are from a different build")]
     Incompatible,
     /// A link operation failed, for example because the kernel has no VXLAN.
@@ -29,7 +29,7 @@ pub enum FastdpError {
     /// The kernel rejected the eBPF object.
     #[error("eBPF: {0}")]
     Load(#[from] Box<EbpfError>),
-    /// A program could not be loaded or attached.
+    /// An eBPF program could not be loaded or attached.
     #[error("eBPF program {name}: {source}")]
     Program {
         /// The program's name.
@@ -37,7 +37,7 @@ pub enum FastdpError {
         /// The cause.
         source: Box<ProgramError>,
     },
-    /// The thread of the bridge bypass could not start, for lack of threads or descriptors.
+    /// The thread that lets busy ports bypass the bridge could not start, for lack of threads or descriptors.
     #[error("updating the bridge bypass: {0}")]
     BridgeBypass(#[from] std::io::Error),
     /// A BPF map is full or gone.
@@ -90,6 +90,7 @@ impl<K: Pod + Ord, V: Pod + PartialEq> Table<K, V> {
     }
 }
 
+/// Wraps an error of the BPF map with this name.
 pub(super) fn failed(name: &'static str, error: MapError) -> FastdpError {
     FastdpError::BpfMap {
         name,
@@ -97,6 +98,7 @@ pub(super) fn failed(name: &'static str, error: MapError) -> FastdpError {
     }
 }
 
+/// Takes the BPF map with this name out of the loaded object. Panics if there is none.
 pub(super) fn take(ebpf: &mut Ebpf, name: &str) -> Map {
     ebpf.take_map(name).expect("the programs have this table")
 }

@@ -8,8 +8,8 @@ use aya::EbpfLoader;
 pub const MAC_TABLE_SIZES: RangeInclusive<u32> = 1024..=1 << 20;
 /// The smallest default size.
 const MAC_TABLE_SIZE_USUAL: u32 = 8192;
-/// Before Linux 6.16 each CPU reserves up to 128 free entries of an LRU map. A map that has fewer than that for each CPU
-/// evicts entries long before it is full.
+/// Before Linux 6.16 each CPU reserves up to 128 free entries of an LRU map. A map that has fewer than that for each
+/// CPU evicts entries long before it is full.
 const ENTRIES_PER_CPU: u32 = 256;
 
 /// Returns a loader that gives the MAC address table this size, or else the default for this machine.

@@ -27,18 +27,18 @@ pub struct KernelNextHop {
 }
 
 impl KernelNextHop {
-    /// Returns the entry for a peer that has no route.
+    /// Returns the next hop for a peer that has no route. `short_id` is the peer's 12-bit id in VXLAN headers.
     pub const fn unreachable(short_id: Option<u16>) -> Self {
         Self::by(0, short_id)
     }
 
-    /// Returns the entry for a peer whose frames the daemon's threads send.
+    /// Returns the next hop for a peer whose frames are passed to the daemon, which sends them from user space.
     pub const fn via_daemon(short_id: Option<u16>) -> Self {
         Self::by(1, short_id)
     }
 
-    /// Returns the entry for a peer that is reached by VXLAN packets to `to`, from the source address `from` if given,
-    /// with or without UDP checksums.
+    /// Returns the next hop for a peer that is reached by VXLAN packets to `to`, from the source address `from` if
+    /// given, with or without UDP checksums. `short_id` is the peer's 12-bit id in VXLAN headers.
     pub fn via_vxlan(short_id: u16, to: IpAddr, from: Option<IpAddr>, has_checksums: bool) -> Self {
         let (mut how, address) = key_of(to);
         if !has_checksums {
@@ -63,7 +63,7 @@ impl KernelNextHop {
         self.by == 0
     }
 
-    /// The short id of the peer.
+    /// Returns the peer's short id, the 12-bit number that stands for it in VXLAN headers, if it has one.
     pub fn short_id(&self) -> Option<u16> {
         (self.short_id != NO_SHORT_ID).then_some(self.short_id)
     }
@@ -111,9 +111,9 @@ pub(super) fn ip_of(address: [u32; 4]) -> IpAddr {
 /// The copies of a flooded frame that the eBPF programs leave for the daemon to send.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FloodRemainder {
-    /// The programs send all copies.
+    /// None: the eBPF programs send all copies themselves.
     Nothing = 0,
-    /// The daemon sends the copies for the neighbours whose tunnels it handles.
+    /// The daemon sends the copies for the neighbours whose tunnels run in user space; the eBPF programs send the rest.
     Some = 2,
     /// The daemon sends all copies.
     All = 3,
@@ -124,13 +124,15 @@ pub enum FloodRemainder {
 pub struct ForwardingTables {
     /// This host's peer name.
     pub local_peer: PeerName,
-    /// The next hop for each peer. This host has an entry too, for its short id.
+    /// The next hop for each peer. This host has an entry too, which only supplies its own id for VXLAN headers.
     pub next_hops: BTreeMap<PeerName, KernelNextHop>,
-    /// The owner of each short id.
+    /// The peer that each short id stands for. A short id is a peer's 12-bit number in VXLAN headers.
     pub short_ids: BTreeMap<u16, PeerName>,
-    /// By origin, the next hops that get a copy of a flooded frame, and the copies left to the daemon.
+    /// For each peer at which a flooded frame can originate: the next hops that get a copy, and which copies the daemon
+    /// must send.
     pub floods: BTreeMap<PeerName, (Vec<KernelNextHop>, FloodRemainder)>,
-    /// By origin, the only neighbour whose frames are relayed (reverse-path forwarding).
+    /// For each peer at which a frame can originate, the only neighbour from which such frames are accepted for
+    /// relaying (reverse-path forwarding).
     pub parents: BTreeMap<PeerName, PeerName>,
     /// The addresses from which VXLAN packets are accepted, with their peers.
     pub neighbours: BTreeMap<IpAddr, PeerName>,

@@ -58,8 +58,8 @@ impl Reader {
 
     /// Reads a table if it filters input or forwarding, without the chains that iptables has read.
     ///
-    /// If the `previous` reading needed no rules of Weft's and that is still so, it is returned instead. A table such as
-    /// kube-proxy's has thousands of chains that change all the time, and only a few of them decide that.
+    /// If the `previous` reading needed no rules of Weft's and that is still so, it is returned instead. A table such
+    /// as kube-proxy's has thousands of chains that change all the time, and only a few of them decide that.
     pub(super) fn read(
         &mut self,
         name: &str,
@@ -180,7 +180,8 @@ fn add_rule(
     Ok(())
 }
 
-/// Interprets the netlink attributes of a rule, for the fuzz target. Returns `None` if they are malformed or the rule is Weft's.
+/// Interprets the netlink attributes of a rule, for the fuzz target. Returns `None` if they are malformed or the rule
+/// is Weft's.
 pub fn interpret_rule(attributes: &[u8]) -> Option<Rule> {
     let listed = ListedRule::parse(attributes)?;
     let mut table = Table::new(Backend::Nftables(String::new()));

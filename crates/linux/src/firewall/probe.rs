@@ -1,7 +1,8 @@
 //! Probes: real packets that pass the same firewall hooks as those of containers, but reach no container.
 //!
-//! One kind enters the bridge by a TAP port in hairpin mode, addressed to its own sender, so that the bridge forwards it
-//! back to that port alone. The other kind is addressed to the DNS server and is looped back on one of Docker's bridges.
+//! One kind enters the bridge by a TAP port in hairpin mode, addressed to its own sender, so that the bridge forwards
+//! it back to that port alone. The other kind is addressed to the DNS server and is looped back on one of Docker's
+//! bridges.
 
 use std::io::{self, IoSlice};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -148,9 +149,9 @@ fn crosses(port: &Tap, transport: Transport, (from, to): (IpAddr, IpAddr)) -> io
     arrives(port.as_fd(), head.len(), &packet)
 }
 
-/// The kernel routes a raw packet by the address that it is sent to, whatever its header says. For a multicast address it
-/// loops a copy back as input of the chosen interface, and with a TTL of 0 it transmits nothing. A raw socket gets that
-/// copy only after the input hook has accepted it, and neither TCP nor the DNS server responds.
+/// The kernel routes a raw packet by the address that it is sent to, whatever its header says. For a multicast address
+/// it loops a copy back as input of the chosen interface, and with a TTL of 0 it transmits nothing. A raw socket gets
+/// that copy only after the input hook has accepted it, and neither TCP nor the DNS server responds.
 pub(super) fn reaches_server(path: &DnsPath, transport: Transport) -> io::Result<bool> {
     let socket = Socket::new(
         Domain::IPV4,

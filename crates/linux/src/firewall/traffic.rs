@@ -7,10 +7,11 @@ use host::firewall::Hook;
 use host::{Desired, Observed};
 use wire::Cidr;
 
-/// The settings that determine that traffic.
+/// The daemon's settings that determine which traffic other programs' firewalls must let through.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct TrafficSettings {
-    /// Where the DNS server listens, if it is on. An unspecified address stands for those of the bridges.
+    /// Where Weft's DNS server listens, if it is on. An unspecified IP address means the host's addresses on the
+    /// bridges.
     pub dns: Option<SocketAddr>,
     /// The subnet that containers get their addresses from by default.
     pub subnet: Option<Cidr>,
@@ -93,7 +94,8 @@ pub(super) struct DnsPath {
     pub(super) server: SocketAddr,
 }
 
-/// All traffic of a host.
+/// The traffic that this host's firewalls must let through: between containers, to and from exposed subnets, and to
+/// Weft's DNS server.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct RequiredTraffic {
     pub(super) bridge: String,
@@ -106,7 +108,8 @@ pub(crate) struct RequiredTraffic {
 }
 
 impl RequiredTraffic {
-    /// Derives the traffic from the host's state. `bridges` have containers, and `addresses` are by interface index.
+    /// Derives the required traffic from the host's desired and observed state. `bridges` names the bridges that have
+    /// containers, and `addresses` are the host's, by interface index.
     pub(crate) fn new(
         (desired, observed): (&Desired, &Observed),
         services: TrafficSettings,

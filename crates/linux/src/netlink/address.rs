@@ -11,7 +11,7 @@ use wire::ethernet::MacAddr;
 use super::{Link, LinkError, Netlink};
 
 impl Netlink {
-    /// All addresses of the namespace: interface index and address, in the kernel's order.
+    /// Returns all IP addresses in the namespace, each with its interface index, in the kernel's order.
     pub fn all_addresses(&mut self) -> Result<Vec<(u32, Cidr)>, LinkError> {
         let query = RouteNetlinkMessage::GetAddress(AddressMessage::default());
         self.dump(&query, "list addresses", |reply| address_of(&reply))
@@ -28,7 +28,7 @@ impl Netlink {
         }
     }
 
-    /// The addresses of one link, IPv6 link-local ones left out.
+    /// Returns the IP addresses of one link, except IPv6 link-local ones.
     pub fn addresses(&mut self, link: &Link) -> Result<Vec<Cidr>, LinkError> {
         let own = |(index, cidr): (u32, Cidr)| {
             (index == link.index && !is_link_local_v6(cidr.address())).then_some(cidr)
@@ -102,7 +102,7 @@ fn is_link_local_v6(addr: IpAddr) -> bool {
     matches!(addr, IpAddr::V6(a) if a.is_unicast_link_local())
 }
 
-/// The link-local address the kernel makes of a hardware address (RFC 4291, appendix A).
+/// Returns the IPv6 link-local address that the kernel derives from a MAC address (RFC 4291, appendix A).
 pub(crate) fn eui64_link_local(MacAddr([a, b, c, d, e, f]): MacAddr) -> IpAddr {
     let tail = [a ^ 2, b, c, 0xff, 0xfe, d, e, f];
     let mut octets = [0; 16];

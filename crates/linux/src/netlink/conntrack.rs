@@ -1,7 +1,7 @@
 //! Deletes the connection-tracking entries of an address (`linux/netfilter/nfnetlink_conntrack.h`).
 //!
-//! An entry keeps its address translation for as long as packets refresh it. Without this, a UDP flow to a published port
-//! would go on reaching whichever container gets the address next.
+//! An entry keeps its address translation for as long as packets refresh it. Without this, a UDP flow to a published
+//! port would go on reaching whichever container gets the address next.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -30,12 +30,12 @@ const IP_SOURCE: u16 = 1;
 /// `CTA_FILTER_FLAG_CTA_IP_SRC`.
 const BY_SOURCE: u32 = 1;
 
-/// Deletes the entries of the connections that an address opened or answers, in the namespace of the calling thread.
+/// Deletes the conntrack entries of all connections from or to an address, in the namespace of the calling thread.
 pub fn delete_entries_of(address: Ipv4Addr) -> io::Result<()> {
     delete_entries(address, &|_| true)
 }
 
-/// Deletes the entries of the connections that have one end in each set.
+/// Deletes the conntrack entries of the connections that have one end in each set of addresses.
 pub fn delete_entries_between(
     one: &BTreeSet<Ipv4Addr>,
     other: &BTreeSet<Ipv4Addr>,

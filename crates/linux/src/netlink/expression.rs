@@ -1,5 +1,5 @@
-//! The expressions of nftables rules (`linux/netfilter/nf_tables.h`): decodes those that show what a rule does to packets,
-//! and encodes the matches of Weft's rules as `nft` would.
+//! The expressions of nftables rules (`linux/netfilter/nf_tables.h`): decodes those that show what a rule does to
+//! packets, and encodes the matches of Weft's rules as `nft` would.
 
 use std::net::IpAddr;
 
@@ -7,12 +7,16 @@ use wire::Cidr;
 
 use super::generic::{Bytes, attribute, attributes, find, nest, text};
 
-/// One step of a rule.
+/// A decoded nftables expression: one step of a rule, which loads a value, compares it, or acts on the packet.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Expression {
+    /// Decides what happens to the packet.
     Verdict(Verdict),
+    /// Drops the packet and answers with an error.
     Reject,
+    /// Logs the packet.
     Log,
+    /// Counts packets and bytes.
     Counter,
     /// Matches packets up to a rate.
     Limit,
@@ -20,22 +24,21 @@ pub(crate) enum Expression {
     PacketType,
     /// Loads the IP version.
     IpVersion,
-    /// Loads the state of the connection.
+    /// Loads the conntrack state (`ct state`).
     ConnectionState,
-    /// Keeps these bits of what was loaded.
+    /// Applies this bit mask to the loaded value.
     Mask(Vec<u8>),
+    /// Matches if the loaded value equals these bytes.
     Equals(Vec<u8>),
+    /// Matches if the loaded value differs from these bytes.
     Differs(Vec<u8>),
-    /// Looks what was loaded up in a set or map.
-    Lookup {
-        set: String,
-        gives_verdict: bool,
-    },
+    /// Looks up the loaded value in a set, or in a verdict map if `gives_verdict` is set.
+    Lookup { set: String, gives_verdict: bool },
     /// Anything else, or a malformed expression.
     Other,
 }
 
-/// What happens to a packet next.
+/// An nftables verdict: what happens to a packet next.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Verdict {
     Accept,
@@ -45,14 +48,16 @@ pub(crate) enum Verdict {
     Jump(String),
 }
 
-/// An element of a set or map.
+/// An element of an nftables set or map.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct SetElement {
+    /// The element's key, as raw bytes.
     pub(crate) key: Vec<u8>,
+    /// The verdict that the key maps to, if the element is in a verdict map.
     pub(crate) verdict: Option<Verdict>,
 }
 
-/// Decodes the expressions of a rule.
+/// Decodes the netlink attributes that list a rule's expressions.
 pub(crate) fn decode(list: &[u8]) -> Vec<Expression> {
     Vec::from_iter(attributes(list).map(|(_, it)| Expression::parse(it)))
 }
@@ -128,20 +133,21 @@ fn verdict(all: &[u8], kind: u16) -> Option<Verdict> {
     })
 }
 
-/// A condition in one of Weft's rules.
+/// A match condition in an nftables rule that Weft writes.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Match<'a> {
-    /// `iifname NAME`
+    /// The packet arrived on this interface: `iifname NAME`.
     InputInterface(&'a str),
-    /// `oifname NAME`
+    /// The packet leaves by this interface: `oifname NAME`.
     OutputInterface(&'a str),
-    /// `oifname != NAME`
+    /// The packet leaves by any other interface: `oifname != NAME`.
     NotOutputInterface(&'a str),
-    /// `meta nfproto`. In a table of the family `inet`, it must precede an address.
+    /// The packet has this IP version: `meta nfproto`. In a table of the family `inet`, it must precede an address
+    /// match.
     Version { is_ipv4: bool },
-    /// `ip daddr` or `ip6 daddr`.
+    /// The destination address is in this subnet: `ip daddr` or `ip6 daddr`.
     Destination(Cidr),
-    /// `tcp dport` or `udp dport`, by the number of the protocol.
+    /// The packet has this IP protocol number and destination port: `tcp dport` or `udp dport`.
     Port(u8, u16),
 }
 

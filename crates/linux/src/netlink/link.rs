@@ -31,10 +31,10 @@ pub struct VethConfig<'a> {
     pub gso_max_bytes: Option<u32>,
 }
 
-/// One property to give to a link.
+/// A link setting that [`Netlink::change`] applies, as `ip link set` would.
 #[derive(Clone, Copy, Debug)]
 pub enum LinkProperty<'a> {
-    /// Administrative state.
+    /// Sets the link administratively up or down.
     Up(bool),
     /// MTU in bytes.
     Mtu(u32),
@@ -44,7 +44,7 @@ pub enum LinkProperty<'a> {
     Master(Option<u32>),
     /// New name.
     Name(&'a str),
-    /// Move into another namespace.
+    /// Moves the link into another network namespace.
     Netns(BorrowedFd<'a>),
     /// Segmentation-offload limit in bytes.
     GsoMax(u32),
@@ -53,7 +53,7 @@ pub enum LinkProperty<'a> {
 }
 
 impl Netlink {
-    /// All links of the namespace.
+    /// Returns all links in the namespace.
     pub fn links(&mut self) -> Result<Vec<Link>, LinkError> {
         self.dump(
             &RouteNetlinkMessage::GetLink(query()),
@@ -173,7 +173,7 @@ impl Netlink {
         )
     }
 
-    /// Makes the IPv4 packets that a bridge forwards pass netfilter.
+    /// Sets a bridge's `nf_call_iptables` option, so that the IPv4 packets that it forwards pass the netfilter hooks.
     pub fn set_calls_iptables(&mut self, bridge: &Link) -> Result<(), LinkError> {
         self.set_bridge(
             bridge,
@@ -265,10 +265,10 @@ impl Netlink {
         )
     }
 
-    /// Sets hairpin mode (frames may leave by the port they came in by) of a bridge port.
+    /// Sets hairpin mode, which lets frames leave by the bridge port that they arrived on.
     ///
-    /// The bridge itself is asked: a change of the link would have the kernel look through all of the
-    /// host's IPv6 routes.
+    /// It uses an `AF_BRIDGE` request, because an ordinary link change makes the kernel walk all of the host's IPv6
+    /// routes.
     pub fn set_hairpin(&mut self, port: &Link, on: bool) -> Result<(), LinkError> {
         self.set_port_flags(port, &[IFLA_BRPORT_MODE], on, "set hairpin mode of")
     }
@@ -294,7 +294,8 @@ impl Netlink {
         self.act(RouteNetlinkMessage::SetLink(message), 0, what, &port.name)
     }
 
-    /// Returns this namespace's id (nsid) for another namespace. One is assigned when a link leads there.
+    /// Returns the nsid by which this namespace refers to another, if it has one. The kernel assigns one when a link's
+    /// peer is in that namespace.
     pub fn netns_id(&mut self, netns: BorrowedFd<'_>) -> Result<Option<i32>, LinkError> {
         let fd = u32::try_from(netns.as_raw_fd()).expect("open descriptors are not negative");
         let mut message = NsidMessage::default();
@@ -314,7 +315,7 @@ impl Netlink {
         Ok(id.filter(|&id| id >= 0))
     }
 
-    /// Like [`netns_id`](Self::netns_id), but assigns a number if there is none. It lasts as long as that namespace.
+    /// Like [`netns_id`](Self::netns_id), but assigns an nsid if there is none. It lasts as long as that namespace.
     pub(crate) fn assign_netns_id(&mut self, netns: BorrowedFd<'_>) -> Result<i32, LinkError> {
         const ANY: i32 = -1;
         let fd = u32::try_from(netns.as_raw_fd()).expect("open descriptors are not negative");

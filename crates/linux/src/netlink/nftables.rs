@@ -1,6 +1,7 @@
 //! A client of nftables (`linux/netfilter/nf_tables.h`). Tables are named as `FAMILY NAME`.
 //!
-//! Unlike `nft`, it reads only what it is asked for, and never the descriptions that other programs attach to their sets.
+//! Unlike `nft`, it reads only what it is asked for, and never the descriptions that other programs attach to their
+//! sets.
 
 use std::io;
 
@@ -23,31 +24,37 @@ pub(crate) struct Nftables {
     received: Vec<u8>,
 }
 
-/// A chain that is attached to a hook.
+/// An nftables base chain: one that is attached to a netfilter hook.
 #[derive(Debug)]
 pub(crate) struct BaseChain {
+    /// The chain's table, as `FAMILY NAME`.
     pub(crate) table: String,
+    /// The chain's name.
     pub(crate) name: String,
     /// The number of the hook, whose meaning depends on the family.
     pub(crate) hook: u32,
     priority: u32,
+    /// Whether the chain's type is `filter`, rather than `nat` or `route`.
     pub(crate) is_filter: bool,
-    /// Whether the default policy is to drop.
+    /// Whether the chain's default policy is to drop.
     pub(crate) has_drop_policy: bool,
 }
 
 /// A rule as the kernel lists it.
 #[derive(Debug)]
 pub(crate) struct ListedRule {
+    /// The name of the chain that holds the rule.
     pub(crate) chain: String,
+    /// The kernel's id of the rule within its table, by which it can be deleted.
     pub(crate) handle: u64,
+    /// The rule's comment; empty if it has none.
     pub(crate) comment: String,
-    /// Its expressions, for [`expression::decode`].
+    /// The rule's expressions as raw netlink attributes, for [`expression::decode`].
     pub(crate) expressions: Vec<u8>,
 }
 
 impl ListedRule {
-    /// Reads the attributes of a rule.
+    /// Parses the netlink attributes of a rule. Returns `None` if the chain or the handle is missing.
     pub(crate) fn parse(all: &[u8]) -> Option<Self> {
         let user_data = find(all, RULE_USER_DATA).unwrap_or_default();
         Some(Self {
@@ -63,7 +70,7 @@ impl ListedRule {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Fingerprint([u8; 32]);
 
-/// Changes that the kernel makes all together or not at all.
+/// A batch of changes to one nftables table, which the kernel applies atomically.
 pub(crate) struct Transaction<'t> {
     family: u8,
     table: &'t str,
@@ -81,16 +88,18 @@ impl<'t> Transaction<'t> {
         })
     }
 
+    /// Adds the deletion of the whole table to the transaction.
     pub(crate) fn delete_table(&mut self) {
         self.push(DELETE_TABLE, 0, Vec::new());
     }
 
+    /// Adds the deletion of the rule with this handle to the transaction.
     pub(crate) fn delete_rule(&mut self, chain: &str, handle: u64) {
         let handle = attribute(RULE_HANDLE, &handle.to_be_bytes());
         self.push(DELETE_RULE, 0, vec![text(RULE_CHAIN, chain), handle]);
     }
 
-    /// Adds an element to a set, or deletes it.
+    /// Adds the element `key` to a named set if `is_present`, and otherwise deletes it.
     pub(crate) fn set_element(&mut self, set: &str, key: &[u8], is_present: bool) {
         let list = SetElement::encode_key(ELEMENTS_LIST, key);
         let kind = if is_present {
@@ -101,7 +110,8 @@ impl<'t> Transaction<'t> {
         self.push(kind, 0, vec![text(ELEMENTS_SET, set), list]);
     }
 
-    /// Adds a rule that accepts packets, before the rule with the handle `next` or else at the end of the chain.
+    /// Adds a rule that accepts the packets that meet all `matches`. It goes before the rule with the handle `next`, or
+    /// else at the end of `chain`.
     pub(crate) fn add_accept_rule(
         &mut self,
         (chain, next): (&str, Option<u64>),
@@ -127,7 +137,7 @@ impl<'t> Transaction<'t> {
             .extend(request(kind, flags, self.family, &all));
     }
 
-    /// Makes the changes in the namespace of the calling thread.
+    /// Applies the changes atomically, in the namespace of the calling thread.
     pub(crate) fn commit(mut self) -> io::Result<()> {
         self.messages.extend(batch_marker(BATCH_END));
         let mut client = Nftables::open()?;
@@ -152,12 +162,13 @@ pub(crate) fn rule_count(table: &str, chain: &str) -> io::Result<u32> {
     Ok(counts.first().copied().unwrap_or(0))
 }
 
-/// Returns all tables.
+/// Returns the names of all nftables tables in the calling thread's namespace, as `FAMILY NAME`.
 pub(crate) fn tables() -> io::Result<Vec<String>> {
     Nftables::open()?.ask(&request(GET_TABLE, NLM_F_DUMP, 0, &[]), table_of)
 }
 
 impl Nftables {
+    /// Opens a netfilter netlink socket in the namespace of the calling thread.
     pub(crate) fn open() -> io::Result<Self> {
         let socket = Socket::new(NETLINK_NETFILTER)?;
         // From now on only the kernel can send to it.
@@ -197,7 +208,7 @@ impl Nftables {
         self.ask(&question, |_, all| ListedRule::parse(all))
     }
 
-    /// Returns the elements of a set that is part of a rule. A named set, which can have millions, gives `None`.
+    /// Returns the elements of an anonymous set or map. Returns `None` for a named set, which can have millions.
     pub(crate) fn anonymous_set_elements(
         &mut self,
         table: &str,
@@ -223,7 +234,7 @@ impl Nftables {
         Ok(parts.concat())
     }
 
-    /// Returns the fingerprint of a table. `bases` must include its base chains.
+    /// Returns a hash of a table's content, for detecting changes. `bases` must include the table's base chains.
     pub(crate) fn fingerprint(
         &mut self,
         table: &str,
@@ -263,7 +274,8 @@ impl Nftables {
         Ok(Fingerprint(hash.finalize().into()))
     }
 
-    /// Returns what `read` makes of the family and attributes of each response, and nothing for an object that does not exist.
+    /// Returns what `read` makes of the family and attributes of each response, and nothing for an object that does not
+    /// exist.
     /// A list that changed while it was read is read again, a few times.
     fn ask<T>(
         &mut self,

@@ -33,7 +33,7 @@ pub(crate) fn create(name: &str) -> io::Result<()> {
     ask((family("ovs_datapath")?, NEW), NLM_F_ACK, &all, |_| {})
 }
 
-/// Deletes the datapath that has this interface, with its flows and tunnels. Its other ports are released.
+/// Deletes the datapath whose own interface has this index, with its flows and tunnels. Its other ports are released.
 pub(crate) fn delete(index: u32) -> io::Result<()> {
     ask(
         (family("ovs_datapath")?, DELETE),

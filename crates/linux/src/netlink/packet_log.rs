@@ -29,7 +29,8 @@ const BATCH_TIME: u32 = 10;
 /// The kernel's datagrams have a page or two.
 const DATAGRAM_BYTES_MAX: usize = 1 << 16;
 
-/// The only listener of one group, in the namespace of the thread that opened it. It never blocks.
+/// A non-blocking socket that receives the packets logged to one NFLOG group, in the namespace of the thread that
+/// opened it. A group can have only one listener.
 #[derive(Debug)]
 pub struct PacketLog {
     socket: Socket,
@@ -68,7 +69,8 @@ impl PacketLog {
         }
     }
 
-    /// Reads one datagram, and passes on the prefix of each rule with its packet, from the network header on.
+    /// Reads one netlink datagram. For each packet in it, calls `each` with the log prefix of the rule and the packet,
+    /// which starts at its IP header.
     pub fn read(&mut self, mut each: impl FnMut(&str, &[u8])) -> io::Result<()> {
         self.buffer.clear();
         match self.socket.recv(&mut self.buffer, 0) {

@@ -12,7 +12,8 @@ use super::link::{link_of, query};
 use super::{Link, LinkError, Netlink};
 
 impl Netlink {
-    /// The bridge or port with this index, if it forwards, does not filter, and nobody captures from it.
+    /// Returns the bridge or bridge port with this index if it only forwards: it is up, has no filtering option set,
+    /// and no capture has made it promiscuous.
     pub(crate) fn link_if_unfiltered(&mut self, index: u32) -> Result<Option<Link>, LinkError> {
         let mut question = query();
         question.header.index = index;
@@ -49,7 +50,7 @@ impl Netlink {
         )
     }
 
-    /// Indexes of the links that have a queueing discipline, for either direction.
+    /// Returns the indexes of the links that have a queueing discipline, for either direction.
     pub(crate) fn links_with_qdisc(&mut self) -> Result<BTreeSet<u32>, LinkError> {
         let question = RouteNetlinkMessage::GetQueueDiscipline(TcMessage::default());
         let none = TcAttribute::Kind("noqueue".to_owned());

@@ -18,13 +18,13 @@ const UNREACHABLE_METRIC: u32 = u32::from_be_bytes(*b"weft");
 /// A unicast route.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Route {
-    /// Where it leads; prefix length 0 is the default route.
+    /// The destination prefix; length 0 is the default route.
     pub destination: Cidr,
     /// Next hop; absent for directly connected networks.
     pub gateway: Option<IpAddr>,
     /// Index of the interface it leaves by.
     pub out_index: Option<u32>,
-    /// Whether it comes from an IPv6 router advertisement instead of local configuration.
+    /// Whether the route comes from an IPv6 router advertisement instead of local configuration.
     pub is_from_ra: bool,
 }
 
@@ -41,7 +41,8 @@ impl Netlink {
         Ok(routes)
     }
 
-    /// Returns the route that packets to an address take, or for one of the host's own addresses, all that contain it.
+    /// Returns the main table's route that packets to `ip` take. If the lookup ends elsewhere, as for one of the host's
+    /// own addresses, returns all of the main table's routes that contain `ip`.
     pub(crate) fn routes_to(&mut self, ip: IpAddr) -> Result<Vec<Route>, LinkError> {
         let mut query = lookup(ip);
         query.header.flags = RouteFlags::FibMatch;
@@ -77,8 +78,9 @@ impl Netlink {
         }
     }
 
-    /// Returns whether a configured route to the internet leaves by an interface. Containers can announce routes, so
-    /// those do not count. It looks up arbitrary public addresses, which costs the same with any number of routes.
+    /// Returns whether a default route, or another route to the internet through a gateway, leaves by this interface.
+    /// Routes from router advertisements do not count, because containers can send those. It looks up arbitrary public
+    /// addresses, which costs the same with any number of routes.
     pub(crate) fn has_default_route(&mut self, index: u32) -> bool {
         let public: [IpAddr; 2] = [
             Ipv4Addr::new(1, 2, 3, 4).into(),
@@ -136,8 +138,8 @@ impl Netlink {
         }
     }
 
-    /// Adds an unreachable route that applies whenever the network has no other route of the same length. Returns
-    /// `false` if it exists.
+    /// Adds a route of type `unreachable` with a high metric, so that it applies only while no other route has the same
+    /// prefix. Returns `false` if it exists.
     pub(crate) fn add_unreachable_route(&mut self, destination: Cidr) -> Result<bool, LinkError> {
         let message = RouteNetlinkMessage::NewRoute(unreachable_route(destination));
         let name = format!("unreachable route {destination}");

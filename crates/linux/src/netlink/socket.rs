@@ -19,13 +19,13 @@ pub struct Netlink {
     received: Vec<u8>,
 }
 
-/// Why a netlink request failed; the message names the thing asked about.
+/// Why a routing netlink request failed. The message names the link, address or route concerned.
 #[derive(Debug, thiserror::Error)]
 pub enum LinkError {
     /// No link, address or route of that name.
     #[error("{0} not found")]
     NotFound(String),
-    /// The name is taken.
+    /// The link, address or route already exists.
     #[error("{0} already exists")]
     Exists(String),
     /// An interface name is empty, longer than 15 bytes or has characters the kernel refuses.
@@ -243,8 +243,8 @@ fn refusal(what: &str, name: &str, error: &io::Error) -> LinkError {
     }
 }
 
-/// Refuses what the kernel or firewall text would cut off or misread: interface names are 1 to 15
-/// visible ASCII characters, none of them a separator, quote, pattern or number template.
+/// Checks that an interface name is safe for the kernel and for firewall rules: 1 to 15 visible ASCII characters,
+/// without slashes, backslashes, colons, quotes, `*` or `%`, and neither `.` nor `..`.
 pub fn check_name(name: &str) -> Result<(), LinkError> {
     let length_fits = !name.is_empty() && name.len() <= 15 && name != "." && name != "..";
     let fits = |b: u8| b.is_ascii_graphic() && !br#"/:"'%*\"#.contains(&b);

@@ -15,7 +15,7 @@ use super::{Link, LinkError, Netlink, Route};
 /// A route through a container's interface. The kernel's default applies to each absent attribute.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StaticRoute {
-    /// Where it leads; prefix length 0 is the default route.
+    /// The destination prefix; length 0 is the default route.
     pub destination: Cidr,
     /// The next hop; absent if the destination is on the link.
     pub gateway: Option<IpAddr>,

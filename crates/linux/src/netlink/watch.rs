@@ -30,9 +30,11 @@ pub struct Watch {
 /// A summary of netlink notifications: where something has changed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Notifications {
-    /// Whether something changed in the subscription's own namespace, apart from the tables of network policy.
+    /// Whether something changed in the subscription's own namespace, other than Weft's nftables tables for network
+    /// policy.
     pub in_own_netns: bool,
-    /// The transactions that changed those tables, each by the low bits of its generation.
+    /// The nftables transactions that changed Weft's network policy tables, each identified by the low 16 bits of its
+    /// generation id.
     pub policy_transactions: BTreeSet<u16>,
     /// The nsids of the other namespaces in which something changed.
     pub other_netns_ids: BTreeSet<i32>,
@@ -70,7 +72,7 @@ impl Notifications {
 }
 
 impl Watch {
-    /// Subscribes to changes of links and their addresses.
+    /// Subscribes to netlink notifications about links and their addresses.
     pub fn links() -> Result<Self, LinkError> {
         Self::open(NETLINK_ROUTE, LINK_GROUP | ADDRESS_GROUPS)
     }
@@ -81,7 +83,8 @@ impl Watch {
         Self::open(NETLINK_NETFILTER, NFTABLES_GROUP)
     }
 
-    /// Like [`firewall`](Self::firewall), for this namespace alone, and with room for the notifications of a large ruleset.
+    /// Like [`firewall`](Self::firewall), for this namespace alone, and with room for the notifications of a large
+    /// ruleset.
     pub(crate) fn local_firewall() -> Result<Self, LinkError> {
         let watch = Self::firewall()?;
         // If one of these fails, so did the same call in `open`.
@@ -119,8 +122,8 @@ impl Watch {
         Ok(watch)
     }
 
-    /// Returns whether a route whose destination satisfies `is_meant` was added to the main table, or notifications
-    /// were lost.
+    /// Reads the pending route notifications. Returns whether a route whose destination satisfies `is_meant` was added
+    /// to the main table, or notifications were lost.
     pub(crate) fn may_have_new_route(&self, is_meant: impl Fn(Cidr) -> bool) -> bool {
         let (mut found, mut message) = (false, Vec::with_capacity(4096));
         for _ in 0..MAX_READ * 16 {
@@ -264,7 +267,8 @@ impl AsFd for Watch {
     }
 }
 
-/// The index of the link, if a notice says that it was set down: `struct nlmsghdr` and `struct ifinfomsg`, rtnetlink(7).
+/// The index of the link, if a notice says that it was set down: `struct nlmsghdr` and `struct ifinfomsg`,
+/// rtnetlink(7).
 fn link_set_down(head: &[u8; HEAD_BYTES]) -> Option<u32> {
     let kind = u16::from_ne_bytes([head[4], head[5]]);
     let words = head.as_chunks().0;

@@ -52,8 +52,8 @@ pub struct PeerUpdate<'k> {
     pub preshared: Option<&'k [u8; 32]>,
     /// The peer's endpoint.
     pub endpoint: Option<SocketAddr>,
-    /// Replaces the allowed IPs by this one address, or by none. During the replacement none is allowed, and packets
-    /// are lost.
+    /// Replaces the peer's allowed IPs by this one address, or with `Some(None)` by none. During the replacement none
+    /// is allowed, and packets are lost.
     pub allowed_ip: Option<Option<Ipv4Addr>>,
 }
 
@@ -75,7 +75,7 @@ pub struct PeerStatus {
 pub(crate) struct Family(u16);
 
 impl Family {
-    /// Resolves the family, which makes the kernel load the module.
+    /// Resolves WireGuard's generic netlink family, which makes the kernel load the module.
     pub(crate) fn find() -> io::Result<Self> {
         family("wireguard").map(Self)
     }
@@ -108,7 +108,7 @@ impl Family {
         Ok(found)
     }
 
-    /// Applies changes to an interface's peers, in order.
+    /// Applies changes to the peers of the interface with this index, in order.
     pub(crate) fn update_peers(self, index: u32, changes: &[PeerUpdate<'_>]) -> io::Result<()> {
         changes.chunks(PEERS_MAX).try_for_each(|some| {
             let peers: Vec<Bytes> = some.iter().map(PeerUpdate::encode).collect();

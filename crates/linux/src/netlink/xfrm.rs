@@ -39,24 +39,24 @@ const WEAVE_MARK: u32 = 0x2_0000;
 
 /// An IPsec security association (SA), which protects one direction between two hosts.
 pub struct Association<'k> {
-    /// The sender.
+    /// The address of the host that encrypts and sends.
     pub from: Ipv4Addr,
-    /// The receiver.
+    /// The address of the host that receives and decrypts.
     pub to: Ipv4Addr,
     /// Security parameters index, chosen by the receiver.
     pub spi: u32,
-    /// Key of AES-256-GCM, and salt (RFC 4106, 8.1).
+    /// The 32-byte AES-256-GCM key, followed by the 4-byte salt (RFC 4106, 8.1).
     pub key: &'k [u8; 36],
 }
 
-/// Which packets a policy is about.
+/// Whether an IPsec policy applies to incoming or to outgoing packets.
 #[derive(Clone, Copy)]
 pub(crate) enum Direction {
     In = 0,
     Out = 1,
 }
 
-/// A handle of an association or policy in the kernel, kept as the netlink message that deletes it.
+/// A handle of a security association or policy in the kernel, kept as the netlink message that deletes it.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct XfrmHandle {
     kind: u16,
@@ -81,7 +81,7 @@ impl XfrmHandle {
         })
     }
 
-    /// Removes it; not an error if it is gone.
+    /// Deletes the security association or policy from the kernel. It is not an error if it is already gone.
     pub(crate) fn remove(&self) -> io::Result<()> {
         match exchange(self.kind, NLM_F_ACK, &self.id, |_| {}) {
             Err(error) if matches!(error.raw_os_error(), Some(libc::ENOENT | libc::ESRCH)) => {
@@ -147,7 +147,8 @@ impl Association<'_> {
         state.to_vec()
     }
 
-    /// Installs the policy that requires this association for datagrams to this port, to or from the other host.
+    /// Installs the IPsec policy that requires this association for UDP datagrams to `udp_port`, to or from the other
+    /// host.
     pub(crate) fn add_policy(&self, direction: Direction, udp_port: u16) -> io::Result<XfrmHandle> {
         let body = self.policy(direction, udp_port);
         exchange(NEW_POLICY, NLM_F_ACK, &body, |_| {})?;
@@ -199,7 +200,7 @@ impl Association<'_> {
     }
 }
 
-/// Lists Weft's associations and policies in the network namespace of the calling thread.
+/// Lists Weft's security associations and policies in the network namespace of the calling thread.
 pub(crate) fn weft_handles() -> io::Result<Vec<XfrmHandle>> {
     let mut all = Vec::new();
     exchange(GET_ASSOCIATION, NLM_F_DUMP, &[], |state| {
@@ -211,8 +212,8 @@ pub(crate) fn weft_handles() -> io::Result<Vec<XfrmHandle>> {
     Ok(all)
 }
 
-/// Lists Weave Net's associations, and then its policies. The policies are recognised by their mark, and the
-/// associations by having Weave Net's form and joining two hosts that such a policy covers.
+/// Lists Weave Net's security associations, and then its policies. The policies are recognised by their mark. An
+/// association counts if it is ESP in transport mode without a request id, between two hosts that such a policy covers.
 pub(crate) fn weave_handles() -> io::Result<Vec<XfrmHandle>> {
     let (mut policies, mut pairs, mut all) = (Vec::new(), Vec::new(), Vec::new());
     let mark = [WEAVE_MARK; 2].map(u32::to_ne_bytes).concat();

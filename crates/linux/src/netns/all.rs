@@ -6,7 +6,8 @@ use std::path::Path;
 
 use super::{Netns, NetnsInode};
 
-/// Every namespace but our own, once each, with a process in it where there is one.
+/// Opens every network namespace except our own, once each. Each comes with the lowest process id in it, if it has a
+/// process.
 pub(crate) fn namespaces() -> Vec<(Option<u32>, Netns)> {
     let mut seen: BTreeMap<NetnsInode, (Option<u32>, Netns)> = BTreeMap::new();
     let own = Netns::current().map(|n| n.identity()).ok();

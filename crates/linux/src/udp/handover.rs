@@ -6,7 +6,7 @@ use super::{UdpSocketGroup, unwatched};
 use crate::fd_message::{FdMessage, FdMessageReader};
 
 impl UdpSocketGroup {
-    /// Adds the sockets to a handover message.
+    /// Adds the sockets to the handover message for the daemon that replaces this one.
     pub fn save_state<'d>(&'d self, message: &mut FdMessage<'d>) {
         message
             .record
@@ -19,7 +19,7 @@ impl UdpSocketGroup {
             .for_each(|socket| message.push_fd(socket));
     }
 
-    /// Takes the sockets from a handover message.
+    /// Takes the sockets from the previous daemon's handover message.
     pub fn from_handover(reader: &mut FdMessageReader<'_>) -> Option<Self> {
         let (local, takes_batches) = reader.record.take()?;
         let threads = reader

@@ -8,7 +8,9 @@ use wire::PeerName;
 /// A connection attempt: the address to dial, and which peer is acceptable there.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct DialAttempt {
+    /// The remote TCP address to dial.
     pub(crate) address: SocketAddr,
+    /// Which peers are acceptable at that address.
     pub(crate) expected: ExpectedPeer,
 }
 
@@ -17,12 +19,13 @@ pub(crate) struct DialAttempt {
 pub(crate) enum ExpectedPeer {
     /// Only peers that are in the topology. The address is from gossip.
     Known,
-    /// Peers in the topology, or this one, which was there until its link went stale. Another network may have the
-    /// address by now.
+    /// Peers in the topology, or the named peer, which was in the topology until its link was lost. Other unknown peers
+    /// are refused, because the address may belong to another network by now.
     KnownOr(PeerName),
     /// Any peer: the link is inbound, the user gave the address, or it was a neighbour's before we started.
     Any,
-    /// Only this peer, and no other even if it is known. The address is from an introduction, and is not a target.
+    /// Only the named peer, and no other even if it is known. The address came from an introduction (the NAT rendezvous
+    /// through a common neighbour), and the scheduler does not retry it.
     Exactly(PeerName),
 }
 

@@ -9,7 +9,7 @@ use wire::canonical;
 use super::target::DialTarget;
 use super::{DialScheduler, URGENT_MAX};
 
-/// A peer the user asked for, resolved by the shell as far as it can be.
+/// A peer that the operator named, with the addresses that its host name has resolved to so far.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DirectPeer {
     /// The peer exactly as the user typed it. `forget` matches this text.
@@ -119,7 +119,7 @@ impl DialScheduler {
         addresses.collect()
     }
 
-    /// Returns the other addresses of the direct peers that have this address.
+    /// Returns the alternatives to the address `of`: the other addresses of each direct peer that resolves to it.
     pub(crate) fn other_addresses(&self, of: SocketAddr) -> BTreeSet<SocketAddr> {
         let peers = self.direct.values().filter(|all| all.len() > 1);
         let peers = peers.map(|all| all.iter().map(|one| self.complete(*one)));

@@ -1,5 +1,7 @@
 //! Scans the targets for attempts to start now, and computes when the next scan is due. It limits the number of
 //! concurrent attempts, and staggers those to the addresses of one peer as Happy Eyeballs (RFC 8305) does.
+//!
+//! A *target* is an address that the scheduler may dial, with its retry state.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -83,7 +85,8 @@ impl DialScheduler {
         Some(due.max(soonest))
     }
 
-    /// Returns the due time of each target that the limit on concurrent attempts blocks.
+    /// Returns when each waiting target is due, for those that cannot be dialled because too many attempts are in
+    /// progress.
     pub(crate) fn blocked_due_times(&self) -> impl Iterator<Item = Instant> {
         let under_way = self.attempts();
         let is_full = under_way >= room_of_discovered(self.attempts_max);

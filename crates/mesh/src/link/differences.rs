@@ -2,6 +2,9 @@
 //!
 //! An end that cannot use a difference asks for a reset. A large ring that arrives in the ordinary form shows that the
 //! other end was replaced by release 0.1.0 in a handover, so that end gets no differences until it sends one or asks.
+//!
+//! The *ring* is IPAM's table of which peer owns which address range. A *reset* asks the sender to forget its previous
+//! message, so that its next diff is against an empty base.
 
 use std::time::{Duration, Instant};
 
@@ -32,9 +35,11 @@ pub(crate) enum DiffOutcome {
     Message(Vec<u8>),
     /// The diff cannot be applied, so the other end must be asked for a reset.
     Unusable,
-    /// The other end has asked for a reset, and may have missed the state of this channel.
+    /// The other end has asked for a reset. It may have missed the state of the named gossip channel, which must be
+    /// sent again.
     ResetRequested(&'static str),
-    /// The other end has asked for another reset within one period, and has to wait for the next message.
+    /// The other end has asked for a second reset within five seconds. No state is resent, so it has to wait for the
+    /// next message.
     ResetIgnored,
 }
 
@@ -54,7 +59,8 @@ impl RingDiffState {
         })
     }
 
-    /// Drops the stored messages, to free the memory of a link that carries no gossip.
+    /// Drops the last sent and received messages, against which diffs are computed. This frees the memory of a link
+    /// that carries no gossip.
     pub(crate) fn forget_bases(&mut self) {
         (self.sent, self.received) = (Vec::new(), Vec::new());
     }

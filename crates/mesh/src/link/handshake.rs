@@ -13,6 +13,8 @@
 //! end dialled, encrypts nothing until it has decrypted a message of the other end; Weave Net does not wait. It then
 //! answers at once, even if it will reject the link, so that a peer with the password learns whom it reached. Two Weft
 //! peers use version 3. If an attacker downgrades them, both wait until they time out (docs/protocol/extensions.md).
+//!
+//! The *features* are the key-value map in which each end announces its name, UID and capabilities.
 
 mod agreement;
 
@@ -35,7 +37,8 @@ use crate::failure::{PROBABLY_WRONG_PASSPHRASE, WRONG_PASSPHRASE};
 use crate::peers::{NICKNAME_BYTES_MAX, truncated};
 use agreement::{KeyAgreement, KeyAgreementError};
 
-/// The capability of peers that offer version 3. Unlike the header it is encrypted, so it reveals a downgrade.
+/// The capability string of peers that offer protocol version 3. Unlike the version range in the protocol header it is
+/// sent encrypted, so it reveals a downgrade attack.
 pub(crate) const VERSION_3_CAPABILITY: &str = "link-3";
 
 /// Our inputs to a handshake.
@@ -44,9 +47,11 @@ pub(crate) struct HandshakeParams {
     pub(crate) versions: VersionRange,
     /// Our features, as version 2 sends them. Version 1 omits some.
     pub(crate) features: Features,
+    /// The passphrase that authenticates the link, or `None` for an unencrypted link.
     pub(crate) password: Option<Credentials>,
     /// The ephemeral private key of this link.
     pub(crate) key_seed: Zeroizing<[u8; 32]>,
+    /// Whether we dialled the link.
     pub(crate) outbound: bool,
 }
 
@@ -123,6 +128,7 @@ impl HandshakeFailure {
 
 /// The result of a completed handshake.
 pub(crate) struct HandshakeOutcome {
+    /// The negotiated protocol version.
     pub(crate) version: u8,
     /// The features that the remote peer announced.
     pub(crate) features: Features,
@@ -183,7 +189,8 @@ impl Handshake {
         self.params.password.as_ref().map(|it| Arc::clone(&it.id))
     }
 
-    /// Returns our connection id on this link.
+    /// Returns the random connection id that we announce on this link. It identifies the other end of a link to
+    /// ourselves.
     pub(crate) fn conn_id(&self) -> u64 {
         self.params.features.conn_id
     }
@@ -204,7 +211,8 @@ impl Handshake {
         matches!(self.stage, Stage::Header)
     }
 
-    /// Returns whether we wait for the first encrypted message, which Weave Net would have sent by now.
+    /// Returns whether we are waiting, in version 1 or 2, for the peer's first encrypted message, which proves that it
+    /// knows the passphrase. Weave Net sends that message without waiting for ours.
     pub(crate) const fn awaits_proof(&self) -> bool {
         let is_due = match &self.stage {
             Stage::Features { version, .. } => *version == 2,

@@ -1,5 +1,6 @@
-//! Tracks what each end needs a link for. The stronger interest decides, so neither end can take a link away from the
-//! other.
+//! Tracks whether each end still needs a link in a partial (sparse) mesh. An end's *interest* is one of three levels:
+//! none, direct traffic only, or *listed*, which means advertised in the topology. The higher interest decides, so
+//! neither end can take a link away from the other.
 
 use std::time::Instant;
 
@@ -13,13 +14,15 @@ pub(crate) struct Listing {
     pub(crate) ours: LinkPreference,
     /// The preference that the other end last sent.
     pub(crate) theirs: LinkPreference,
-    /// Whether our entry lists the link, which then carries gossip, floods and the frames of others.
+    /// Whether our topology entry advertises the link. Only then does it carry gossip, broadcasts and frames relayed
+    /// for other peers.
     pub(crate) is_listed: bool,
     /// Since when neither end has needed the link.
     pub(crate) unwanted_since: Option<Instant>,
 }
 
 impl Listing {
+    /// Creates the state from both ends' preferences. The link is listed if either end wants that.
     pub(crate) fn new(ours: LinkPreference, theirs: LinkPreference) -> Self {
         let is_listed = ours.interest.max(theirs.interest) == Interest::Listed;
         Self {

@@ -14,7 +14,7 @@ use crate::peers::ChangedEntries;
 pub(crate) const BYTES_MAX: usize = 16 << 20;
 /// Most payloads of one channel waiting on one link.
 const PAYLOADS_MAX: usize = 64;
-/// The most topics that may wait on one link.
+/// The most queue entries, one for each [`Topic`], that may wait on one link.
 pub(crate) const ITEMS_MAX: usize = 8192;
 /// The accounted size of a name, and of a payload beyond its bytes.
 const OVERHEAD_BYTES: usize = 48;
@@ -29,6 +29,7 @@ pub(crate) enum Topic {
 }
 
 impl Topic {
+    /// Returns the name of the gossip channel.
     pub(crate) fn channel(&self) -> &Arc<str> {
         match self {
             Self::Neighbour(channel) | Self::Broadcast(channel, _) => channel,
@@ -50,6 +51,7 @@ pub(crate) enum OutboxItem {
 }
 
 impl OutboxItem {
+    /// Creates an item with a single encoded payload.
     pub(crate) fn payload(bytes: Arc<[u8]>) -> Self {
         Self::Payloads(VecDeque::from([bytes]))
     }
@@ -88,8 +90,9 @@ pub(crate) struct Outbox {
 }
 
 impl Outbox {
-    /// Adds an item, and returns whether nothing was dropped. On overflow, a channel that can be asked for its complete
-    /// state (`has_state`) sends that instead. Any other loses its oldest payloads.
+    /// Queues an item, merged with any of the same topic. Returns `false` if anything was dropped. On overflow, a
+    /// channel that can supply its complete state (`has_state`) sends that instead. Any other channel loses its oldest
+    /// payloads.
     pub(crate) fn add(&mut self, topic: Topic, item: OutboxItem, has_state: bool) -> bool {
         if !self.items.contains_key(&topic) && self.items.len() >= ITEMS_MAX {
             return false;

@@ -49,7 +49,7 @@ struct Keys {
 }
 
 impl Session {
-    /// Creates an unencrypted session.
+    /// Creates an unencrypted session with the framing of this protocol version.
     pub(crate) fn new(version: u8) -> Self {
         let reader = match version {
             1 => Reader::V1(StreamReader::new()),
@@ -62,7 +62,8 @@ impl Session {
         }
     }
 
-    /// Turns on encryption for all further messages in both directions.
+    /// Turns on encryption for all further messages in both directions. `outbound` says whether we dialled, which
+    /// selects the nonces of each direction.
     pub(crate) fn encrypt(&mut self, key: &SessionKey, outbound: bool) {
         assert!(self.keys.is_none(), "a session gets its key once");
         let direction = |outbound: bool| {
@@ -83,8 +84,8 @@ impl Session {
         });
     }
 
-    /// Serialises the key, the counters and any partial message for a handover. Returns `None` in version 1, whose gob
-    /// stream has type state.
+    /// Serialises the key, the nonce counters and any partial message, so that a new daemon process can continue the
+    /// session. Returns `None` in protocol version 1, whose Go `gob` decoder has state that is not serialised.
     pub(crate) fn hand_over(&self) -> Option<Writer> {
         let (Reader::V2(reader), None) = (&self.reader, &self.put_back) else {
             return None;
@@ -131,7 +132,8 @@ impl Session {
         }
     }
 
-    /// Returns the stream of a version 1 link, from which the features are taken as a bare value.
+    /// Returns the Go `gob` decoder of a protocol version 1 link, or `None` in later versions. The handshake reads the
+    /// peer's features from it directly, because they are not wrapped in a message.
     pub(crate) fn v1_stream(&mut self) -> Option<&mut StreamReader> {
         match &mut self.reader {
             Reader::V1(reader) => Some(reader),

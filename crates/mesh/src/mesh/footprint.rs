@@ -50,7 +50,7 @@ impl Links<'_> {
 }
 
 impl Mesh {
-    /// Returns the size of each bounded collection.
+    /// Returns the current size of each of the mesh's bounded collections, for checking its memory use.
     pub fn footprint(&self) -> Footprint {
         let peers = &self.topology.peers;
         let mut footprint = Footprint {
@@ -73,8 +73,8 @@ impl Mesh {
         footprint
     }
 
-    /// Returns the limit of each count. Entries of connected peers may exceed the table limits, by up to one for each
-    /// link.
+    /// Returns the upper bound of each count in [`Self::footprint`]. The bounds on peers and adjacencies allow one
+    /// extra for each connection, because connected peers are stored even if the peer table is full.
     pub fn footprint_limits(&self) -> Footprint {
         let connections = match self.config.conn_limit {
             0 => usize::MAX,

@@ -79,7 +79,7 @@ pub(super) enum Malformed {
 /// The content to gossip on a channel.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum GossipContent {
-    /// The channel's complete state, asked for by `ChannelStateWanted` when the link can take it.
+    /// The channel's complete state. The mesh requests it with `ChannelStateWanted` once the link is ready to send.
     State,
     /// An encoded payload. If too many wait for a slow link, they are replaced by `State`.
     Payload(Vec<u8>),
@@ -94,7 +94,7 @@ pub enum UnicastError {
     /// The next hop is not connected to us.
     #[error("unable to find connection to relay peer {0}")]
     NoConnection(PeerName),
-    /// The link to the next hop does not drain.
+    /// Too many bytes are waiting to be written on the link to the next hop.
     #[error("link to relay peer {0} is congested")]
     Congested(PeerName),
 }

@@ -2,6 +2,9 @@
 //! notices (docs/internals/upgrade.md).
 //!
 //! Queued gossip is not handed over. The successor sends each neighbour its whole state, as on a new link.
+//!
+//! This *handover* happens in a live upgrade or reload. The old process writes a *record*, which its successor reads in
+//! the same order.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -187,8 +190,8 @@ impl Mesh {
         }
     }
 
-    /// Writes the sparse mode and the lost neighbours for a handover. They follow the rest of the record, because
-    /// release 0.1.0 does not have them.
+    /// Writes, for a handover, whether the mesh is sparse (a partial mesh), and the silent neighbours that are being
+    /// redialled to repair a partition. They follow the rest of the record, because release 0.1.0 does not have them.
     pub fn hand_over_sparse(&self, out: &mut Writer, now: Instant) {
         out.put(&self.topology.is_sparse)
             .put(&self.dials.sparse.repair.lost_peers(now));
@@ -213,8 +216,9 @@ impl Mesh {
         }
     }
 
-    /// Writes our claim to our peer name, and the machine that we have yielded it to, for a handover. It follows the
-    /// sparse state in the record.
+    /// Writes the state of duplicate-name detection for a handover: whether peers have accepted or refused our peer
+    /// name, since when, and which other machine has the name if we were refused. It follows the output of
+    /// [`Self::hand_over_sparse`] in the record.
     pub fn hand_over_name_claim(&self, out: &mut Writer, now: Instant) {
         let age = self.claim.age(now);
         let other = self.duplicate_peer().filter(|_| self.claim.was_refused());
@@ -227,8 +231,8 @@ impl Mesh {
             .put(&(met, heard));
     }
 
-    /// Restores the claim to our peer name. Releases up to 0.2.0 do not write it, so their successor counts as accepted
-    /// if it has a connection.
+    /// Restores what [`Self::hand_over_name_claim`] wrote. Releases up to 0.2.0 do not write it; our peer name then
+    /// counts as accepted if a connection was handed over.
     pub fn resume_name_claim(&mut self, from: &mut Reader<'_>, now: Instant) {
         let age = from.take::<(u8, u64)>();
         match age.and_then(|(standing, millis)| Some((Standing::from_byte(standing)?, millis))) {
@@ -249,8 +253,9 @@ impl Mesh {
             .record(DuplicatePeer { name, evidence }, now);
     }
 
-    /// Completes a handover after all links are restored: recalculates routes and announces our entry. Returns the
-    /// links that were closed because their passphrase is gone.
+    /// Completes a handover after all links are restored: recalculates routes and announces our topology entry.
+    /// `version` is the result of [`Self::resume`]. Returns the links that were closed because their passphrase is no
+    /// longer configured.
     pub fn finish_resuming(&mut self, version: u64, now: Instant) -> Vec<LinkId> {
         let peers = &mut self.topology.peers;
         peers.bump_version(version.max(peers.own().version));

@@ -1,4 +1,7 @@
 //! The operator's commands, and the accessors that the node and the status use.
+//!
+//! A *direct peer* is one that the operator named, rather than one discovered through gossip. A *short id* is the
+//! 12-bit id of a peer in tunnel headers. A connection is *established* while its data-plane tunnel works.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -45,7 +48,8 @@ impl Mesh {
         self.settle(now);
     }
 
-    /// Returns another live machine with our peer name, unless we know that we had the name first.
+    /// Returns another running machine that has our peer name, if one was detected. A machine that was refused because
+    /// we had the name first is reported by [`Self::has_refused_duplicate`] instead.
     pub fn duplicate_peer(&self) -> Option<&DuplicatePeer> {
         self.duplicates.duplicate_peer()
     }
@@ -55,7 +59,8 @@ impl Mesh {
         self.claim.copy().is_some()
     }
 
-    /// Returns whether this daemon has just reached its first peer, which may still say that our name is taken.
+    /// Returns whether this newly started daemon is waiting, for at most three seconds, to learn from its first peer
+    /// whether another machine already has its peer name. Address allocation pauses meanwhile.
     pub fn awaits_admission(&self) -> bool {
         self.claim.paused_until().is_some()
     }
@@ -65,8 +70,8 @@ impl Mesh {
         self.config.name
     }
 
-    /// Returns whether this peer keeps links only to its neighbours in the backbone and to the peers that it has
-    /// traffic with.
+    /// Returns whether this peer runs a partial (sparse) mesh, as in large networks. It then keeps only the few links
+    /// that hold the network together (the backbone), and links to the peers that it has traffic with.
     pub fn is_sparse(&self) -> bool {
         self.topology.is_sparse
     }
@@ -99,13 +104,14 @@ impl Mesh {
             .map(|((name, peer), _)| (name, peer.uid, peer.nickname.as_str()))
     }
 
-    /// Returns the number of direct peers that are dialled or would be redialled (docs/protocol/ipam.md 4).
+    /// Returns the number of distinct direct peers, connected or not, except those that turned out to be this host
+    /// (docs/protocol/ipam.md 4).
     pub fn direct_peer_count(&self) -> usize {
         self.dials.scheduler.active_direct_count()
     }
 
-    /// Returns the neighbours that support bucketed digests, which narrow down where two tables differ
-    /// ([`wire::digest`]).
+    /// Returns the neighbours that can compare replicated tables by hash buckets, as in a Merkle tree, to narrow down
+    /// which entries differ ([`wire::digest`]).
     pub fn bucket_neighbours(&self) -> BTreeSet<PeerName> {
         self.table
             .listed()
@@ -131,14 +137,15 @@ impl Mesh {
             .map(|peer| peer.nickname.as_str())
     }
 
-    /// Returns the next hop to each destination, over connections that both ends call established, as of the last
-    /// `RoutesChanged`. Our own name maps to the unknown name (docs/protocol/mesh.md 12.1).
+    /// Returns the data plane's next hop to each destination, as of the last `RoutesChanged`. Routes use only
+    /// connections that both ends report as established. Our own name maps to the all-zero `PeerName::UNKNOWN`
+    /// (docs/protocol/mesh.md 12.1).
     pub fn unicast_routes(&self) -> &BTreeMap<PeerName, PeerName> {
         self.topology.established().unicast()
     }
 
-    /// Returns the neighbours that get a copy of what `origin` broadcasts (docs/protocol/mesh.md 12.2). As of the last
-    /// `RoutesChanged`.
+    /// Returns the neighbours to which we forward the broadcast frames of `origin` (docs/protocol/mesh.md 12.2), as of
+    /// the last `RoutesChanged`.
     pub fn broadcast_next_hops(&self, origin: PeerName) -> Vec<PeerName> {
         self.topology.established().broadcast(origin)
     }
@@ -149,18 +156,20 @@ impl Mesh {
         self.topology.established().parent(origin)
     }
 
-    /// Returns the incarnation (UID) of a known peer, or 0 if only its name is known.
+    /// Returns a peer's UID, which identifies one run of its daemon. It is 0 if only the peer's name is known, and
+    /// `None` for an unknown peer.
     pub fn incarnation(&self, peer: PeerName) -> Option<u64> {
         self.topology.peers.get(peer).map(|peer| peer.uid)
     }
 
-    /// Returns whether a peer lists a connection to another one as established; `None` if it lists none.
+    /// Returns whether the topology entry of `peer` shows its connection to `remote` as established, or `None` if it
+    /// shows no such connection.
     pub fn lists_established(&self, peer: PeerName, remote: PeerName) -> Option<bool> {
         let adjacencies = &self.topology.peers.get(peer)?.adjacencies;
         adjacencies.get(&remote).map(|found| found.established)
     }
 
-    /// The short id of a peer, if it has one.
+    /// Returns the short id that a peer's topology entry claims, if any.
     pub fn short_id(&self, peer: PeerName) -> Option<u16> {
         self.topology.peers.get(peer)?.short_id
     }

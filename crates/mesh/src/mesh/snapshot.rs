@@ -20,43 +20,61 @@ use crate::status::{ConnectionStatus, MeshStatus, RelayReason, TargetStatus};
 /// The state of a mesh at one moment.
 #[derive(Debug, Clone)]
 pub struct MeshSnapshot {
+    /// Our peer name.
     pub(crate) name: PeerName,
+    /// The lowest and the highest protocol version that we accept.
     pub(crate) protocol_versions: (u8, u8),
+    /// Whether a passphrase is set, so that links are encrypted.
     pub(crate) encryption: bool,
-    /// Whether the process that handed over to this one had another primary passphrase.
+    /// Whether the primary passphrase differs from that of the daemon process that this one replaced in an upgrade or
+    /// reload.
     pub(crate) is_primary_replaced: bool,
-    /// If there is a secondary passphrase, whether it was the primary before.
+    /// During a passphrase rotation, whether the secondary passphrase is the former primary. `None` without a
+    /// secondary.
     pub(crate) is_swapped: Option<bool>,
     /// The peers' reports on a passphrase rotation.
     pub(crate) reports: Arc<crate::rotation_progress::Reports>,
+    /// Whether peers learned from the topology are dialled.
     pub(crate) discovery: bool,
-    /// In a sparse mesh, the relay reason of the peers to which no direct path is sought.
+    /// In a partial (sparse) mesh, the reason shown for relayed peers to which no direct connection is being attempted.
+    /// `None` in a full mesh.
     pub(crate) default_relay_reason: Option<RelayReason>,
     /// All peer entries, including ours, sorted by name.
     pub(crate) peers: Vec<(PeerName, Arc<PeerEntry>)>,
+    /// Our live connections, sorted by peer name.
     pub(crate) connections: Vec<SharedConnection>,
-    /// The dial targets in all states.
+    /// Every address that the dial scheduler tracks, with its retry state.
     pub(crate) targets: Vec<(SocketAddr, DialTarget)>,
+    /// The direct peers, which are those that the operator named, as typed.
     pub(crate) direct_peers: Vec<String>,
-    /// The addresses of each direct peer.
+    /// The resolved addresses of each peer that the operator named.
     pub(crate) resolved: BTreeMap<String, Vec<SocketAddr>>,
+    /// The hosts whose inbound connections were recently rejected.
     pub(crate) rejections: Rejections,
-    /// The direct peers whose names have not resolved.
+    /// The peers that the operator named whose host names have not resolved.
     pub(crate) unresolved: Vec<String>,
+    /// The number of links that have ended, not counting unused links and those to ourselves.
     pub(crate) termination_count: u64,
+    /// The subnets whose peers need no data-plane encryption.
     pub(crate) trusted_subnets: Vec<Cidr>,
+    /// For each peer to which NAT traversal is being attempted, why its frames are still relayed.
     pub(crate) relay_reasons: Vec<(PeerName, RelayReason)>,
 }
 
-/// One live connection.
+/// One live connection in a [`MeshSnapshot`]. It shares the peer's features with the mesh instead of copying them.
 #[derive(Debug, Clone)]
 pub(crate) struct SharedConnection {
+    /// The id of the connection's TCP link.
     pub(crate) link: LinkId,
     /// The features that the remote peer announced.
     pub(crate) features: Arc<Features>,
+    /// The remote TCP address.
     pub(crate) remote_address: SocketAddr,
+    /// Whether the connection has a working data-plane tunnel.
     pub(crate) established: bool,
+    /// Whether the data plane is encrypted.
     pub(crate) data_encrypted: bool,
+    /// The negotiated protocol version.
     pub(crate) protocol_version: u8,
 }
 

@@ -24,7 +24,9 @@ use super::entry::PeerEntry;
 
 /// The first version that cannot be reached by counting: it would take a million changes per second for eight years.
 pub(crate) const PLAUSIBLE_VERSIONS: u64 = 1 << 48;
-/// Our entry jumps far past a forged version only if that is below this limit, so that plausible versions remain.
+/// The limit for outbidding a forged copy of our own entry. Below it, we raise our version past the forged one however
+/// large the jump. Above it only small jumps are made, so that we do not run out of versions below
+/// [`PLAUSIBLE_VERSIONS`].
 pub(crate) const BUMP_VERSION_LIMIT: u64 = 1 << 47;
 /// How far our entry may still jump above that limit.
 const SMALL_LEAD: u64 = 1 << 20;
@@ -37,7 +39,9 @@ const NEIGHBOUR_EXPIRY: Duration = Duration::from_secs(75);
 /// How long an entry that lost is refused: longer than all others need to let go of it.
 const REFUSED_FOR: Duration = Duration::from_secs(900);
 
-/// Returns the sort key that decides between two entries of one peer. The greater key wins.
+/// Returns the sort key that decides between two topology entries of one peer. The greater key wins. Version 0 ranks
+/// lowest, then versions from [`PLAUSIBLE_VERSIONS`] up, then all others. Within a rank the version decides, and then
+/// the UID.
 pub(crate) fn precedence(version: u64, uid: u64) -> (u8, u64, u64) {
     let rank = match version {
         // Placeholders, and entries made from a handshake.
@@ -59,7 +63,7 @@ pub(crate) fn can_bump_past(own: u64, forged: u64) -> bool {
 pub(crate) struct GossipSource {
     /// The neighbour's peer name.
     pub(crate) name: PeerName,
-    /// The neighbour's incarnation, from its handshake.
+    /// The neighbour's UID, which identifies one run of its daemon, from its handshake.
     pub(crate) uid: u64,
 }
 
@@ -101,18 +105,20 @@ struct Refused {
 }
 
 impl EntryConflicts {
-    /// Stores the next hop to each peer.
+    /// Stores the next hop to each peer, which decides between entries with the same version and different content.
     pub(crate) fn set_next_hops(&mut self, next_hops: BTreeMap<PeerName, PeerName>) {
         self.next_hops = next_hops;
     }
 
-    /// Returns whether a neighbour was the next hop towards another peer.
+    /// Returns whether the neighbour `source` was our next hop towards the peer `name` in the last gossip round.
+    /// Returns `false` if it is that peer itself.
     pub(crate) fn is_next_hop(&self, source: GossipSource, name: PeerName) -> bool {
         source.name != name && self.next_hops.get(&name) == Some(&source.name)
     }
 
-    /// Records that a neighbour sent a lower version than ours. Returns whether that has lasted long enough to win. For
-    /// `Neighbour`, only the first one to contradict counts, until it stops.
+    /// Records that the neighbour `by` sent a lower version of the entry of `name` than the stored one. Returns whether
+    /// that has gone on long enough for the lower version to win. For [`ConflictSource::Neighbour`], only the first
+    /// neighbour to do so counts, until it stops.
     pub(crate) fn record_contradiction(
         &mut self,
         name: PeerName,

@@ -13,7 +13,7 @@ use super::history::EntryVersion;
 use super::shortid::SHORT_IDS;
 
 impl PeerEntry {
-    /// Returns the entry's incarnation and version.
+    /// Returns the entry's version, with the UID of the daemon run that published it.
     pub(crate) fn entry_version(&self) -> EntryVersion {
         EntryVersion {
             uid: self.uid,
@@ -21,7 +21,8 @@ impl PeerEntry {
         }
     }
 
-    /// Records in the history how this entry differs from the one that it replaces, unless that is already recorded.
+    /// Records which connections differ from `old`, the entry that this one replaces, so that deltas can be computed
+    /// later. Does nothing if this entry already has a change history.
     pub(crate) fn record_changes(&mut self, old: Option<&Self>) {
         if self.history.is_dated() {
             return;
@@ -49,14 +50,14 @@ impl PeerEntry {
         }
     }
 
-    /// Sets one connection, as of the present version.
+    /// Adds or replaces the connection to `remote`, and records that it changed in the entry's current version.
     pub(crate) fn set_adjacency(&mut self, remote: PeerName, mut adjacency: Adjacency) {
         adjacency.changed_at = self.version;
         self.adjacencies.insert(remote, adjacency);
         self.history.restore(remote);
     }
 
-    /// Removes one connection, as of the present version.
+    /// Removes the connection to `remote`, and records that it was removed in the entry's current version.
     pub(crate) fn remove_adjacency(&mut self, remote: PeerName) {
         self.adjacencies.remove(&remote);
         // Record the removal even if we never had the connection: a peer that we have sent nothing yet may have it.

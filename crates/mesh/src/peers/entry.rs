@@ -1,4 +1,4 @@
-//! One entry of the table: a peer and its connections, as that peer sees them.
+//! One entry of the peer table (the link-state database): a peer and its connections, as that peer advertises them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr};
@@ -24,16 +24,19 @@ pub(super) const MEMBER_STEP: u64 = 1 << 16;
 /// The topology entry of one peer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct PeerEntry {
+    /// The peer's human-readable name, by default its host name. It is untrusted text.
     pub(crate) nickname: String,
-    /// The peer's incarnation, a random number for each run of its daemon. It is 0 in a placeholder.
+    /// The peer's incarnation, a random number for each run of its daemon. It is 0 if the peer is known only by name,
+    /// from another peer's connections.
     pub(crate) uid: u64,
     /// Change counter of this entry.
     pub(crate) version: u64,
+    /// The 12-bit id that the peer claims for tunnel headers, if any.
     pub(crate) short_id: Option<u16>,
     /// The peer's connections, by the name of the remote peer.
     pub(crate) adjacencies: BTreeMap<PeerName, Adjacency>,
     pub(super) history: History,
-    /// The revision of the table at which this version was stored.
+    /// The value of the peer table's change counter when this version was stored.
     pub(crate) revision: u64,
     /// [`Self::hash_content`], once it is in the table; not kept of our own entry.
     pub(super) content_hash: u64,
@@ -44,10 +47,13 @@ pub(crate) struct PeerEntry {
 /// One connection of a peer, as that peer sees it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Adjacency {
+    /// The TCP address of the other end.
     pub(crate) remote_address: RemoteAddress,
     /// The version of the peer's entry in which this connection last changed.
     pub(crate) changed_at: u64,
+    /// Whether the peer that advertises the connection dialled it.
     pub(crate) outbound: bool,
+    /// Whether that peer reports a working data-plane tunnel on the connection.
     pub(crate) established: bool,
 }
 
@@ -62,6 +68,7 @@ impl Adjacency {
         }
     }
 
+    /// Creates an adjacency from its gossiped form, and truncates an overlong address text.
     pub(crate) fn from_summary(summary: &ConnectionSummary) -> Self {
         let text = truncated(&summary.remote_address, ADDRESS_BYTES_MAX);
         Self {
@@ -142,12 +149,13 @@ impl PeerEntry {
         self.history.told
     }
 
-    /// Returns whether the peer takes part in the backbone.
+    /// Returns whether the peer takes part in the backbone, the partial mesh that connects a large network. Such a
+    /// peer's version is a multiple of [`MEMBER_STEP`].
     pub(crate) fn is_backbone_member(&self) -> bool {
         self.version > 0 && self.version.is_multiple_of(MEMBER_STEP)
     }
 
-    /// Returns whether a listed connection of ours leads to the peer, which keeps its entry from being collected.
+    /// Returns whether one of our links to the peer protects this entry from garbage collection.
     pub(crate) fn is_pinned(&self) -> bool {
         self.references > 0
     }
@@ -213,6 +221,7 @@ pub(crate) fn peer_label(name: PeerName, nickname: &str) -> String {
     format!("{name}({})", printable(nickname))
 }
 
+/// Returns at most the first `bytes_max` bytes of a text, cut at a character boundary.
 pub(crate) fn truncated(text: &str, bytes_max: usize) -> String {
     text[..text.floor_char_boundary(bytes_max)].to_owned()
 }

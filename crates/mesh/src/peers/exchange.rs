@@ -1,5 +1,8 @@
 //! Anti-entropy for the topology: compares digests and version lists with a neighbour, and applies its deltas
 //! (`wire::delta`).
+//!
+//! A *scope* is the subset of peer names that one comparison covers. A *placeholder* is the empty entry, at version 0,
+//! of a peer whose own entry has not arrived.
 
 use std::time::Instant;
 

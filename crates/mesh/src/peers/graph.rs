@@ -1,4 +1,5 @@
-//! The table of peers as adjacency lists of indexes, which searches walk without looking names up.
+//! The topology as a graph for breadth-first searches. Each peer is an index into the sorted peer names, so a search
+//! needs no lookups by name.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -21,10 +22,12 @@ impl AdjacencyLists {
         self.ends.push(self.neighbours.len());
     }
 
+    /// Returns the number of peers.
     pub(crate) fn len(&self) -> usize {
         self.ends.len()
     }
 
+    /// Returns the indexes of a peer's neighbours, in ascending order.
     pub(crate) fn neighbours_of(&self, peer: usize) -> impl Iterator<Item = usize> + '_ {
         let start = peer.checked_sub(1).map_or(0, |before| self.ends[before]);
         self.neighbours[start..self.ends[peer]]
@@ -32,13 +35,14 @@ impl AdjacencyLists {
             .map(|index| *index as usize)
     }
 
-    /// Searches breadth first: level by level, ascending within a level, and the first finder wins. `visit` gets the finder
-    /// and the peer found, and returns whether the search continues through that peer.
+    /// Runs a breadth-first search from the peer `from`, in ascending index order within each level. Calls
+    /// `visit(parent, peer)` once for each peer, when it is first reached. The search continues through that peer only
+    /// if `visit` returns `true`.
     pub(crate) fn breadth_first(&self, from: usize, visit: impl FnMut(usize, usize) -> bool) {
         self.breadth_first_from_all(vec![from], visit);
     }
 
-    /// Like [`Self::breadth_first`], but from several peers at once.
+    /// Like [`Self::breadth_first`], but starts from all peers in `level` at once.
     pub(crate) fn breadth_first_from_all(
         &self,
         mut level: Vec<usize>,
@@ -63,7 +67,7 @@ impl AdjacencyLists {
         }
     }
 
-    /// Returns for each peer whether a path leads to it.
+    /// Returns, by peer index, whether a path leads from `from` to that peer.
     pub(crate) fn reachable_from(&self, from: usize) -> Vec<bool> {
         let mut is_reached = vec![false; self.len()];
         is_reached[from] = true;
@@ -96,19 +100,19 @@ impl AdjacencyLists {
     }
 }
 
-/// The topology at one revision of the table.
+/// The topology as a graph over peer indexes, built from one revision of the peer table.
 #[derive(Debug, Default)]
 pub(crate) struct Graph {
     /// The peer names in ascending order, so that indexes sort like names.
     pub(crate) names: Vec<PeerName>,
-    /// The index of this peer.
+    /// The index of the local peer in `names`.
     pub(crate) own_index: usize,
-    /// The neighbours that each peer lists, established or not.
+    /// For each peer, the neighbours to which its topology entry lists a connection, whether or not the tunnel works.
     pub(crate) listed: AdjacencyLists,
     /// Whom each peer lists as established, whatever the other end says.
     established: AdjacencyLists,
     working: OnceLock<AdjacencyLists>,
-    /// Whether each peer takes part in the backbone.
+    /// By peer index, whether the peer takes part in the backbone, the partial mesh that connects a large network.
     pub(crate) is_backbone_member: Vec<bool>,
     /// Whether each peer lists only peers that have an entry.
     is_complete: Vec<bool>,
@@ -116,11 +120,12 @@ pub(crate) struct Graph {
 }
 
 impl Graph {
+    /// Returns the index of a peer, or `None` if it is not in the graph.
     pub(crate) fn index(&self, name: PeerName) -> Option<usize> {
         self.names.binary_search(&name).ok()
     }
 
-    /// Returns the links that both ends list as established.
+    /// Returns the edges that both ends list as established, which means that their tunnel works in both directions.
     pub(crate) fn mutually_established(&self) -> &AdjacencyLists {
         self.working.get_or_init(|| self.established.symmetric())
     }

@@ -70,11 +70,12 @@ impl History {
     }
 }
 
-/// The incarnation and version of a topology entry, as the base of a delta. Incarnation 0 means that there is no usable
-/// base.
+/// Identifies one version of a peer's topology entry, as the base against which a delta is computed.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct EntryVersion {
+    /// The UID of the daemon run (incarnation) that published the entry. 0 means that there is no usable base.
     pub(crate) uid: u64,
+    /// The entry's change counter.
     pub(crate) version: u64,
 }
 

@@ -26,8 +26,8 @@ pub(crate) struct MergeResult {
     pub(crate) outdated: BTreeSet<PeerName>,
     /// Whether we raised our own version past an entry left by an earlier run of this peer.
     pub(crate) bumped_own: bool,
-    /// Our neighbours whose stored entry differs from the payload. The same payload must be merged again if one of them
-    /// sends it.
+    /// The connected peers, other than the sender, whose stored entry differs from the one in the payload. A peer's
+    /// word on its own entry counts for more, so the same payload must be merged again if one of them sends it.
     pub(crate) contested: Vec<PeerName>,
 }
 
@@ -109,8 +109,9 @@ impl PeerTable {
             && !self.get(name).is_some_and(PeerEntry::is_pinned)
     }
 
-    /// Records it if a neighbour's version is lower than the stored one. Returns whether that contradiction has lasted
-    /// long enough to win.
+    /// Checks whether a neighbour's version of an entry is lower than the stored one, and if so records the
+    /// contradiction. Returns whether it has gone on so long that the stored entry counts as forged and must be
+    /// replaced.
     pub(crate) fn is_overruled_by(
         &mut self,
         source: GossipSource,
@@ -136,7 +137,8 @@ impl PeerTable {
             && conflicts.record_contradiction(entry.name, source.name, conflict_source, now)
     }
 
-    /// Raises our entry's version past one that a neighbour holds and we never published. Returns whether it did.
+    /// Raises the version of our own entry past that of `entry`, a copy of it that a neighbour holds but that this run
+    /// never published. Returns whether it did. An implausibly high version is not followed.
     pub(crate) fn bump_version_past(&mut self, entry: &KnownEntry) -> bool {
         let own = self.own();
         let is_known = (entry.version, entry.uid) == (own.version, own.uid);

@@ -10,9 +10,11 @@ pub(crate) const SHORT_IDS: u16 = 4096;
 /// How often a random id is tried before all free ones are listed.
 const RANDOM_TRIES: usize = 10;
 
-/// All claims on short ids.
+/// Records which peers claim each short id in their topology entries.
 ///
-/// The owner of an id is the lowest-named claimant. Invariant: every id here has one.
+/// If several peers claim an id, the one with the lowest name owns it. A peer can also hold an id *tentatively*: it
+/// uses the id, or did before it restarted, but its topology entry does not claim it yet. A tentative holder owns the
+/// id only while no peer claims it. Invariant: every id in `claimants` has at least one claimant.
 #[derive(Debug, Default)]
 pub(crate) struct ShortIds {
     claimants: BTreeMap<u16, BTreeSet<PeerName>>,
@@ -45,13 +47,13 @@ impl ShortIds {
         }
     }
 
-    /// Sets the id that a peer intends to claim.
+    /// Sets or clears a peer's tentative id: one that it uses but has not yet claimed in its topology entry.
     pub(crate) fn set_tentative(&mut self, peer: PeerName, id: Option<u16>) {
         self.changed |= self.tentative.remove(&peer) != id;
         self.tentative.extend(id.map(|id| (peer, id)));
     }
 
-    /// Returns the id that a peer intends to claim.
+    /// Returns a peer's tentative id: one that it uses but has not yet claimed in its topology entry.
     pub(crate) fn tentative(&self, peer: PeerName) -> Option<u16> {
         self.tentative.get(&peer).copied()
     }
@@ -66,7 +68,8 @@ impl ShortIds {
         owners
     }
 
-    /// Returns the peer that owns an id.
+    /// Returns the owner of an id: the claimant with the lowest name, or, if there is none, a peer that holds it
+    /// tentatively.
     pub(crate) fn owner(&self, id: u16) -> Option<PeerName> {
         let tentative = || {
             self.tentative

@@ -1,6 +1,9 @@
 //! The peer table: the topology entry of every known peer, with size limits and garbage collection.
 //!
 //! Our own entry is one of them, and only local events change it.
+//!
+//! An *incarnation* (UID) is one run of a peer's daemon. A *short id* is the 12-bit id of a peer in tunnel headers. The
+//! *backbone* is the partial mesh that connects a large network.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -147,7 +150,8 @@ impl PeerTable {
         neighbours.filter_map(move |neighbour| self.get(*neighbour)?.adjacencies.get(&name))
     }
 
-    /// Returns where the peers listen, once for each connection to them. `port` is ours.
+    /// Returns the TCP address at which each peer probably listens, once for each connection to it in the topology. For
+    /// a connection that the peer dialled, our own `port` is assumed.
     pub(crate) fn listen_addresses(
         &self,
         port: u16,
@@ -232,7 +236,7 @@ impl PeerTable {
         }
     }
 
-    /// Undoes one [`Self::pin`].
+    /// Undoes one [`Self::pin`]. An entry without pins is garbage collected once its peer is unreachable.
     pub(crate) fn unpin(&mut self, name: PeerName) {
         let entry = self.peers.get_mut(&name);
         let entry = Arc::make_mut(entry.expect("a held entry is not collected"));
@@ -288,7 +292,7 @@ impl PeerTable {
         true
     }
 
-    /// Makes sure that the peers a peer is connected to have entries, as far as there is room.
+    /// Adds an empty entry for each neighbour of the peer `name` that has none yet, up to [`PEERS_MAX`] entries.
     pub(crate) fn add_placeholders(&mut self, name: PeerName) {
         let Some(peer) = self.peers.get(&name) else {
             return;
@@ -305,14 +309,16 @@ impl PeerTable {
         }
     }
 
-    /// Returns the short id that we claim, or intend to.
+    /// Returns our short id: the one in our entry, or the one that [`Self::withhold_short_id`] has taken out of it.
     pub(crate) fn own_short_id(&self) -> Option<u16> {
         self.own()
             .short_id
             .or_else(|| self.short_ids.tentative(self.us))
     }
 
-    /// Takes our short id out of our entry, which nobody may have seen yet.
+    /// Removes our short id from our entry until [`Self::claim_short_id`], so that we do not take it from a peer that
+    /// already uses it. We keep using it meanwhile. Call it only before our entry was first sent, because the version
+    /// does not change.
     pub(crate) fn withhold_short_id(&mut self) {
         let own = self.peers.get_mut(&self.us).map(Arc::make_mut);
         if let Some(id) = own.and_then(|own| own.short_id.take()) {
@@ -321,7 +327,7 @@ impl PeerTable {
         }
     }
 
-    /// Claims the withheld short id, or a free one if another peer has it.
+    /// Puts the id that [`Self::withhold_short_id`] removed back into our entry, or a free one if another peer owns it.
     pub(crate) fn claim_short_id(&mut self, rng: &mut impl Rng) {
         let Some(intended) = self.short_ids.tentative(self.us) else {
             return;
@@ -352,8 +358,8 @@ impl PeerTable {
         true
     }
 
-    /// Drops every entry that is neither reachable from us nor held (docs/protocol/mesh.md 8.5), and returns
-    /// the names and labels of what was dropped.
+    /// Removes every entry that is neither reachable from us nor pinned by a link (docs/protocol/mesh.md 8.5). Returns
+    /// the name and log label of each removed peer.
     pub(crate) fn collect_garbage(&mut self) -> Vec<(PeerName, String)> {
         let graph = self.graph();
         let all = self
@@ -377,7 +383,7 @@ impl PeerTable {
         doomed
     }
 
-    /// Returns the present topology in the form that searches use.
+    /// Returns the current topology as a graph for route calculation. It is cached until an entry changes.
     pub(crate) fn graph(&mut self) -> Arc<Graph> {
         if self.graph.revision != Some(self.revision) {
             self.graph = Arc::new(self.graph.updated(self.us, &self.peers, self.revision));

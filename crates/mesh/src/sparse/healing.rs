@@ -3,6 +3,9 @@
 //! Each side of a partition closes its own hash rings, and forgets the other peers. It can find them again through the
 //! neighbours that went silent, and the addresses that the operator named. A named address is skipped while its peer is
 //! reachable anyway.
+//!
+//! A *named* address is one that the operator gave as a peer. A *lost* neighbour is one whose link went silent. The
+//! *backbone* is the set of links that keeps a sparse (partial) mesh connected.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
@@ -55,6 +58,7 @@ pub(crate) struct PartitionRepair {
 
 /// The inputs to [`PartitionRepair::review`].
 pub(crate) struct NetworkState<'a> {
+    /// The topology entries of all known peers.
     pub(crate) peers: &'a PeerTable,
     /// The peers that frames can reach, with their next hops.
     pub(crate) routes: &'a BTreeMap<PeerName, PeerName>,
@@ -64,10 +68,12 @@ pub(crate) struct NetworkState<'a> {
     pub(crate) outbound_peers: BTreeMap<SocketAddr, PeerName>,
     /// Our own TCP port.
     pub(crate) port: u16,
+    /// Whether this peer runs a sparse mesh rather than a full one.
     pub(crate) is_sparse: bool,
 }
 
 impl PartitionRepair {
+    /// Returns when [`Self::review`] next has addresses to dial, if it has any pending.
     pub(crate) fn due(&self) -> Option<Instant> {
         self.next_round.into_iter().chain(self.next_step).min()
     }
@@ -80,8 +86,8 @@ impl PartitionRepair {
             .collect()
     }
 
-    /// Remembers a peer that was cut off. Not for one that closed its link, because it may have left for another
-    /// network.
+    /// Remembers a neighbour whose link went silent, so that it is redialled. Do not call it for a peer that closed its
+    /// link, because that peer may have left for another network.
     pub(crate) fn note_lost(&mut self, peer: PeerName, address: SocketAddr, now: Instant) {
         self.lost.retain(|(lost, ..)| *lost != peer);
         self.lost.truncate(LOST_MAX - 1);
@@ -95,7 +101,8 @@ impl PartitionRepair {
             .any(|(address, owner)| *owner == peer && !self.skipped.contains(address))
     }
 
-    /// Decides which named addresses are skipped. Returns the addresses to dial once.
+    /// Updates [`Self::skipped`] from the current network state. Returns the lost neighbours and unreached named
+    /// addresses that are due for one dial now, each with the peers that are acceptable there.
     pub(crate) fn review(
         &mut self,
         at: &NetworkState<'_>,

@@ -12,7 +12,7 @@ use super::{Registry, from_wire};
 use crate::ZoneChange;
 
 impl Registry {
-    /// Serialises the entries of all reachable peers for a handover.
+    /// Serialises the DNS entries of all reachable peers, for the daemon process that replaces this one in an upgrade.
     pub fn hand_over(&self) -> Writer {
         let mut out = Writer::default();
         out.put(&self.version_floor).put(&self.seen().count());
@@ -33,8 +33,8 @@ impl Registry {
         out
     }
 
-    /// Restores the entries from a handover, and must be the first call. Returns the live names, which appear in no
-    /// output.
+    /// Restores what [`Self::hand_over`] wrote, and must be the first call on a new registry. Returns the live names as
+    /// zone updates, which `poll_output` does not repeat, or `None` if the data is malformed.
     pub fn resume(&mut self, mut from: Reader<'_>, now: Instant) -> Option<Vec<ZoneChange>> {
         self.version_floor = from.take()?;
         for _ in 0..from.take::<usize>()? {

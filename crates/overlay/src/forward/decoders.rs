@@ -100,17 +100,19 @@ impl<'p> Decoder<'p, Framings> for SleeveDecoder<'p> {
 pub trait HandshakeHandler {
     /// Returns the table of WireGuard sessions.
     fn table(&self) -> &LookupTables;
-    /// Queues an event for that thread. Returns false if the event was dropped.
+    /// Queues an event for the handshake thread. Returns false if the event was dropped.
     fn queue_event(&self, event: Event) -> bool;
-    /// Queues a handshake or cookie message for that thread.
+    /// Queues a WireGuard handshake or cookie message for the handshake thread.
     fn queue_handshake(&self, from: Endpoint, message: &[u8]);
 }
 
 /// The reason why a WireGuard message is dropped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum BadMessage {
+    /// Userspace WireGuard rejected the message.
     #[error(transparent)]
     Refused(ReceiveError),
+    /// The message was authentic, but the packet inside is invalid.
     #[error(transparent)]
     Packet(BadPacket),
 }

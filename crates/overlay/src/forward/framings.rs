@@ -17,11 +17,11 @@ use crate::wireguard::framing::{WireguardFraming, WireguardTunnel};
 
 /// A tunnel of any kind that the data-plane threads send on.
 pub enum Tunnel {
-    /// For a sleeve tunnel.
+    /// A sleeve tunnel.
     Sleeve(Arc<SleeveTunnel>),
-    /// For a WireGuard tunnel.
+    /// A WireGuard tunnel.
     Wireguard(WireguardTunnel),
-    /// For the TCP tunnel, which shares sleeve's keys and sequence numbers.
+    /// The TCP tunnel, which shares sleeve's keys and sequence numbers.
     Tcp(Arc<SleeveTunnel>),
 }
 
@@ -43,7 +43,7 @@ impl Hop<Framings> {
     }
 }
 
-/// The framings of all kinds of tunnel, for one snapshot of the forwarding table.
+/// The encapsulations of sleeve and WireGuard combined into one [`Framing`], for one snapshot of the forwarding table.
 #[derive(Clone)]
 pub struct Framings {
     pub(super) sleeve: SleeveFraming,

@@ -19,12 +19,12 @@ use crate::mac::{Learned, MacTable, is_announcement};
 pub enum PuntedWork {
     /// Send the frame to the destination in the envelope.
     Unicast(Envelope),
-    /// Flood the frame to the neighbours that the threads serve. The eBPF programs have sent the other copies.
+    /// Flood the frame to the neighbours whose tunnels run in userspace. The eBPF programs have sent the other copies.
     PartialFlood {
         /// The peer at which the frame entered the overlay.
         origin: PeerName,
     },
-    /// Flood the frame to all neighbours that get a copy.
+    /// Flood the frame to every neighbour in its origin's flood list. The eBPF programs have sent no copies.
     FullFlood {
         /// The peer at which the frame entered the overlay.
         origin: PeerName,

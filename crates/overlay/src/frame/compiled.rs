@@ -19,13 +19,14 @@ pub struct UdpPath {
     pub link: LinkId,
     /// The peer's UDP address.
     pub to: SocketAddr,
-    /// The source address that the peer knows us by. If it is gone or of the other family, any address is used.
+    /// The local source address that the peer expects. If this host no longer has it, or it is of the wrong IP version,
+    /// any address is used.
     pub from: Option<IpAddr>,
     /// Largest UDP payload of a DF datagram, in bytes.
     pub max_payload_bytes: usize,
     /// Whether probes showed a larger path MTU than the one that the kernel has cached.
     pub exceeds_kernel_mtu: bool,
-    /// Whether probes showed that GSO batches get through.
+    /// Whether probes showed that datagrams sent in UDP GSO batches get through.
     pub allows_gso: bool,
 }
 
@@ -41,13 +42,14 @@ pub struct Hop<F: Framing> {
     pub limits: TunnelLimits,
     /// The tunnel's underlay path, once the peer's address is known.
     pub path: Option<UdpPath>,
-    /// Whether this tunnel is selected to carry traffic. Probes are sent regardless.
+    /// Whether this tunnel is selected to carry traffic. Heartbeats and MTU probes are sent regardless.
     pub is_chosen: bool,
     /// Whether the tunnel has carried traffic since its last probe.
     pub activity: ActivityFlags,
     /// The link's counters, which last as long as the connection.
     pub counters: Arc<LinkCounters>,
-    /// The neighbour's next tunnel, if it has more. That one takes the frames whose envelope this one cannot encode.
+    /// The next tunnel to the same neighbour, as a linked list. It takes the frames whose origin or destination this
+    /// tunnel's header cannot encode.
     pub other: Option<Box<Self>>,
 }
 
@@ -92,7 +94,7 @@ fn is_first(flag: &AtomicBool) -> bool {
     !flag.load(Relaxed) && !flag.swap(true, Relaxed)
 }
 
-/// The immutable forwarding table that the threads use until the next one is published.
+/// The immutable forwarding table that the data-plane threads use until the next one is published.
 pub struct CompiledTable<F: Framing> {
     /// The encapsulation of datagrams.
     pub framing: F,
@@ -157,12 +159,12 @@ impl<F: Framing> CompiledTable<F> {
         hop.map(|hop| (hop, hop.path)).ok_or(DropReason::NoTunnel)
     }
 
-    /// Returns the neighbour of this name, whether or not it carries traffic.
+    /// Returns the tunnel to the neighbour of this name, whether or not it is selected to carry traffic.
     pub fn neighbour(&self, name: PeerName) -> Option<&Hop<F>> {
         self.hops[self.fib.direct_hop(name)?.index()].as_ref()
     }
 
-    /// Returns the neighbour of a link, whether or not it carries traffic.
+    /// Returns the tunnel of this link, whether or not it is selected to carry traffic.
     pub fn link(&self, link: LinkId) -> Option<&Hop<F>> {
         let next = self.links.get(&link)?;
         self.hops[next.index()].as_ref()

@@ -13,11 +13,13 @@ pub enum DropReason {
     SpanningTree,
     /// Captured, but the destination is on our own bridge.
     LocalDestination,
-    /// Captured with a source address that lives at another peer: our own injected frame.
+    /// Captured from the bridge with a source MAC address that was learned at another peer, so it is taken for a frame
+    /// that this host injected itself.
     Injected,
     /// Origin or destination is not a peer we know.
     UnknownPeer,
-    /// A heartbeat or probe that is not from the neighbour to this host, or whose padding is not zero.
+    /// A heartbeat or probe (a "special frame") that is not addressed from the neighbour to this host, or whose padding
+    /// is not zero.
     ForeignSpecial,
     /// A frame that originated on this host came back.
     OwnOrigin,
@@ -31,7 +33,8 @@ pub enum DropReason {
     AwaitingContact,
     /// Exceeds the tunnel's MTU; the sender gets an ICMP error.
     TooBig,
-    /// A flooded copy with DF set that exceeds the tunnel's MTU. Its destination is not known yet.
+    /// A flooded frame with DF set exceeds the tunnel's MTU. No ICMP error is sent, because the frame's destination may
+    /// not be behind this tunnel.
     TooBigBroadcast,
     /// The frame does not fit into one datagram.
     TooBigDatagram,
@@ -57,7 +60,7 @@ pub enum DropReason {
     EventQueueFull,
     /// The send queue of a TCP tunnel is full.
     TcpQueueFull,
-    /// The frame came from a neighbour that is not on the path from its origin.
+    /// The frame failed the reverse-path check: it came from a neighbour that is not on the path from its origin.
     ReversePath,
 }
 
@@ -142,7 +145,7 @@ pub struct Counters {
     pub datagrams_in: AtomicU64,
     /// Receive calls that gave datagrams; the kernel merges several into one where it can.
     pub receive_buffers: AtomicU64,
-    /// Datagrams of bursts that GRO failed to coalesce.
+    /// Datagrams that arrived in bursts but were not coalesced by the kernel's UDP GRO.
     pub datagrams_unmerged: AtomicU64,
     /// Heartbeats from a sender without a tunnel. They are normal: one end sets up its tunnel before the other.
     pub stray_heartbeats: AtomicU64,
@@ -192,7 +195,7 @@ pub struct LinkCounters {
     drops: [AtomicU64; DropReason::ALL.len()],
     sent: Volume,
     received: Volume,
-    /// For how long datagrams have failed to decrypt.
+    /// Tracks for how long this link's datagrams have been failing to decrypt.
     pub(crate) undecryptable: FailureStreak,
 }
 

@@ -20,7 +20,7 @@ pub trait Decoder<'p, F: Framing> {
     /// Authenticates and decrypts one datagram in place.
     fn open(&mut self, datagram: &mut [u8]) -> Decoded<'p, F, Self::Error>;
 
-    /// Parses the first frame in `body`, the unread rest of the datagram that was decrypted last.
+    /// Parses the first frame in `body`, which is the not yet parsed part of the most recently decrypted datagram.
     fn first_frame(&self, body: &[u8]) -> Option<Result<ParsedFrame, Self::Error>>;
 }
 
@@ -30,9 +30,9 @@ pub enum Decoded<'p, F: Framing, E> {
     Frames(&'p Hop<F>, Range<usize>),
     /// A message without frames, such as a handshake or keepalive, that has been handled.
     Consumed,
-    /// Apparently a heartbeat, from a sender without a tunnel.
+    /// A datagram that has the length of a heartbeat, from a sender to which this host has no tunnel.
     StrayHeartbeat,
-    /// Any other datagram that belongs to no tunnel, and the reason to drop it.
+    /// A datagram that belongs to no tunnel and is not a stray heartbeat, with the reason to drop it.
     Unattributed(DropReason),
     /// The datagram is authentic, but the replay window rejected it.
     Replayed(&'p Hop<F>),

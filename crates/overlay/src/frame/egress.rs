@@ -29,7 +29,8 @@ const WORTH_BATCHING: usize = 3;
 pub struct InjectMetadata {
     /// The frame's origin and destination peers.
     pub envelope: Envelope,
-    /// Whether they may pass copies on, if it is for this host and its destination address is not local.
+    /// Whether the eBPF programs may flood the frame to other peers, if it is addressed to this host but its
+    /// destination MAC address is not local.
     pub may_flood: bool,
 }
 
@@ -54,7 +55,7 @@ pub trait PacketSink<F: Framing> {
         bytes: &[u8],
         datagram_bytes: usize,
     );
-    /// Writes one frame, made of these ranges of the arena, to the TAP.
+    /// Writes one frame to the TAP. The frame is the concatenation of the ranges `parts` of the buffer `arena`.
     fn inject(
         &mut self,
         injection: InjectMetadata,
@@ -96,7 +97,7 @@ pub struct OutgoingFrame<'f> {
     pub frame: &'f [u8],
     /// The segmentation layout, if this is a GSO frame.
     pub gso_layout: Option<&'f GsoLayout>,
-    /// Whether this is one of several copies of a broadcast.
+    /// Whether the frame is being flooded, so that this is one of several copies.
     pub is_copy: bool,
 }
 
@@ -115,10 +116,12 @@ impl IcmpError {
         Some(Self { bytes, len })
     }
 
-    /// Addresses the answer to the sender of the frame with this envelope, and returns its own envelope.
+    /// Addresses this ICMP error to the sender of the oversized frame, whose envelope is `offending`. Returns the
+    /// error's own envelope.
     ///
-    /// The origin and the destination answer as the destination. A relay answers in its own name and with its bridge's MAC
-    /// address, because the destination's frames may take another path, and this one would fail the reverse path check.
+    /// The frame's origin and destination peers send the error in the destination's name. A relay uses its own name and
+    /// its bridge's MAC address, because the destination's frames may take another path, and the error would then fail
+    /// the reverse-path check.
     pub(crate) fn address_to_sender(&mut self, us: PeerName, offending: Envelope) -> Envelope {
         let is_relay = us != offending.origin && us != offending.destination;
         if is_relay {
@@ -167,7 +170,8 @@ impl<F: Framing> Egress<F> {
         }
     }
 
-    /// Queues one frame for one neighbour. Returns the ICMP error to send to the frame's sender, if any.
+    /// Queues one frame for one neighbour; `way` is its tunnel and underlay path. Returns the ICMP error to send to the
+    /// frame's sender, if any.
     pub fn send(
         &mut self,
         framing: &F,

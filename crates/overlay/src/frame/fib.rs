@@ -103,7 +103,7 @@ impl Fib {
         self.hop_count
     }
 
-    /// Returns the peer itself as a next hop, if it is one.
+    /// Returns the [`NextHop`] entry of this peer itself, or `None` if the peer is not a next hop.
     pub fn direct_hop(&self, peer: PeerName) -> Option<NextHop> {
         self.peers.get(&peer)?.hop
     }
@@ -113,7 +113,7 @@ impl Fib {
         self.peers.get(&peer)?.next
     }
 
-    /// Returns the hops that get a copy of what this peer floods.
+    /// Returns the neighbours to which this host forwards a frame that `origin` floods.
     pub fn flood_hops(&self, origin: PeerName) -> &[NextHop] {
         self.peers.get(&origin).map_or(&[], |way| &way.flood_hops)
     }
@@ -171,12 +171,13 @@ pub enum ReceiveVerdict<'w, S> {
         /// The neighbour to send the frame to.
         next_hop: NextHop,
     },
-    /// Inject into our bridge after learning its source address at the origin, and pass a copy to
-    /// each of these neighbours, each being its own copy's destination.
+    /// Learn the frame's source MAC address at its origin peer, write the frame to the local bridge, and send a copy to
+    /// each neighbour in `pass_on`. Each copy's destination is that neighbour.
     Deliver {
         /// Neighbours that get a copy; empty unless this is a broadcast.
         pass_on: &'w [NextHop],
-        /// Whether it came from our parent in the origin's tree. Only then may the eBPF programs flood it.
+        /// Whether the frame came from this host's parent in the origin's broadcast tree. Only then may the eBPF
+        /// programs flood it.
         may_flood: bool,
     },
 }

@@ -39,12 +39,13 @@ pub struct ParsedFrame {
 pub struct WrittenFrame<'f> {
     /// The Ethernet frame.
     pub bytes: &'f [u8],
-    /// The GSO frame that this frame was just segmented from, if any.
+    /// The layout of the GSO frame that this frame was just segmented from, if any.
     pub gso_layout: Option<&'f GsoLayout>,
 }
 
 impl WrittenFrame<'_> {
-    /// Returns the Internet checksum [`sum`] of the frame, or a number that folds to the same value.
+    /// Returns the frame's ones' complement [`sum`] (RFC 1071), not yet folded to 16 bits. For a segment of a GSO frame
+    /// it is derived from the headers, and equals that sum only after folding.
     #[inline]
     pub fn sum(self) -> u64 {
         match self.gso_layout {
@@ -54,8 +55,8 @@ impl WrittenFrame<'_> {
     }
 }
 
-/// The encapsulation of one kind of tunnel. A value holds the peer identifiers of one snapshot that frame headers may
-/// use. State that lasts as long as a tunnel is in [`Self::Tunnel`].
+/// The encapsulation of one kind of tunnel. A value holds what frame headers need from one forwarding table, such as
+/// peer names or short ids. State that lasts as long as a tunnel is in [`Self::Tunnel`].
 pub trait Framing: Clone {
     /// The state of one tunnel, shared by both directions and all threads: keys, sequence numbers and replay windows.
     type Tunnel;

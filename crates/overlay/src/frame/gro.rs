@@ -17,8 +17,8 @@ use crate::frame::segment::{Gso, NEEDS_CHECKSUM, VnetHeader, to_u16};
 const FLOWS: usize = 8;
 /// The maximum number of frames in one coalesced frame, which is the kernel's limit for UDP.
 pub const PARTS_MAX: usize = 64;
-/// Largest merged frame for a bridge, in bytes. Below the `gso_max_size` of container interfaces, or the kernel would
-/// cut it again in software.
+/// The largest coalesced frame that is written to a bridge, in bytes. It is below the `gso_max_size` of container
+/// interfaces, or the kernel would segment the frame again in software.
 pub const BRIDGED_BYTES_MAX: usize = 60_200;
 /// The upper limit in bytes of any coalesced frame, so that its length fits an IP header.
 pub const MERGED_BYTES_MAX: usize = 65_535;

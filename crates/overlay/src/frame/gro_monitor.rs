@@ -25,10 +25,10 @@ pub struct ReceiveBuffer {
     pub datagrams: u64,
 }
 
-/// The finding that a window of burst datagrams arrived without being coalesced.
+/// A report that the kernel's UDP GRO did not coalesce the bursts of datagrams in one measurement window.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct GroFailure {
-    /// The number of datagrams in the window.
+    /// The number of burst datagrams in the measurement window.
     pub datagrams: u64,
     /// Whether to log a warning now. Warnings are rate-limited.
     pub should_log: bool,
@@ -55,8 +55,8 @@ impl GroMonitor {
         self.burst = None;
     }
 
-    /// Records a receive buffer, and returns a finding if GRO failed for a whole window. `now_millis` is coarse
-    /// monotonic time.
+    /// Records a receive buffer, and returns a report if GRO failed for a whole measurement window. `now_millis` is
+    /// coarse monotonic time.
     pub fn observe(&mut self, buffer: ReceiveBuffer, now_millis: u64) -> Option<GroFailure> {
         if buffer.datagram_bytes < FULL_SIZE_BYTES {
             self.burst = None;

@@ -150,7 +150,7 @@ impl<F: Framing> GsoBatch<F> {
         self.append_segment(envelope, (frame_bytes, None), write)
     }
 
-    /// Like [`Self::append`], for a frame that may be a segment of a GSO frame.
+    /// Like [`Self::append`], for a frame that may be a segment of a GSO frame. `gso_layout` describes that frame.
     pub fn append_segment(
         &mut self,
         envelope: Envelope,

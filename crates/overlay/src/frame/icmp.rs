@@ -8,7 +8,8 @@ use wire::ethernet::{
 
 /// The most that is quoted of an IPv6 packet. Kernels look behind its extension headers to find the socket.
 const QUOTED_IPV6_BYTES_MAX: usize = IPV6_HEADER_BYTES + 64;
-/// The maximum size of an error frame: Ethernet, IPv6 and ICMPv6 headers and the quote. IPv4 errors are shorter.
+/// The maximum size of an ICMP error frame: Ethernet, IPv6 and ICMPv6 headers and the quoted start of the oversized
+/// packet. IPv4 errors are shorter.
 pub const ERROR_BYTES_MAX: usize = ETHERNET_BYTES + IPV6_HEADER_BYTES + 8 + QUOTED_IPV6_BYTES_MAX;
 /// ICMPv6 types below this one report errors.
 const ICMPV6_INFORMATION: u8 = 128;

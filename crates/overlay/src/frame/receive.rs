@@ -93,7 +93,7 @@ impl<F: Framing> ReceivePath<F> {
     }
 
     /// Processes the result of one receive call: datagrams of `datagram_bytes` each (the last may be shorter) at
-    /// `range` of the arena. The range must stay untouched until `flush`.
+    /// `range` of the receive buffer `arena`. The range must stay untouched until `flush`.
     pub fn handle_datagrams<'p>(
         &mut self,
         ctx: ReceiveContext<'p, F>,

@@ -20,6 +20,7 @@ pub(crate) struct ReversePath {
 }
 
 impl ReversePath {
+    /// Creates the check for an origin. `parent` is this host's parent in that origin's broadcast tree.
     pub(crate) fn new(parent: PeerName) -> Self {
         Self {
             parent: Some(parent),
@@ -27,7 +28,8 @@ impl ReversePath {
         }
     }
 
-    /// Returns whether frames from this neighbour may be passed on.
+    /// Returns whether the neighbour is this host's parent in the origin's broadcast tree. Only the parent's frames may
+    /// be forwarded to other peers.
     pub(crate) fn is_parent(&self, neighbour: PeerName) -> bool {
         self.parent == Some(neighbour)
     }

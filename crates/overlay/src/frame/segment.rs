@@ -12,10 +12,15 @@ pub const VNET_HEADER_BYTES: usize = 10;
 /// Header flag: the checksum at `checksum_start + checksum_offset` is partial.
 pub const NEEDS_CHECKSUM: u8 = 1;
 
+/// The IP protocol number of TCP.
 pub(crate) const TCP: u8 = 6;
+/// The IP protocol number of UDP.
 pub(crate) const UDP: u8 = 17;
+/// The TCP flag FIN.
 pub(crate) const FIN: u8 = 0x01;
+/// The TCP flag PSH.
 pub(crate) const PSH: u8 = 0x08;
+/// The TCP flag CWR (congestion window reduced).
 pub(crate) const CWR: u8 = 0x80;
 const IPV4: [u8; 2] = [0x08, 0x00];
 const IPV6: [u8; 2] = [0x86, 0xdd];
@@ -85,7 +90,7 @@ impl VnetHeader {
     }
 }
 
-/// A GSO frame or partial checksum whose headers contradict each other.
+/// The error for a GSO frame or partial checksum whose headers contradict each other.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("malformed super-frame")]
 pub struct BadGsoFrame;
@@ -181,7 +186,7 @@ impl GsoLayout {
         self.headers + self.segment.min(self.payload - index * self.segment)
     }
 
-    /// Writes segment `index` to `out`, which must have room for `frame_bytes()`, and returns its length.
+    /// Writes segment `index` to `out`, which must have room for `max_segment_bytes()`, and returns its length.
     pub fn write(&self, frame: &[u8], index: usize, out: &mut [u8]) -> usize {
         let start = index * self.segment;
         let end = (start + self.segment).min(self.payload);
@@ -216,9 +221,9 @@ impl GsoLayout {
         len
     }
 
-    /// Returns the [`sum`] of a frame that [`Self::write`] made, without reading its payload again: with its checksum,
-    /// all behind the IP header adds up to the complement of the pseudo-header (Linux calls that local checksum
-    /// offload).
+    /// Returns the ones' complement [`sum`] of a segment that [`Self::write`] made, without reading its payload again.
+    /// A transport header and payload with a valid checksum add up to the complement of the pseudo-header, so the
+    /// headers are enough (Linux calls this local checksum offload).
     #[inline]
     pub fn sum_of(&self, segment: &[u8]) -> u64 {
         if !self.transport.is_multiple_of(2) {

@@ -10,7 +10,8 @@ const LASTING_MILLIS: u64 = 5_000;
 /// A streak ends after this time without a failure. It is longer than the interval of an idle tunnel's heartbeats.
 const GAP_MILLIS: u64 = 30_000;
 
-/// The current series of failures of one connection. Threads that race here misplace its start by a moment at most.
+/// The current series of decryption failures on one connection. Threads update it without a lock; a race only shifts
+/// its start time slightly.
 #[derive(Default)]
 pub(crate) struct FailureStreak {
     began_millis: AtomicU64,
@@ -18,7 +19,7 @@ pub(crate) struct FailureStreak {
 }
 
 impl FailureStreak {
-    /// Records a failure, and returns whether failures have continued for long enough to be reported.
+    /// Records a decryption failure, and returns whether failures have continued for long enough to be reported.
     pub(crate) fn record_failure(&self, now_millis: u64) -> bool {
         if self.ends_millis.load(Relaxed) <= now_millis {
             self.began_millis.store(now_millis, Relaxed);

@@ -17,6 +17,7 @@ const BLOCKED: [Option<Direction>; 4] = [
 ];
 
 impl PathSelector {
+    /// Serialises the state and health of every tunnel for the next process in a handover.
     pub(crate) fn save_state(&self, out: &mut Writer) {
         // The connection of the last resort is not handed over, and release 0.1.0 does not know the kind.
         let entries = || self.entries.iter().filter(|entry| !entry.is_last_resort());

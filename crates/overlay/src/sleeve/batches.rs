@@ -23,7 +23,7 @@ use wire::sleeve::UDP_PAYLOAD_MAX_BYTES;
 
 use crate::frame::gso::RUN_DATAGRAMS_MAX;
 
-/// The interval after which a verdict is checked again.
+/// The interval after which a path is probed again for whether it delivers GSO batches.
 pub const TRY_INTERVAL: Duration = Duration::from_mins(10);
 /// The interval between short batch probes while the tunnel carries traffic.
 pub const BUSY_TRY_INTERVAL: Duration = Duration::from_secs(10);
@@ -38,7 +38,7 @@ const FIRST_WAIT: Duration = Duration::from_millis(200);
 /// A probe that consists of several MTU probes sent as one GSO batch.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct BatchProbe {
-    /// Whole length of each frame.
+    /// The length of each probe's Ethernet frame in bytes.
     pub frame_bytes: usize,
     /// The number of datagrams in the batch.
     pub count: usize,
@@ -78,14 +78,14 @@ impl BatchProber {
         self.state == State::Carried
     }
 
-    /// Serialises the verdict, if there is one, and the parameters of the probe.
+    /// Serialises the probing result, if there is one, and the parameters of the probe.
     pub(super) fn save_state(&self, out: &mut Writer) {
         let known = (self.allows_gso() || self.drops_gso_batches()).then(|| self.allows_gso());
         out.put(&(known, self.mtu_bytes))
             .put(&(self.whole.frame_bytes, self.whole.count));
     }
 
-    /// Restores the verdict from a handover, as if it had just been reached.
+    /// Restores the probing result from a handover, as if it had just been found.
     pub(super) fn resume(from: &mut Reader<'_>, now: Instant) -> Option<Self> {
         let ((known, mtu_bytes), (frame_bytes, count)) = from.take()?;
         let due = (count > 0).then(|| now + TRY_INTERVAL);
@@ -115,29 +115,29 @@ impl BatchProber {
         self.due
     }
 
-    /// Returns whether a test awaits its answers.
+    /// Returns whether a batch probe is awaiting its acknowledgements.
     pub const fn is_probing(&self) -> bool {
         self.attempts > 0
     }
 
-    /// Gives a test that is about to fail one more attempt.
+    /// Gives a batch probe that is about to fail one more attempt.
     pub fn postpone_failure(&mut self) {
         self.attempts = self.attempts.min(ATTEMPTS_MAX - 1);
     }
 
-    /// Discards the verdict, because the path has changed or is down.
+    /// Forgets whether batches get through, because the path has changed or is down.
     pub fn reset(&mut self) {
         *self = Self::default();
     }
 
-    /// Sets the path's MTU, and discards the verdict if the MTU has changed.
+    /// Sets the path's MTU. If it has changed, forgets whether batches get through.
     pub fn set_mtu(&mut self, mtu_bytes: usize) {
         if mtu_bytes != self.mtu_bytes {
             self.reset();
         }
     }
 
-    /// Returns whether there is no verdict or probe yet, so that one is due once the path MTU is known.
+    /// Returns whether the path has not been probed with a batch yet, so that a probe is due once its MTU is known.
     pub fn needs_first_probe(&self) -> bool {
         self.state == State::Untried
     }
@@ -171,7 +171,7 @@ impl BatchProber {
         }
     }
 
-    /// Records the acknowledgement of an MTU probe. Returns whether the verdict has changed to "carried".
+    /// Records the acknowledgement of an MTU probe. Returns whether batches have just been found to get through.
     pub fn handle_ack(&mut self, mtu_bytes: usize, now: Instant) -> bool {
         let is_trying = self.attempts > 0 && mtu_bytes + ETHERNET_BYTES == self.test.frame_bytes;
         self.answers += usize::from(is_trying);
@@ -188,7 +188,7 @@ impl BatchProber {
         is_news
     }
 
-    /// Records that the device refuses batches. Returns whether the verdict has changed.
+    /// Records that the outgoing device refuses GSO batches. Returns whether the probing result has changed.
     pub fn handle_refused(&mut self, now: Instant) -> bool {
         if self.needs_first_probe() {
             // It was sent on the path before, and there is nothing to try again yet.
@@ -201,7 +201,7 @@ impl BatchProber {
         is_news
     }
 
-    /// Retries or gives up. Returns the probe to send, and whether the verdict has changed to "refused".
+    /// Retries or gives up. Returns the probe to send, and whether batches have just been found not to get through.
     pub fn handle_timeout(&mut self, now: Instant) -> (Option<BatchProbe>, bool) {
         if self.due.is_none_or(|due| due > now) {
             return (None, false);

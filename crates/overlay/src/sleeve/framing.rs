@@ -21,8 +21,8 @@ use crate::sleeve::params::{SleeveParams, SpecialKind};
 
 /// Frames packed into one datagram at most.
 const FRAMES_MAX: usize = 100;
-/// The limit of sequence numbers with a fixed secretbox key or no encryption, far below the bit that selects the DF
-/// space.
+/// The upper bound of sequence numbers on a tunnel with a fixed secretbox key or no encryption. It is far below bit 63
+/// of the counter field, which marks don't-fragment (DF) datagrams.
 pub const COUNTER_MAX: u64 = (1 << 63) - (1 << 32);
 
 /// Where keys are renewed, the eight bits of the counter field below that of DF name the key (docs/protocol/extensions.md).
@@ -30,7 +30,7 @@ const KEY_ID_SHIFT: u32 = 55;
 const KEY_ID_BITS: u64 = 0xff << KEY_ID_SHIFT;
 /// Numbers stop below those.
 const NAMED_COUNTER_MAX: u64 = (1 << KEY_ID_SHIFT) - (1 << 32);
-/// The number of datagrams that one renewed key may encrypt in each of the two sequence spaces.
+/// The number of datagrams that one renewed key may encrypt in each of the two sequence spaces (DF and non-DF).
 pub const NUMBERS_PER_KEY: u64 = GcmKey::MESSAGES_MAX / 2;
 
 /// The keys, sequence numbers and replay window of one sleeve tunnel, shared by both directions and all threads until

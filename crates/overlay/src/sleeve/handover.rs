@@ -10,6 +10,7 @@ use super::{
 };
 
 impl Sleeve {
+    /// Serialises the tunnel's state for the next process in a handover.
     pub(crate) fn save_state(&self, out: &mut Writer) {
         out.put(&self.address)
             .put(&(self.directions.out, self.directions.inward))

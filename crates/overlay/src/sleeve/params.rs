@@ -122,18 +122,19 @@ pub enum SleeveEvent {
         /// The kernel's path MTU towards the peer: bytes of IP packet, header included.
         path_mtu_bytes: usize,
     },
-    /// A counter space is used up; the link must be closed.
+    /// The DF or non-DF sequence numbers are used up; the link must be closed.
     CounterExhausted,
     /// The tunnel sent its first frame since the last probe of its path.
     Busy,
-    /// The first batch of datagrams since the last probe was ready, whether or not it could be sent as one.
+    /// The data plane had several datagrams to send at once, so GSO would help. Reported once after each probe of the
+    /// path, whether or not GSO is allowed.
     BatchNeeded,
     /// The outgoing device does not accept GSO batches.
     BatchRefused,
 }
 
 impl SleeveEvent {
-    /// Converts a signal to a sleeve event. `from` is the source address of an arrival.
+    /// Converts a [`Signal`] to a sleeve event. `from` is the source address if it is a received heartbeat or probe.
     pub const fn from_signal(signal: Signal, from: SocketAddr) -> Self {
         let kind = match signal {
             Signal::Heartbeat { connection_uid } => SpecialKind::Heartbeat { connection_uid },

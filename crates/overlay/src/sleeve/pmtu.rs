@@ -43,16 +43,16 @@ pub const INITIAL_MTU_BYTES: usize = 65535;
 pub const CONFIRM_INTERVAL: Duration = Duration::from_secs(5);
 /// The confirmation interval while the tunnel carries traffic.
 pub const BUSY_CONFIRM_INTERVAL: Duration = Duration::from_secs(1);
-/// The delay before the next round after one without any acknowledgement.
+/// The delay before the next round of MTU probes, after a round in which none was acknowledged.
 pub const SILENT_PAUSE: Duration = Duration::from_secs(1);
-/// Time from an unanswered first test to the end of its round.
+/// The duration of a round of MTU probes, with all retransmissions, if they are not acknowledged.
 pub const ROUND_TIME: Duration = Duration::from_millis(2550);
-/// The longest time for which a silent drop of the path MTU loses large packets: three rounds, or the confirmation
-/// interval and one round.
+/// The longest time for which large packets are lost after the path MTU shrinks without an ICMP error (a black hole):
+/// three rounds of probes, or the confirmation interval and one round.
 pub const BLACK_HOLE_MAX: Duration = Duration::from_millis(7650);
 /// The delay from the last MTU change to a probe for a larger one, which follows the next confirmation.
 pub const GROWTH_INTERVAL: Duration = Duration::from_secs(30);
-/// The limit of the growth interval, which doubles after each failure.
+/// The upper limit of the interval between probes for a larger MTU, which doubles after each failure.
 pub const GROWTH_INTERVAL_MAX: Duration = Duration::from_secs(60);
 
 /// Underlay MTUs that are common, bytes of IP packet, ascending.
@@ -111,9 +111,9 @@ pub enum PmtuOutput {
         /// The length of the Ethernet frame in bytes.
         frame_bytes: usize,
     },
-    /// A search is over and found another MTU than the one before.
+    /// A search has ended with an MTU that differs from the previous one.
     Verified,
-    /// No size of a whole round was answered.
+    /// No probe of a whole round was acknowledged, whatever its size, so the path is down.
     Silent,
 }
 
@@ -144,10 +144,10 @@ struct Round {
     deadline: Instant,
 }
 
-/// Path MTU state of one tunnel. All sizes are overlay MTUs unless named otherwise.
+/// The path MTU discovery of one tunnel. All sizes are overlay MTUs unless named otherwise.
 ///
-/// Invariant: the MTU in use is the kernel's claim while that is tested, and else a size that was
-/// answered, or the floor where none was.
+/// Invariant: the MTU in use is the one that the kernel reported while that is being verified. Otherwise it is a size
+/// that the peer acknowledged, or the minimum if it acknowledged none.
 #[derive(Debug)]
 pub struct PathMtu {
     underlay_header: usize,
@@ -216,7 +216,8 @@ impl PathMtu {
         Self::with_overhead(remote, overhead).with_idle_ticks(self.quiet)
     }
 
-    /// Sets the shared ticks. With them, the MTU of an idle path is confirmed only every five minutes.
+    /// Sets the timer ticks that idle tunnels share. With them, an idle path's MTU is confirmed only every five
+    /// minutes.
     #[must_use]
     pub fn with_idle_ticks(self, quiet: Option<Ticks>) -> Self {
         Self { quiet, ..self }
@@ -273,7 +274,7 @@ impl PathMtu {
         self.is_settled && self.round.as_ref().is_none_or(is_routine)
     }
 
-    /// Returns the size of a probe for the current MTU, once there is one.
+    /// Returns the overlay packet size of a probe for the current MTU, or `None` while the MTU is unknown.
     pub fn full_probe_size(&self) -> Option<usize> {
         (self.mtu < INITIAL_MTU_BYTES).then(|| testable(self.mtu))
     }
@@ -368,14 +369,14 @@ impl PathMtu {
         }
     }
 
-    /// Gives a round that is about to end one more attempt.
+    /// Gives a round of MTU probes that is about to end one more attempt.
     pub fn postpone_failure(&mut self) {
         if let Some(round) = &mut self.round {
             round.attempts = round.attempts.min(ATTEMPTS_MAX - 1);
         }
     }
 
-    /// Repeats or ends the round whose wait is over, or starts one that is due.
+    /// Retransmits or ends the current round of MTU probes if its timer has expired, or starts a round that is due.
     pub fn handle_timeout(&mut self, now: Instant) {
         match &self.round {
             Some(round) if round.deadline > now => {}

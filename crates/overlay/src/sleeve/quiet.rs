@@ -13,7 +13,8 @@ const FRAGMENTATION_TEST_DELAY: Duration = Duration::from_secs(1);
 const FRAGMENTATION_RETRY: Duration = Duration::from_mins(1);
 
 impl Sleeve {
-    /// Sends a small probe, unless another probe is under way or due before `next_tick`. Returns whether it did.
+    /// Sends a short probe to check that the peer is reachable, unless another probe is under way or due before
+    /// `next_tick`. Returns whether it did.
     pub fn send_liveness_probe(&mut self, next_tick: Instant, now: Instant) -> bool {
         let is_idle = self.pmtu.poll_timeout().is_some_and(|at| at >= next_tick);
         let is_wanted = is_idle && self.is_live() && !self.is_on_hold();
@@ -25,7 +26,7 @@ impl Sleeve {
         is_wanted
     }
 
-    /// Starts a round of probes because the path may be lost.
+    /// Starts a round of MTU probes because the path may be lost.
     pub fn recheck_path(&mut self, now: Instant) {
         if self.is_live() && !self.is_on_hold() {
             self.stopwatch.forget_liveness_probe();

@@ -39,7 +39,8 @@ const PLAIN_IPV4: u8 = 0x45;
 /// The flag of VXLAN that says that there is a tunnel id.
 const HAS_ID: u8 = 8;
 
-/// Returns the largest inner packet that fits a UDP payload of this size, if the interface always pads.
+/// Returns the largest inner packet, in bytes, that fits a UDP payload of this size after WireGuard has padded it to a
+/// multiple of 16 bytes.
 pub const fn padded_inner_mtu(payload_bytes: usize) -> usize {
     payload_bytes.saturating_sub(MESSAGE_OVERHEAD_BYTES) / PADDING_BYTES * PADDING_BYTES
 }
@@ -53,7 +54,7 @@ pub enum Encryptor {
     Kernel,
 }
 
-/// One WireGuard tunnel in one snapshot. Its sessions live in userspace or kernel WireGuard.
+/// One WireGuard tunnel, as compiled from one forwarding table. Its sessions live in userspace or kernel WireGuard.
 #[derive(Clone)]
 pub struct WireguardTunnel {
     /// The implementation that encrypts the tunnel's packets.
@@ -76,7 +77,7 @@ pub enum BadPacket {
     /// The packet is not an unfragmented IPv4 VXLAN packet.
     #[error("no VXLAN in WireGuard")]
     NoVxlan,
-    /// The packet carries a short id whose owner gossip has not announced yet.
+    /// The VXLAN header carries a short id (12-bit peer id) that belongs to no peer that this host knows yet.
     #[error("no peer has the short id {0}")]
     UnknownShortId(u16),
 }
