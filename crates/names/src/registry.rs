@@ -70,7 +70,7 @@ pub struct MeshView {
     /// Every reachable peer with its UID, which identifies one run of its daemon. The UID is 0 if only the peer's name
     /// is known.
     pub peers: BTreeMap<PeerName, u64>,
-    /// The number of neighbours that understand [`WEFT_CHANNEL`](crate::WEFT_CHANNEL).
+    /// The number of neighbours in the topology that speak Weft's digest-based name protocol, and not only Weave Net's.
     pub weft_neighbours: usize,
     /// The number of neighbours that use only Weave Net's channel.
     pub weave_neighbours: usize,

@@ -334,7 +334,8 @@ impl<R: Clone + PartialEq> DnsForwarder<R> {
         }
     }
 
-    /// Times out pending queries, and sends slow ones to the next server too.
+    /// Runs the timers: times out pending queries, sends slow ones to the next server too, delivers held truncated
+    /// responses, closes idle ports and checks for forwarding loops.
     pub fn handle_timeout(&mut self, now: Instant) {
         if self.sweep_at.is_none_or(|at| at > now) {
             return;
@@ -354,7 +355,7 @@ impl<R: Clone + PartialEq> DnsForwarder<R> {
                 // TCP to that server may be blocked. A client that wants the rest can retry over TCP.
                 self.reply(slot, &part);
             } else if now >= question.hedge_at {
-                // Three times as long as before: 1 s, 3 s.
+                // Counted from the query, the further servers are asked after 1 s and after 3 s.
                 question.hedge_at = now + 2 * help_after;
                 let silent = question.asked.last().copied();
                 if let Some(server) = silent {

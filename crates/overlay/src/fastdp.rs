@@ -231,7 +231,7 @@ impl Fastdp {
         })
     }
 
-    /// Starts heartbeats, or the IPsec exchange. Called once the connection is registered.
+    /// Starts heartbeats, or the IPsec exchange. Called after the mesh has accepted the connection.
     pub fn confirm(&mut self, now: Instant) {
         self.hold_at = Some(now + HEARTBEAT_TIMEOUT);
         match self.ours {

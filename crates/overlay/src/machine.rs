@@ -86,7 +86,8 @@ impl TunnelStateMachine {
         }
     }
 
-    /// Starts the tunnel. Called once the connection is registered.
+    /// Starts the tunnel's heartbeats and timers. Called after the mesh has accepted the connection, or, for a standby
+    /// tunnel, when it is first needed.
     pub fn confirm(&mut self, now: Instant) {
         match self {
             Self::Sleeve(sleeve) => sleeve.confirm(now),

@@ -281,7 +281,7 @@ impl PathSelector {
         Ok(selector)
     }
 
-    /// Starts all usable tunnels except the standby one. Called once the connection is registered.
+    /// Starts all usable tunnels except the standby one. Called after the mesh has accepted the connection.
     pub fn confirm(&mut self, now: Instant) {
         let begun = self.entries.iter_mut().filter(|entry| !entry.is_in_reserve);
         begun.for_each(|entry| entry.begin(now));
@@ -430,7 +430,7 @@ impl PathSelector {
             .is_some_and(TunnelStateMachine::drops_gso_batches)
     }
 
-    /// Returns where the peer's sleeve datagrams come from.
+    /// Returns the address from which the peer's sleeve datagrams come, or are expected before the first has arrived.
     pub fn sleeve_address(&self) -> Option<SocketAddr> {
         self.machines().find_map(TunnelStateMachine::sleeve_address)
     }

@@ -185,7 +185,7 @@ impl Sleeve {
         }
     }
 
-    /// Starts heartbeats and the heartbeat timeout. Called once the connection is registered.
+    /// Starts heartbeats and the heartbeat timeout. Called after the mesh has accepted the connection.
     pub fn confirm(&mut self, now: Instant) {
         if self.state != State::Prepared {
             return;

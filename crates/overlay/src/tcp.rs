@@ -93,7 +93,7 @@ impl Tcp {
         }
     }
 
-    /// Starts the tunnel once the connection is registered. It is on hold until it works.
+    /// Starts the tunnel after the mesh has accepted the connection. It is on hold until it works.
     pub fn confirm(&mut self) {
         self.outputs.push_back(TunnelOutput::OnHold);
     }
@@ -104,7 +104,7 @@ impl Tcp {
         self.hold_at = Some(now + HOLD_AFTER);
     }
 
-    /// Sets whether this end needs the tunnel, which it does while all others are blocked.
+    /// Sets whether this end needs the tunnel, which it does when another tunnel is blocked and none works.
     pub fn set_needed(&mut self, is_needed: bool, now: Instant) {
         if std::mem::replace(&mut self.needs[0], is_needed) != is_needed {
             self.say_need();

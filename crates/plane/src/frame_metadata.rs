@@ -46,7 +46,8 @@ pub(crate) enum FrameAction {
     NotToFlood = 7,
 }
 
-/// The underlay addresses between which a fast datapath heartbeat travels.
+/// The outer addresses between which a fast datapath heartbeat travels: those of the underlay, or those inside kernel
+/// WireGuard.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct ProbeEndpoint {
     /// The neighbour's IP address.

@@ -24,7 +24,7 @@ pub(crate) struct Shared {
     pub(crate) wireguard: Option<Arc<Wireguard>>,
     /// The userspace MAC learning table. It is not used for forwarding if the eBPF programs keep their own.
     pub(crate) macs: RwLock<MacTable>,
-    /// Set to make all data-plane threads exit.
+    /// Whether the data-plane threads are to exit when they next wake.
     pub(crate) stopped: AtomicBool,
     /// One eventfd for each thread, written to make it check `stopped`.
     pub(crate) wakers: Vec<OwnedFd>,

@@ -171,7 +171,7 @@ impl Inbound {
         Some(self.current.as_ref()?.entry.peer.public_key())
     }
 
-    /// Ends a batch: counts the received bytes, and requests a handshake if the session is about to expire.
+    /// Ends a batch: counts the received bytes, and requests a handshake if a session that we initiated is about to expire.
     pub fn flush(&mut self, now: Duration, sink: &mut impl EventSink) {
         let Some(current) = self.current.take().filter(|current| current.bytes > 0) else {
             return;

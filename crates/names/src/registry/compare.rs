@@ -124,7 +124,8 @@ impl Registry {
         self.finish(now);
     }
 
-    /// Returns the state of [`WEFT_CHANNEL`](crate::WEFT_CHANNEL), which is an encoded digest of all live names.
+    /// Encodes the message that starts anti-entropy with a Weft neighbour: a hash of the live names of all reachable
+    /// peers, our clock and our number of neighbours.
     pub fn weft_state(&self, now: Instant) -> Vec<u8> {
         NamesMessage::Digest(self.digest(false, now)).encode()
     }

@@ -148,7 +148,8 @@ impl<F: Framing> CompiledTable<F> {
         }
     }
 
-    /// Like [`Self::active_hop`], but also returns a tunnel that is not selected.
+    /// Returns a next hop's tunnel and UDP path, whether or not that tunnel is selected to carry traffic. Fails if there
+    /// is no tunnel, or the peer's address is not known yet.
     pub fn any_hop(&self, next: NextHop) -> Result<(&Hop<F>, UdpPath), DropReason> {
         let (hop, path) = self.tunnel(next)?;
         Ok((hop, path.ok_or(DropReason::AwaitingContact)?))
