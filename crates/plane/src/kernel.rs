@@ -250,7 +250,7 @@ impl KernelDatapath {
         let farewell = |(peer, uid): (&PeerName, &u64)| {
             let neighbour = state.table.neighbours.get(peer)?;
             let metadata = label_inside(&state, neighbour);
-            let metadata = metadata.or_else(|| self::label(state.table.us, neighbour))?;
+            let metadata = metadata.or_else(|| label(state.table.us, neighbour))?;
             let is_weft = metadata.address?.has_checksums;
             is_weft.then(|| (metadata, farewell_frame(*uid)))
         };
