@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use futures_util::FutureExt as _;
 use ipam::{List, WaitPolicy};
 
 use super::*;
@@ -136,15 +137,16 @@ async fn a_request_ends_with_its_caller_and_with_its_holder() {
 #[tokio::test]
 async fn however_many_wait_for_an_address_who_wants_the_holder_to_leave_is_heard() {
     let workers = workers(false);
-    let all = (0..100).map(|_| begin(join(&workers, "web", "net:default")));
-    let (_callers, all): (Vec<_>, Vec<_>) = all.unzip();
+    let mut all = Vec::from_iter((0..100).map(|_| Box::pin(join(&workers, "web", "net:default"))));
+    // The first poll queues a request. One that came after the release would wait for ever.
+    assert!(all.iter_mut().all(|it| it.now_or_never().is_none()));
     tokio::time::sleep(Duration::from_millis(20)).await;
     let left = run(&workers, "web", Operation::Release(None));
     let left = tokio::time::timeout(Duration::from_secs(10), left).await;
     // The allocator is not ready, so the owner's addresses are unknown.
     assert!(left.is_ok(), "it waits behind them");
     for answer in all {
-        let answer = answer.await.expect("the request ends");
+        let answer = answer.await;
         assert!(matches!(answer, Err(AddressError::Cancelled)), "{answer:?}");
     }
 }
