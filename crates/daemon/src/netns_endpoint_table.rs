@@ -1,5 +1,6 @@
 //! Kernel tests of the endpoint table and of admission. They run the service in this process, to see whole entries.
 
+mod foreign;
 mod site;
 
 use std::collections::BTreeMap;

@@ -13,7 +13,8 @@ use crate::{EndpointId, IfaliasTag};
 pub struct Entry {
     /// The owner.
     pub id: EndpointId,
-    /// The addresses that Weft gave it, oldest first. A container can put others on its interface; see [`Peer::addresses`].
+    /// The addresses that Weft gave it, oldest first, without those that are only allocated so far. A container can put
+    /// others on its interface; see [`Peer::addresses`].
     pub addresses: Vec<Assignment>,
     /// Its bridge ports by interface index. A restarted container has two until the kernel has removed the old one.
     pub ports: BTreeMap<u32, Port>,
@@ -24,7 +25,7 @@ pub struct Entry {
     pub users: BTreeMap<String, PairUser>,
     /// The host names that each address was last given from its container's configuration.
     pub own_names: BTreeMap<IpAddr, Vec<String>>,
-    /// Whether its interface was given a route for multicast.
+    /// Whether its interface was given a route for multicast, or had one when the daemon started.
     pub has_multicast_route: bool,
 }
 
@@ -40,8 +41,6 @@ pub struct Assignment {
 /// Where an address is configured. An address that is assigned twice keeps the greater value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Placement {
-    /// Nowhere yet: the address is only allocated.
-    Reserved,
     /// On an interface that the runtime creates itself, as with a CNI IPAM plugin.
     Delegated,
     /// On Weft's bridge, or on an interface that is attached to it.

@@ -134,7 +134,8 @@ impl EndpointTable {
         allocated.chain(in_use).collect()
     }
 
-    /// Returns where allocated addresses are, as far as their owner's kind tells. `None` if the owner is no endpoint.
+    /// Returns where allocated addresses are, as far as their owner's kind tells. For the other kinds, only the kernel
+    /// tells an address in use from one that was claimed for later.
     fn placement_of(&self, allocation: &Allocation) -> Option<Placement> {
         match &allocation.id {
             EndpointId::Managed(_) if allocation.ends_with_owner => Some(Placement::Interface),
@@ -144,12 +145,12 @@ impl EndpointTable {
                 let port = self.get(&allocation.id)?.port();
                 port.map(|_| Placement::Interface)
             }
-            EndpointId::Anonymous => None,
-            EndpointId::Bridge
+            EndpointId::Anonymous
+            | EndpointId::Bridge
             | EndpointId::Namespace(_)
             | EndpointId::Interface(..)
             | EndpointId::Named(_)
-            | EndpointId::Container(_) => Some(Placement::Reserved),
+            | EndpointId::Container(_) => None,
         }
     }
 

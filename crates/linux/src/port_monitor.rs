@@ -35,6 +35,8 @@ struct Seen {
     port: Option<Port>,
     /// Whether its peer may have changed since it was read.
     is_stale: bool,
+    /// Whether its peer had more than [`MANY_ADDRESSES`] addresses when they were last read.
+    is_crowded: bool,
     /// The process or name by which its namespace was last found.
     holder: Option<NetnsLocator>,
 }
@@ -109,24 +111,29 @@ impl PortMonitor {
         reading: Reading,
     ) -> Option<TableEvent> {
         let index = link.index;
-        let (before, holder) = match self.ports.remove(&index) {
-            Some(old) if old.link.peer_netns_id == link.peer_netns_id => (old.port, old.holder),
-            Some(old) => (old.port, None),
-            None => (None, None),
-        };
         // The host end has no notification when its peer moves, so the list of links can name the former namespace.
         let link = netlink.link_by_index(index).ok().flatten().unwrap_or(link);
-        let is_on_bridge = bridge.is_some() && link.master == bridge;
-        let (peer, has_failed) = match read_peer(netlink, &link) {
-            Ok(peer) => (peer, false),
-            // The namespace is ending, or the failure is temporary.
-            Err(_) => (None, true),
+        let old = self.ports.remove(&index);
+        let before = old.as_ref().and_then(|old| old.port.clone());
+        let was_crowded = old.as_ref().is_some_and(|old| old.is_crowded);
+        // What was learned about one namespace says nothing about the next.
+        let old = old.filter(|old| old.link.peer_netns_id == link.peer_netns_id);
+        let (known, holder) = old.map_or((None, None), |old| (old.port, old.holder));
+        let (known_tag, known_peer) = known.map(|port| (port.tag, port.peer)).unzip();
+        let (peer, is_stale) = if was_crowded && reading == Reading::Cheap {
+            (known_peer.flatten(), true)
+        } else {
+            // After an error the namespace is ending, or the next poll succeeds.
+            read_peer(netlink, &link).map_or((None, true), |peer| (peer, false))
         };
+        let is_on_bridge = bridge.is_some() && link.master == bridge;
         let needs_tag = link.label.is_none() && is_on_bridge && peer.is_some();
-        let tag = link.label.clone();
-        let tag = tag.or_else(|| before.as_ref().map(|port| port.tag.clone()));
         let may_guess = needs_tag && reading == Reading::Exact;
+        let tag = link.label.clone().or(known_tag);
         let tag = tag.or_else(|| may_guess.then(|| guess_tag(netlink, &link))?);
+        let is_crowded = peer
+            .as_ref()
+            .map_or(was_crowded, |it| it.addresses.len() > MANY_ADDRESSES);
         let port = tag.map(|tag| Port {
             index,
             name: link.name.clone(),
@@ -135,15 +142,19 @@ impl PortMonitor {
             is_on_bridge,
             peer,
         });
-        let event = port.clone().filter(|_| port != before);
+        let event = (port != before).then(|| {
+            port.clone()
+                .map_or(TableEvent::PortRemoved(index), TableEvent::Port)
+        });
         let seen = Seen {
-            is_stale: has_failed || (needs_tag && port.is_none()),
+            is_stale: is_stale || (needs_tag && port.is_none()),
+            is_crowded,
             link,
             port,
             holder,
         };
         self.ports.insert(index, seen);
-        event.map(TableEvent::Port)
+        event
     }
 
     /// Returns those of the ports whose container has not ended. The kernel can take seconds to remove the interface of
@@ -185,9 +196,7 @@ impl PortMonitor {
 
 impl Seen {
     fn is_due(&self, reading: Reading) -> bool {
-        let peer = self.port.as_ref().and_then(|port| port.peer.as_ref());
-        let is_crowded = peer.is_some_and(|peer| peer.addresses.len() > MANY_ADDRESSES);
-        self.is_stale && (reading == Reading::Exact || !is_crowded)
+        self.is_stale && (reading == Reading::Exact || !self.is_crowded)
     }
 }
 

@@ -78,6 +78,20 @@ impl Endpoints {
             .await
     }
 
+    /// Enters addresses that Weave Net's routes have allocated in the table, if the owner has the id of a runtime's endpoint.
+    pub(crate) async fn note_allocated(&self, id: &EndpointId) {
+        if id.managed().is_some()
+            && let Ok(Some(holding)) = self.steps.allocator.holding(id).await
+        {
+            let placement = if holding.is_container {
+                Placement::Interface
+            } else {
+                Placement::Delegated
+            };
+            self.steps.table.assign(id, &holding.cidrs, placement);
+        }
+    }
+
     /// Lists the endpoints that are missing from [`list`](Self::list), with their addresses: the host itself, and those
     /// added by [`add_addresses`](Self::add_addresses).
     pub(crate) async fn list_without_interface(&self) -> Result<Vec<Addressed>, HostError> {

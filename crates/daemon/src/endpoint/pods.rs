@@ -15,7 +15,11 @@ impl Endpoints {
     pub(crate) async fn pod_interfaces(&self) -> Result<BTreeMap<String, Interface>, AddressError> {
         let table = self.steps.table.clone();
         task::run_blocking(move || table.sync(Reading::Exact)).await?;
-        let recorded = BTreeSet::from_iter(self.steps.records.ids().await);
+        let mut recorded = BTreeSet::new();
+        for id in self.steps.records.ids().await {
+            // A pod whose record is unreadable must get rules too.
+            recorded.extend(self.steps.records.get(&id).await.map(|_| id));
+        }
         // A start also takes over the addresses that a pod gave itself, but only those that the allocator grants count.
         let holdings = self.steps.allocator.holdings().await?.unwrap_or_default();
         let mut allocated = BTreeMap::from_iter(holdings.into_iter().map(|it| (it.id, it.cidrs)));

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 
-use host::{Allocation, Placement, TableEvent};
+use host::{Allocation, TableEvent};
 use wire::Cidr;
 
 use super::gc::RUNTIME_TIMEOUT;
@@ -48,8 +48,7 @@ impl Endpoints {
         let mut present = BTreeSet::new();
         self.steps.table.read(|table| {
             for entry in table.entries() {
-                let in_use = entry.placed(Placement::Interface);
-                let addresses = ipv4_addresses(in_use.chain(entry.placed(Placement::Delegated)));
+                let addresses = ipv4_addresses(entry.addresses.iter().map(|it| it.cidr));
                 present.extend(addresses.into_iter().map(|it| (entry.id.to_string(), it)));
             }
         });

@@ -124,7 +124,7 @@ impl Table {
     }
 
     /// Lists the interfaces on the bridge whose containers have not ended, by the names of their ports: those of one
-    /// endpoint, or all. The result is as current as the kernel, and no namespace is entered for it.
+    /// endpoint, or all. Links and addresses are as current as the kernel, and no namespace is entered for them.
     pub(super) async fn list(&self, only: Option<EndpointId>) -> Result<Vec<Endpoint>, HostError> {
         let table = self.clone();
         task::run_blocking(move || {

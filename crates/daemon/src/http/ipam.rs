@@ -194,6 +194,7 @@ async fn allocate_for(
     if options.check_alive && app.endpoints.has_ended(&ident).await {
         return Ok(cancelled());
     }
+    let id = EndpointId::parse(&ident);
     let request = Allocate {
         ident,
         subnet,
@@ -202,6 +203,7 @@ async fn allocate_for(
         wait: options.wait,
     };
     let cidr = app.ask(request).await?;
+    app.endpoints.note_allocated(&id).await;
     Ok(text(StatusCode::OK, cidr.to_string()))
 }
 
@@ -225,6 +227,7 @@ async fn claim(
             cidr,
             is_container: options.check_alive,
         });
+        let id = EndpointId::parse(&ident);
         let request = Claim {
             ident,
             cidr,
@@ -238,6 +241,7 @@ async fn claim(
             // This is refused only if the address already has an owner on this host.
             let _ = app.endpoints.ask(kept).await;
         }
+        app.endpoints.note_allocated(&id).await;
         match claimed {
             Ok(()) => Ok(StatusCode::NO_CONTENT.into_response()),
             Err(error) => Err(refusal(&error, "Unable to claim: ")),

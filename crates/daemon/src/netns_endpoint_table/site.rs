@@ -26,7 +26,7 @@ use crate::host::{Host, HostConfig, HostHandle};
 pub(super) struct Site {
     pub(super) namespace: Namespace,
     driver: Handle,
-    store: Arc<Store>,
+    pub(super) store: Arc<Store>,
     _scratch: Scratch,
 }
 

@@ -50,13 +50,9 @@ fn random_event(dice: &mut Dice) -> TableEvent {
     let container = ["web", "db", ""][dice.index(3)];
     let (cidr, index) = (cidr(dice.below(4)), [1, 2, 3][dice.index(3)]);
     let (address, is_set) = (cidr.address(), dice.below(2) == 0);
-    let placements = [
-        Placement::Reserved,
-        Placement::Delegated,
-        Placement::Interface,
-    ];
+    let placements = [Placement::Delegated, Placement::Interface];
     match dice.below(10) {
-        0 => TableEvent::Assigned(id(owner), vec![cidr], placements[dice.index(3)]),
+        0 => TableEvent::Assigned(id(owner), vec![cidr], placements[dice.index(2)]),
         1 => TableEvent::Released(id(owner), vec![address]),
         2 => TableEvent::ReleasedAll(id(owner)),
         3 => TableEvent::Port(port(index, owner, container, vec![cidr])),

@@ -155,6 +155,24 @@ fn a_namespace_has_several_endpoints_and_garbage_collection_stays_in_its_network
 }
 
 #[test]
+fn an_address_from_weave_nets_route_is_listed_if_its_owner_has_the_id_of_an_endpoint() {
+    let Some(lab) = Lab::plain() else { return };
+    let [a] = lab.hosts(["a"]);
+    a.launch(&[]);
+    let socket = api::client::Endpoint::Unix(a.path("run/weft.sock"));
+    let ask = |method, path| {
+        socket
+            .request(method, path, None, None)
+            .expect("the daemon answers")
+            .body
+    };
+    let cidr = ask("POST", "/ip/pod@cni%2Fweave%2Feth0");
+    assert_eq!(ask("GET", "/ip/pod"), cidr);
+    let (_, listed) = call(&a, "GET", "/v1/endpoints", &Value::Null);
+    assert_eq!(listed[0]["addresses"], json!([cidr]));
+}
+
+#[test]
 fn a_bad_request_is_refused_and_leaves_nothing() {
     let Some(lab) = Lab::plain() else { return };
     let [a] = lab.hosts(["a"]);

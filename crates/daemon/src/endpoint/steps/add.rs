@@ -93,17 +93,20 @@ impl Steps {
         }
         let (mut performed, placement) = if let Operation::Attach(sandbox, _) = operation {
             let attached = self.attach(id, sandbox, request, cidrs).await;
-            (attached, Placement::Interface)
+            (attached, Some(Placement::Interface))
         } else if let Operation::Expose { masquerade, .. } = operation {
-            (self.expose(cidrs, *masquerade).await, Placement::Interface)
+            (
+                self.expose(cidrs, *masquerade).await,
+                Some(Placement::Interface),
+            )
         } else if let Operation::Reserve(sandbox, _) = operation
             && let Err(error) = self.announce(sandbox).await
         {
             return Performed::not_configured(error, &[]);
         } else if let Operation::Delegate(_) = operation {
-            (Outcome::Configured.into(), Placement::Delegated)
+            (Outcome::Configured.into(), Some(Placement::Delegated))
         } else {
-            (Outcome::Configured.into(), Placement::Reserved)
+            (Outcome::Configured.into(), None)
         };
         if performed.error.is_some() {
             return performed;
@@ -116,7 +119,9 @@ impl Steps {
         if let Some(record) = &request.record {
             self.records.save(id, Some(record)).await;
         }
-        self.table.assign(id, cidrs, placement);
+        if let Some(placement) = placement {
+            self.table.assign(id, cidrs, placement);
+        }
         performed
     }
 
