@@ -398,6 +398,20 @@ pub(crate) fn render_filter_removal(interface: &str) -> String {
     removing(&guard_table(interface))
 }
 
+/// Removes an interface's multicast filter from the calling thread's namespace, if it has one. It uses netlink, because
+/// starting `nft` costs more than all the rest of a detach.
+pub(crate) fn delete_multicast_filter(interface: &str) -> Result<(), NftError> {
+    let table = guard_table(interface);
+    let deleted = Transaction::new(&table).and_then(|mut transaction| {
+        transaction.delete_table();
+        transaction.commit()
+    });
+    match deleted {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(NftError::Io(error)),
+        Ok(()) | Err(_) => Ok(()),
+    }
+}
+
 /// Table names are identifiers; an interface name may hold any byte, so others are written in hex.
 fn guard_table(interface: &str) -> String {
     let mut name = "ip weft_".to_owned();

@@ -168,21 +168,17 @@ impl PortMonitor {
             let (Some(port), true) = (&seen.port, ports.contains(index)) else {
                 continue;
             };
+            let known = seen.holder.take().filter(NetnsLocator::is_valid);
+            let attached_by = || self.containers.locator_of(*index);
+            seen.holder = known.or_else(|| attached_by().filter(NetnsLocator::is_valid));
             let is_alive = match &port.peer {
                 None => false,
+                Some(_) if seen.holder.is_some() => true,
+                // The kernel answers this by searching all namespaces, so it comes second.
                 Some(peer) if port.tag.is_managed() => netlink.has_netns(peer.netns_id)?,
                 Some(peer) => {
-                    let known = seen.holder.take().filter(NetnsLocator::is_valid);
-                    let attached_by = || {
-                        self.containers
-                            .locator_of(*index)
-                            .filter(NetnsLocator::is_valid)
-                    };
-                    seen.holder = known.or_else(attached_by);
-                    if seen.holder.is_none() {
-                        let all = holders.get_or_insert_with(|| find_holders(&mut netlink));
-                        seen.holder = all.get(&peer.netns_id).cloned();
-                    }
+                    let all = holders.get_or_insert_with(|| find_holders(&mut netlink));
+                    seen.holder = all.get(&peer.netns_id).cloned();
                     seen.holder.is_some()
                 }
             };

@@ -558,7 +558,7 @@ fn load_guard(link: &Link, desired: &[Cidr], present: &[Cidr]) -> Result<(), Nft
 
 /// Removes an interface's multicast filter from the calling thread's namespace. A failure is only logged.
 pub(crate) fn remove_multicast_filter(interface: &str) {
-    warn_unless(nft::load(&nft::render_filter_removal(interface)), interface);
+    warn_unless(nft::delete_multicast_filter(interface), interface);
 }
 
 fn warn_unless(done: Result<(), NftError>, interface: &str) {
