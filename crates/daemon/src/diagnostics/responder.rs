@@ -98,23 +98,7 @@ impl Responder {
     async fn answer(&self, asker: PeerName, query: Query) -> Option<Value> {
         let bridge = self.bridge.clone();
         let value = match query {
-            Query::Locate(addresses) => {
-                let locate = move || traces::locate(&bridge, addresses);
-                let interfaces = task::run_blocking(locate).await.ok()?;
-                let troubles = if interfaces.iter().all(Vec::is_empty) {
-                    Vec::new()
-                } else {
-                    self.status
-                        .own(|status| summary(&status))
-                        .await
-                        .ok()?
-                        .troubles
-                };
-                serde_json::to_value(Located {
-                    interfaces,
-                    troubles,
-                })
-            }
+            Query::Locate(addresses) => serde_json::to_value(self.locate(addresses).await?),
             Query::Route(to) => {
                 let to = to.parse().ok()?;
                 serde_json::to_value(
@@ -166,6 +150,26 @@ impl Responder {
             }
         };
         value.ok()
+    }
+
+    /// Returns the interfaces on this host that have these addresses, and its health conditions if it has any of them.
+    async fn locate(&self, addresses: [std::net::Ipv4Addr; 2]) -> Option<Located> {
+        let bridge = self.bridge.clone();
+        let locate = move || traces::locate(&bridge, addresses);
+        let interfaces = task::run_blocking(locate).await.ok()?;
+        let troubles = if interfaces.iter().all(Vec::is_empty) {
+            Vec::new()
+        } else {
+            self.status
+                .own(|status| summary(&status))
+                .await
+                .ok()?
+                .troubles
+        };
+        Some(Located {
+            interfaces,
+            troubles,
+        })
     }
 
     /// Keeps a recording until it is collected or has expired.
