@@ -44,8 +44,16 @@ impl Lab {
         }
         require::programs(&NEEDED);
         namespace::sweep_once();
-        let testbed = Testbed::new(&namespace::next_id(), &built_weft());
+        let name = namespace::next_id();
+        // A test that was killed leaves its hosts' state behind, and this process may have its id.
+        let is_left_over = crate::testbed::directory(&name).exists();
+        let testbed = Testbed::new(&name, &built_weft());
         let testbed = testbed.expect("the temporary directory is writable");
+        if is_left_over {
+            testbed
+                .clear()
+                .expect("an earlier test's files can be removed");
+        }
         let switch = testbed.switch("sw").expect(NAMESPACE_IS_MADE);
         let capture = password
             .is_some()
