@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 
 use host::{Allocation, TableEvent};
+use linux::attach_config::PORT_PREFIX;
 use wire::Cidr;
 
 use super::gc::RUNTIME_TIMEOUT;
@@ -74,7 +75,7 @@ impl Endpoints {
     /// timeout, the runtimes are not asked again.
     async fn restore_own_names(
         &self,
-        Endpoint { tag, .. }: &Endpoint,
+        Endpoint { tag, interface, .. }: &Endpoint,
         pid: Option<u32>,
         addresses: &[Ipv4Addr],
         is_responsive: &mut bool,
@@ -83,7 +84,9 @@ impl Endpoints {
         let id = tag.pair_user().unwrap_or_else(|| tag.ident());
         let owner = NameOwner::of_pair(&endpoint, id);
         // The runtime reports the names of a pair later; only a suspension has to precede the stored names.
-        let is_named_later = endpoint.is_libnetwork() || endpoint.managed().is_some();
+        // Only its port's name shows a pair that Weave Net created, because that is tagged with its container's id.
+        let is_pair = endpoint.is_libnetwork() || !interface.host_name.starts_with(PORT_PREFIX);
+        let is_named_later = (is_pair && tag.is_container()) || endpoint.managed().is_some();
         let addresses = if is_named_later { &[] } else { addresses };
         if tag.is_container() && *is_responsive {
             match tokio::time::timeout(RUNTIME_TIMEOUT, self.runtimes.inspect(id)).await {
