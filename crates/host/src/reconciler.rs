@@ -68,7 +68,7 @@ pub struct Trouble {
 /// Tracks recent faults and schedules scans. Performs no I/O.
 ///
 /// Scan the host when [`poll_timeout`](Self::poll_timeout) is due, pass the differences to
-/// [`handle_scan`](Self::handle_look), apply the repairs that it returns, pass each result to
+/// [`handle_scan`](Self::handle_scan), apply the repairs that it returns, pass each result to
 /// [`handle_result`](Self::handle_result), and log every [`poll_notice`](Self::poll_notice).
 #[derive(Debug)]
 pub struct Reconciler {
