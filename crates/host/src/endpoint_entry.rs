@@ -14,7 +14,7 @@ pub struct Entry {
     /// The owner.
     pub id: EndpointId,
     /// The addresses that Weft gave it, oldest first, without those that are only allocated so far. A container can put
-    /// others on its interface; see [`Peer::addresses`].
+    /// others on its interface; see [`VethPeer::addresses`].
     pub addresses: Vec<Assignment>,
     /// Its bridge ports by interface index. A restarted container has two until the kernel has removed the old one.
     pub ports: BTreeMap<u32, Port>,
@@ -61,12 +61,12 @@ pub struct Port {
     /// Whether it is attached to Weft's bridge.
     pub is_on_bridge: bool,
     /// The other end, unless that is in the host's namespace or in one that is ending.
-    pub peer: Option<Peer>,
+    pub peer: Option<VethPeer>,
 }
 
 /// The container's end of a veth pair. The container can change all of it, so policy must not rely on it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Peer {
+pub struct VethPeer {
     /// The id (nsid) that the host has for the container's network namespace.
     pub netns_id: i32,
     /// Interface name.

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::fd::AsFd;
 
-use host::{IfaliasTag, Peer, Port, TableEvent};
+use host::{IfaliasTag, Port, TableEvent, VethPeer};
 
 use crate::attach::is_container_port;
 use crate::attachments::Attachment;
@@ -210,9 +210,9 @@ fn changed_namespaces(watch: &Watch) -> Option<BTreeSet<i32>> {
     None
 }
 
-fn read_peer(netlink: &mut Netlink, port: &Link) -> Result<Option<Peer>, LinkError> {
+fn read_peer(netlink: &mut Netlink, port: &Link) -> Result<Option<VethPeer>, LinkError> {
     Ok(netlink.veth_peer(port)?.and_then(|(link, addresses)| {
-        Some(Peer {
+        Some(VethPeer {
             netns_id: port.peer_netns_id?,
             mac: link.mac?,
             name: link.name,

@@ -3,7 +3,7 @@
 use super::*;
 use crate::IfaliasTag;
 use crate::dice::Dice;
-use crate::endpoint_entry::Peer;
+use crate::endpoint_entry::VethPeer;
 use wire::ethernet::MacAddr;
 
 const IDS: [&str; 6] = [
@@ -30,7 +30,7 @@ fn port(index: u32, owner: &str, called: &str, addresses: Vec<Cidr>) -> Port {
         mac: None,
         tag: IfaliasTag::new(&id(owner), called),
         is_on_bridge: true,
-        peer: Some(Peer {
+        peer: Some(VethPeer {
             netns_id: 1,
             name: "ethwe".to_owned(),
             mac: MacAddr([2; 6]),
