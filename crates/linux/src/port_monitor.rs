@@ -1,4 +1,4 @@
-//! Follows the containers' bridge ports and their veth peers from the host's network namespace.
+//! Follows the containers' bridge ports, and the other end (the peer) of each veth pair, from the host's network namespace.
 //!
 //! The peers are read with `IFLA_TARGET_NETNSID`, and only when `NETLINK_LISTEN_ALL_NSID` has reported a change in their
 //! namespace. The kernel queues a notification before the change returns to its caller, so a poll is as current as a dump.

@@ -83,9 +83,9 @@ impl Endpoints {
         let (endpoint, names) = (tag.id(), &self.steps.names);
         let id = tag.pair_user().unwrap_or_else(|| tag.ident());
         let owner = NameOwner::of_pair(&endpoint, id);
-        // The runtime reports the names of a pair later; only a suspension has to precede the stored names.
-        // Only its port's name shows a pair that Weave Net created, because that is tagged with its container's id.
+        // A pair that Weave Net created is tagged with its container's id, so it is recognised by the name of its port.
         let is_pair = endpoint.is_libnetwork() || !interface.host_name.starts_with(PORT_PREFIX);
+        // The runtime reports the names of a pair later; only a suspension has to precede the stored names.
         let is_named_later = (is_pair && tag.is_container()) || endpoint.managed().is_some();
         let addresses = if is_named_later { &[] } else { addresses };
         if tag.is_container() && *is_responsive {

@@ -1,5 +1,5 @@
 //! The compatibility check of a handover: the format version and the restart-only settings, which begin the first
-//! handover message (a message with file descriptors).
+//! handover message.
 
 use anyhow::{Context, ensure};
 use linux::fd_message::{FdMessage, FdMessageReader};
