@@ -32,6 +32,7 @@ use wire::handover::{Reader, Writer};
 
 use crate::capabilities::Capability;
 use crate::liveness::{RttTimer, TunnelLiveness};
+use crate::loss::PROBE_IDS;
 use crate::protection::{Cipher, Protection};
 use crate::starvation::{LATE_THRESHOLD, RECOVERY_TIME};
 use crate::ticks::FULL_PROBE_INTERVAL;
@@ -62,6 +63,8 @@ const SMALL_HEARTBEAT_BYTES: usize = 64;
 const TAG_HEARD: u8 = 0;
 /// Control tag: the sender's IPsec SPI and nonce.
 const TAG_SECURITY_ASSOCIATION: u8 = 1;
+/// Control tag: a loss probe arrived; one byte with its number.
+const TAG_LOSS_PROBE: u8 = 2;
 
 /// Returns the UDP port of the fast datapath for this router port.
 pub const fn port(router_port: u16) -> u16 {
@@ -110,8 +113,11 @@ impl FastdpParams {
 /// A heartbeat to send.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FastdpProbe {
-    /// The connection UID, which both ends agreed in the handshake.
+    /// The connection UID, which both ends agreed in the handshake. A loss probe adds its number and one, so that
+    /// older peers ignore it.
     pub connection_uid: u64,
+    /// Whether this is a loss probe.
+    pub is_loss_probe: bool,
     /// The heartbeat's size as an overlay IP packet, in bytes: the MTU, or less on an idle tunnel.
     pub mtu_bytes: usize,
 }
@@ -281,7 +287,7 @@ impl Fastdp {
         let peer = &self.config.remote_label;
         match tag {
             TAG_HEARD if self.heartbeat_at.is_some() => self.handle_answer(now),
-            TAG_HEARD => {}
+            TAG_HEARD | TAG_LOSS_PROBE => {}
             TAG_SECURITY_ASSOCIATION => self.handle_announcement(body, now),
             _ => info!(peer, tag, "ignoring unknown control message tag"),
         }
@@ -297,7 +303,7 @@ impl Fastdp {
                 from,
                 connection_uid,
             } if connection_uid == self.config.uid => self.handle_heartbeat(from, now),
-            FastdpEvent::Heard { .. } => {}
+            FastdpEvent::Heard { connection_uid, .. } => self.answer_loss_probe(connection_uid),
             FastdpEvent::Busy => self.handle_busy(now),
             FastdpEvent::Suspended => {
                 self.unanswered = UNANSWERED_MAX;
@@ -355,6 +361,33 @@ impl Fastdp {
     pub fn probe_now(&mut self, now: Instant) {
         if self.heartbeat_at.is_some() {
             self.probe(now);
+        }
+    }
+
+    /// Returns the loss probe with this number, unless the peer is Weave Net.
+    pub(crate) fn loss_probe(&self, id: u8, is_large: bool) -> Option<FastdpProbe> {
+        let mtu_bytes = self.config.local.mtu_bytes;
+        (!self.lacks_acks()).then(|| FastdpProbe {
+            connection_uid: self.config.uid.wrapping_add(u64::from(id) + 1),
+            is_loss_probe: true,
+            mtu_bytes: if is_large {
+                mtu_bytes
+            } else {
+                SMALL_HEARTBEAT_BYTES
+            },
+        })
+    }
+
+    /// Returns the number of the loss probe that a control message acknowledges, if it does.
+    pub(crate) fn acknowledged_loss_probe(tag: u8, body: &[u8]) -> Option<u8> {
+        body.first().copied().filter(|_| tag == TAG_LOSS_PROBE)
+    }
+
+    fn answer_loss_probe(&mut self, connection_uid: u64) {
+        let id = u8::try_from(connection_uid.wrapping_sub(self.config.uid).wrapping_sub(1));
+        if let Some(id) = id.ok().filter(|id| *id < PROBE_IDS && !self.lacks_acks()) {
+            let (tag, body) = (TAG_LOSS_PROBE, vec![id]);
+            self.outputs.push_back(TunnelOutput::Control { tag, body });
         }
     }
 
@@ -536,6 +569,7 @@ impl Fastdp {
     fn send_probe(&mut self, mtu_bytes: usize) {
         self.outputs.push_back(TunnelOutput::Probe(FastdpProbe {
             connection_uid: self.config.uid,
+            is_loss_probe: false,
             mtu_bytes,
         }));
     }

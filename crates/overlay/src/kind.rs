@@ -482,6 +482,7 @@ mod tests {
             assert_eq!(event.kind(), kind);
         }
         let probe = TunnelProbe::Fastdp(FastdpProbe {
+            is_loss_probe: false,
             connection_uid: 7,
             mtu_bytes: 1376,
         });

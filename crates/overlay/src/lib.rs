@@ -17,6 +17,7 @@ pub mod frame;
 pub mod kernel;
 pub mod kind;
 pub mod liveness;
+pub mod loss;
 pub mod mac;
 pub mod machine;
 pub mod offer;

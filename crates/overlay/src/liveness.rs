@@ -26,6 +26,8 @@ pub struct TunnelLiveness {
     pub heard_at: Option<Instant>,
     /// When the peer last acknowledged one of our probes, of any size.
     pub acked_at: Option<Instant>,
+    /// How many liveness probes the peer has acknowledged.
+    pub liveness_acks: u64,
     /// The newest round-trip measurement with a probe as large as the tunnel's MTU.
     pub round_trip: Option<RoundTrip>,
     /// The newest round-trip time, of a probe of any size.
@@ -93,6 +95,7 @@ impl RttTimer {
             return false;
         };
         self.liveness.acked_at = Some(now);
+        self.liveness.liveness_acks += 1;
         self.liveness.rtt = Some(now.saturating_duration_since(sent_at));
         true
     }

@@ -3,14 +3,17 @@
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
+use wire::ethernet::ETHERNET_HEADER_BYTES;
 use wire::handover::{Reader, Writer};
 
 use crate::fastdp::Fastdp;
 use crate::kind::{Kind, TunnelEventKind, TunnelParams, TunnelProbe};
 use crate::liveness::TunnelLiveness;
+use crate::loss::probe;
 use crate::offer::EncryptedPath;
 use crate::protection::Protection;
-use crate::sleeve::Sleeve;
+use crate::sleeve::params::SleeveProbe;
+use crate::sleeve::{Sleeve, TAG_PMTU_VERIFIED};
 use crate::tcp::Tcp;
 use crate::tunnel::{TunnelConfig, TunnelOutput, Unusable};
 use crate::wireguard::Wireguard;
@@ -167,6 +170,34 @@ impl TunnelStateMachine {
             Self::Wireguard(wireguard) => wireguard.prober.send_liveness_probe(next_tick, now),
             Self::Fastdp(fastdp) => fastdp.send_liveness_probe(now),
             Self::Tcp(tcp) => tcp.send_liveness_probe(now),
+        }
+    }
+
+    /// Returns the loss probe with this number, unless the peer cannot acknowledge one.
+    pub(crate) fn loss_probe(&self, id: u8, is_large: bool) -> Option<TunnelProbe> {
+        let test = |sleeve: &Sleeve| SleeveProbe::MtuTest {
+            frame_bytes: probe::frame_bytes(id, is_large, sleeve.mtu_bytes()),
+        };
+        match self {
+            Self::Sleeve(sleeve) => Some(TunnelProbe::Sleeve(test(sleeve))),
+            Self::Wireguard(wireguard) => Some(TunnelProbe::Wireguard(test(&wireguard.prober))),
+            Self::Fastdp(fastdp) => fastdp.loss_probe(id, is_large).map(TunnelProbe::Fastdp),
+            Self::Tcp(tcp) => tcp.loss_probe(id).map(TunnelProbe::Tcp),
+        }
+    }
+
+    /// Returns the number of the loss probe that a control message acknowledges, if it does.
+    pub(crate) fn acknowledged_loss_probe(&self, tag: u8, body: &[u8]) -> Option<u8> {
+        let by_size = |sleeve: &Sleeve| {
+            let size = body.first_chunk().filter(|_| tag == TAG_PMTU_VERIFIED)?;
+            let frame_bytes = usize::from(u16::from_be_bytes(*size)) + ETHERNET_HEADER_BYTES;
+            probe::id(frame_bytes, sleeve.mtu_bytes())
+        };
+        match self {
+            Self::Sleeve(sleeve) => by_size(sleeve),
+            Self::Wireguard(wireguard) => by_size(&wireguard.prober),
+            Self::Fastdp(_) => Fastdp::acknowledged_loss_probe(tag, body),
+            Self::Tcp(_) => Tcp::acknowledged_loss_probe(tag, body),
         }
     }
 

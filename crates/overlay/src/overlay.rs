@@ -16,6 +16,7 @@ use wire::{LinkId, PeerName};
 use crate::capabilities::{Capabilities, Capability};
 use crate::kind::{Kind, ProbeRequest, TunnelEvent, TunnelParams};
 use crate::liveness::TunnelLiveness;
+use crate::loss::LinkLoss;
 use crate::offer::{NegotiatedPaths, PathOffer};
 use crate::protection::{Cipher, Protection};
 use crate::renewal::{KeyStatus, Renewal, RenewalConfig, RenewalOutput};
@@ -150,6 +151,8 @@ pub struct TunnelStatus {
     pub liveness: TunnelLiveness,
     /// The name of the tunnel that the round-trip time is for: the one in use, unless that gets no acknowledgements.
     pub rtt_tunnel: &'static str,
+    /// The loss from this host to the peer.
+    pub loss: LinkLoss,
 }
 
 struct Connection {
@@ -441,6 +444,13 @@ impl Overlay {
         self.drain(link, now);
     }
 
+    /// Records how many bytes of frames a connection has sent so far. The rate tells a full path from a lossy one.
+    pub fn handle_sent_bytes(&mut self, link: LinkId, bytes: u64, now: Instant) {
+        if let Some(connection) = self.connections.get_mut(&link) {
+            connection.selector.handle_sent_bytes(bytes, now);
+        }
+    }
+
     /// Probes a connection now, to check on demand whether frames get through. The status shows the result.
     pub fn probe_now(&mut self, link: LinkId, now: Instant) {
         if let Some(connection) = self.connections.get_mut(&link) {
@@ -623,6 +633,7 @@ impl Connection {
             drops_gso_batches: self.selector.drops_gso_batches(),
             liveness: self.selector.liveness(),
             rtt_tunnel: self.selector.rtt_kind().map_or("none", Kind::name),
+            loss: self.selector.loss(),
         }
     }
 }

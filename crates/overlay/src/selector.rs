@@ -4,11 +4,12 @@
 //! Rules and messages: docs/protocol/fastdp.md 1. Negotiation and selection are the same for all kinds. Everything
 //! specific to a kind is in its [`TunnelStateMachine`].
 
+mod avoidance;
+mod choice;
 mod handover;
 mod idle;
 
 use std::collections::VecDeque;
-use std::fmt;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
@@ -17,10 +18,12 @@ use wire::message::OverlayControl;
 
 use crate::kind::{Kind, NeighbourTunnels, TunnelEventKind, TunnelParams, TunnelProbe};
 use crate::liveness::TunnelLiveness;
+use crate::loss::LossWatch;
 use crate::machine::{MachineOutput, Ranking, TunnelStateMachine};
 use crate::protection::Protection;
 use crate::renewal::RenewalError;
 use crate::tunnel::{Direction, StreamRequest, TunnelConfig};
+pub use choice::{SelectionReason, TunnelHealth, choose_tunnel, selection_reason};
 use idle::IdleWatch;
 
 /// The value of a control message's tunnel index that marks it as key renewal, which concerns all tunnels.
@@ -45,21 +48,6 @@ pub enum SelectorError {
     Keys(#[from] RenewalError),
 }
 
-/// The state that one tunnel of a connection has reported.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct TunnelHealth {
-    /// The tunnel has not failed permanently.
-    pub is_alive: bool,
-    /// The tunnel cannot carry traffic for now.
-    pub on_hold: bool,
-    /// The tunnel works in both directions.
-    pub established: bool,
-    /// The direction in which datagrams do not get through, if any.
-    pub blocked: Option<Direction>,
-    /// The tunnel has recovered from a loss, but is still in its hold-down time.
-    pub in_hold_down: bool,
-}
-
 /// Returns the kinds that both ends support, in our order, or an error if there is none.
 pub fn common_kinds(ours: &[Kind], theirs: &[String]) -> Result<Vec<Kind>, SelectorError> {
     let shared = |kind: &Kind| theirs.iter().any(|name| name == kind.name());
@@ -73,109 +61,6 @@ pub fn common_kinds(ours: &[Kind], theirs: &[String]) -> Result<Vec<Kind>, Selec
         Err(SelectorError::NothingInCommon)
     } else {
         Ok(common)
-    }
-}
-
-/// Returns the index of the tunnel to use: the first established one that is not in hold-down, or else the first
-/// established one, or else the first that has not failed and is not on hold.
-pub fn choose_tunnel(health: &[TunnelHealth]) -> Option<usize> {
-    let usable = |h: &TunnelHealth| h.is_alive && !h.on_hold;
-    let established = |h: &TunnelHealth| usable(h) && h.established;
-    let trusted = health
-        .iter()
-        .position(|h| established(h) && !h.in_hold_down);
-    trusted
-        .or_else(|| health.iter().position(established))
-        .or_else(|| health.iter().position(usable))
-}
-
-/// Why a tunnel was selected. It is displayed as a stable word for people and scripts.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum SelectionReason {
-    /// No tunnel can carry traffic.
-    NoWorkingTunnel,
-    /// No tunnel is established yet; the selected one is being tried.
-    NotEstablished,
-    /// No UDP tunnel works, and datagrams to the peer are blocked.
-    BlockedOut,
-    /// No UDP tunnel works, and datagrams from the peer are blocked.
-    BlockedIn,
-    /// No UDP tunnel works, and datagrams are now blocked in both directions.
-    Blocked,
-    /// The peer announced no list of tunnel kinds, so sleeve is used.
-    Compatibility,
-    /// This is the only kind that both ends support.
-    OnlyCommon,
-    /// The selected tunnel is the preferred one.
-    Preferred,
-    /// The preferred kind has failed permanently.
-    PreferredUnusable(Kind),
-    /// The preferred kind cannot carry traffic for now.
-    PreferredOnHold(Kind),
-    /// The preferred kind is not established yet.
-    PreferredPending(Kind),
-    /// The preferred kind worked, but is now blocked.
-    PreferredBlocked(Kind),
-    /// The preferred kind works again, but is still in its hold-down time.
-    PreferredRecovering(Kind),
-}
-
-impl fmt::Display for SelectionReason {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::NoWorkingTunnel => f.write_str("no-working-tunnel"),
-            Self::NotEstablished => f.write_str("not-established"),
-            Self::BlockedOut => f.write_str("udp-to-peer-blocked"),
-            Self::BlockedIn => f.write_str("udp-from-peer-blocked"),
-            Self::Blocked => f.write_str("udp-blocked"),
-            Self::Compatibility => f.write_str("compatibility"),
-            Self::OnlyCommon => f.write_str("only-common"),
-            Self::Preferred => f.write_str("preferred"),
-            Self::PreferredUnusable(kind) => write!(f, "{}-unusable", kind.name()),
-            Self::PreferredOnHold(kind) => write!(f, "{}-on-hold", kind.name()),
-            Self::PreferredPending(kind) => write!(f, "{}-not-established", kind.name()),
-            Self::PreferredBlocked(kind) => write!(f, "{}-blocked", kind.name()),
-            Self::PreferredRecovering(kind) => write!(f, "{}-recovering", kind.name()),
-        }
-    }
-}
-
-/// Returns the reason for the result of [`choose_tunnel`].
-pub fn selection_reason(
-    kinds: &[Kind],
-    health: &[TunnelHealth],
-    chosen: Option<usize>,
-) -> SelectionReason {
-    let Some(chosen) = chosen else {
-        return SelectionReason::NoWorkingTunnel;
-    };
-    if !health[chosen].established || kinds[chosen] == Kind::Tcp {
-        // Sleeve, the last kind over UDP, tells directions apart best.
-        return match health.iter().rev().find_map(|health| health.blocked) {
-            None => SelectionReason::NotEstablished,
-            Some(Direction::Outward) => SelectionReason::BlockedOut,
-            Some(Direction::Inward) => SelectionReason::BlockedIn,
-            Some(Direction::Both) => SelectionReason::Blocked,
-        };
-    }
-    match (
-        kinds.iter().filter(|kind| **kind != Kind::Tcp).count(),
-        chosen,
-    ) {
-        (1, _) => SelectionReason::OnlyCommon,
-        (_, 0) => SelectionReason::Preferred,
-        _ => why_not(kinds[0], health[0]),
-    }
-}
-
-/// Returns why the preferred kind does not carry traffic.
-const fn why_not(kind: Kind, health: TunnelHealth) -> SelectionReason {
-    match (health.is_alive, health.on_hold, health.blocked) {
-        (false, ..) => SelectionReason::PreferredUnusable(kind),
-        (true, true, _) => SelectionReason::PreferredOnHold(kind),
-        (true, false, None) if health.in_hold_down => SelectionReason::PreferredRecovering(kind),
-        (true, false, None) => SelectionReason::PreferredPending(kind),
-        (true, false, Some(_)) => SelectionReason::PreferredBlocked(kind),
     }
 }
 
@@ -234,6 +119,7 @@ pub struct PathSelector {
     best: Option<usize>,
     /// Between peers that keep idle tunnels quiet.
     idle: Option<IdleWatch>,
+    loss: LossWatch,
     established: bool,
     failed: bool,
     outputs: VecDeque<SelectorOutput>,
@@ -273,6 +159,7 @@ impl PathSelector {
             probation: ranking.hold_down,
             best: None,
             idle: config.idle_ticks.map(IdleWatch::new),
+            loss: LossWatch::new(&ranking.kinds, config.idle_ticks.is_some()),
             established: false,
             failed: false,
             outputs: VecDeque::new(),
@@ -299,8 +186,8 @@ impl PathSelector {
             let tag = control.tag;
             return warn!(peer, tag, "ignoring overlay control of the other mode");
         }
-        let mut entries = self.entries.iter_mut();
-        let Some(entry) = entries.find(|entry| entry.index == control.index) else {
+        let mut entries = self.entries.iter();
+        let Some(position) = entries.position(|entry| entry.index == control.index) else {
             let index = control.index;
             // Not all of that list are used by every connection.
             if index.is_some_and(|index| usize::from(index) >= self.indices) {
@@ -311,13 +198,11 @@ impl PathSelector {
             }
             return;
         };
-        if entry.is_in_reserve {
+        if self.entries[position].is_in_reserve {
             // The other end needs it.
-            entry.begin(now);
+            self.entries[position].begin(now);
         }
-        if let Some(machine) = &mut entry.machine {
-            machine.handle_control(control.tag, &control.body, now);
-        }
+        self.deliver_control(position, control, now);
         self.drain_machines(now);
     }
 
@@ -325,14 +210,17 @@ impl PathSelector {
     /// because another may have to take over.
     pub fn handle_event(&mut self, event: TunnelEventKind, now: Instant) {
         if event.is_busy() {
+            self.loss.handle_busy(now);
             self.each_machine(now, |machine| machine.handle_busy(now));
         } else {
             self.each_machine(now, |machine| machine.handle_event(event, now));
         }
     }
 
-    /// Sends a probe now, to check on demand whether frames get through. [`Self::liveness`] shows the result.
+    /// Sends probes now, to check on demand whether frames get through. [`Self::liveness`] and [`Self::loss`] show the
+    /// result.
     pub fn probe_now(&mut self, now: Instant) {
+        self.loss.measure_now(now);
         let entry = self.probed_index().map(|index| &mut self.entries[index]);
         if let Some(machine) = entry.and_then(|entry| entry.machine.as_mut()) {
             machine.probe_now(now);
@@ -356,6 +244,7 @@ impl PathSelector {
         TunnelLiveness {
             heard_at: pulses().filter_map(|liveness| liveness.heard_at).max(),
             acked_at: own.acked_at,
+            liveness_acks: own.liveness_acks,
             round_trip: own.round_trip.or_else(others),
             rtt: own
                 .rtt
@@ -382,9 +271,11 @@ impl PathSelector {
         if let Some((idle, chosen)) = self.idle.as_mut().zip(chosen)
             && idle.handle_timeout(chosen, now)
         {
+            self.loss.suspect(now);
             self.each_machine(now, |machine| machine.recheck_path(now));
         }
         self.each_machine(now, |machine| machine.handle_timeout(now));
+        self.measure_loss(now);
         let is_over = |entry: &mut Entry| entry.trusted_at.take_if(|at| *at <= now).is_some();
         if self
             .entries
@@ -406,7 +297,8 @@ impl PathSelector {
         let machines = self.machines().filter_map(TunnelStateMachine::poll_timeout);
         let idle = self.idle.as_ref().zip(self.chosen());
         let idle = idle.and_then(|(idle, chosen)| Some((idle.poll_timeout(chosen)?, "idle probe")));
-        machines.chain(probations).chain(idle).min()
+        let loss = self.loss.poll_timeout().map(|at| (at, "loss probe"));
+        machines.chain(probations).chain(idle).chain(loss).min()
     }
 
     /// Returns the next pending output.
@@ -442,7 +334,13 @@ impl PathSelector {
 
     /// Returns why the selected tunnel was chosen.
     pub fn reason(&self) -> SelectionReason {
-        let reason = selection_reason(&self.kinds(), &self.health(), self.best);
+        let health = self.health();
+        if let Some(preferred) = choose_tunnel(&health).filter(|it| Some(*it) != self.best)
+            && self.loss.is_avoided(preferred)
+        {
+            return SelectionReason::PreferredLossy(self.entries[preferred].kind);
+        }
+        let reason = selection_reason(&self.kinds(), &health, self.best);
         if self.compatibility && reason == SelectionReason::OnlyCommon {
             SelectionReason::Compatibility
         } else {
@@ -538,11 +436,12 @@ impl PathSelector {
         }
     }
 
-    /// It is needed once a tunnel has been found blocked and none works.
+    /// It is needed once a tunnel has been found blocked and none works, and while all that work keep losing packets.
     fn tell_last_resort(&mut self, index: usize, now: Instant) {
         let others = || self.entries[..index].iter().map(|entry| entry.health);
-        let is_needed = others().any(|it| it.blocked.is_some())
+        let is_blocked = others().any(|it| it.blocked.is_some())
             && !others().any(|it| it.established && !it.on_hold);
+        let is_needed = is_blocked || self.are_all_lossy(index);
         if let Some(machine) = &mut self.entries[index].machine {
             machine.set_needed(is_needed, now);
         }
@@ -582,6 +481,7 @@ impl PathSelector {
                 entry.trusted_at = probation.map(|time| now + time);
                 entry.has_worked = true;
                 (entry.health.established, entry.health.blocked) = (true, None);
+                self.loss.handle_established(index, now);
                 self.choose_again();
                 self.say_whether_established();
             }
@@ -652,7 +552,7 @@ impl PathSelector {
     }
 
     fn choose_again(&mut self) {
-        let best = choose_tunnel(&self.health());
+        let best = self.choose();
         if let Some(best) = best {
             // Nothing better is available, so end its probation: another tunnel must not take over merely because it
             // recovered first.

@@ -70,7 +70,7 @@ const TAG_ESTABLISHED: u8 = 1;
 /// Control tag: a fragmentation test was received.
 const TAG_FRAGMENTATION_RECEIVED: u8 = 2;
 /// Control tag: a path MTU test was received; body u16 MTU.
-const TAG_PMTU_VERIFIED: u8 = 3;
+pub(crate) const TAG_PMTU_VERIFIED: u8 = 3;
 
 /// Why a sleeve tunnel has failed permanently.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]

@@ -21,6 +21,7 @@ use wire::ethernet::ETHERNET_HEADER_BYTES as ETHERNET_BYTES;
 use wire::sleeve::UDP_PAYLOAD_MAX_BYTES;
 
 use crate::liveness::{RttTimer, TunnelLiveness};
+use crate::loss::probe;
 use crate::protection::Protection;
 use crate::sleeve::params::{SleeveParams, SleeveProbe};
 use crate::sleeve::pmtu::{LIVENESS_PROBE_BYTES, overhead_bytes};
@@ -44,6 +45,8 @@ const TAG_TOKEN: u8 = 1;
 const TAG_OPEN: u8 = 2;
 /// Control tag: a probe arrived; one byte that says whether it was small.
 const TAG_ANSWER: u8 = 3;
+/// Control tag: a loss probe arrived; one byte with its number.
+const TAG_LOSS_PROBE: u8 = 4;
 
 /// An event that the data plane reports about a TCP tunnel.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -136,6 +139,9 @@ impl Tcp {
             TcpEvent::Closed => self.has_stream[0] = false,
             TcpEvent::Probe(frame_bytes) => {
                 self.stopwatch.liveness.heard_at = Some(now);
+                if let Some(id) = probe::id(frame_bytes, 0) {
+                    return self.send_control(TAG_LOSS_PROBE, vec![id]);
+                }
                 return self.send_control(
                     TAG_ANSWER,
                     vec![(frame_bytes == LIVENESS_PROBE_BYTES).into()],
@@ -162,6 +168,18 @@ impl Tcp {
             self.send_probe(LIVENESS_PROBE_BYTES);
         }
         self.established
+    }
+
+    /// Returns the loss probe with this number, if the tunnel works. It is always small.
+    pub(crate) fn loss_probe(&self, id: u8) -> Option<SleeveProbe> {
+        let frame_bytes = probe::frame_bytes(id, false, 0);
+        self.established
+            .then_some(SleeveProbe::MtuTest { frame_bytes })
+    }
+
+    /// Returns the number of the loss probe that a control message acknowledges, if it does.
+    pub(crate) fn acknowledged_loss_probe(tag: u8, body: &[u8]) -> Option<u8> {
+        body.first().copied().filter(|_| tag == TAG_LOSS_PROBE)
     }
 
     /// Switches to the connection's new keys.

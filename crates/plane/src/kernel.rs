@@ -218,11 +218,14 @@ impl KernelDatapath {
         let table = Arc::clone(&state.table);
         let neighbour = table.neighbour(link).filter(|_| !self.is_suspended())?;
         let params = neighbour.tunnels.fastdp()?;
-        state.uids.insert(neighbour.remote, probe.connection_uid);
+        if !probe.is_loss_probe {
+            state.uids.insert(neighbour.remote, probe.connection_uid);
+        }
         let metadata = label(table.us, neighbour)?;
         let FastdpProbe {
             connection_uid,
             mtu_bytes,
+            ..
         } = probe;
         if !params.has_checksums {
             return Some((

@@ -567,6 +567,15 @@ impl Plane {
         table.hops().map(counted).collect()
     }
 
+    /// Returns how many bytes of frames a link has sent, by the threads and the eBPF programs.
+    pub fn sent_bytes(&self, link: LinkId) -> Option<u64> {
+        let table = self.shared.table.load();
+        let (hop, kernel) = (table.link(link)?, self.shared.kernel.as_ref());
+        let by_kernel =
+            kernel.and_then(|it| it.link_counters(hop.remote).counters.remove("bytes_out"));
+        Some(hop.counters.sent_bytes() + by_kernel.unwrap_or(0))
+    }
+
     /// Returns the UDP destination of each link's datagrams, which may differ from the link's TCP address.
     pub fn endpoints(&self) -> Vec<(LinkId, SocketAddr)> {
         let table = self.shared.table.load();

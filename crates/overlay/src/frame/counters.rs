@@ -231,6 +231,11 @@ impl LinkCounters {
         self.received.add(1, bytes);
     }
 
+    /// Returns the bytes of all sent frames.
+    pub fn sent_bytes(&self) -> u64 {
+        self.sent.bytes.load(Relaxed)
+    }
+
     /// Returns when the last frame arrived, on the clock of `ReceiveContext::now_millis`.
     pub fn last_received_millis(&self) -> Option<u64> {
         let came = &self.received;

@@ -71,7 +71,9 @@ impl PathSelector {
             }
         }
         self.idle.iter_mut().for_each(|idle| idle.start(now));
-        self.best = Some(choose_tunnel(&self.health())?);
+        let best = choose_tunnel(&self.health())?;
+        self.best = Some(best);
+        self.loss.handle_established(best, now);
         Some(())
     }
 }

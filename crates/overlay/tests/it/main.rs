@@ -5,6 +5,7 @@ mod allocator;
 mod encrypted_paths;
 mod framings;
 mod loops;
+mod loss;
 mod no_allocation;
 mod pair;
 mod paths;

@@ -34,6 +34,12 @@ pub(crate) struct Pair {
     pub(crate) sent: Vec<(Instant, TunnelProbe)>,
     /// How often the first end has said that the link is blocked.
     pub(crate) losses: usize,
+    /// How many of a hundred probes of the first end each kind of tunnel loses, and the state of the random choice.
+    pub(crate) loss_percent: BTreeMap<Kind, u64>,
+    pub(crate) dice: u64,
+    /// The rate at which the first end sends frames, and what it has sent.
+    pub(crate) bytes_per_sec: u64,
+    sent_bytes: u64,
 }
 
 fn name(n: usize) -> PeerName {
@@ -137,6 +143,10 @@ impl Pair {
             path_bytes: MTU_BYTES,
             sent: Vec::new(),
             losses: 0,
+            loss_percent: BTreeMap::new(),
+            dice: 0,
+            bytes_per_sec: 0,
+            sent_bytes: 0,
         }
     }
 
@@ -149,6 +159,8 @@ impl Pair {
 
     /// Has both ends do what is due, and then lets this time pass.
     pub(crate) fn step(&mut self, time: Duration) {
+        self.sent_bytes += self.bytes_per_sec * time.as_millis() as u64 / 1000;
+        self.ends[0].handle_sent_bytes(LINKS[0], self.sent_bytes, self.now);
         for (n, link) in LINKS.into_iter().enumerate() {
             for signal in &self.traffic {
                 let event =
@@ -185,6 +197,7 @@ impl Pair {
                 if n == 0 && fits(MTU_BYTES) {
                     self.sent.push((now, probe));
                 }
+                let is_lost = n == 0 && self.loses(kind);
                 if !fits(MTU_BYTES) {
                     let refusal = TunnelEventKind::from_signal(
                         kind,
@@ -194,7 +207,7 @@ impl Pair {
                         from,
                     );
                     self.ends[n].handle_tunnel_event(refusal.unwrap().on(LINKS[n]), now);
-                } else if fits(self.path_bytes) && !self.blocked.contains(&kind) {
+                } else if fits(self.path_bytes) && !self.blocked.contains(&kind) && !is_lost {
                     for _ in 0..probe.datagrams() {
                         self.ends[far]
                             .handle_tunnel_event(probe.arrival_event(from).on(LINKS[far]), now);
@@ -206,6 +219,15 @@ impl Pair {
             OverlayOutput::Established { .. } | OverlayOutput::NeighboursChanged => {}
         }
         true
+    }
+
+    fn loses(&mut self, kind: Kind) -> bool {
+        // Knuth's linear congruential generator.
+        self.dice = self
+            .dice
+            .wrapping_mul(6_364_136_223_846_793_005)
+            .wrapping_add(1_442_695_040_888_963_407);
+        (self.dice >> 33) % 100 < self.loss_percent.get(&kind).copied().unwrap_or(0)
     }
 
     #[track_caller]

@@ -1,0 +1,303 @@
+//! Measures the packet loss of a link's tunnels, and decides which of them to avoid (docs/internals/datapath.md).
+//!
+//! Numbered probes leave as datagrams, and the peer acknowledges them over the TCP link. The loss is therefore that of
+//! one direction: from this host to the peer.
+//!
+//! ```text
+//!                  a probe is lost or queued                  after 15 s
+//!  routine probes ───────────────────────────► investigation ────────────► a verdict for each tunnel
+//!        ▲                                        │    ▲                       │
+//!        └────────── 5 s without a finding ───────┘    └── rest, unless all ───┘
+//!                                                          tunnels are clean
+//! ```
+
+mod load;
+mod meter;
+pub(crate) mod probe;
+
+use std::time::{Duration, Instant};
+
+use crate::kind::Kind;
+use crate::ticks::TICK;
+use load::Load;
+use meter::LossMeter;
+pub use meter::{LossSummary, PROBE_IDS, PathQuality};
+
+/// The interval between probes while the link carries traffic.
+const BUSY_INTERVAL: Duration = Duration::from_millis(500);
+/// How long a link counts as busy after the data plane has reported traffic.
+const BUSY_TIME: Duration = Duration::from_secs(3);
+/// The interval between probes of each tunnel during an investigation.
+const INVESTIGATION_INTERVAL: Duration = Duration::from_millis(100);
+/// An investigation has this many periods of this length. A verdict needs loss in all, so a short outage gets none.
+const PERIODS: u8 = 3;
+const PERIOD: Duration = Duration::from_secs(5);
+/// The pause after an investigation, on a busy and on an idle link.
+const BUSY_REST: Duration = Duration::from_secs(10);
+const IDLE_REST: Duration = Duration::from_secs(40);
+/// The probes of a measurement on demand, and the interval between them.
+const TRAIN_PROBES: u8 = 32;
+const TRAIN_INTERVAL: Duration = Duration::from_millis(4);
+/// How long the other tunnels have to prove clean before a relay is considered.
+const RELAY_AFTER: Duration = Duration::from_secs(20);
+
+/// The loss of a link, for the status.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct LinkLoss {
+    /// The loss of the tunnel in use, if any probe has been acknowledged in the last minute.
+    pub active: Option<LossSummary>,
+    /// The preferred tunnel and its loss, while that loss is a reason to avoid it.
+    pub avoided: Option<(Kind, LossSummary)>,
+    /// Whether the avoided tunnel stays in use because no other tunnel is clean.
+    pub needs_relay: bool,
+    /// Whether a measurement on demand is in progress.
+    pub is_measuring: bool,
+}
+
+/// A probe to send.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct LossProbe {
+    /// The index of the tunnel.
+    pub(crate) tunnel: usize,
+    /// Its number, below [`PROBE_IDS`].
+    pub(crate) id: u8,
+    /// Whether it is as large as bulk traffic's packets. A queue that counts bytes lets small probes pass.
+    pub(crate) is_large: bool,
+}
+
+#[derive(Debug)]
+struct Investigation {
+    period_ends_at: Instant,
+    periods_done: u8,
+}
+
+/// Schedules the loss probes of one link. Tunnels are identified by their index.
+#[derive(Debug)]
+pub(crate) struct LossWatch {
+    meters: Vec<LossMeter>,
+    /// The sleeve tunnel. Its results stand in for a fast datapath whose peer does not acknowledge loss probes.
+    substitute: Option<usize>,
+    /// Whether an idle link has liveness probes, which then serve as its samples.
+    is_quiet: bool,
+    load: Load,
+    busy_until: Option<Instant>,
+    probe_at: Option<Instant>,
+    train_left: u8,
+    investigation: Option<Investigation>,
+    /// When the next investigation begins, if there is a reason for one.
+    investigate_at: Option<Instant>,
+    rest_until: Option<Instant>,
+    now: Option<Instant>,
+}
+
+impl LossWatch {
+    pub(crate) fn new(kinds: &[Kind], is_quiet: bool) -> Self {
+        Self {
+            meters: kinds.iter().map(|kind| LossMeter::new(*kind)).collect(),
+            substitute: kinds.iter().position(|kind| *kind == Kind::Sleeve),
+            is_quiet,
+            load: Load::default(),
+            busy_until: None,
+            probe_at: None,
+            train_left: 0,
+            investigation: None,
+            investigate_at: None,
+            rest_until: None,
+            now: None,
+        }
+    }
+
+    /// Records that a tunnel works, for the first time or again.
+    pub(crate) fn handle_established(&mut self, tunnel: usize, now: Instant) {
+        self.meters[tunnel].forget_outstanding();
+        let is_candidate = !self.meters[tunnel].has_verdict();
+        if is_candidate && self.meters.iter().any(LossMeter::is_avoided) {
+            self.investigate_at = Some(now);
+        }
+        self.schedule_probe(now);
+    }
+
+    /// Records that the link carries traffic.
+    pub(crate) fn handle_busy(&mut self, now: Instant) {
+        self.busy_until = Some(now + BUSY_TIME);
+        self.schedule_probe(now);
+    }
+
+    /// Records how many bytes of frames the link has sent so far.
+    pub(crate) fn handle_sent_bytes(&mut self, bytes: u64, now: Instant) {
+        self.load.record(bytes, now);
+    }
+
+    /// Records the acknowledgement of a loss probe.
+    pub(crate) fn handle_ack(&mut self, tunnel: usize, id: u8, now: Instant) {
+        let finding = self.meters[tunnel].record_ack(id, self.load.is_steady(now), now);
+        if finding.has_loss {
+            self.load.note_loss(now);
+        }
+        if finding.has_loss || finding.is_queued {
+            self.suspect(now);
+        }
+    }
+
+    /// Records that a liveness probe was acknowledged after `rtt`.
+    pub(crate) fn handle_liveness_ack(&mut self, tunnel: usize, rtt: Duration, now: Instant) {
+        self.meters[tunnel].record_liveness_ack(rtt, now);
+    }
+
+    /// Schedules an investigation, unless one is running.
+    pub(crate) fn suspect(&mut self, now: Instant) {
+        if self.investigation.is_none() {
+            let at = self.rest_until.map_or(now, |at| at.max(now));
+            self.investigate_at.get_or_insert(at);
+        }
+    }
+
+    /// Starts a quick measurement of the tunnel in use.
+    pub(crate) fn measure_now(&mut self, now: Instant) {
+        if self.train_left == 0 {
+            self.train_left = TRAIN_PROBES;
+            self.schedule_probe(now);
+        }
+    }
+
+    pub(crate) fn poll_timeout(&self) -> Option<Instant> {
+        let investigation = self.investigation.as_ref();
+        let next = investigation.map_or(self.investigate_at, |it| Some(it.period_ends_at));
+        self.probe_at.into_iter().chain(next).min()
+    }
+
+    /// Runs the timers, and returns the probes to send. `usable` lists the tunnels that can be probed.
+    pub(crate) fn handle_timeout(
+        &mut self,
+        active: Option<usize>,
+        usable: &[usize],
+        now: Instant,
+    ) -> Vec<LossProbe> {
+        self.now = Some(now);
+        self.meters.iter_mut().for_each(|meter| meter.expire(now));
+        self.advance_investigation(now);
+        if self.probe_at.take_if(|at| *at <= now).is_none() {
+            return Vec::new();
+        }
+        self.train_left = self.train_left.saturating_sub(1);
+        if usable.is_empty() {
+            self.train_left = 0;
+            return Vec::new();
+        }
+        self.schedule_probe(now);
+        let routine = [active, active.map(|it| self.witness(it))];
+        let is_due = |it: &&usize| self.investigation.is_some() || routine.contains(&Some(**it));
+        let (tunnels, is_large) = (
+            Vec::from_iter(usable.iter().filter(is_due).copied()),
+            self.load.is_bulk(now),
+        );
+        let probe = |tunnel: usize| {
+            Some(LossProbe {
+                tunnel,
+                id: self.meters[tunnel].next_id(now)?,
+                is_large,
+            })
+        };
+        tunnels.into_iter().filter_map(probe).collect()
+    }
+
+    /// Returns whether a tunnel keeps losing so much that a clean one should replace it.
+    pub(crate) fn is_avoided(&self, tunnel: usize) -> bool {
+        self.meters[self.witness(tunnel)].is_avoided()
+    }
+
+    /// Returns whether a tunnel may replace an avoided one. One that is in use already stays unless it is lossy too.
+    pub(crate) fn may_replace(&self, tunnel: usize, is_active: bool) -> bool {
+        let meter = &self.meters[self.witness(tunnel)];
+        let is_good = match meter.quality() {
+            PathQuality::Clean => meter.has_verdict(),
+            PathQuality::Full => is_active,
+            PathQuality::Lossy => false,
+        };
+        is_good && !meter.is_avoided()
+    }
+
+    /// Describes the link. `preferred` is the tunnel that would be in use if none lost packets.
+    pub(crate) fn status(&self, preferred: usize, active: usize) -> LinkLoss {
+        let of = |tunnel| &self.meters[self.witness(tunnel)];
+        let since = of(preferred).avoided_since();
+        let summary = since.and(of(preferred).summary());
+        let has_waited = since.is_some_and(|since| self.now >= Some(since + RELAY_AFTER));
+        LinkLoss {
+            active: of(active).summary().or(self.meters[active].summary()),
+            avoided: summary.map(|summary| (self.meters[preferred].kind(), summary)),
+            needs_relay: preferred == active && has_waited,
+            is_measuring: self.train_left > 0,
+        }
+    }
+
+    /// Returns the tunnel whose measurements apply to this one.
+    fn witness(&self, tunnel: usize) -> usize {
+        let meter = &self.meters[tunnel];
+        let is_mute = meter.kind() == Kind::Fastdp && !meter.has_answered();
+        self.substitute.filter(|_| is_mute).unwrap_or(tunnel)
+    }
+
+    fn is_busy(&self, now: Instant) -> bool {
+        self.busy_until.is_some_and(|until| now < until)
+    }
+
+    fn schedule_probe(&mut self, now: Instant) {
+        let interval = if self.train_left > 0 {
+            TRAIN_INTERVAL
+        } else if self.investigation.is_some() {
+            INVESTIGATION_INTERVAL
+        } else if self.is_busy(now) {
+            BUSY_INTERVAL
+        } else if self.is_quiet {
+            return;
+        } else {
+            TICK
+        };
+        let at = now + interval;
+        self.probe_at = Some(self.probe_at.map_or(at, |planned| planned.min(at)));
+    }
+
+    fn advance_investigation(&mut self, now: Instant) {
+        let Some(investigation) = &mut self.investigation else {
+            if self.investigate_at.take_if(|at| *at <= now).is_some() {
+                self.meters.iter_mut().for_each(LossMeter::begin_periods);
+                self.investigation = Some(Investigation {
+                    period_ends_at: now + PERIOD,
+                    periods_done: 0,
+                });
+                self.probe_at = Some(now);
+            }
+            return;
+        };
+        if now < investigation.period_ends_at {
+            return;
+        }
+        investigation.period_ends_at = now + PERIOD;
+        investigation.periods_done += 1;
+        let is_complete = investigation.periods_done == PERIODS;
+        let mut has_finding = false;
+        for meter in &mut self.meters {
+            has_finding |= meter.end_period(&self.load, now);
+        }
+        if is_complete {
+            self.meters.iter_mut().for_each(|meter| meter.judge(now));
+        } else if has_finding || !self.is_settled() {
+            return;
+        }
+        let rest = if self.is_busy(now) || !is_complete {
+            BUSY_REST
+        } else {
+            IDLE_REST
+        };
+        (self.investigation, self.rest_until) = (None, Some(now + rest));
+        if !self.is_settled() {
+            self.suspect(now);
+        }
+    }
+
+    fn is_settled(&self) -> bool {
+        let is_fine = |it: &LossMeter| it.quality() == PathQuality::Clean && !it.is_avoided();
+        self.meters.iter().all(is_fine)
+    }
+}
