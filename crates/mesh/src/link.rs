@@ -22,6 +22,7 @@ use wire::message::{Message, MessageError};
 
 use crate::dial_scheduler::{CloseReason, ExpectedPeer};
 use crate::peers::peer_label;
+use crate::status::Response;
 use differences::RingDiffState;
 use handshake::{Handshake, HandshakeOutcome};
 use listing::Listing;
@@ -41,6 +42,8 @@ pub const FAILURE_DETECTION_MAX: Duration = READ_DEADLINE.saturating_add(Duratio
 pub(crate) const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(30);
 /// The longest silence on a live link, given that every peer sends heartbeats regardless of other traffic.
 const SILENCE_MAX: Duration = HEARTBEAT_INTERVAL.saturating_add(Duration::from_secs(5));
+/// How long a Weft peer has to reply over TCP after the tunnels have failed.
+pub(crate) const REPLY_TIME: Duration = Duration::from_secs(4);
 /// A link with more unwritten bytes than this in the I/O shell is congested, and relayed messages for it are dropped.
 pub(crate) const CONGESTED_BYTES: usize = 4 << 20;
 
@@ -75,6 +78,26 @@ pub(crate) struct Link {
     /// Set if we have rejected the link. It then closes at its deadline whatever arrives, and stays open until then
     /// only so that the other end can read why.
     pub(crate) rejection: Option<PendingRejection>,
+}
+
+/// The state of a TCP link whose tunnels do not work.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Silence {
+    /// Whether no message has arrived since the tunnels failed.
+    is_awaited: bool,
+    /// When the peer counts as silent, unless a message arrives first.
+    pub(crate) silent_at: Instant,
+}
+
+impl Silence {
+    /// Returns whether the peer responds.
+    pub(crate) fn response(self, now: Instant) -> Response {
+        match (self.silent_at <= now, self.is_awaited) {
+            (true, _) => Response::Silent,
+            (false, true) => Response::Awaited,
+            (false, false) => Response::Responding,
+        }
+    }
 }
 
 /// The error and reason with which a rejected link will close after a short delay.
@@ -138,8 +161,14 @@ pub(crate) struct ReadyLink {
     pub(crate) received_count: u64,
     /// Both ends' preferences for keeping the link, and whether it is advertised in the topology.
     pub(crate) listing: Listing,
-    /// Whether the overlay reports a working tunnel.
+    /// Whether routes may use the link: a tunnel works, and there is no detour.
     pub(crate) is_established: bool,
+    /// Whether the overlay reports a working tunnel.
+    pub(crate) has_tunnel: bool,
+    /// Whether routes avoid the link because its tunnels lose packets.
+    pub(crate) is_detoured: bool,
+    /// When to check whether the link is silent on all paths, and if so dial its peer again.
+    pub(crate) redial_at: Option<Instant>,
     /// When the next heartbeat message is due on this link.
     pub(crate) heartbeat_at: Instant,
     /// When the overlay reported that the tunnel, which had worked, stopped working.
@@ -176,6 +205,9 @@ impl ReadyLink {
             uses_control_index: our_features.overlays.is_some() && features.overlays.is_some(),
             listing: Listing::initial(&our_features, &features),
             is_established: false,
+            has_tunnel: false,
+            is_detoured: false,
+            redial_at: None,
             features: Arc::new(features),
             is_connection: false,
             admission: Admission::Open,
@@ -305,8 +337,22 @@ impl Link {
 
     /// Returns when the link times out or needs a heartbeat, whichever is first.
     pub(crate) fn next_deadline(&self) -> Instant {
-        let heartbeat = self.ready().map(|ready| ready.heartbeat_at);
-        heartbeat.map_or(self.deadline, |at| at.min(self.deadline))
+        let timers = self.ready().map(|it| [Some(it.heartbeat_at), it.redial_at]);
+        let timers = timers.into_iter().flatten().flatten();
+        timers.fold(self.deadline, Instant::min)
+    }
+
+    /// Returns what is known of the peer's response on a link without a working tunnel.
+    pub(crate) fn silence(&self) -> Option<Silence> {
+        let ready = self.ready().filter(|it| !it.has_tunnel)?;
+        let heard_at = self.deadline.checked_sub(READ_DEADLINE)?;
+        let failed_at = ready.tunnel_failed_at.filter(|at| heard_at < *at);
+        // A Weft peer was asked for a reply when the tunnel failed. Weave Net only sends its heartbeats.
+        let asked_at = failed_at.filter(|_| ready.has_capability(DELTA_CAPABILITY));
+        Some(Silence {
+            is_awaited: failed_at.is_some(),
+            silent_at: asked_at.map_or(heard_at + SILENCE_MAX, |at| at + REPLY_TIME),
+        })
     }
 
     /// Returns the time since the last message, or since the end of the handshake.

@@ -249,6 +249,15 @@ impl Mesh {
         self.set_established(link, false, now);
     }
 
+    /// Makes routes avoid a connection whose tunnels lose packets, or use it again. The detour ends by itself as soon as
+    /// no other route leads to the peer.
+    pub fn set_detour(&mut self, link: LinkId, is_wanted: bool, now: Instant) {
+        if self.links().set_detour(link, is_wanted, now) {
+            self.gossip().send_own_entry(link);
+        }
+        self.settle(now);
+    }
+
     /// Closes a connection on which the overlay, or a component that handles a gossip channel, has found a fatal error.
     pub fn connection_failed(&mut self, link: LinkId, error: &str, now: Instant) {
         self.links().end(link, error, CloseReason::Ordinary, now);
@@ -468,7 +477,7 @@ impl Mesh {
     }
 
     fn set_established(&mut self, link: LinkId, established: bool, now: Instant) {
-        if self.links().set_established(link, established, now) {
+        if self.links().set_has_tunnel(link, established, now) {
             self.gossip().send_own_entry(link);
         }
         self.settle(now);
@@ -477,6 +486,15 @@ impl Mesh {
     fn calculate_routes(&mut self, now: Instant) {
         self.topology
             .calculate_routes(self.table.confirmed(), &mut self.outputs);
+        let routes = self.topology.established().unicast();
+        let cut_off = self.table.connections().filter(|(peer, link)| {
+            self.table.ready(*link).is_detoured && !routes.contains_key(peer)
+        });
+        for (_, link) in Vec::from_iter(cut_off) {
+            if self.links().set_detour(link, false, now) {
+                self.gossip().send_own_entry(link);
+            }
+        }
         self.review(now);
     }
 

@@ -89,6 +89,19 @@ pub enum RelayReason {
     OnDemand,
     /// The mesh is sparse, and this host has reached its limit of on-demand direct connections.
     DirectLimit,
+    /// The tunnels of the connection keep losing packets, and the relay does not.
+    PacketLoss,
+}
+
+/// Whether the peer responds on the TCP link of a connection.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Response {
+    /// A tunnel works, or a message has arrived since the last one failed.
+    Responding,
+    /// The tunnels have just failed, and no message has arrived since.
+    Awaited,
+    /// Neither a tunnel nor the TCP link has shown any sign of the peer for too long.
+    Silent,
 }
 
 impl RelayReason {
@@ -104,6 +117,7 @@ impl RelayReason {
             Self::NoTunnel => "no-tunnel",
             Self::OnDemand => "on-demand",
             Self::DirectLimit => "direct-limit",
+            Self::PacketLoss => "packet-loss",
         }
     }
 }
@@ -123,6 +137,10 @@ pub struct ConnectionStatus {
     pub outbound: bool,
     /// Whether the connection has a working tunnel.
     pub established: bool,
+    /// Whether routes avoid the connection because its tunnels lose packets. It is not established then.
+    pub is_detoured: bool,
+    /// Whether the peer responds on the TCP link.
+    pub response: Response,
     /// Whether the connection is advertised in the topology. If not, it carries only traffic between its two ends.
     pub is_listed: bool,
     /// Whether the data plane is encrypted.

@@ -79,6 +79,15 @@ pub struct Register(pub names::AddName);
 #[derive(Debug)]
 pub struct TestTunnel(pub LinkId);
 
+/// Starts or ends a detour: routes avoid a link whose tunnels lose packets, as long as another route exists.
+#[derive(Debug)]
+pub struct Detour {
+    /// The link.
+    pub link: LinkId,
+    /// Whether routes are to avoid it.
+    pub is_wanted: bool,
+}
+
 /// Has the keys of all connections between Wefts renewed. The reply comes at once; the tunnels' status says when they are.
 #[derive(Debug)]
 pub struct RotateKeys;
@@ -123,6 +132,8 @@ pub enum Command {
     SuspendNames(names::SuspendNames),
     /// See [`TestTunnel`].
     TestTunnel(LinkId),
+    /// See [`Detour`].
+    Detour(Detour),
     /// See [`RotateKeys`].
     RotateKeys,
     /// See [`SetPassphrases`].
@@ -265,6 +276,18 @@ impl Ask for TestTunnel {
 
     fn command(self) -> Command {
         Command::TestTunnel(self.0)
+    }
+
+    fn read(reply: Reply) -> Option<()> {
+        reply.done()
+    }
+}
+
+impl Ask for Detour {
+    type Reply = ();
+
+    fn command(self) -> Command {
+        Command::Detour(self)
     }
 
     fn read(reply: Reply) -> Option<()> {

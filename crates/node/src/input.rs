@@ -69,6 +69,8 @@ pub enum Input {
     },
     /// News from the data plane about a tunnel.
     Tunnel(TunnelEvent),
+    /// A link that carries traffic has sent so many bytes of frames in all.
+    SentBytes(LinkId, u64),
     /// The data plane learned where addresses are.
     Learned(Vec<MacSighting>),
     /// Containers of this host have sent unicast IP frames to these peers.

@@ -22,7 +22,9 @@ use wire::message::Delivery;
 
 use crate::allocation::Allocation;
 use crate::channels::{Owner, QUERIES, QUERY_BYTES_MAX};
-use crate::command::{Command, Connect, Container, Forget, Reply, RequestId, SetPassphrases};
+use crate::command::{
+    Command, Connect, Container, Detour, Forget, Reply, RequestId, SetPassphrases,
+};
 use crate::forwarding::Forwarding;
 use crate::input::Input;
 use crate::names::Names;
@@ -204,6 +206,9 @@ impl Node {
             Input::LinkClosed { link, error } => self.mesh.handle_link_closed(link, &error, now),
             Input::LinkStale { link, error } => self.mesh.handle_link_stale(link, &error, now),
             Input::Tunnel(event) => self.tunnels.handle_event(event, &mut self.mesh, now),
+            Input::SentBytes(link, bytes) => {
+                self.tunnels.overlay().handle_sent_bytes(link, bytes, now);
+            }
             Input::SentTo(peers) => peers
                 .into_iter()
                 .for_each(|peer| self.mesh.note_traffic(peer, now)),
@@ -417,6 +422,10 @@ impl Node {
             }
             Command::TestTunnel(link) => {
                 self.tunnels.test(link, now);
+                Some(Reply::Done)
+            }
+            Command::Detour(Detour { link, is_wanted }) => {
+                self.mesh.set_detour(link, is_wanted, now);
                 Some(Reply::Done)
             }
             Command::RotateKeys => {

@@ -10,9 +10,10 @@ use std::time::Instant;
 
 use ipam::snapshot::{IpamCounts, IpamSnapshot};
 use mesh::MeshSnapshot;
-use mesh::status::{MeshStatus, TargetCounts};
+use mesh::status::{MeshStatus, Response, TargetCounts};
 use names::{NamesCounts, NamesSnapshot};
 use overlay::TunnelStatus;
+use overlay::selector::SelectionReason;
 use overlay::table::Routes;
 use wire::{DuplicatePeer, LinkId, PeerName};
 
@@ -78,6 +79,27 @@ impl NodeSnapshot {
         self.names.as_ref()
     }
 
+    /// Returns the name and nickname of every other peer in the topology, and whether frames have a route to it.
+    pub fn peers(&self) -> impl Iterator<Item = (PeerName, &str, bool)> {
+        let others = self.mesh.nicknames().filter(|(peer, _)| *peer != self.us);
+        others.map(|(peer, nickname)| (peer, nickname, self.routes.unicast.contains_key(&peer)))
+    }
+
+    /// Returns the tunnel of each connection.
+    pub fn tunnels(&self) -> &[TunnelStatus] {
+        &self.tunnels
+    }
+
+    /// Returns the peers to which there is a connection.
+    pub fn neighbours(&self) -> impl Iterator<Item = PeerName> {
+        self.tunnels.iter().map(|it| it.remote)
+    }
+
+    /// Returns the relay that frames for a neighbour take if its link is avoided, provided that one relay suffices.
+    pub fn detour_relay(&self, neighbour: PeerName) -> Option<PeerName> {
+        self.mesh.first_common_neighbour(neighbour)
+    }
+
     /// The status as of this snapshot, times to come counted from `now`.
     pub fn status(&self, now: Instant) -> NodeStatus {
         let mut unicast = self.routes.unicast.clone();
@@ -92,9 +114,17 @@ impl NodeSnapshot {
     }
 
     fn status_with(&self, mesh: MeshStatus) -> NodeStatus {
+        // Tunnels cannot tell blocked UDP from a peer that is gone. Only the TCP link can.
+        let links = mesh.connections.iter();
+        let silent = links.filter(|it| it.response != Response::Responding);
+        let silent = BTreeSet::from_iter(silent.map(|it| it.link));
+        let mut tunnels = self.tunnels.clone();
+        for tunnel in tunnels.iter_mut().filter(|it| silent.contains(&it.link)) {
+            tunnel.reason = SelectionReason::NoResponse;
+        }
         NodeStatus {
             mesh,
-            tunnels: self.tunnels.clone(),
+            tunnels,
             ipam: self.ipam.as_ref().map(IpamSnapshot::status),
             names: self.names.clone(),
             namesake: self.namesake.clone(),

@@ -118,7 +118,7 @@ impl Links<'_> {
     }
 
     /// Sends a topology digest that does not match, to which every Weft release replies.
-    fn provoke_reply(&mut self, id: LinkId) {
+    pub(super) fn provoke_reply(&mut self, id: LinkId) {
         if self.table.understands_deltas(id) {
             let message = LinkMessage::GossipNeighbour {
                 channel: DELTA_CHANNEL.to_owned(),

@@ -70,7 +70,7 @@ impl Mesh {
         let link = self.table.get(id)?;
         let ready = link.ready().filter(|ready| ready.is_connection)?;
         let session = ready.session.hand_over()?;
-        let (is_established, listing) = (ready.is_established, ready.listing);
+        let (is_established, listing) = (ready.has_tunnel, ready.listing);
         // A successor that knows no unlisted links must not take over one that the other end may unlist.
         let is_optional = |word: &mut String| {
             let may_go_to_first_release = listing.ours.interest == Interest::Listed
@@ -134,6 +134,9 @@ impl Mesh {
             received_count: 1,
             listing: Listing::new(LinkPreference::default(), LinkPreference::default()),
             is_established: false,
+            has_tunnel: false,
+            is_detoured: false,
+            redial_at: None,
             // The last may have been almost a whole interval ago.
             heartbeat_at: now + HEARTBEAT_INTERVAL / 10,
             tunnel_failed_at: None,
@@ -166,7 +169,7 @@ impl Mesh {
         self.table.insert(id, link);
         self.dials.reserve_id(id);
         let connection = self.links().join(id, now);
-        self.links().set_established(id, is_established, now);
+        self.links().set_has_tunnel(id, is_established, now);
         Some(connection)
     }
 

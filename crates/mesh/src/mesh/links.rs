@@ -13,6 +13,7 @@ mod closing;
 mod joining;
 pub(super) mod opening;
 mod receiving;
+mod redialling;
 pub(super) mod refusing;
 
 use rand::rngs::StdRng;

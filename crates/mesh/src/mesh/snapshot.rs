@@ -14,8 +14,9 @@ use wire::{Cidr, LinkId, PeerName};
 
 use crate::dial_scheduler::DialTarget;
 use crate::failure::Rejections;
+use crate::link::Silence;
 use crate::peers::PeerEntry;
-use crate::status::{ConnectionStatus, MeshStatus, RelayReason, TargetStatus};
+use crate::status::{ConnectionStatus, MeshStatus, RelayReason, Response, TargetStatus};
 
 /// The state of a mesh at one moment.
 #[derive(Debug, Clone)]
@@ -72,6 +73,10 @@ pub(crate) struct SharedConnection {
     pub(crate) remote_address: SocketAddr,
     /// Whether the connection has a working data-plane tunnel.
     pub(crate) established: bool,
+    /// Whether routes avoid the connection because its tunnels lose packets.
+    pub(crate) is_detoured: bool,
+    /// The state of the TCP link while no tunnel works.
+    pub(crate) silence: Option<Silence>,
     /// Whether the data plane is encrypted.
     pub(crate) data_encrypted: bool,
     /// The negotiated protocol version.
@@ -125,7 +130,7 @@ impl MeshSnapshot {
             unicast_routes: Vec::new(),
             broadcast_routes: Vec::new(),
             connections: connections
-                .map(|connection| connection.status(own))
+                .map(|connection| connection.status(own, now))
                 .collect(),
             targets: self
                 .targets
@@ -150,6 +155,26 @@ impl MeshSnapshot {
         }
     }
 
+    /// Returns the name and nickname of every peer, including this one. The nicknames are as the peers chose them.
+    pub fn nicknames(&self) -> impl Iterator<Item = (PeerName, &str)> {
+        let peers = self.peers.iter();
+        peers.map(|(name, entry)| (*name, entry.nickname.as_str()))
+    }
+
+    /// Returns the lowest-named peer that has established connections to both us and `peer`. Routes prefer that one.
+    pub fn first_common_neighbour(&self, peer: PeerName) -> Option<PeerName> {
+        let lists = |one: PeerName, other: PeerName| {
+            let found = self.peers.binary_search_by_key(&one, |(name, _)| *name);
+            let link = found
+                .ok()
+                .and_then(|at| self.peers[at].1.adjacencies.get(&other));
+            link.is_some_and(|it| it.established)
+        };
+        let are_linked = |one, other| lists(one, other) && lists(other, one);
+        let mut neighbours = self.connections.iter().map(|it| it.features.name);
+        neighbours.find(|relay| are_linked(self.name, *relay) && are_linked(*relay, peer))
+    }
+
     fn relay_reasons(&self) -> BTreeMap<PeerName, RelayReason> {
         let others = self.peers.iter().filter(|(peer, _)| *peer != self.name);
         let mut reasons = BTreeMap::from_iter(
@@ -172,6 +197,9 @@ impl MeshSnapshot {
             reasons
                 .entry(link.features.name)
                 .and_modify(|it| *it = RelayReason::NoTunnel);
+            if link.is_detoured {
+                reasons.insert(link.features.name, RelayReason::PacketLoss);
+            }
         }
         reasons
     }
@@ -185,7 +213,7 @@ impl MeshSnapshot {
 }
 
 impl SharedConnection {
-    fn status(&self, own: &PeerEntry) -> ConnectionStatus {
+    fn status(&self, own: &PeerEntry, now: Instant) -> ConnectionStatus {
         let features = &self.features;
         let adjacency = own.adjacencies.get(&features.name);
         ConnectionStatus {
@@ -195,6 +223,10 @@ impl SharedConnection {
             remote_address: self.remote_address,
             outbound: adjacency.map_or_else(|| self.link.is_outbound(), |it| it.outbound),
             established: self.established,
+            is_detoured: self.is_detoured,
+            response: self
+                .silence
+                .map_or(Response::Responding, |it| it.response(now)),
             is_listed: adjacency.is_some(),
             data_encrypted: self.data_encrypted,
             protocol_version: self.protocol_version,

@@ -17,6 +17,7 @@ mod passphrases;
 mod restored;
 mod revenants;
 mod short_ids;
+mod silence;
 mod sparse;
 mod stories;
 mod storms;

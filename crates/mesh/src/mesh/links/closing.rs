@@ -77,9 +77,10 @@ impl Links<'_> {
         self.forget(id, &error, reason, now);
     }
 
-    /// Ends links that were silent too long, sends heartbeats.
+    /// Ends the links that were silent too long, redials silent peers, and sends heartbeats.
     pub(in crate::mesh) fn tend(&mut self, now: Instant) {
         self.time_out(self.table.overdue(now), now);
+        self.redial_silent(now);
         self.table.send_heartbeats(now, self.outputs);
     }
 

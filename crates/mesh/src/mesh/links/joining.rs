@@ -168,26 +168,57 @@ impl Links<'_> {
     }
 
     /// Records whether a connection's tunnel works. Returns whether that changes our entry.
-    pub(in crate::mesh) fn set_established(
+    pub(in crate::mesh) fn set_has_tunnel(
         &mut self,
         id: LinkId,
-        established: bool,
+        works: bool,
         now: Instant,
     ) -> bool {
-        let remote = self.table.remote(id);
-        let remote = remote.filter(|remote| self.table.connection_to(*remote) == Some(id));
-        let Some(remote) = remote else {
+        if !self.is_connection(id) {
             debug!(link = id.number(), "Cannot set unknown connection active");
             return false;
-        };
+        }
         let ready = self.table.ready_mut(id);
+        if std::mem::replace(&mut ready.has_tunnel, works) != works {
+            ready.tunnel_failed_at = (!works).then_some(now);
+            if !works {
+                self.await_reply(id, now);
+            }
+        }
+        self.update_established(id, now)
+    }
+
+    /// Makes routes avoid a connection, or use it again. Returns whether that changes our entry.
+    pub(in crate::mesh) fn set_detour(
+        &mut self,
+        id: LinkId,
+        is_wanted: bool,
+        now: Instant,
+    ) -> bool {
+        if !self.is_connection(id) {
+            return false;
+        }
+        self.table.ready_mut(id).is_detoured = is_wanted;
+        self.update_established(id, now)
+    }
+
+    fn is_connection(&self, id: LinkId) -> bool {
+        let remote = self.table.remote(id);
+        remote.is_some_and(|remote| self.table.connection_to(remote) == Some(id))
+    }
+
+    fn update_established(&mut self, id: LinkId, now: Instant) -> bool {
+        let ready = self.table.ready_mut(id);
+        let (remote, is_detoured) = (ready.remote(), ready.is_detoured);
+        let established = ready.has_tunnel && !is_detoured;
         if std::mem::replace(&mut ready.is_established, established) == established {
             return false;
         }
-        ready.tunnel_failed_at = (!established).then_some(now);
         let conn = self.table.label(id);
         if established {
             info!(%conn, "connection fully established");
+        } else if is_detoured {
+            info!(%conn, "traffic takes a relay because the connection loses packets");
         } else {
             info!(%conn, "connection carries no traffic for now");
         }

@@ -1,0 +1,84 @@
+//! Connections whose tunnels fail or lose packets: redialling a silent peer, and detours.
+
+use mesh::status::Response;
+use wire::LinkId;
+
+use crate::net::{Net, config, name, secs};
+
+fn mesh_of(count: usize) -> Net {
+    let mut net = Net::new((0..count).map(config).collect());
+    (1..count).for_each(|n| net.connect(n, 0));
+    net.run(secs(10));
+    net.assert_agreement();
+    net
+}
+
+fn link(net: &Net, from: usize, to: usize) -> LinkId {
+    let mut links = net.seen[from].connections.iter();
+    *links.find(|(_, it)| it.remote == name(to)).unwrap().0
+}
+
+fn block_tunnels(net: &mut Net) -> [LinkId; 2] {
+    [0, 1].map(|n| {
+        let link = link(net, n, 1 - n);
+        net.meshes[n].connection_blocked(link, net.now);
+        link
+    })
+}
+
+fn response(net: &Net) -> Response {
+    net.meshes[0].status(net.now).connections[0].response
+}
+
+#[test]
+fn a_connection_that_is_silent_on_all_paths_is_replaced_within_seconds() {
+    let mut net = mesh_of(2);
+    net.vanish(1);
+    net.unreachable.extend([0, 1]);
+    net.run(secs(3));
+    let old = block_tunnels(&mut net);
+    net.run(secs(3));
+    assert_eq!(response(&net), Response::Awaited);
+    net.run(secs(2));
+    assert_eq!(response(&net), Response::Silent);
+    net.unreachable.clear();
+    net.run(secs(6));
+    assert!(link(&net, 0, 1) != old[0] && link(&net, 1, 0) != old[1]);
+    assert_eq!(net.neighbours(0), [(name(1), true)]);
+}
+
+#[test]
+fn a_peer_that_responds_over_tcp_is_not_dialled_again() {
+    let mut net = mesh_of(2);
+    let old = block_tunnels(&mut net);
+    for _ in 0..200 {
+        net.run(secs(1));
+        assert_eq!(response(&net), Response::Responding);
+    }
+    assert_eq!(link(&net, 0, 1), old[0]);
+    assert!(net.seen.iter().all(|it| it.introduced.is_empty()));
+}
+
+#[test]
+fn a_detour_takes_the_predicted_relay_and_ends_with_its_last_relay_or_a_handover() {
+    let mut net = mesh_of(4);
+    let detour = |net: &mut Net| {
+        let link = link(net, 3, 2);
+        net.meshes[3].set_detour(link, true, net.now);
+        net.run(secs(3));
+    };
+    let hop = |net: &Net| net.meshes[3].unicast_routes()[&name(2)];
+    let predicted = net.meshes[3].snapshot().first_common_neighbour(name(2));
+    detour(&mut net);
+    assert_eq!((predicted, hop(&net)), (Some(name(0)), name(0)));
+    net.reload(3, config(3));
+    net.run(secs(3));
+    assert_eq!(hop(&net), name(2));
+    detour(&mut net);
+    net.leave(0);
+    net.run(secs(3));
+    assert_eq!(hop(&net), name(1));
+    net.leave(1);
+    net.run(secs(3));
+    assert_eq!(hop(&net), name(2));
+}
