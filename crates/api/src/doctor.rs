@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::v1::hosts::Host;
 use crate::v1::status::Trouble;
 
 /// The result of all checks.
@@ -11,6 +12,9 @@ pub struct Diagnosis {
     pub result: String,
     /// The checks in the order in which they are shown.
     pub checks: Vec<Check>,
+    /// With `--all`, every host with all its conditions and settings.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub hosts: Vec<Host>,
 }
 
 /// One area that was checked.

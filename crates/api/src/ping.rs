@@ -84,9 +84,32 @@ pub struct Tunnel {
     pub mtu_bytes: usize,
     /// Whether a test was answered, of whatever size.
     pub answered: bool,
+    /// The loss in the last minute. Releases up to 0.2.0 do not measure it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub loss: Option<Loss>,
     /// The one of full size, if that was.
     #[serde(flatten)]
     pub test: Option<Test>,
+}
+
+/// The packet loss of a tunnel in the last minute, from the host that reports it to its peer.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Loss {
+    /// The probes whose fate is known.
+    pub probes_sent: u32,
+    /// Those of them that did not arrive.
+    pub probes_lost: u32,
+    /// `clean`, `lossy` if it keeps losing packets, or `full` if this host's load causes the loss or a queue.
+    pub state: String,
+    /// How long packets wait in a queue, while the state is `full`.
+    pub queue_delay_us: u64,
+}
+
+impl Loss {
+    /// Returns whether the host's own load fills the path.
+    pub fn is_full(&self) -> bool {
+        self.state == "full"
+    }
 }
 
 /// A datagram of full size and its answer.

@@ -7,6 +7,7 @@
 
 pub mod endpoint;
 pub mod explain;
+pub mod hosts;
 pub mod overview;
 pub mod policy;
 pub mod query;

@@ -6,13 +6,18 @@
 //!                                                                       └─► metrics  Prometheus
 //! ```
 
+pub(crate) mod absences;
+pub(crate) mod acknowledgements;
 pub(crate) mod collector;
 pub mod conditions;
 pub(crate) mod connections;
+pub(crate) mod loss;
 pub(crate) mod metrics;
 pub(crate) mod model;
 mod passphrase;
 mod process;
+pub(crate) mod profiles;
+pub(crate) mod records;
 pub(crate) mod report;
 #[cfg(test)]
 pub(crate) mod tests;

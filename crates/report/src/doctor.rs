@@ -46,6 +46,7 @@ pub fn diagnose(mut checks: Vec<Check>) -> (Diagnosis, u8) {
         Diagnosis {
             result: RESULTS[usize::from(status)].to_owned(),
             checks,
+            hosts: Vec::new(),
         },
         status,
     )

@@ -13,6 +13,11 @@ pub use catalogue::{Kind, Severity};
 /// How many conditions of one kind are listed. One more entry counts the rest.
 const LISTED_MAX: usize = 3;
 
+/// The settings that must be the same on all hosts that have the feature.
+pub const MUST_MATCH: [&str; 3] = ["dns-domain", "ipalloc-range", "tunnel-range"];
+/// The value of a setting whose feature is turned off.
+pub const OFF: &str = "off";
+
 /// A condition that was found. It is displayed as `evidence; remedy`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Condition {
@@ -20,13 +25,26 @@ pub struct Condition {
     pub kind: Kind,
     /// What exactly was observed.
     pub evidence: String,
+    /// What it is about, such as a peer. It identifies the condition while the evidence changes.
+    pub subject: Option<String>,
 }
 
 impl Condition {
     /// Creates a condition of this kind.
     pub fn new(kind: Kind, evidence: impl ToString) -> Self {
         let evidence = evidence.to_string();
-        Self { kind, evidence }
+        Self {
+            kind,
+            evidence,
+            subject: None,
+        }
+    }
+
+    /// Sets what the condition is about.
+    #[must_use]
+    pub fn about(self, subject: impl ToString) -> Self {
+        let subject = Some(subject.to_string());
+        Self { subject, ..self }
     }
 
     /// Converts the condition to an entry of the report.

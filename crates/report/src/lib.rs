@@ -7,6 +7,8 @@
 pub mod doctor;
 pub mod explain;
 pub mod health;
+pub mod hosts;
+pub mod loss;
 pub mod ping;
 pub mod policy;
 mod relays;

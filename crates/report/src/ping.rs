@@ -31,6 +31,15 @@ pub fn text(ping: &Ping) -> String {
     }
     if let Some(tunnel) = &ping.tunnel {
         line("tunnel", tunnel_words(tunnel));
+        if let Some(loss) = &tunnel.loss {
+            let remark = if loss.is_full() {
+                "; the path is full"
+            } else {
+                ""
+            };
+            let counted = crate::loss::counted(loss);
+            line("loss", format!("{counted} in the last minute{remark}"));
+        }
     }
     if let Some(container) = &ping.container {
         line("container", container_words(container));

@@ -21,6 +21,7 @@ pub(crate) fn explain(word: &str) -> &str {
         "no-discovery" => "this host runs with --no-discovery",
         "conn-limit" => "this host has reached --conn-limit",
         "no-tunnel" => "the hosts are connected, but no tunnel works between them",
+        "packet-loss" => "the direct path keeps losing packets, and the relay does not",
         ON_DEMAND => "no recent container traffic; the first packet opens a direct connection",
         "direct-limit" => "all 1,024 on-demand connections of this host are in use",
         other => other,

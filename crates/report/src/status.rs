@@ -5,6 +5,7 @@
 
 mod allocation;
 mod names;
+mod network;
 pub mod tables;
 
 use std::fmt::Write;
@@ -12,6 +13,7 @@ use std::fmt::Write;
 pub use allocation::ipam;
 use api::report::{Attrs, Connection, Report, Router, Trouble};
 pub use names::dns;
+pub use network::network;
 
 use crate::relays::{self, ON_DEMAND};
 
@@ -56,6 +58,17 @@ pub fn summary(report: &Report) -> String {
     text
 }
 
+/// Returns what follows [`network`] on a terminal: a summary without its `Trouble:` lines, and the status page's address.
+pub fn details(summary: &str, status_page: Option<&str>) -> String {
+    let is_trouble = |line: &&str| line.trim_start().starts_with("Trouble: ") || line.is_empty();
+    let rest = summary.lines().skip_while(is_trouble);
+    let mut text: String = rest.flat_map(|line| [line, "\n"]).collect();
+    if let Some(address) = status_page {
+        line(&mut text, "StatusPage", address);
+    }
+    text
+}
+
 /// Counts the two kinds of connections in a sparse mesh.
 fn sparse_mesh(router: &Router) -> String {
     let live = || router.connections.iter().filter(|it| it.attrs.is_some());
@@ -94,7 +107,7 @@ pub fn troubles(troubles: &[Trouble]) -> String {
 }
 
 /// The two largest units of a time.
-fn duration(secs: u64) -> String {
+pub(crate) fn duration(secs: u64) -> String {
     match (secs / 86_400, secs / 3600 % 24, secs / 60 % 60, secs % 60) {
         (0, 0, 0, secs) => format!("{secs}s"),
         (0, 0, minutes, secs) => format!("{minutes}m{secs}s"),

@@ -1,5 +1,6 @@
 //! The commands that ask the daemon or examine the host, and print the result.
 
+pub(crate) mod acknowledge;
 pub(crate) mod attach;
 pub(crate) mod bridges;
 pub(crate) mod doctor;

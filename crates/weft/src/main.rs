@@ -136,6 +136,7 @@ fn run(client: Client, verb: Verb, given: &Given) -> Outcome {
         Verb::Report(args) => verbs::report(&client, &args),
         Verb::Doctor(args) => doctor::doctor(&client, &args),
         Verb::Explain(args) => explain::explain(&client, args),
+        Verb::Acknowledge(args) => commands::acknowledge::acknowledge(&client, args),
         Verb::Ping(args) => ping::ping(&client, args),
         Verb::Log(args) => log::log(&client, &args),
         Verb::Passphrase => strength::passphrase(&client),

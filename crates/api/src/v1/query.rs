@@ -1,6 +1,7 @@
 //! The queries that peers send each other for `explain`, `doctor --peer`, the status page and network policy, and their replies
 //! (docs/protocol/extensions.md).
 
+use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
 use serde::{Deserialize, Serialize};
@@ -37,6 +38,15 @@ pub enum Query {
     Collect(u16),
     /// Send and record the probes of a flow, whose `from` is on that host. The reply is [`Probed`], or null.
     Probe(Flow),
+    /// Take note that a peer, usually the sender, is about to go or has gone. The reply is true.
+    Absence(AbsenceNotice),
+    /// The peers that it has no route to any more. The reply is a list of [`AbsenceNotice`].
+    Absences,
+    /// Its [`Profile`].
+    Profile {
+        /// Whether the sender's own profile is new to it, so that it should ask in turn.
+        has_changed: bool,
+    },
     /// Its [`Summary`].
     Summary,
     /// Which of its pods have these addresses. The reply is a list of [`PodAddress`].
@@ -185,13 +195,58 @@ pub struct Probed {
     pub recorded: Recorded,
 }
 
-/// What the status page shows of another peer.
+/// A peer that is absent.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AbsenceNotice {
+    /// Its name.
+    pub name: String,
+    /// Its nickname, which may be empty.
+    pub nickname: String,
+    /// Why it is absent.
+    pub cause: AbsenceCause,
+    /// For how long that has been so. An age needs no synchronized clocks.
+    pub age_secs: u64,
+}
+
+/// Why a peer is absent. Of two causes of one absence, the later in this list counts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum AbsenceCause {
+    /// It vanished without notice.
+    Lost,
+    /// Its daemon ended, and said that another would follow.
+    Restarting,
+    /// Its daemon was stopped.
+    Stopped,
+    /// It was reset, or removed with `rmpeer`.
+    Removed,
+}
+
+/// What peers compare with each other.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Profile {
+    /// The settings that concern other hosts, by the names of their flags.
+    pub settings: BTreeMap<String, String>,
+    /// The addresses in use on that host that do not come from the allocator.
+    pub addresses: Vec<Ipv4Addr>,
+}
+
+/// What the status page and `doctor --all` show of another peer.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Summary {
     /// The number of its attached containers.
     pub attachments: usize,
+    /// The conditions that are acknowledged there.
+    #[serde(default)]
+    pub acknowledged: Vec<Trouble>,
+    /// The settings of its [`Profile`].
+    #[serde(default)]
+    pub settings: BTreeMap<String, String>,
     /// Its health conditions.
     pub troubles: Vec<Trouble>,
+    /// The version of its daemon.
+    #[serde(default)]
+    pub version: Option<String>,
     /// The names of its neighbours in the topology, each with the kind of tunnel.
     pub tunnels: Vec<(String, String)>,
 }

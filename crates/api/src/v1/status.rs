@@ -15,6 +15,12 @@ use crate::report;
 pub struct Status {
     /// The active health conditions, most severe first.
     pub troubles: Vec<Trouble>,
+    /// The conditions that the operator has acknowledged. They are not among the `troubles`.
+    #[serde(default)]
+    pub acknowledged: Vec<Trouble>,
+    /// The peers that have vanished without being stopped or removed.
+    #[serde(default)]
+    pub lost_peers: Vec<LostPeer>,
     /// Whether the daemon has finished starting and no health condition prevents attaching.
     pub ready: bool,
     /// Version of the daemon.
@@ -81,6 +87,17 @@ pub struct Trouble {
     pub severity: Option<String>,
 }
 
+/// A peer that has vanished.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LostPeer {
+    /// Its name.
+    pub name: String,
+    /// Its nickname.
+    pub nickname: String,
+    /// For how long it has been unreachable.
+    pub lost_secs: u64,
+}
+
 /// One of our connections, or a target we are not connected to.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Connection {
@@ -135,6 +152,9 @@ pub struct Tunnel {
     pub batches_dropped: bool,
     /// The round-trip time of the last full-size probe, while the connection works.
     pub rtt_us: Option<u64>,
+    /// The loss from this host to the peer, if a probe was acknowledged in the last minute.
+    #[serde(default)]
+    pub loss: Option<ping::Loss>,
     /// The time since the last datagram (frame, heartbeat or probe) was received from the remote peer.
     pub heard_ms: Option<u64>,
     /// Traffic and drop counters, by name.

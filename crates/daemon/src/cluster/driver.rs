@@ -324,6 +324,12 @@ impl Driver {
     }
 
     fn handle_plane(&mut self, event: PlaneEvent) {
+        if let PlaneEvent::Tunnel(TunnelEvent { link, event }) = &event
+            && event.is_busy()
+            && let Some(bytes) = self.plane.sent_bytes(*link)
+        {
+            self.feed(Input::SentBytes(*link, bytes));
+        }
         self.feed(match event {
             PlaneEvent::Tunnel(event) => Input::Tunnel(event),
             PlaneEvent::Learned(sightings) => Input::Learned(sightings),
@@ -435,6 +441,7 @@ impl Driver {
             | Input::Tunnel(TunnelEvent { link, .. }) => *link,
             Input::Learned(_)
             | Input::SentTo(_)
+            | Input::SentBytes(..)
             | Input::Command { .. }
             | Input::Clock(_)
             | Input::Saved
@@ -499,13 +506,17 @@ impl Driver {
             Output::Close { link } => self.links.part(link),
             Output::Program(table) => {
                 self.plane.program(table);
+                self.shared.peer_changes.send_replace(());
                 let mesh = self.node.mesh();
                 self.links.follow_tunnels(|link| mesh.is_established(link));
             }
             Output::Correct(correction) => self.plane.correct(&correction),
             Output::Probe(probe) => self.plane.probe(probe),
             Output::Query(peer, bytes) => self.shared.queries.receive(peer, &bytes),
-            Output::Names(changes) => (self.names)(changes),
+            Output::Names(changes) => {
+                (self.names)(changes);
+                self.shared.peer_changes.send_replace(());
+            }
             Output::Reply { id, reply } => {
                 let name = self.written_ahead.remove(&id);
                 if let Some(name) = name.filter(|_| !matches!(reply, Reply::Names(Ok(1..)))) {

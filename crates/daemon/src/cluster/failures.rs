@@ -50,10 +50,13 @@ pub(crate) fn conditions(mesh: &MeshStatus) -> Vec<Condition> {
         );
     }
     for text in &mesh.unresolved {
-        found.push(Condition::new(
-            Kind::PeersUnresolved,
-            format!("cannot resolve peer {}", printable(text)),
-        ));
+        found.push(
+            Condition::new(
+                Kind::PeersUnresolved,
+                format!("cannot resolve peer {}", printable(text)),
+            )
+            .about(text),
+        );
     }
     for (ip, cause) in mesh
         .rejected
@@ -125,5 +128,5 @@ fn condition(cause: FailureCause, peer: &str, error: &str) -> Condition {
             )
         }
     };
-    Condition::new(kind, evidence)
+    Condition::new(kind, evidence).about(peer)
 }

@@ -262,6 +262,7 @@ mod tests {
             attachments: 1,
             troubles: vec![trouble; 16],
             tunnels: vec![("00:00:00:00:00:01".to_owned(), "sleeve".to_owned()); 200],
+            ..Summary::default()
         };
         let mut known = Known::default();
         for (count, is_whole) in [(200, true), (4096, false)] {

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use api::ping::{Container, Link, Ping, Test, Tunnel};
 use linux::netlink::Netlink;
 use linux::path::FrameSockets;
-use mesh::status::{ConnectionStatus, MeshStatus};
+use mesh::status::{ConnectionStatus, MeshStatus, Response};
 use names::NamesSnapshot;
 use node::{NodeStatus, TestTunnel};
 use overlay::TunnelStatus;
@@ -25,6 +25,7 @@ use crate::cluster::driver::{Handle, Stopped};
 use crate::cluster::failures;
 use crate::endpoint::{Endpoints, Sandbox, Target};
 use crate::status::connections::micros;
+use crate::status::records::HealthRecords;
 use crate::status::topology::Topology;
 
 /// The timeout for the whole request. Clients give up after five seconds.
@@ -60,6 +61,7 @@ pub(crate) struct Means<'a> {
     pub(crate) plane: &'a Arc<Plane>,
     pub(crate) bridge: &'a str,
     pub(crate) endpoints: &'a Endpoints,
+    pub(crate) records: Arc<HealthRecords>,
 }
 
 impl Means<'_> {
@@ -104,7 +106,11 @@ impl Means<'_> {
                 None => return Ok(silence(address, &mesh)),
             },
             ([], Some(address)) => return Err(PingError::NotIpv4(address)),
-            ([], None) => return Err(PingError::Unknown(printable(word))),
+            ([], None) => {
+                return self
+                    .absent(word)
+                    .ok_or_else(|| PingError::Unknown(printable(word)));
+            }
             (several, _) => {
                 let labels: Vec<_> = several
                     .iter()
@@ -117,6 +123,19 @@ impl Means<'_> {
         Ok(self
             .measure(&mesh, &topology, (peer, container), end)
             .await?)
+    }
+
+    /// Returns the result for a peer that is lost or stopped, or for one of its containers.
+    fn absent(&self, word: &str) -> Option<Ping> {
+        let (peer, absence, _) = self.records.absences().find(word)?;
+        Some(Ping {
+            peer: Some(api::ping::Peer {
+                name: peer.to_string(),
+                nickname: absence.nickname.clone(),
+            }),
+            error: Some(format!("{} {}", absence.nickname, absence.predicate())),
+            ..Ping::default()
+        })
     }
 
     /// Measures the link and the tunnel that lead to a peer.
@@ -140,8 +159,9 @@ impl Means<'_> {
         };
         let hop = topology.hop(peer).unwrap_or(peer);
         let mut connections = mesh.connections.iter();
-        let mut reason = None;
+        let (mut reason, mut is_silent) = (None, false);
         if let Some(connection) = connections.find(|connection| connection.remote == hop) {
+            is_silent = connection.established || connection.response != Response::Responding;
             (ping.tunnel, reason) = test_tunnel(self.driver, connection.link, end)
                 .await?
                 .unzip();
@@ -156,6 +176,7 @@ impl Means<'_> {
         ping.answered = ping.local || ping.container.is_some() || (is_tested && has_route);
         ping.error = (!ping.answered).then(|| match (reason, topology.label(hop)) {
             (Some(_), hop) if !is_tested && is_tcp => format!("no response from {hop} over the TCP tunnel: check that it is running"),
+            (Some(_), hop) if !is_tested && is_silent => format!("no response from {hop}: check that the host is up and connected, and that its daemon runs"),
             (Some(reason), hop) if !is_tested => format!(
                 "no response from {hop} over UDP ({reason}): check that it is running and that its UDP ports (6783-6785 by default) are open"
             ),
@@ -254,7 +275,7 @@ impl Means<'_> {
     }
 }
 
-/// Probes a tunnel until its RTT is measured or `end` passes. Returns the tunnel and why it was chosen, or `None`
+/// Probes a tunnel until its RTT and loss are measured or `end` passes. Returns the tunnel and why it was chosen, or `None`
 /// if it is gone.
 pub(super) async fn test_tunnel(
     driver: &Handle,
@@ -274,7 +295,7 @@ pub(super) async fn test_tunnel(
             return Ok(None);
         };
         let tunnel = tested_since(status, start);
-        if tunnel.test.is_some() || clock::now() >= end {
+        if (tunnel.test.is_some() && !status.loss.is_measuring) || clock::now() >= end {
             return Ok(Some((tunnel, status.reason.to_string())));
         }
     }
@@ -311,6 +332,7 @@ fn tested_since(status: &TunnelStatus, start: Instant) -> Tunnel {
         encrypted: status.cipher.is_some(),
         mtu_bytes: status.mtu_bytes,
         answered,
+        loss: crate::status::loss::of_tunnel(status),
         test,
     }
 }

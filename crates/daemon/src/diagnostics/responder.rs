@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use api::v1::query::{Hop, Located, Message, Query, Recorded, Summary};
+use api::v1::query::{AbsenceNotice, Hop, Located, Message, Profile, Query, Recorded, Summary};
 use futures_util::StreamExt as _;
 use linux::trace::UdpProbeListener;
 use serde::de::DeserializeOwned;
@@ -145,6 +145,17 @@ impl Responder {
                     .ok(),
             ),
             Query::Pods(addresses) => serde_json::to_value(self.status.pods_at(&addresses)?),
+            Query::Absence(notice) => {
+                self.merge_absence(&notice);
+                return Some(true.into());
+            }
+            Query::Absences => {
+                let now = clock::unix_time().as_secs();
+                serde_json::to_value(self.status.records().absences().notices(now))
+            }
+            Query::Profile { has_changed } => {
+                serde_json::to_value(self.profile(asker, has_changed))
+            }
             Query::Summary => {
                 serde_json::to_value(self.status.own(|status| summary(&status)).await.ok()?)
             }
@@ -172,6 +183,23 @@ impl Responder {
         })
     }
 
+    /// Takes over what another peer says of an absent one.
+    pub(super) fn merge_absence(&self, notice: &AbsenceNotice) {
+        if notice.name.parse() != Ok(self.us) {
+            let now = clock::unix_time().as_secs();
+            self.status.records().absences().merge(notice, now);
+        }
+    }
+
+    fn profile(&self, asker: PeerName, has_changed: bool) -> Profile {
+        let records = self.status.records();
+        if has_changed {
+            records.profiles().handle_change(asker);
+            records.profile_changed.notify_one();
+        }
+        records.profiles().own().clone()
+    }
+
     /// Keeps a recording until it is collected or has expired.
     fn keep(&self, key: (PeerName, u16), pending: Pending) -> Option<Value> {
         let mut all = lock(&self.recordings);
@@ -197,12 +225,15 @@ pub(super) fn summary(status: &Status) -> Summary {
         .ordered_links()
         .filter(|link| link.connection.is_listed);
     Summary {
+        acknowledged: Vec::from_iter(status.acknowledged.iter().map(crate::status::v1::trouble)),
+        settings: status.settings.clone(),
         attachments: status.daemon.endpoints,
         troubles: status
             .conditions
             .iter()
             .map(crate::status::v1::trouble)
             .collect(),
+        version: Some(status.daemon.version.to_owned()),
         tunnels: links
             .map(|link| {
                 (

@@ -378,6 +378,12 @@ impl Endpoints {
         self.steps.table.subscribe()
     }
 
+    /// Returns the IPv4 addresses on the bridge and on attached interfaces, each with whether Weft assigned it. They can
+    /// lag behind the kernel by a reconcile pass.
+    pub(crate) fn addresses_in_use(&self) -> std::collections::BTreeMap<Ipv4Addr, bool> {
+        self.steps.table.addresses_in_use()
+    }
+
     /// Returns a copy of the table.
     #[cfg(test)]
     pub(crate) fn table(&self) -> host::EndpointTable {

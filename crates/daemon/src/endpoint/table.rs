@@ -1,6 +1,6 @@
 //! The shell around [`host::EndpointTable`]: its only writer, which also follows the kernel's ports and publishes each change.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::{Arc, Mutex, MutexGuard};
 
@@ -89,6 +89,22 @@ impl Table {
             let users = table.of_container(container).flat_map(|it| &it.users);
             users.filter_map(|(_, user)| ipv4(user.address)).collect()
         })
+    }
+
+    /// Returns the IPv4 addresses on the bridge and on attached interfaces, each with whether Weft assigned it.
+    pub(super) fn addresses_in_use(&self) -> BTreeMap<Ipv4Addr, bool> {
+        let mut all = BTreeMap::new();
+        for entry in locked(&self.0.table).entries() {
+            let exposed = entry.placed(Placement::Interface);
+            let exposed = exposed.filter(|_| entry.id == EndpointId::Bridge);
+            let ports = entry.ports.values().filter(|port| port.is_on_bridge);
+            let ends = ports.filter_map(|port| port.peer.as_ref().filter(|it| it.is_up));
+            for cidr in exposed.chain(ends.flat_map(|it| it.addresses.iter().copied())) {
+                let address = cidr.address();
+                all.extend(ipv4(address).map(|it| (it, entry.has_address(address))));
+            }
+        }
+        all
     }
 
     pub(super) fn subscribe(&self) -> Changes {

@@ -23,6 +23,7 @@ use wire::Ipv4Cidr;
 use super::state::{Api, Shared};
 use super::text::{BadForm, failure, form, not_found, text};
 use crate::base::clock;
+use crate::diagnostics::presence::announce_removal;
 use crate::endpoint::AddressError;
 
 /// Returns the routes, relative to the root.
@@ -387,6 +388,17 @@ async fn take_over(
             }
             taken => break taken,
         }
+    };
+    // A lost peer that owned no addresses is removed too.
+    let owns_nothing = matches!(
+        taken,
+        Err(AddressError::NotEnabled | AddressError::Refused(ipam::Refusal::UnknownPeer { .. }))
+    );
+    let was_absent = (taken.is_ok() || owns_nothing) && announce_removal(&app.peers, &name).await;
+    let taken = if was_absent && owns_nothing {
+        Ok(0)
+    } else {
+        taken
     };
     if let Ok(addresses) = taken {
         tracing::info!(peer = name, addresses, forced = is_forced, "peer removed");

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use api::ping::{Ping, PingRequest};
 use api::v1::explain::{Explanation, Ports, PortsRequest, Request};
+use api::v1::hosts::{Acknowledge, Acknowledged, Host, Options};
 use api::v1::{PassphraseFound, PassphraseProof, Pulse, Rotation};
 use api::verification::Verification;
 use axum::extract::{Query, State};
@@ -28,6 +29,8 @@ pub(super) fn routes() -> Router<Arc<Api>> {
             "/settings",
             get(async |State(app): Shared| Json(app.settings.clone())),
         )
+        .route("/hosts", get(hosts))
+        .route("/acknowledge", post(acknowledge))
         .route("/ping", post(ping))
         .route("/explain", post(explain))
         .route("/probe-ports", post(probe_ports))
@@ -55,6 +58,20 @@ async fn pulse(State(app): Shared) -> Answer<Pulse> {
     let status = task::run_blocking(move || snapshot.own_status(clock::now())).await;
     Ok(Json(Pulse {
         addresses: why_addresses_wait(&status),
+    }))
+}
+
+async fn hosts(State(app): Shared, Query(options): Query<Options>) -> Answer<Vec<Host>> {
+    let hosts = crate::diagnostics::hosts::hosts(&app.peers, options).await;
+    hosts.map(Json).map_err(|error| Refusal::stopping(&error))
+}
+
+async fn acknowledge(State(app): Shared, body: Body<Acknowledge>) -> Answer<Acknowledged> {
+    let matched = app.status.acknowledge(body?.0).await;
+    let matched = matched.map_err(|error| Refusal::stopping(&error))?;
+    let matched = matched.map_err(|error| Refusal::bad(error.to_string()))?;
+    Ok(Json(Acknowledged {
+        troubles: matched.iter().map(crate::status::v1::trouble).collect(),
     }))
 }
 
@@ -105,6 +122,7 @@ fn means(app: &Api) -> Means<'_> {
         plane: &app.plane,
         bridge: &app.bridge,
         endpoints: &app.endpoints,
+        records: app.status.records(),
     }
 }
 

@@ -8,15 +8,18 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use api::v1::hosts::Acknowledge;
 use api::v1::policy::Explanation;
 use api::v1::query::PodAddress;
 use names::NamesSnapshot;
 use report::health::Condition;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
+use super::acknowledgements::AcknowledgeError;
 use super::conditions::ConditionLog;
 use super::metrics::cni::CniCalls;
 use super::model::{Sources, Status};
+use super::records::HealthRecords;
 use crate::base::{clock, task};
 use crate::cluster::driver::{Handle, Stopped};
 
@@ -50,6 +53,32 @@ impl Collector {
         &self.cni_calls
     }
 
+    /// Returns what the daemon remembers in order to judge its health.
+    pub(crate) fn records(&self) -> Arc<HealthRecords> {
+        Arc::clone(&self.sources.records)
+    }
+
+    /// Acknowledges conditions or takes that back, and returns those that the request matches.
+    pub(crate) async fn acknowledge(
+        self: &Arc<Self>,
+        request: Acknowledge,
+    ) -> Result<Result<Vec<Condition>, AcknowledgeError>, Stopped> {
+        let (this, snapshot) = (Arc::clone(self), self.sources.driver.snapshot().await?);
+        let apply = move || {
+            let (sources, now) = (&this.sources, clock::now());
+            let found = sources.all_conditions(&snapshot.own_status(now));
+            let matched = sources
+                .records
+                .acknowledgements()
+                .apply(&request, found, now)?;
+            sources.records.save();
+            let (id, count, undo) = (request.id, matched.len(), request.undo);
+            tracing::info!(id, count, undo, "asked to acknowledge");
+            Ok(matched)
+        };
+        Ok(task::run_blocking(apply).await)
+    }
+
     /// Records that the start is complete.
     pub(crate) fn set_started(&self) {
         self.sources.has_started.store(true, Ordering::Release);
@@ -65,8 +94,8 @@ impl Collector {
             let this = Arc::clone(&self);
             task::run_blocking(move || {
                 let node = snapshot.own_status(clock::now());
-                let conditions = this.sources.conditions(&node);
-                this.log.update(&conditions, at);
+                let [conditions, acknowledged] = this.sources.conditions(&node);
+                this.log.update(&conditions, &acknowledged, at);
                 this.checked.send_replace(conditions);
             })
             .await;
@@ -100,7 +129,8 @@ impl Collector {
             // The snapshot shares memory with the node, so it is not kept during the formatting.
             drop(snapshot);
             let status = this.sources.read_full(node);
-            this.log.update(&status.conditions, at);
+            this.log
+                .update(&status.conditions, &status.acknowledged, at);
             format(status)
         });
         Ok(formatted.await)
@@ -145,7 +175,8 @@ impl Collector {
         let formatted = blocking(turn, move || {
             let (node, cni) = (snapshot.own_status(clock::now()), this.cni_calls.totals());
             let status = this.sources.read_for_metrics(node, &counts, cni);
-            this.log.update(&status.conditions, at);
+            this.log
+                .update(&status.conditions, &status.acknowledged, at);
             super::metrics::render(&status)
         });
         Ok(formatted.await)

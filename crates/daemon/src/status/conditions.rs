@@ -7,10 +7,11 @@ use std::time::{Duration, Instant};
 
 use ipam::refusal::Peer;
 use ipam::status::{IpamStatus, Phase};
+use mesh::status::Response;
 use names::ClockSkew;
 use node::NodeStatus;
 use overlay::selector::SelectionReason;
-use report::health::{Condition, Kind, line, listed};
+use report::health::{Condition, Kind, line};
 use wire::PeerName;
 use wire::quote::printable;
 
@@ -19,19 +20,15 @@ use crate::base::config::DEFAULT_PORT;
 use crate::base::store;
 use crate::cluster::failures;
 
-/// Returns all conditions in display order: those of the node, and those found `outside` it.
-pub(crate) fn all(status: &NodeStatus, mut outside: Vec<Condition>) -> Vec<Condition> {
-    outside.extend(of_node(status));
-    listed(outside)
-}
-
-fn of_node(status: &NodeStatus) -> Vec<Condition> {
+/// Returns the conditions that the node's status shows.
+pub(crate) fn of_node(status: &NodeStatus) -> Vec<Condition> {
     let clash = status.namesake.iter();
     let clash = clash.map(|namesake| Condition::new(Kind::NameClash, namesake));
     let skews = status.names.iter().flat_map(|names| names.skews());
     clash
         .chain(status.ipam.iter().flat_map(of_addresses))
         .chain(failures::conditions(&status.mesh))
+        .chain(super::loss::conditions(status))
         .chain(
             status
                 .mesh
@@ -122,12 +119,20 @@ impl BlockedPeers {
     /// How long a condition outlasts its evidence: the interval between checks, and the time to find the block again.
     const MEMORY: Duration = Duration::from_secs(20);
 
-    /// Returns the current conditions. `port` is this host's.
-    pub(crate) fn update(&self, status: &NodeStatus, port: u16, now: Instant) -> Vec<Condition> {
+    /// Returns the current conditions. `port` is this host's. A peer that is `absent` or silent has none.
+    pub(crate) fn update(
+        &self,
+        status: &NodeStatus,
+        absent: impl Iterator<Item = PeerName>,
+        port: u16,
+        now: Instant,
+    ) -> Vec<Condition> {
         let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         known.retain(|_, (_, at)| now < *at + Self::MEMORY);
-        for connection in status.mesh.connections.iter().filter(|it| it.established) {
-            known.remove(&connection.remote);
+        let links = status.mesh.connections.iter();
+        let settled = links.filter(|it| it.established || it.response != Response::Responding);
+        for peer in settled.map(|it| it.remote).chain(absent) {
+            known.remove(&peer);
         }
         known.extend(of_tunnels(status, port).map(|(peer, condition)| (peer, (condition, now))));
         known
@@ -145,7 +150,9 @@ fn of_tunnels(status: &NodeStatus, own_port: u16) -> impl Iterator<Item = (PeerN
             SelectionReason::BlockedIn => "from",
             SelectionReason::Blocked => "to and from",
             SelectionReason::NoWorkingTunnel
+            | SelectionReason::NoResponse
             | SelectionReason::NotEstablished
+            | SelectionReason::PreferredLossy(_)
             | SelectionReason::Compatibility
             | SelectionReason::OnlyCommon
             | SelectionReason::Preferred
@@ -177,7 +184,7 @@ fn of_tunnels(status: &NodeStatus, own_port: u16) -> impl Iterator<Item = (PeerN
         } else {
             what
         };
-        Some((name, Condition::new(Kind::UdpBlocked, what)))
+        Some((name, Condition::new(Kind::UdpBlocked, what).about(name)))
     })
 }
 
@@ -188,7 +195,7 @@ fn of_clock(ClockSkew { peer, theirs, ours }: &ClockSkew) -> Condition {
         Calendar::from_unix(Duration::from_secs(secs)).rfc3339()
     });
     let what = format!("the clock of {peer} reads {theirs}, but this host's reads {ours}");
-    Condition::new(Kind::ClockSkew, what)
+    Condition::new(Kind::ClockSkew, what).about(peer)
 }
 
 /// Returns the condition if the file system says that the state directory cannot be written.
@@ -249,7 +256,7 @@ struct Logged {
 
 impl ConditionLog {
     /// Records the result of a check that began `at`. Checks run concurrently, so one that was overtaken is ignored.
-    pub(crate) fn update(&self, found: &[Condition], at: Instant) {
+    pub(crate) fn update(&self, found: &[Condition], acknowledged: &[Condition], at: Instant) {
         let mut logged = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if Some(at) < logged.checked_at {
             return;
@@ -258,6 +265,7 @@ impl ConditionLog {
             let first = found.iter().find(|condition| condition.kind == kind);
             match (logged.kinds.contains(&kind), first) {
                 (false, Some(condition)) => log(condition),
+                (true, None) if acknowledged.iter().any(|it| it.kind == kind) => {}
                 (true, None) => tracing::info!("Trouble is over: [{}]", kind.id()),
                 (true, Some(_)) | (false, None) => {}
             }
@@ -275,8 +283,8 @@ mod tests {
     fn a_check_that_was_overtaken_changes_nothing() {
         let (log, earlier) = (ConditionLog::default(), crate::base::clock::now());
         let found = [Condition::new(Kind::ClockSkew, "a day")];
-        log.update(&found, earlier + Duration::from_secs(1));
-        log.update(&[], earlier);
+        log.update(&found, &[], earlier + Duration::from_secs(1));
+        log.update(&[], &[], earlier);
         assert_eq!(log.0.lock().expect("not poisoned").kinds, [Kind::ClockSkew]);
     }
 

@@ -11,6 +11,8 @@ use std::collections::BTreeMap;
 use std::fmt::{Display, Write};
 
 use mesh::status::MeshStatus;
+use overlay::TunnelStatus;
+use overlay::loss::PathQuality;
 use report::health::{Condition, Kind};
 
 use super::connections::link_state;
@@ -69,6 +71,7 @@ pub(super) fn render(status: &Status) -> String {
     tunnels(&mut text, status);
     sparse_mesh(&mut text, &status.node.mesh);
     troubles(&mut text, &status.conditions);
+    lost_and_acknowledged(&mut text, status);
     questions(&mut text, &status.dns);
     cni::render(&mut text, &counts.cni);
     process(&mut text, &counts.process);
@@ -133,6 +136,41 @@ fn tunnels(text: &mut String, status: &Status) {
     for (peer, rtt) in rtts {
         let _ = writeln!(text, "{name}{{peer=\"{peer}\"}} {}", rtt.as_secs_f64());
     }
+    loss(text, &tunnels);
+}
+
+fn loss(text: &mut String, tunnels: &[&TunnelStatus]) {
+    let all = tunnels.iter();
+    let measured = Vec::from_iter(all.filter_map(|it| Some((it.remote, it.loss.active?))));
+    if measured.is_empty() {
+        return;
+    }
+    let name = "weft_peer_loss_ratio";
+    let help = "Share of the probes to each directly connected peer that the tunnel in use lost in the last minute.";
+    head(text, name, "gauge", help);
+    for (peer, it) in &measured {
+        let ratio = f64::from(it.lost) / f64::from(it.sent);
+        let _ = writeln!(text, "{name}{{peer=\"{peer}\"}} {ratio}");
+    }
+    let name = "weft_peer_path_full";
+    let help =
+        "1 while this host's traffic fills the path to a directly connected peer, otherwise 0.";
+    head(text, name, "gauge", help);
+    for (peer, it) in &measured {
+        let is_full = u8::from(it.quality == PathQuality::Full);
+        let _ = writeln!(text, "{name}{{peer=\"{peer}\"}} {is_full}");
+    }
+}
+
+fn lost_and_acknowledged(text: &mut String, status: &Status) {
+    let help = "Peers that have vanished without being stopped or removed.";
+    let lost = status.absent.iter().filter(|(_, it)| it.is_lost());
+    gauge(text, "weft_lost_peers", help, lost.count());
+    let help = "Kinds of problem that are present, but acknowledged.";
+    let kinds = status
+        .acknowledged
+        .chunk_by(|one, other| one.kind == other.kind);
+    gauge(text, "weft_acknowledged_troubles", help, kinds.count());
 }
 
 fn questions(text: &mut String, counts: &ServerStatus) {

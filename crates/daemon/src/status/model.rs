@@ -12,15 +12,17 @@ use ipam::snapshot::IpamCounts;
 use mesh::status::TargetCounts;
 use node::{ConnectionClass, NodeCounts, NodeStatus};
 use plane::{LinkTraffic, Plane};
-use report::health::{Condition, Kind};
+use report::health::{Condition, Kind, listed};
 use wire::PeerName;
 use wire::ethernet::MacAddr;
 
+use super::absences::{self, Absence};
 use super::conditions;
 use super::connections::Connections;
 use super::metrics::cni::CniTotals;
 use super::metrics::ledger::{Carried, Counters, Ledger};
 use super::process::{self, Process};
+use super::records::HealthRecords;
 use crate::base::clock;
 use crate::base::config::Config;
 use crate::base::store::Store;
@@ -33,6 +35,12 @@ use crate::host::HostHandle;
 pub(crate) struct Status {
     /// The health conditions, in the order of the catalogue.
     pub(crate) conditions: Vec<Condition>,
+    /// The conditions that the operator has acknowledged, which are not among the former.
+    pub(crate) acknowledged: Vec<Condition>,
+    /// The peers that are lost or stopped.
+    pub(crate) absent: Vec<(PeerName, Absence)>,
+    /// The settings that are compared with those of other hosts.
+    pub(crate) settings: BTreeMap<String, String>,
     pub(crate) daemon: DaemonStatus,
     /// The mesh, the allocator and the name table.
     pub(crate) node: NodeStatus,
@@ -196,6 +204,7 @@ pub(crate) struct Sources {
     pub(crate) passphrase_remarks: tokio::sync::watch::Receiver<Vec<String>>,
     pub(crate) has_started: AtomicBool,
     pub(crate) blocked_peers: conditions::BlockedPeers,
+    pub(crate) records: Arc<HealthRecords>,
     pub(crate) ledger: Mutex<Ledger>,
 }
 
@@ -252,8 +261,13 @@ impl Sources {
     }
 
     pub(super) fn read(&self, node: NodeStatus, traffic: &[LinkTraffic]) -> Status {
+        let [conditions, acknowledged] = self.conditions(&node);
+        let (absent, settings) = (self.absent(&node), self.settings());
         Status {
-            conditions: self.conditions(&node),
+            conditions,
+            acknowledged,
+            absent,
+            settings,
             daemon: self.daemon(),
             connections: Connections::new(&node, traffic, &self.plane.sessions(), clock::now()),
             node,
@@ -290,8 +304,24 @@ impl Sources {
         }
     }
 
+    fn absent(&self, node: &NodeStatus) -> Vec<(PeerName, Absence)> {
+        let now = clock::unix_time().as_secs();
+        self.records.absences().absent(node, now)
+    }
+
+    fn settings(&self) -> BTreeMap<String, String> {
+        self.records.profiles().own().settings.clone()
+    }
+
+    /// Returns the health conditions in display order: those that are not acknowledged, and those that are.
+    pub(super) fn conditions(&self, node: &NodeStatus) -> [Vec<Condition>; 2] {
+        let found = self.all_conditions(node);
+        let split = self.records.acknowledgements().split(found, clock::now());
+        split.map(listed)
+    }
+
     /// Collects the health conditions of all sources.
-    pub(super) fn conditions(&self, node: &NodeStatus) -> Vec<Condition> {
+    pub(super) fn all_conditions(&self, node: &NodeStatus) -> Vec<Condition> {
         let mut found = self.host.conditions();
         let hindrances = self.plane.problems().into_iter();
         found.extend(hindrances.map(|what| Condition::new(Kind::FastdpHindered, what)));
@@ -310,11 +340,14 @@ impl Sources {
         let failure = self.store.failure().borrow().clone();
         let failure = failure.map(|what| Condition::new(Kind::StateNotWritable, what));
         found.extend(conditions::of_state(&self.info.state_dir).or(failure));
-        found.extend(
-            self.blocked_peers
-                .update(node, self.info.port, clock::now()),
-        );
-        conditions::all(node, found)
+        let (absent, now) = (self.absent(node), clock::now());
+        let names = absent.iter().map(|(peer, _)| *peer);
+        found.extend(self.blocked_peers.update(node, names, self.info.port, now));
+        let reaches_anybody = self.records.absences().reaches_anybody();
+        found.extend(absences::conditions(&absent, reaches_anybody));
+        found.extend(self.records.profiles().conditions(now));
+        found.extend(conditions::of_node(node));
+        found
     }
 }
 

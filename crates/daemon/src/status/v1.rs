@@ -29,6 +29,8 @@ pub(crate) fn status(status: &Status) -> v1::Status {
     let relayed = all.only_relayed().map(|peer| relayed(status, peer));
     v1::Status {
         troubles: status.conditions.iter().map(trouble).collect(),
+        acknowledged: status.acknowledged.iter().map(trouble).collect(),
+        lost_peers: lost_peers(status),
         ready: daemon.has_started && can_attach(&status.conditions),
         version: daemon.version.to_owned(),
         pid: std::process::id(),
@@ -60,6 +62,16 @@ pub(crate) fn status(status: &Status) -> v1::Status {
     }
 }
 
+fn lost_peers(status: &Status) -> Vec<v1::LostPeer> {
+    let lost = status.absent.iter().filter(|(_, it)| it.is_lost());
+    lost.map(|(peer, it)| v1::LostPeer {
+        name: peer.to_string(),
+        nickname: it.nickname.clone(),
+        lost_secs: status.unix_time.as_secs().saturating_sub(it.since),
+    })
+    .collect()
+}
+
 /// Converts a health condition.
 pub fn trouble(condition: &Condition) -> Trouble {
     Trouble {
@@ -88,6 +100,7 @@ fn link(status: &Status, link: &Link) -> Connection {
             mtu_bytes: link.mtu_bytes(),
             batches_dropped: tunnel.is_some_and(|tunnel| tunnel.drops_gso_batches),
             rtt_us: link.rtt.map(micros),
+            loss: tunnel.and_then(super::loss::of_tunnel),
             heard_ms: link.silence.map(|silence| micros(silence) / 1000),
             traffic: link.traffic.clone(),
         }),

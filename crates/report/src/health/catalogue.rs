@@ -69,6 +69,9 @@ catalogue! {
     /// An address in use here is in the range of another peer, which has not answered the request for it.
     AddressOwnedElsewhere, "address-owned-elsewhere", Warning,
         "connect that peer, remove it with 'weft rmpeer' if it is gone, or detach the address";
+    /// An address that the allocator did not assign is in use on this host and on another.
+    AddressDuplicate, "address-duplicate", Warning,
+        "detach or hide the address on one of the hosts, or remove it from the interface if it was added by hand";
     /// A peer reports a ring that does not match ours.
     RangesDiffer, "ranges-differ", Critical,
         "reset the hosts of one group, then launch them with the other group's --ipalloc-range and one of its peers";
@@ -125,7 +128,7 @@ catalogue! {
         "correct the policy or make it smaller; until then it isolates its pods and allows nothing";
     /// Two hosts have different passphrases.
     PassphraseWrong, "passphrase-wrong", Warning,
-        "launch all hosts with the same passphrase; a host that missed a change needs the new one";
+        "if that host belongs to this network, give both the same passphrase; if it was expelled or is unknown, never give it the passphrase, but stop or block it, or run 'weft acknowledge passphrase-wrong'";
     /// During a change of the passphrase, a host has one that the others do not have.
     PassphraseSecondaryDiffers, "passphrase-secondary-differs", Warning,
         "give all hosts the same two passphrases, and reload them, before the next round";
@@ -135,6 +138,9 @@ catalogue! {
     /// Only one of two hosts has a passphrase.
     PassphraseOneSided, "passphrase-one-sided", Warning,
         "launch all hosts with the same passphrase, or all without one";
+    /// A peer has vanished without being stopped or removed.
+    PeerLost, "peer-lost", Warning,
+        "check that host, its daemon and its network; if it is gone for good, remove it with 'weft rmpeer'";
     /// A configured peer does not respond to TCP.
     TcpBlocked, "tcp-blocked", Warning,
         "check that the host is up and that firewalls allow that TCP port, or remove the peer with 'weft forget'";
@@ -153,6 +159,15 @@ catalogue! {
     /// The TCP connection to a peer works, but UDP does not.
     UdpBlocked, "udp-blocked", Warning,
         "allow UDP ports 6783-6785 between the two hosts (with --port, that port and the next two)";
+    /// A tunnel keeps losing packets, and this host's load does not explain that.
+    PacketLoss, "packet-loss", Warning,
+        "check the network between the two hosts, for example with mtr and the error counters of 'ip -s link'";
+    /// This host sends as much as the path to a peer can carry.
+    LinkFull, "link-full", Warning,
+        "limit the bulk traffic to that host, or give the path more bandwidth";
+    /// A setting that must be the same on all hosts is not.
+    SettingsDiffer, "settings-differ", Warning,
+        "give all hosts the same value; 'weft doctor --all' shows which host has which";
     /// A peer's host name does not resolve.
     PeersUnresolved, "peers-unresolved", Warning,
         "fix the host name or the resolver, or remove the peer with 'weft forget'";
@@ -180,6 +195,9 @@ catalogue! {
     /// The daemon does not respond.
     DaemonHangs, "daemon-hangs", Error,
         "resume it with 'kill -CONT' if it is stopped; otherwise check the disk and 'dmesg', and restart it";
+    /// Another host does not answer `doctor --all`.
+    HostNotAnswering, "host-not-answering", Notice,
+        "run 'weft doctor' there; a host cannot answer if it is down, runs Weave Net or Weft 0.1.0, or is reached only through Weave Net";
     /// The settings or the passphrase cannot be used.
     SettingsInvalid, "settings-invalid", Error,
         "correct it; 'weft config check' tests the settings file";

@@ -10,7 +10,7 @@ use crate::relays::{self, ON_DEMAND};
 use crate::table::table;
 
 /// The width that a table has at most without `--wide`.
-const WIDTH_MAX: usize = 100;
+pub(super) const WIDTH_MAX: usize = 100;
 
 /// Formats a table, of which only the first `narrow` columns are shown without `--wide`.
 fn render(
@@ -50,22 +50,24 @@ pub fn connections(status: &Status, is_wide: bool) -> String {
         "ADDRESS",
         "STATE",
         "RTT",
+        "LOSS",
         "PATH",
         "DIRECTION",
         "NAME",
         "DETAILS",
     ];
-    let text = render(&header, 5, rows.into_iter().map(connection_row), is_wide);
+    let text = render(&header, 6, rows.into_iter().map(connection_row), is_wide);
     match idle.len() {
         0 => text,
         count => format!("{text}\nRelayed: {}\n", relays::sentence(ON_DEMAND, count)),
     }
 }
 
-fn connection_row(connection: &Connection) -> Vec<String> {
+/// Says how frames reach the peer of a connection, or why they do not.
+pub(super) fn path(connection: &Connection) -> String {
     let text = |field: &Option<String>| field.clone().unwrap_or_default();
-    let (name, error) = (text(&connection.name), text(&connection.error));
-    let path = match (&connection.relay, &connection.tunnel) {
+    let error = text(&connection.error);
+    match (&connection.relay, &connection.tunnel) {
         (Some(relay), _) => {
             let why = connection
                 .relay_reason
@@ -98,7 +100,13 @@ fn connection_row(connection: &Connection) -> Vec<String> {
             .unwrap_or_default()
             .trim_start_matches("the two hosts probably have ")
             .to_owned(),
-    };
+    }
+}
+
+fn connection_row(connection: &Connection) -> Vec<String> {
+    let text = |field: &Option<String>| field.clone().unwrap_or_default();
+    let (name, error) = (text(&connection.name), text(&connection.error));
+    let loss = connection.tunnel.as_ref().and_then(|it| it.loss.as_ref());
     let direction = connection
         .address
         .as_ref()
@@ -119,7 +127,8 @@ fn connection_row(connection: &Connection) -> Vec<String> {
                 .and_then(|tunnel| tunnel.rtt_us)
                 .map(millis),
         ),
-        path,
+        loss.map(crate::loss::cell).unwrap_or_default(),
+        path(connection),
         direction.unwrap_or_default().to_owned(),
         name,
         details.unwrap_or(error),

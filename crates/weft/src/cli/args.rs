@@ -17,7 +17,7 @@ use clap::builder::BoolishValueParser;
 use clap::{Arg, ArgAction, Args, Command, CommandFactory, Parser, Subcommand, ValueEnum};
 
 pub(crate) use daemon::{DaemonArgs, LaunchArgs};
-pub(crate) use diagnosis::{DoctorArgs, ExplainArgs};
+pub(crate) use diagnosis::{AcknowledgeArgs, DoctorArgs, ExplainArgs};
 
 use crate::base::argv0::CalledAs;
 use crate::cli::help_footer::{List, lists};
@@ -276,6 +276,9 @@ pub(crate) enum Verb {
     /// Show the path between two containers, and where packets stop.
     #[command(after_help = diagnosis::EXPLAIN)]
     Explain(ExplainArgs),
+    /// Accept a health condition, so that it raises no alarm.
+    #[command(after_help = diagnosis::ACKNOWLEDGE)]
+    Acknowledge(AcknowledgeArgs),
     /// Measure latency and path MTU to a peer or a container.
     #[command(after_help = PING_EXAMPLES)]
     Ping(PingArgs),

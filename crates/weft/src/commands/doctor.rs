@@ -2,6 +2,7 @@
 
 mod daemon_state;
 mod host;
+mod network;
 mod peer;
 mod runtimes;
 mod setup;
@@ -63,8 +64,13 @@ pub(crate) fn doctor(client: &Client, args: &DoctorArgs) -> Outcome {
         of_daemon,
         check("settings", "the settings are valid", of_settings),
     ];
+    all.extend(network::acknowledged(setup));
     all.extend(run_checks(client, setup, args));
-    let (diagnosis, status) = report::doctor::diagnose(all);
+    let hosts = args.all.then(|| network::hosts(client, setup));
+    let (of_hosts, hosts) = hosts.unwrap_or_default();
+    all.extend(of_hosts);
+    let (mut diagnosis, status) = report::doctor::diagnose(all);
+    diagnosis.hosts = hosts;
     client.say(&diagnosis, &report::doctor::text(&diagnosis))?;
     if status == 0 {
         Ok(())

@@ -1,6 +1,7 @@
 //! Verbs that only ask the daemon: connect, forget, prime, rmpeer, status, report, version.
 
 use api::v1::Status;
+use api::v1::hosts::{Host, ROUTE};
 use report::status::tables;
 use serde_json::json;
 
@@ -156,9 +157,21 @@ pub(crate) fn status(client: &Client, args: &StatusArgs) -> Outcome {
         names::say_who_asks_where(client);
     }
     match args.section {
-        None => print(&format!("\n{text}\n")),
+        None => {
+            let overview = wants_table.then(|| overview(client, &text)).flatten();
+            print(&overview.unwrap_or_else(|| format!("\n{text}\n")))
+        }
         Some(_) => print(&text),
     }
+}
+
+/// Puts the verdict and the table of hosts before the summary. Returns `None` if the daemon does not provide the data.
+fn overview(client: &Client, summary: &str) -> Option<String> {
+    let hosts: Vec<Host> = client.get_json(&format!("{ROUTE}?quick=true")).ok()?;
+    let status: Status = client.get_json("/v1/status").ok()?;
+    let network = report::status::network(&status, &hosts);
+    let details = report::status::details(summary, None);
+    Some(format!("{network}\n{details}"))
 }
 
 /// Formats a section as a table. Returns `None` if it has none, or the daemon does not provide the data.

@@ -139,6 +139,10 @@ impl FakePlane {
 }
 
 impl DataPlane for FakePlane {
+    fn sent_bytes(&self, _: wire::LinkId) -> Option<u64> {
+        None
+    }
+
     fn program(&mut self, table: Arc<ForwardingTable>) {
         let links = table.neighbours.values().map(|neighbour| neighbour.link);
         self.journal.note(Deed::Program(links.collect()));

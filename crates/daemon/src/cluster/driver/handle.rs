@@ -11,7 +11,7 @@ use linux::path::TcpPath;
 use node::{Addresses, Ask, Command, NodeCounts, NodeSnapshot, Reply, RequestId, SendQuery};
 use serde_json::Value;
 use tokio::net::TcpStream;
-use tokio::sync::{Notify, mpsc, oneshot};
+use tokio::sync::{Notify, mpsc, oneshot, watch};
 use wire::handover::Writer;
 use wire::{LinkId, PeerName};
 
@@ -75,6 +75,8 @@ pub(super) struct Shared {
     /// Signalled when a reader needs a newer view of the node.
     view_wanted: Notify,
     pub(super) queries: Queries,
+    /// Signalled when routes or DNS names change.
+    pub(super) peer_changes: watch::Sender<()>,
 }
 
 /// The driver has exited because the daemon is stopping. A reason is present if the daemon stopped by itself.
@@ -240,6 +242,11 @@ impl Handle {
     pub(crate) async fn send_query(&self, peer: PeerName, message: &Message) -> Option<()> {
         let bytes = serde_json::to_vec(message).ok()?;
         self.ask(SendQuery(peer, bytes)).await.ok()?.then_some(())
+    }
+
+    /// Returns a receiver that is notified when routes or DNS names change.
+    pub(crate) fn peer_changes(&self) -> watch::Receiver<()> {
+        self.shared.peer_changes.subscribe()
     }
 
     /// Returns the queries of other peers, to the first caller.

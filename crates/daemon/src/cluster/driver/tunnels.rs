@@ -23,6 +23,9 @@ pub trait DataPlane: Send {
     /// Sends a probe frame using the latest forwarding table.
     fn probe(&mut self, probe: ProbeRequest);
 
+    /// Returns how many bytes of frames a link has sent.
+    fn sent_bytes(&self, link: LinkId) -> Option<u64>;
+
     /// Gives a link's TCP tunnel this connection, or ends the one that it has.
     fn set_stream(&mut self, link: LinkId, stream: Option<TcpStream>);
 
@@ -55,6 +58,10 @@ impl DataPlane for HostPlane {
 
     fn probe(&mut self, probe: ProbeRequest) {
         self.plane.probe(probe);
+    }
+
+    fn sent_bytes(&self, link: LinkId) -> Option<u64> {
+        self.plane.sent_bytes(link)
     }
 
     fn set_stream(&mut self, link: LinkId, stream: Option<TcpStream>) {

@@ -8,6 +8,7 @@ use std::net::TcpStream;
 use std::sync::Arc;
 
 use anyhow::Context as _;
+use api::v1::query::AbsenceCause;
 use linux::inherited;
 use plane::Plane;
 use tokio::sync::{mpsc, watch};
@@ -29,6 +30,7 @@ use crate::cluster::driver::{Driver, Handle};
 use crate::cluster::links::{self, LinkEvent, Links};
 use crate::cluster::passphrases::Follower;
 use crate::diagnostics::responder::Responder;
+use crate::diagnostics::{comparison, detours, presence};
 use crate::dns::{self, Dns};
 use crate::endpoint::Endpoints;
 use crate::host::{self, HostHandle};
@@ -42,6 +44,8 @@ use crate::runtime::{self, Runtimes};
 use crate::status::collector::Collector;
 use crate::status::conditions::BlockedPeers;
 use crate::status::model::{DaemonInfo, Sources};
+use crate::status::profiles::Profiles;
+use crate::status::records::HealthRecords;
 
 /// The resources that a daemon acquires before it serves requests.
 pub(super) struct Resources {
@@ -143,7 +147,7 @@ pub(super) async fn run(
         kubernetes: runtimes.kubernetes.clone(),
     };
     let (api, _front_ends) = core.serve(config, listeners.http, runtimes, tasks).await?;
-    let _queries = tasks.spawn("queries", Arc::clone(&api.peers).serve());
+    let _diagnostics = start_diagnostics(&api, config, tasks);
     host::watch(host, Arc::clone(&plane), tasks)?;
     let state = HandoverState {
         settings,
@@ -156,7 +160,19 @@ pub(super) async fn run(
         driver: api.driver.clone(),
         commands: &api.commands,
     };
-    run_until_stopped(config, &api.status, &state, resumed.client, stop, tasks).await
+    run_until_stopped(config, &api, &state, resumed.client, stop, tasks).await
+}
+
+/// Starts the tasks that answer and ask other peers.
+fn start_diagnostics(api: &Api, config: &Config, tasks: &Tasks) -> [Task; 4] {
+    let (peers, range) = (|| Arc::clone(&api.peers), config.ipam.as_ref());
+    let profiles = comparison::watch(peers(), api.endpoints.clone(), range.map(|it| it.universe));
+    [
+        tasks.spawn("queries", peers().serve()),
+        tasks.spawn("absent peers", presence::watch(peers())),
+        tasks.spawn("comparison of profiles", profiles),
+        tasks.spawn("detours", detours::watch(peers())),
+    ]
 }
 
 /// Creates the table of links, with those that a handover has passed on.
@@ -219,6 +235,7 @@ impl Core {
         record_start(config, &store, tasks)?;
         let (passphrase_remarks, follower) =
             follow_passphrases(config, &driver, &plane, &store, tasks);
+        let profiles = Profiles::new(config, mtu_bytes);
         let status = Collector::new(Sources {
             info: DaemonInfo::new(config, mtu_bytes),
             driver: driver.clone(),
@@ -230,6 +247,7 @@ impl Core {
             passphrase_remarks,
             has_started: false.into(),
             blocked_peers: BlockedPeers::default(),
+            records: HealthRecords::open(Arc::clone(&store), profiles, keeps_extern_names).into(),
             ledger: std::sync::Mutex::default(),
         });
         let api = Arc::new(Api {
@@ -324,18 +342,27 @@ struct Stop {
 
 impl Stop {
     /// Returns when the daemon is to stop for good. In Kubernetes another one follows, unless the node was deleted.
-    async fn wait(mut self, state: &HandoverState<'_>, tasks: &Tasks) -> anyhow::Result<()> {
+    async fn wait(
+        mut self,
+        peers: &Responder,
+        state: &HandoverState<'_>,
+        tasks: &Tasks,
+    ) -> anyhow::Result<()> {
         let stopped = self.signals.until_stopped(tasks);
         let Some(kubernetes) = self.kubernetes else {
-            return Ok(stopped.await?);
+            stopped.await?;
+            presence::announce_departure(peers, AbsenceCause::Stopped).await;
+            return Ok(());
         };
         let stands_by = tokio::select! {
             stopped = stopped => stopped.map(|()| false)?,
             () = kubernetes.asked_to_give_way() => true,
         };
         if !stands_by && kubernetes.is_node_deleted() {
+            presence::announce_departure(peers, AbsenceCause::Removed).await;
             return Ok(());
         }
+        presence::announce_departure(peers, AbsenceCause::Restarting).await;
         end_for_restart(state, stands_by).await
     }
 }
@@ -343,7 +370,7 @@ impl Stop {
 /// Reports that the daemon is ready, also to the `client` of a handover, and waits for a signal or the next handover.
 async fn run_until_stopped(
     config: &Config,
-    status: &Arc<Collector>,
+    api: &Api,
     state: &HandoverState<'_>,
     client: Option<Client>,
     stop: Stop,
@@ -353,12 +380,12 @@ async fn run_until_stopped(
     let listener = HandoverListener::open(run_dir).await?;
     inherited::close_unused();
     mark_launch(run_dir).context("recording the launch")?;
-    let _conditions = tasks.spawn("health conditions", Arc::clone(status).watch());
-    status.set_started();
+    let _conditions = tasks.spawn("health conditions", Arc::clone(&api.status).watch());
+    api.status.set_started();
     notify("READY=1");
     client.into_iter().for_each(|client| client.answer(Ok(())));
     tokio::select! {
-        stopped = stop.wait(state, tasks) => stopped?,
+        stopped = stop.wait(&api.peers, state, tasks) => stopped?,
         error = listener.serve(state) => return Err(error),
     }
     notify("STOPPING=1");

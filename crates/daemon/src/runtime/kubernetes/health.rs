@@ -164,7 +164,7 @@ fn delay(kind: Kind) -> Duration {
         Kind::NodeIsolated,
     ];
     // Every node sees these of a node that reboots, and Kubernetes reports that by itself.
-    let is_about_peer = [Kind::TcpBlocked, Kind::PeerNotListening];
+    let is_about_peer = [Kind::TcpBlocked, Kind::PeerNotListening, Kind::PeerLost];
     if is_certain.contains(&kind) {
         Duration::ZERO
     } else if is_about_peer.contains(&kind) {
@@ -176,7 +176,7 @@ fn delay(kind: Kind) -> Duration {
 
 /// Formats a condition, with another remedy where the usual one names commands that do not apply to a pod.
 fn describe(condition: &Condition) -> String {
-    const REMEDIES: [(Kind, &str); 5] = [
+    const REMEDIES: [(Kind, &str); 6] = [
         (
             Kind::RangesDiffer,
             "follow 'Repair two address rings' in Weft's Kubernetes guide",
@@ -184,6 +184,10 @@ fn describe(condition: &Condition) -> String {
         (
             Kind::TcpBlocked,
             "check that the node is up and that firewalls allow that port, or delete its Node",
+        ),
+        (
+            Kind::PeerLost,
+            "check that node and Weft's pod on it, or delete its Node",
         ),
         (Kind::PeerNotListening, "check Weft's pod on that node"),
         (

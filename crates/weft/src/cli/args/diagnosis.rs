@@ -1,4 +1,4 @@
-//! The arguments of `doctor` and `explain`.
+//! The arguments of `doctor`, `explain` and `acknowledge`.
 
 use std::path::PathBuf;
 
@@ -10,7 +10,16 @@ healthy, 1 if there are warnings, and 2 if it is broken or cannot be checked.
 
 Examples:
   weft doctor
-  weft doctor --peer host2         also try each port of that host";
+  weft doctor --peer host2         also try each port of that host
+  weft doctor --all                also ask every other host";
+pub(super) const ACKNOWLEDGE: &str = "\
+An acknowledged condition no longer counts in 'status', 'doctor' and the metrics of this host. That
+lasts, also across restarts, until the condition has ended. A new one of the same kind is reported.
+
+Examples:
+  weft acknowledge peer-lost host2
+  weft acknowledge passphrase-wrong 192.0.2.7
+  weft acknowledge --undo peer-lost";
 pub(super) const EXPLAIN: &str = "\
 Sends ICMP echoes from the first container, and with --port opens a TCP connection or sends an
 empty UDP datagram. The exit status is 0 only if the probes get there and back.
@@ -26,6 +35,9 @@ pub(crate) struct DoctorArgs {
     /// Also try each port of this peer: a nickname, or a host name or address with an optional port.
     #[arg(long, value_name = "HOST")]
     pub(crate) peer: Option<String>,
+    /// Also show the conditions, version and differing settings of every other host.
+    #[arg(long)]
+    pub(crate) all: bool,
     /// The settings file to check [default: the daemon's, or /etc/weft/weft.toml].
     #[arg(long, value_name = "FILE")]
     pub(crate) config: Option<String>,
@@ -40,6 +52,18 @@ pub(crate) struct DoctorArgs {
     /// Directory in which the runtime looks for CNI network configurations.
     #[arg(long, value_name = "DIR", default_value = "/etc/cni/net.d")]
     pub(crate) cni_conf_dir: PathBuf,
+}
+
+/// The arguments of `acknowledge`.
+#[derive(Args)]
+pub(crate) struct AcknowledgeArgs {
+    /// The id of the condition, which 'status' shows in brackets.
+    pub(crate) id: String,
+    /// Only the conditions that mention this word, such as a nickname or an address.
+    pub(crate) word: Option<String>,
+    /// Report the conditions again.
+    #[arg(long)]
+    pub(crate) undo: bool,
 }
 
 /// The arguments of `explain`.

@@ -1,0 +1,161 @@
+//! Keeps the table of absent peers current (`status::absences`), and tells other peers of a stop or a removal.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use api::v1::query::{AbsenceCause, AbsenceNotice, Query};
+use futures_util::future::join_all;
+use mesh::status::MeshStatus;
+use names::NamesSnapshot;
+use node::{NodeSnapshot, NodeStatus};
+use wire::PeerName;
+
+use super::responder::Responder;
+use crate::base::{clock, task};
+use crate::status::absences::{Observation, RECORDS_MAX, owners};
+use crate::status::records::HealthRecords;
+
+/// The longest and the shortest interval between two observations.
+const PERIOD: Duration = Duration::from_secs(10);
+const PAUSE: Duration = Duration::from_millis(250);
+/// The bounds of the interval at which a neighbour is asked about lost peers. This host may have missed a notice.
+const ASK_INTERVAL_MIN: Duration = Duration::from_secs(5);
+const ASK_INTERVAL_MAX: Duration = Duration::from_mins(10);
+/// How often a new daemon asks at most, if no neighbour answers. Older releases do not.
+const FIRST_ASKS_MAX: usize = 4;
+const ASK_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long a stopping daemon waits for its notice to arrive.
+const NOTICE_TIMEOUT: Duration = Duration::from_millis(250);
+
+/// Decides when to ask a neighbour for its table.
+struct Asking {
+    count: usize,
+    has_answer: bool,
+    lost: usize,
+    interval: Duration,
+    due: Instant,
+}
+
+/// Observes the routes whenever they change, until the node stops.
+pub(crate) async fn watch(peers: Arc<Responder>) {
+    let mut changes = peers.driver.peer_changes();
+    let mut earlier_names = None;
+    let mut asking = Asking {
+        count: 0,
+        has_answer: false,
+        lost: 0,
+        interval: ASK_INTERVAL_MIN,
+        due: clock::now(),
+    };
+    while let Ok(snapshot) = peers.driver.snapshot().await {
+        let names = std::mem::replace(&mut earlier_names, snapshot.names().cloned());
+        let records = peers.status.records();
+        let (node, lost) = task::run_blocking(move || observe(&records, &snapshot, names)).await;
+        if let Some(neighbour) = asking.next(&node.mesh, lost) {
+            let reply = peers.ask(neighbour, Query::Absences, ASK_TIMEOUT).await;
+            let notices: Option<Vec<AbsenceNotice>> = reply;
+            asking.has_answer |= notices.is_some();
+            for notice in notices.iter().flatten().take(RECORDS_MAX) {
+                peers.merge_absence(notice);
+            }
+        }
+        tokio::time::sleep(PAUSE).await;
+        // The driver's end shows in the next snapshot.
+        let _ = tokio::time::timeout(PERIOD, changes.changed()).await;
+    }
+}
+
+/// Returns the node's status and the number of lost peers. The table drops a peer's names with the peer, so
+/// `earlier_names` are those of the last observation.
+fn observe(
+    records: &HealthRecords,
+    snapshot: &NodeSnapshot,
+    earlier_names: Option<NamesSnapshot>,
+) -> (NodeStatus, usize) {
+    let (node, now) = (
+        snapshot.own_status(clock::now()),
+        clock::unix_time().as_secs(),
+    );
+    let entries = std::cell::LazyCell::new(|| {
+        let tables = node.names.iter().chain(&earlier_names);
+        Vec::from_iter(tables.map(NamesSnapshot::entries))
+    });
+    let names_of = |peer| {
+        let mut tables = entries.iter().map(|all| {
+            let live = all
+                .iter()
+                .filter(|it| it.origin == peer && it.tombstone == 0);
+            Vec::from_iter(live.map(|it| (it.hostname.to_string(), it.address)))
+        });
+        tables.find(|it| !it.is_empty()).unwrap_or_default()
+    };
+    let seen = Observation {
+        peers: snapshot.peers().collect(),
+        owners: owners(&node),
+        names_of: &names_of,
+    };
+    records.absences().observe(&seen, now);
+    records.save();
+    let absent = records.absences().absent(&node, now);
+    let lost = absent.iter().filter(|(_, it)| it.is_lost()).count();
+    drop(entries);
+    (node, lost)
+}
+
+impl Asking {
+    fn next(&mut self, mesh: &MeshStatus, lost: usize) -> Option<PeerName> {
+        let now = clock::now();
+        if std::mem::replace(&mut self.lost, lost) < lost {
+            (self.interval, self.due) = (ASK_INTERVAL_MIN, now);
+        }
+        let is_new = !self.has_answer && self.count < FIRST_ASKS_MAX;
+        if now < self.due || (lost == 0 && !is_new) {
+            return None;
+        }
+        let able = mesh.connections.iter();
+        let able = Vec::from_iter(able.filter(|it| it.established && it.weft.is_some()));
+        // The UID spreads the queries of all hosts over the neighbours.
+        let turn = self.count.wrapping_add(mesh.uid as usize);
+        let neighbour = able[turn.checked_rem(able.len())?].remote;
+        self.count += 1;
+        self.due = now + self.interval;
+        self.interval = (self.interval * 2).min(ASK_INTERVAL_MAX);
+        Some(neighbour)
+    }
+}
+
+/// Tells every peer that this daemon is about to end, so that none reports it as lost.
+pub(crate) async fn announce_departure(peers: &Responder, cause: AbsenceCause) {
+    let notice = AbsenceNotice {
+        name: peers.us.to_string(),
+        nickname: String::new(),
+        cause,
+        age_secs: 0,
+    };
+    // A driver that hangs must not keep the daemon from stopping.
+    let _ = tokio::time::timeout(NOTICE_TIMEOUT * 2, tell_all(peers, notice)).await;
+}
+
+/// Forgets the absent peer with this name or nickname on all hosts. Returns whether there was one.
+pub(crate) async fn announce_removal(peers: &Responder, word: &str) -> bool {
+    let records = peers.status.records();
+    let removed = records
+        .absences()
+        .remove(word, clock::unix_time().as_secs());
+    let Some(mut notice) = removed else {
+        return false;
+    };
+    task::run_blocking(move || records.save()).await;
+    notice.nickname.clear();
+    tell_all(peers, notice).await;
+    true
+}
+
+async fn tell_all(peers: &Responder, notice: AbsenceNotice) {
+    let Ok(snapshot) = peers.driver.snapshot().await else {
+        return;
+    };
+    let all = Vec::from_iter(snapshot.peers().map(|(peer, ..)| peer));
+    let tell = |peer| peers.ask::<bool>(peer, Query::Absence(notice.clone()), NOTICE_TIMEOUT);
+    join_all(all.into_iter().map(tell)).await;
+}

@@ -1,0 +1,309 @@
+//! Remembers the peers that this host has no route to any more, and why (docs/troubleshooting.md).
+//!
+//! The topology forgets an unreachable peer within a minute. This table keeps it until it returns, and tells a lost peer
+//! from one that was stopped or removed. Times are seconds since 1970, because the table is stored.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
+use std::time::Duration;
+
+use api::v1::query::{AbsenceCause, AbsenceNotice};
+use mesh::status::Response;
+use node::NodeStatus;
+use report::health::{Condition, Kind};
+use serde::{Deserialize, Serialize};
+use wire::PeerName;
+use wire::quote::printable;
+
+use crate::base::clock::Calendar;
+
+/// The name of the stored record.
+pub(crate) const RECORD: &str = "absent_peers";
+/// How long a peer may be unreachable before it is reported. A crashed daemon is back sooner.
+const GRACE_SECS: u64 = 5;
+/// The same for a peer that has announced its restart, as a Kubernetes pod does.
+const RESTART_GRACE_SECS: u64 = 120;
+/// How long a peer's notice applies if the peer does not go.
+const NOTICE_SECS: u64 = 30;
+/// Two hosts date the same absence at most this differently.
+const TOLERANCE_SECS: u64 = 70;
+/// The most records. Beyond that, the oldest that is not a loss goes first.
+pub(crate) const RECORDS_MAX: usize = 1024;
+/// The DNS names of so many peers are kept, and at most so many of each.
+const NAMED_PEERS_MAX: usize = 16;
+const NAMES_MAX: usize = 256;
+const NICKNAME_CHARS_MAX: usize = 128;
+
+/// A peer to which there is no route.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Absence {
+    pub(crate) nickname: String,
+    pub(crate) cause: AbsenceCause,
+    pub(crate) since: u64,
+    /// Whether it owned addresses. If so, it counts as removed once another peer has them.
+    was_owner: bool,
+    /// The DNS names of its containers, each with its address.
+    pub(crate) names: Vec<(String, Ipv4Addr)>,
+}
+
+/// What the node knows at one moment.
+pub(crate) struct Observation<'a> {
+    /// Each other peer of the topology, with its nickname and whether there is a route to it.
+    pub(crate) peers: Vec<(PeerName, &'a str, bool)>,
+    /// The owners of addresses, if there is a ring.
+    pub(crate) owners: Option<BTreeSet<PeerName>>,
+    /// Returns the names that a peer had registered.
+    pub(crate) names_of: &'a dyn Fn(PeerName) -> Vec<(String, Ipv4Addr)>,
+}
+
+/// The absent peers.
+#[derive(Debug, Default)]
+pub(crate) struct Absences {
+    records: BTreeMap<PeerName, Absence>,
+    /// The reachable peers, each with its nickname and whether it owns addresses. `None` before the first observation.
+    present: Option<BTreeMap<PeerName, (String, bool)>>,
+    /// The notices about peers that are still reachable.
+    announced: BTreeMap<PeerName, (AbsenceCause, u64)>,
+}
+
+impl Absences {
+    /// Restores the table from its stored form.
+    pub(crate) fn restore(stored: BTreeMap<String, Absence>) -> Self {
+        let parsed = stored.into_iter();
+        Self {
+            records: parsed
+                .filter_map(|(name, it)| Some((name.parse().ok()?, it)))
+                .collect(),
+            ..Self::default()
+        }
+    }
+
+    /// Returns the stored form. A peer that may only be restarting is left out, so that a restart causes no write.
+    pub(crate) fn stored(&self, now: u64) -> BTreeMap<String, Absence> {
+        let lasting = self.records.iter();
+        let lasting = lasting.filter(|(_, it)| it.since + GRACE_SECS <= now);
+        lasting
+            .map(|(name, it)| (name.to_string(), it.clone()))
+            .collect()
+    }
+
+    /// Records who has gone and who has returned.
+    pub(crate) fn observe(&mut self, seen: &Observation<'_>, now: u64) {
+        let owns = |peer: &PeerName| seen.owners.as_ref().is_some_and(|it| it.contains(peer));
+        let described =
+            |(peer, nickname, _): &(PeerName, &str, bool)| (*peer, (bounded(nickname), owns(peer)));
+        let routed = seen.peers.iter().filter(|(.., has_route)| *has_route);
+        let present = BTreeMap::from_iter(routed.map(described));
+        // After a handover, the topology can have a peer that the previous process has just lost.
+        let before = self.present.take();
+        let before = before.unwrap_or_else(|| seen.peers.iter().map(described).collect());
+        self.announced.retain(|_, (_, at)| now < *at + NOTICE_SECS);
+        self.records.retain(|peer, _| !present.contains_key(peer));
+        for (peer, (nickname, was_owner)) in before {
+            if present.contains_key(&peer) || self.records.contains_key(&peer) {
+                continue;
+            }
+            let announced = self.announced.remove(&peer);
+            let named = self.records.values().filter(|it| !it.names.is_empty());
+            let has_room = named.count() < NAMED_PEERS_MAX;
+            let names = has_room.then(|| (seen.names_of)(peer)).into_iter();
+            let absence = Absence {
+                nickname,
+                cause: announced.map_or(AbsenceCause::Lost, |(cause, _)| cause),
+                since: now,
+                was_owner,
+                names: names.flatten().take(NAMES_MAX).collect(),
+            };
+            self.insert(peer, absence);
+        }
+        for (peer, absence) in &mut self.records {
+            absence.since = absence.since.min(now);
+            absence.was_owner |= owns(peer);
+            if absence.was_owner && seen.owners.is_some() && !owns(peer) {
+                absence.remove(now);
+            }
+        }
+        self.present = Some(present);
+    }
+
+    /// Takes over what another peer knows of an absent peer, if that is newer.
+    pub(crate) fn merge(&mut self, notice: &AbsenceNotice, now: u64) {
+        let Ok(peer) = notice.name.parse::<PeerName>() else {
+            return;
+        };
+        let (cause, since) = (notice.cause, now.saturating_sub(notice.age_secs));
+        let is_ahead = cause != AbsenceCause::Lost && notice.age_secs == 0;
+        if is_ahead && !self.records.contains_key(&peer) && self.announced.len() < RECORDS_MAX {
+            self.announced.insert(peer, (cause, now));
+            return;
+        }
+        if self
+            .present
+            .as_ref()
+            .is_some_and(|it| it.contains_key(&peer))
+        {
+            return;
+        }
+        let Some(known) = self.records.get_mut(&peer) else {
+            let absence = Absence {
+                nickname: bounded(&notice.nickname),
+                cause,
+                since,
+                was_owner: false,
+                names: Vec::new(),
+            };
+            return self.insert(peer, absence);
+        };
+        let is_later = since > known.since + TOLERANCE_SECS;
+        if is_later || (cause > known.cause && since + TOLERANCE_SECS >= known.since) {
+            (known.cause, known.since) = (cause, since);
+            if cause == AbsenceCause::Removed {
+                known.names.clear();
+            }
+        }
+    }
+
+    /// Marks the absent peer with this name or unique nickname as removed, and returns the notice for other peers.
+    pub(crate) fn remove(&mut self, word: &str, now: u64) -> Option<AbsenceNotice> {
+        let name = word.parse::<PeerName>().ok();
+        let mut meant = self.records.iter_mut().filter(|(peer, it)| {
+            it.cause != AbsenceCause::Removed && (Some(**peer) == name || it.nickname == word)
+        });
+        let (peer, absence) = meant.next().filter(|_| meant.next().is_none())?;
+        absence.remove(now);
+        Some(absence.notice(*peer, now))
+    }
+
+    /// Returns all records, for another peer.
+    pub(crate) fn notices(&self, now: u64) -> Vec<AbsenceNotice> {
+        let all = self.records.iter();
+        all.map(|(peer, it)| it.notice(*peer, now)).collect()
+    }
+
+    /// Returns the peers that are lost or stopped. A peer that responds on its TCP link is neither.
+    pub(crate) fn absent(&self, node: &NodeStatus, now: u64) -> Vec<(PeerName, Absence)> {
+        let links = node.mesh.connections.iter();
+        let alive = links.filter(|it| it.response != Response::Silent);
+        let alive = BTreeSet::from_iter(alive.map(|it| it.remote));
+        let owners = owners(node);
+        let is_reported = |(peer, it): &(&PeerName, &Absence)| {
+            let grace = match it.cause {
+                AbsenceCause::Lost => GRACE_SECS,
+                AbsenceCause::Restarting => RESTART_GRACE_SECS,
+                AbsenceCause::Stopped => 0,
+                AbsenceCause::Removed => return false,
+            };
+            let is_removed = it.was_owner && owners.as_ref().is_some_and(|it| !it.contains(peer));
+            it.since + grace <= now && !alive.contains(peer) && !is_removed
+        };
+        let reported = self.records.iter().filter(is_reported);
+        reported.map(|(peer, it)| (*peer, it.clone())).collect()
+    }
+
+    /// Returns the absent peer that has this name or nickname, or that had a container with this DNS name or address.
+    /// For a container, its address is returned too.
+    pub(crate) fn find(&self, word: &str) -> Option<(PeerName, Absence, Option<Ipv4Addr>)> {
+        let (name, address) = (word.parse().ok(), word.parse().ok());
+        let wanted = word.trim_end_matches('.');
+        let is_named = |hostname: &str| {
+            let mut forms = hostname
+                .split('.')
+                .take(1)
+                .chain([hostname.trim_end_matches('.')]);
+            forms.any(|form| form.eq_ignore_ascii_case(wanted))
+        };
+        let kept = self.records.iter();
+        let kept = kept.filter(|(_, it)| it.cause != AbsenceCause::Removed);
+        let matches = kept.filter_map(|(peer, it)| {
+            let mut names = it.names.iter();
+            let container =
+                names.find(|(hostname, its)| is_named(hostname) || Some(*its) == address);
+            let is_meant = container.is_some() || Some(*peer) == name || it.nickname == word;
+            is_meant.then(|| (*peer, it.clone(), container.map(|(_, address)| *address)))
+        });
+        matches.max_by_key(|(_, it, _)| it.since)
+    }
+
+    /// Returns whether this host has a route to any other.
+    pub(crate) fn reaches_anybody(&self) -> bool {
+        self.present.as_ref().is_some_and(|it| !it.is_empty())
+    }
+
+    fn insert(&mut self, peer: PeerName, absence: Absence) {
+        self.records.insert(peer, absence);
+        if self.records.len() > RECORDS_MAX {
+            let all = self.records.iter();
+            let oldest = all.min_by_key(|(_, it)| (it.is_lost(), it.since));
+            let oldest = oldest.map(|(peer, _)| *peer);
+            self.records.retain(|peer, _| Some(*peer) != oldest);
+        }
+    }
+}
+
+impl Absence {
+    /// Returns whether the peer is away against the operator's intent.
+    pub(crate) const fn is_lost(&self) -> bool {
+        matches!(self.cause, AbsenceCause::Lost | AbsenceCause::Restarting)
+    }
+
+    /// Says what has become of the peer and when, as the predicate of a sentence.
+    pub(crate) fn predicate(&self) -> String {
+        let stamp = Calendar::from_unix(Duration::from_secs(self.since)).rfc3339();
+        let verb = if self.is_lost() {
+            "has been unreachable since"
+        } else {
+            "was stopped at"
+        };
+        format!(
+            "{verb} {} UTC",
+            stamp.trim_end_matches('Z').replace('T', " ")
+        )
+    }
+
+    fn remove(&mut self, now: u64) {
+        if self.cause != AbsenceCause::Removed {
+            (self.cause, self.since) = (AbsenceCause::Removed, now);
+            self.names.clear();
+        }
+    }
+
+    fn notice(&self, peer: PeerName, now: u64) -> AbsenceNotice {
+        AbsenceNotice {
+            name: peer.to_string(),
+            nickname: self.nickname.clone(),
+            cause: self.cause,
+            age_secs: now.saturating_sub(self.since),
+        }
+    }
+}
+
+/// Returns the owners of addresses, if there is a ring.
+pub(crate) fn owners(node: &NodeStatus) -> Option<BTreeSet<PeerName>> {
+    let entries = node.ipam.as_ref()?.entries.as_ref()?;
+    Some(entries.iter().map(|entry| entry.peer).collect())
+}
+
+/// Returns a condition for each lost peer. A host that has lost several and reaches none is probably cut off itself.
+pub(super) fn conditions(absent: &[(PeerName, Absence)], reaches_anybody: bool) -> Vec<Condition> {
+    let lost = Vec::from_iter(absent.iter().filter(|(_, it)| it.is_lost()));
+    let remark = if lost.len() > 1 && !reaches_anybody {
+        ", and no other peer is reachable either, so this host may be the one that is cut off"
+    } else {
+        ""
+    };
+    let condition = |(peer, it): &(PeerName, Absence)| {
+        let evidence = format!("{peer}({}) {}{remark}", it.nickname, it.predicate());
+        Condition::new(Kind::PeerLost, evidence).about(format!("{peer} {}", it.since))
+    };
+    lost.into_iter().map(condition).collect()
+}
+
+fn bounded(nickname: &str) -> String {
+    printable(nickname)
+        .chars()
+        .take(NICKNAME_CHARS_MAX)
+        .collect()
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,114 @@
+use super::*;
+
+const PEER: PeerName = PeerName::from_u64(7);
+const START: u64 = 1_800_000_000;
+
+fn observe(table: &mut Absences, has_route: Option<bool>, is_owner: bool, now: u64) {
+    let seen = Observation {
+        peers: Vec::from_iter(has_route.map(|it| (PEER, "db-host", it))),
+        owners: Some(is_owner.then_some(PEER).into_iter().collect()),
+        names_of: &|_| vec![("db.weave.local.".to_owned(), Ipv4Addr::new(10, 40, 0, 1))],
+    };
+    table.observe(&seen, now);
+}
+
+/// A table whose only peer has vanished at `START`.
+fn after_loss(is_owner: bool) -> Absences {
+    let mut table = Absences::default();
+    observe(&mut table, Some(true), is_owner, START - 1);
+    observe(&mut table, None, is_owner, START);
+    table
+}
+
+fn lost(table: &Absences, now: u64) -> Vec<String> {
+    let found = conditions(&table.absent(&NodeStatus::default(), now), true);
+    found.into_iter().map(|it| it.evidence).collect()
+}
+
+fn notice(cause: AbsenceCause, age_secs: u64) -> AbsenceNotice {
+    AbsenceNotice {
+        name: PEER.to_string(),
+        nickname: "db-host".to_owned(),
+        cause,
+        age_secs,
+    }
+}
+
+#[test]
+fn a_lost_peer_is_reported_after_a_grace_period_and_across_a_restart_until_it_returns() {
+    let table = after_loss(true);
+    assert!(lost(&table, START + 4).is_empty() && table.stored(START + 4).is_empty());
+    let json = serde_json::to_string(&table.stored(START + 5)).unwrap();
+    let mut table = Absences::restore(serde_json::from_str(&json).unwrap());
+    observe(&mut table, None, true, START + 86_400);
+    assert_eq!(
+        lost(&table, START + 86_400),
+        ["00:00:00:00:00:07(db-host) has been unreachable since 2027-01-15 08:00:00 UTC"]
+    );
+    assert_eq!(table.records[&PEER].names.len(), 1);
+    observe(&mut table, Some(true), true, START + 86_401);
+    assert!(table.records.is_empty());
+}
+
+#[test]
+fn a_newcomer_that_has_no_route_yet_is_not_lost() {
+    let mut table = Absences::default();
+    observe(&mut table, None, false, START);
+    observe(&mut table, Some(false), false, START + 1);
+    observe(&mut table, None, false, START + 2);
+    assert!(table.records.is_empty());
+}
+
+#[test]
+fn a_notice_counts_before_and_after_the_peer_goes_but_not_for_a_later_crash() {
+    for (cause, goes_after, reported_at) in [
+        (AbsenceCause::Stopped, 1, None),
+        (AbsenceCause::Restarting, 1, Some(121)),
+        (AbsenceCause::Stopped, 40, Some(45)),
+    ] {
+        let mut table = Absences::default();
+        observe(&mut table, Some(true), true, START);
+        table.merge(&notice(cause, 0), START);
+        observe(&mut table, None, true, START + goes_after);
+        let first = (0..1000).find(|secs| !lost(&table, START + secs).is_empty());
+        assert_eq!(first, reported_at, "{cause:?}");
+    }
+    let mut table = after_loss(true);
+    table.merge(&notice(AbsenceCause::Stopped, 600), START + 10);
+    assert_eq!(lost(&table, START + 10).len(), 1, "an earlier stop");
+    table.merge(&notice(AbsenceCause::Stopped, 12), START + 10);
+    table.merge(&notice(AbsenceCause::Lost, 9), START + 10);
+    assert!(lost(&table, START + 10).is_empty());
+}
+
+#[test]
+fn a_peer_is_removed_with_its_addresses_or_by_name() {
+    let mut table = after_loss(true);
+    observe(&mut table, None, false, START + 10);
+    assert!(lost(&table, START + 10).is_empty());
+
+    let (mut table, mut other) = (after_loss(false), after_loss(false));
+    observe(&mut table, None, false, START + 10);
+    assert_eq!(lost(&table, START + 10).len(), 1);
+    assert_eq!(table.remove("another", START + 10), None);
+    other.merge(&table.remove("db-host", START + 10).unwrap(), START + 10);
+    assert!(lost(&table, START + 10).is_empty() && lost(&other, START + 10).is_empty());
+}
+
+#[test]
+fn notices_of_other_peers_are_bounded_and_cannot_displace_a_loss() {
+    let mut table = after_loss(true);
+    for number in 100..3000 {
+        let flood = AbsenceNotice {
+            name: PeerName::from_u64(number).to_string(),
+            nickname: "\u{1b}".repeat(1000),
+            ..notice(AbsenceCause::Stopped, u64::MAX)
+        };
+        table.merge(&flood, START);
+    }
+    assert_eq!(table.records.len(), RECORDS_MAX);
+    assert_eq!(lost(&table, START + 5).len(), 1);
+    let is_safe =
+        |it: &Absence| it.nickname.chars().count() <= 128 && !it.nickname.contains('\u{1b}');
+    assert!(table.records.values().all(is_safe));
+}

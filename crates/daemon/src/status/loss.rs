@@ -1,0 +1,84 @@
+//! The loss of this host's links, as API values and as health conditions.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use api::ping::Loss;
+use mesh::status::{ConnectionStatus, Response};
+use node::NodeStatus;
+use overlay::TunnelStatus;
+use overlay::loss::{LossSummary, PathQuality};
+use report::health::{Condition, Kind};
+
+use super::connections::micros;
+
+/// A full link is a health condition from this loss in percent, or from this delay. Less is what TCP causes in any transfer.
+const FULL_LOSS_PERCENT: u32 = 5;
+const FULL_DELAY: Duration = Duration::from_millis(100);
+
+/// Returns the loss of the tunnel in use.
+pub(crate) fn of_tunnel(tunnel: &TunnelStatus) -> Option<Loss> {
+    tunnel.loss.active.map(value)
+}
+
+fn value(summary: LossSummary) -> Loss {
+    Loss {
+        probes_sent: summary.sent,
+        probes_lost: summary.lost,
+        state: summary.quality.name().to_owned(),
+        queue_delay_us: micros(summary.queue_delay),
+    }
+}
+
+/// Returns a condition for each link that is lossy or full.
+pub(super) fn conditions(node: &NodeStatus) -> Vec<Condition> {
+    let tunnels = BTreeMap::from_iter(node.tunnels.iter().map(|it| (it.link, it)));
+    let links = node.mesh.connections.iter();
+    let links = links.filter(|it| it.response == Response::Responding);
+    let mut found = Vec::from_iter(links.filter_map(|it| condition(it, tunnels.get(&it.link)?)));
+    let lossy = found.iter().filter(|it| it.kind == Kind::PacketLoss);
+    if found.len() > 1 && lossy.count() == node.mesh.connections.len() {
+        for condition in &mut found {
+            condition.evidence +=
+                ", as do those to all other peers, so the fault is probably at this host";
+        }
+    }
+    found
+}
+
+fn condition(connection: &ConnectionStatus, tunnel: &TunnelStatus) -> Option<Condition> {
+    let avoided = tunnel.loss.avoided.map(|(kind, it)| (kind.name(), it));
+    let avoided = avoided.filter(|(_, it)| it.quality == PathQuality::Lossy);
+    let (kind, summary) = avoided.or(tunnel.loss.active.map(|it| (tunnel.name, it)))?;
+    let (name, nickname) = (connection.remote, &connection.remote_nickname);
+    let peer = format!("{name}({nickname}) at {}", connection.remote_address.ip());
+    let loss = report::loss::counted(&value(summary));
+    let condition = match summary.quality {
+        PathQuality::Clean => return None,
+        PathQuality::Lossy => {
+            let escape = if connection.is_detoured {
+                ", so traffic takes a relay".to_owned()
+            } else if kind == tunnel.name {
+                String::new()
+            } else {
+                format!(", so traffic takes the {} tunnel", tunnel.name)
+            };
+            let evidence = format!("packets to {peer} over {kind} suffer a loss of {loss}{escape}");
+            Condition::new(Kind::PacketLoss, evidence)
+        }
+        PathQuality::Full => {
+            let is_losing = summary.lost * 100 >= summary.sent * FULL_LOSS_PERCENT;
+            if !is_losing && summary.queue_delay < FULL_DELAY {
+                return None;
+            }
+            let delay = summary.queue_delay.as_millis();
+            let queue = (delay > 0).then(|| format!("a queue of {delay} ms and "));
+            let evidence = format!(
+                "the path to {peer} appears to be full: under this host's load it has {}a loss of {loss}",
+                queue.unwrap_or_default()
+            );
+            Condition::new(Kind::LinkFull, evidence)
+        }
+    };
+    Some(condition.about(name))
+}

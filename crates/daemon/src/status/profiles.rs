@@ -1,0 +1,251 @@
+//! Compares this host's profile with those of other peers: the settings that must match, and the addresses that the
+//! allocator does not protect from being used twice.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
+use std::time::{Duration, Instant};
+
+use api::v1::query::Profile;
+use report::health::{Condition, Kind, MUST_MATCH, OFF};
+use wire::PeerName;
+
+use crate::base::config::Config;
+
+/// The most addresses in a profile, and the limits of its settings.
+const ADDRESSES_MAX: usize = 1024;
+const SETTINGS_MAX: usize = 32;
+const VALUE_BYTES_MAX: usize = 256;
+/// A peer that has not answered this often is an older release, until it asks by itself.
+const ATTEMPTS_MAX: u8 = 4;
+/// How long an address must be on two hosts. For a moment, one that moves can seem to be.
+const DUPLICATE_TIME: Duration = Duration::from_secs(5);
+
+/// What is known of one other peer.
+#[derive(Debug, Default)]
+struct Other {
+    label: String,
+    profile: Profile,
+    /// Whether its profile is current, and whether it has been told of the last change of ours.
+    is_current: bool,
+    is_told: bool,
+    attempts: u8,
+}
+
+/// This host's profile and those of the peers that it is compared with.
+#[derive(Debug, Default)]
+pub(crate) struct Profiles {
+    own: Profile,
+    /// All addresses in use on this host.
+    in_use: BTreeSet<Ipv4Addr>,
+    others: BTreeMap<PeerName, Other>,
+    /// Since when each address has been here and on another peer.
+    duplicates: BTreeMap<(Ipv4Addr, PeerName), Instant>,
+}
+
+impl Profiles {
+    /// Describes a host with this configuration, whose bridge has this MTU.
+    pub(crate) fn new(config: &Config, mtu_bytes: usize) -> Self {
+        let or_off = |value: Option<String>| value.unwrap_or_else(|| OFF.to_owned());
+        let (mesh, ipam) = (&config.mesh, config.ipam.as_ref());
+        let trusted = Vec::from_iter(mesh.trusted_subnets.iter().map(ToString::to_string));
+        let domain = config.dns.as_ref().map(|it| it.domain.to_string());
+        let tunnel_range = mesh
+            .password
+            .as_ref()
+            .map(|_| mesh.tunnel_range.to_string());
+        let settings = [
+            ("dns-domain", domain.map(|it| it.to_ascii_lowercase())),
+            ("ipalloc-range", ipam.map(|it| it.universe.to_string())),
+            (
+                "ipalloc-default-subnet",
+                ipam.map(|it| it.default_subnet.to_string()),
+            ),
+            ("tunnel-range", tunnel_range),
+            ("mtu", Some(mtu_bytes.to_string())),
+            ("port", Some(mesh.port.to_string())),
+            (
+                "trusted-subnets",
+                (!trusted.is_empty()).then(|| trusted.join(",")),
+            ),
+            (
+                "min-protocol-version",
+                Some(mesh.min_protocol_version.to_string()),
+            ),
+        ];
+        let settings = settings.map(|(name, value)| (name.to_owned(), or_off(value)));
+        Self {
+            own: Profile {
+                settings: settings.into(),
+                addresses: Vec::new(),
+            },
+            ..Self::default()
+        }
+    }
+
+    pub(crate) const fn own(&self) -> &Profile {
+        &self.own
+    }
+
+    /// Sets this host's addresses, each with whether the allocator protects it, and the peers to compare with.
+    pub(crate) fn update(
+        &mut self,
+        addresses: &BTreeMap<Ipv4Addr, bool>,
+        peers: Vec<(PeerName, String)>,
+        now: Instant,
+    ) {
+        let unprotected = addresses.iter().filter(|(_, is_protected)| !**is_protected);
+        let unprotected = Vec::from_iter(unprotected.map(|(it, _)| *it).take(ADDRESSES_MAX));
+        let has_changed = unprotected != self.own.addresses;
+        self.own.addresses = unprotected;
+        self.in_use = addresses.keys().copied().collect();
+        let mut known = std::mem::take(&mut self.others);
+        for (peer, label) in peers {
+            let mut other = known.remove(&peer).unwrap_or_default();
+            other.label = label;
+            other.is_told &= !has_changed;
+            self.others.insert(peer, other);
+        }
+        self.find_duplicates(now);
+    }
+
+    /// Returns the peers to ask for their profile now, each with whether it must also be told that ours has changed.
+    pub(crate) fn take_due(&mut self) -> Vec<(PeerName, bool)> {
+        let due = self.others.iter_mut().filter(|(_, it)| it.is_due());
+        due.map(|(peer, it)| {
+            let has_changed = !it.is_told;
+            (it.is_current, it.is_told) = (true, true);
+            (*peer, has_changed)
+        })
+        .collect()
+    }
+
+    /// Records a peer's reply, or that none came.
+    pub(crate) fn handle_reply(&mut self, peer: PeerName, reply: Option<Profile>, now: Instant) {
+        let Some(other) = self.others.get_mut(&peer) else {
+            return;
+        };
+        if let Some(mut profile) = reply {
+            profile.addresses.truncate(ADDRESSES_MAX);
+            profile.addresses.shrink_to_fit();
+            profile.settings = bounded(profile.settings);
+            (other.profile, other.attempts) = (profile, 0);
+        } else {
+            other.attempts += 1;
+            (other.is_current, other.is_told) = (false, false);
+        }
+        self.find_duplicates(now);
+    }
+
+    /// Records that a peer's profile has changed.
+    pub(crate) fn handle_change(&mut self, peer: PeerName) {
+        if let Some(other) = self.others.get_mut(&peer) {
+            (other.is_current, other.attempts) = (false, 0);
+        }
+    }
+
+    pub(super) fn conditions(&self, now: Instant) -> Vec<Condition> {
+        let mut found = Vec::new();
+        for name in MUST_MATCH {
+            let value = |of: &'_ Profile| of.settings.get(name).filter(|it| *it != OFF).cloned();
+            let Some(ours) = value(&self.own) else {
+                continue;
+            };
+            let mut others = BTreeMap::<String, Vec<&str>>::new();
+            for other in self.others.values() {
+                if let Some(theirs) = value(&other.profile).filter(|it| *it != ours) {
+                    others.entry(theirs).or_default().push(&other.label);
+                }
+            }
+            found.extend(others.into_iter().map(|(theirs, hosts)| {
+                let hosts = report::hosts::some_of(&hosts);
+                let evidence = format!("{name} is {ours} here, but {theirs} on {hosts}");
+                Condition::new(Kind::SettingsDiffer, evidence).about(format!("{name} {theirs}"))
+            }));
+        }
+        let lasting = self.duplicates.iter();
+        for ((address, peer), _) in lasting.filter(|(_, since)| **since + DUPLICATE_TIME <= now) {
+            let label = self.others.get(peer).map_or("", |it| &it.label);
+            let evidence = format!("{address} is in use both on this host and on {label}");
+            found.push(Condition::new(Kind::AddressDuplicate, evidence).about(address));
+        }
+        found
+    }
+
+    fn find_duplicates(&mut self, now: Instant) {
+        let known = std::mem::take(&mut self.duplicates);
+        for (peer, other) in &self.others {
+            let shared = other.profile.addresses.iter();
+            for address in shared.filter(|it| self.in_use.contains(it)) {
+                let key = (*address, *peer);
+                let since = known.get(&key).copied().unwrap_or(now);
+                self.duplicates.insert(key, since);
+            }
+        }
+    }
+}
+
+impl Other {
+    const fn is_due(&self) -> bool {
+        !(self.is_current && self.is_told) && self.attempts < ATTEMPTS_MAX
+    }
+}
+
+/// Returns the settings of another peer that are within the limits.
+pub(crate) fn bounded(settings: BTreeMap<String, String>) -> BTreeMap<String, String> {
+    let is_plain = |name: &str| name.bytes().all(|it| it.is_ascii_graphic());
+    let fitting = settings
+        .into_iter()
+        .filter(|(name, value)| is_plain(name) && name.len() + value.len() <= VALUE_BYTES_MAX);
+    fitting.take(SETTINGS_MAX).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::clock;
+
+    const PEER: PeerName = PeerName::from_u64(2);
+    const ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 2, 0, 1);
+
+    fn update(profiles: &mut Profiles, addresses: &[(Ipv4Addr, bool)], now: Instant) {
+        let addresses = addresses.iter().copied().collect();
+        profiles.update(&addresses, vec![(PEER, "b".to_owned())], now);
+    }
+
+    #[test]
+    fn profiles_are_exchanged_only_after_a_change_and_an_older_peer_is_left_alone() {
+        let (mut profiles, now) = (Profiles::default(), clock::now());
+        update(&mut profiles, &[], now);
+        assert_eq!(profiles.take_due(), [(PEER, true)]);
+        profiles.handle_reply(PEER, Some(Profile::default()), now);
+        update(&mut profiles, &[(ADDRESS, true)], now);
+        assert_eq!(profiles.take_due(), []);
+        profiles.handle_change(PEER);
+        assert_eq!(profiles.take_due(), [(PEER, false)]);
+        update(&mut profiles, &[(ADDRESS, false)], now);
+        for _ in 0..ATTEMPTS_MAX {
+            assert_eq!(profiles.take_due(), [(PEER, true)]);
+            profiles.handle_reply(PEER, None, now);
+        }
+        assert_eq!(profiles.take_due(), []);
+    }
+
+    #[test]
+    fn an_address_that_moves_is_no_duplicate_but_one_that_stays_is() {
+        let (mut profiles, now) = (Profiles::default(), clock::now());
+        update(&mut profiles, &[(ADDRESS, true)], now);
+        let theirs = Profile {
+            addresses: vec![ADDRESS],
+            ..Profile::default()
+        };
+        profiles.handle_reply(PEER, Some(theirs), now);
+        assert_eq!(profiles.conditions(now), []);
+        let found = profiles.conditions(now + DUPLICATE_TIME);
+        assert_eq!(
+            found[0].evidence,
+            "10.2.0.1 is in use both on this host and on b"
+        );
+        update(&mut profiles, &[], now);
+        assert_eq!(profiles.conditions(now + DUPLICATE_TIME), []);
+    }
+}

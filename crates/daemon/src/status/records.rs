@@ -1,0 +1,86 @@
+//! What the daemon remembers in order to judge its health: absent peers, other peers' profiles, and acknowledgements.
+
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tokio::sync::Notify;
+
+use super::absences::{self, Absences};
+use super::acknowledgements::{self, Acknowledgements};
+use super::profiles::Profiles;
+use crate::base::clock;
+use crate::base::store::Store;
+use crate::base::sync::locked;
+
+/// The three tables, and the store that keeps two of them.
+pub(crate) struct HealthRecords {
+    absences: Mutex<Absences>,
+    profiles: Mutex<Profiles>,
+    acknowledgements: Mutex<Acknowledgements>,
+    /// Signalled when another peer says that its profile has changed.
+    pub(crate) profile_changed: Notify,
+    store: Arc<Store>,
+    /// Held while the tables are read and written, so that an older state never overwrites a newer one.
+    saving: Mutex<()>,
+}
+
+impl HealthRecords {
+    /// Reads the stored tables. After `weft stop` the host may join another network, so it learns the absent peers anew.
+    pub(crate) fn open(store: Arc<Store>, profiles: Profiles, keeps_absences: bool) -> Self {
+        let absences = keeps_absences.then(|| read(&store, absences::RECORD));
+        let acknowledged = read(&store, acknowledgements::RECORD);
+        Self {
+            absences: Absences::restore(absences.unwrap_or_default()).into(),
+            profiles: profiles.into(),
+            acknowledgements: Acknowledgements::restore(acknowledged, clock::now()).into(),
+            profile_changed: Notify::new(),
+            store,
+            saving: Mutex::default(),
+        }
+    }
+
+    pub(crate) fn absences(&self) -> MutexGuard<'_, Absences> {
+        locked(&self.absences)
+    }
+
+    pub(crate) fn profiles(&self) -> MutexGuard<'_, Profiles> {
+        locked(&self.profiles)
+    }
+
+    pub(super) fn acknowledgements(&self) -> MutexGuard<'_, Acknowledgements> {
+        locked(&self.acknowledgements)
+    }
+
+    /// Writes the tables if they have changed. Blocks.
+    pub(crate) fn save(&self) {
+        let _saving = locked(&self.saving);
+        let absences = self.absences().stored(clock::unix_time().as_secs());
+        let acknowledged = self.acknowledgements().stored();
+        self.write(absences::RECORD, &absences);
+        self.write(acknowledgements::RECORD, &acknowledged);
+    }
+
+    fn write<T>(&self, name: &str, value: &T)
+    where
+        T: Serialize + DeserializeOwned + Default + PartialEq,
+    {
+        if self
+            .store
+            .get(name)
+            .ok()
+            .flatten()
+            .unwrap_or_else(T::default)
+            != *value
+        {
+            self.store.put_eventually(name, value);
+        }
+    }
+}
+
+/// These records only inform, so a damaged one does not keep the daemon from starting.
+fn read<T: DeserializeOwned + Default>(store: &Store, name: &str) -> T {
+    let value = store.get(name);
+    let value = value.inspect_err(|_| tracing::warn!(record = name, "ignoring a damaged record"));
+    value.ok().flatten().unwrap_or_default()
+}

@@ -1,0 +1,42 @@
+//! How packet loss is written.
+
+use api::ping::Loss;
+
+/// Returns the loss as `15%`. A loss that is not zero is never shown as `0%`.
+pub fn percent(loss: &Loss) -> String {
+    let (lost, sent) = (u64::from(loss.probes_lost), u64::from(loss.probes_sent));
+    match (200 * lost + sent) / (2 * sent.max(1)) {
+        0 if lost > 0 => "<1%".to_owned(),
+        rounded => format!("{rounded}%"),
+    }
+}
+
+/// Returns the loss as `15% (23 of 150 probes)`.
+pub fn counted(loss: &Loss) -> String {
+    let (lost, sent) = (loss.probes_lost, loss.probes_sent);
+    format!("{} ({lost} of {sent} probes)", percent(loss))
+}
+
+/// Returns the loss for a table, with a mark if the link is full.
+pub(crate) fn cell(loss: &Loss) -> String {
+    let mark = if loss.is_full() { ", full" } else { "" };
+    format!("{}{mark}", percent(loss))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_loss_is_rounded_but_never_to_zero() {
+        let shown =
+            [(0, 0), (0, 12), (1, 400), (23, 150), (u32::MAX, u32::MAX)].map(|(lost, sent)| {
+                percent(&Loss {
+                    probes_lost: lost,
+                    probes_sent: sent,
+                    ..Loss::default()
+                })
+            });
+        assert_eq!(shown, ["0%", "0%", "<1%", "15%", "100%"]);
+    }
+}

@@ -1,0 +1,145 @@
+//! Kernel tests of packet loss: it is measured and shown, a lossy path gives way, and a full one does not.
+
+use std::process::{Child, Stdio};
+use std::rc::Rc;
+
+use api::ping::Ping;
+use api::v1::Status;
+use api::v1::status::Connection;
+use lab::Lab;
+use lab::control::request;
+use lab::host::{Container, Host};
+use lab::polling::wait_for;
+use lab::traffic::{ping, wait_ping};
+use lab::troubles::wait_trouble;
+
+const TO: &str = "10.32.0.2";
+
+/// A program that runs until this is dropped.
+struct Background(Child);
+
+impl Background {
+    fn start(container: &Container, program: &str, arguments: &[&str]) -> Self {
+        let mut command = container.namespace.command(program);
+        let child = command.args(arguments).stdout(Stdio::null()).spawn();
+        Self(child.expect("the program is installed"))
+    }
+}
+
+impl Drop for Background {
+    fn drop(&mut self) {
+        // It may have ended by itself.
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+/// Connects the hosts, and gives the first two a container each.
+fn connect(lab: &Lab, hosts: &[Rc<Host>]) -> [Container; 2] {
+    hosts[0].launch(&[]);
+    hosts[1..].iter().for_each(|host| host.join(&[&hosts[0]]));
+    hosts
+        .iter()
+        .for_each(|host| host.wait_established(hosts.len() - 1));
+    let ends = [0, 1].map(|at| lab.attached(&hosts[at], "c", &[&format!("10.32.0.{}/24", at + 1)]));
+    wait_ping(&ends[0].namespace, TO);
+    ends
+}
+
+/// Makes a host drop 30% of what it receives from the first host and `matching` selects.
+fn lose(host: &Host, matching: &str) {
+    let rule = format!("ip saddr 192.168.77.1 {matching} numgen random mod 100 < 30 drop");
+    let chain = format!("chain lab {{ type filter hook prerouting priority 0; {rule}; }};");
+    host.namespace
+        .run("nft", &[&format!("add table inet lab {{ {chain} }}")]);
+}
+
+/// Waits until the connection from `host` to b is as wanted.
+fn wait_connection(host: &Host, is_wanted: impl Fn(&Connection) -> bool) -> Connection {
+    wait_for("the connection to b", || {
+        let status: Status =
+            serde_json::from_str(&host.weft(&["status", "--json"]).ok()).expect("a status");
+        let mut all = status.connections.into_iter();
+        let found = all.find(|it| it.nickname.as_deref() == Some("b") && it.tunnel.is_some());
+        found.filter(&is_wanted).ok_or_else(|| host.story())
+    })
+}
+
+#[test]
+fn lossy_udp_gives_way_to_the_tcp_tunnel() {
+    let Some(lab) = Lab::plain() else { return };
+    let hosts = lab.hosts(["a", "b"]);
+    let [from, _to] = connect(&lab, &hosts);
+    let _traffic = Background::start(&from, "ping", &["-i", "0.1", TO]);
+    lose(&hosts[1], "ip protocol udp");
+    wait_trouble(&hosts[0], "packet-loss");
+    wait_connection(&hosts[0], |it| {
+        it.tunnel.as_ref().is_some_and(|it| it.kind == "tcp")
+    });
+    assert_eq!(ping(&from.namespace, TO, 50, &[]).received, 50);
+    let said = wait_trouble(&hosts[0], "packet-loss");
+    assert!(
+        said.contains("so traffic takes the tcp tunnel") && !said.contains("udp-blocked"),
+        "{said}"
+    );
+}
+
+#[test]
+fn a_path_that_loses_everything_alike_is_shown_and_gives_way_to_a_relay() {
+    let Some(lab) = Lab::encrypted() else { return };
+    let hosts = lab.hosts(["a", "b", "c"]);
+    let [from, _to] = connect(&lab, &hosts);
+    let _traffic = Background::start(&from, "ping", &["-i", "0.1", TO]);
+    lose(&hosts[1], "");
+    wait_trouble(&hosts[0], "packet-loss");
+    let pinged: Ping =
+        serde_json::from_str(&hosts[0].weft(&["ping", "b", "--json"]).out).expect("a ping");
+    let loss = pinged.tunnel.and_then(|it| it.loss).expect("a loss");
+    assert!(
+        (15..=45).contains(&(loss.probes_lost * 100 / loss.probes_sent)),
+        "{loss:?}"
+    );
+    let metrics = hosts[0]
+        .namespace
+        .within(|| request("GET", "/metrics"))
+        .expect("metrics");
+    let name = format!(
+        "weft_peer_loss_ratio{{peer=\"{}\"}} 0.",
+        hosts[1].peer_name()
+    );
+    assert!(metrics.body.contains(&name), "{}", metrics.body);
+
+    let detoured = wait_connection(&hosts[0], |it| it.relay.is_some());
+    assert_eq!(detoured.relay_reason.as_deref(), Some("packet-loss"));
+    wait_for("the relay to carry every ping", || {
+        let pings = ping(&from.namespace, TO, 50, &[]);
+        (pings.received == 50).then_some(()).ok_or(pings.text)
+    });
+    hosts[2].kill_everything();
+    wait_connection(&hosts[0], |it| {
+        it.relay.is_none() && it.state == "established"
+    });
+    wait_ping(&from.namespace, TO);
+}
+
+#[test]
+fn a_full_link_is_called_that_and_kept() {
+    let Some(lab) = Lab::encrypted() else { return };
+    let hosts = lab.hosts(["a", "b"]);
+    let [from, _to] = connect(&lab, &hosts);
+    let limit = "qdisc add dev eth0 root tbf rate 2mbit burst 16kb latency 200ms";
+    hosts[0]
+        .namespace
+        .run("tc", &Vec::from_iter(limit.split(' ')));
+    // Each of the 400 datagrams of a second has 1,200 bytes, which is twice what the link carries.
+    let flood = "while :; do for i in {1..20}; do printf %1200s >&3; done; sleep 0.05; done";
+    let script = format!("exec 3>/dev/udp/{TO}/9 2>/dev/null; {flood}");
+    let _traffic = Background::start(&from, "bash", &["-c", &script]);
+    let said = wait_trouble(&hosts[0], "link-full");
+    assert!(!said.contains("packet-loss"), "{said}");
+    let tunnel = wait_connection(&hosts[0], |_| true)
+        .tunnel
+        .expect("a tunnel");
+    assert_eq!(tunnel.reason.as_deref(), Some("preferred"));
+    assert!(tunnel.loss.is_some_and(|it| it.is_full()));
+}
