@@ -5,4 +5,5 @@ pub(crate) mod exit;
 pub(crate) mod generate;
 pub(crate) mod help;
 pub(crate) mod help_footer;
+mod help_overview;
 pub(crate) mod usage;

@@ -149,8 +149,7 @@ fn run(client: Client, verb: Verb, given: &Given) -> Outcome {
 
 /// Weave Net's help goes to standard error; ours was asked for, so it is data.
 fn show_help(client: &Client, args: &PageArgs) -> Outcome {
-    let verb = help::known(client.program, args)?;
-    let text = help::text(client.program, verb);
+    let text = help::page(client.program, args)?;
     if client.program == CalledAs::Weave && !client.json {
         eprint!("{text}");
         return Ok(());

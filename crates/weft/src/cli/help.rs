@@ -5,9 +5,28 @@ use clap::Command;
 use crate::base::argv0::CalledAs;
 use crate::base::error::UsageError;
 use crate::cli::args::{PageArgs, declaration};
+use crate::cli::help_overview;
+
+/// The word after `help` that asks for every command's description, the environment and the exit statuses.
+const ALL: &str = "all";
+
+/// The page that `help` or `--help` asks for.
+pub(crate) fn page(program: CalledAs, args: &PageArgs) -> Result<String, UsageError> {
+    if program == CalledAs::Weft && args.command.as_deref() == Some(ALL) {
+        return Ok(in_full(program, None));
+    }
+    Ok(text(program, known(program, args)?))
+}
 
 /// The help of a verb, or the overview.
 pub(crate) fn text(program: CalledAs, verb: Option<&str>) -> String {
+    match (program, verb) {
+        (CalledAs::Weft, None) => with(program, None, help_overview::text),
+        _ => in_full(program, verb),
+    }
+}
+
+fn in_full(program: CalledAs, verb: Option<&str>) -> String {
     with(program, verb, |command| command.render_help().to_string())
 }
 

@@ -139,6 +139,7 @@ fn what_is_in_the_environment_is_never_shown() {
         &["launch", "--help"][..],
         &["daemon", "-h"],
         &["help"],
+        &["help", "all"],
         &["launch", "--nonsense"],
         &["man"],
         &["man", "launch"],
@@ -386,9 +387,9 @@ fn help_reference_and_the_security_page_name_every_variable_that_is_read() {
     assert!(read.len() > 25, "{read:?}");
     let pages = ["docs/reference/cli.md", "docs/security.md"]
         .map(|name| std::fs::read_to_string(root.join(name)).expect("a page"));
-    let help = weft(&["--help"]).1;
+    let help = weft(&["help", "all"]).1;
     for name in read {
-        assert!(help.contains(&format!("\n  {name} ")), "--help: {name}");
+        assert!(help.contains(&format!("\n  {name} ")), "help all: {name}");
         assert!(
             pages.iter().all(|page| page.contains(&format!("`{name}`"))),
             "{name}"

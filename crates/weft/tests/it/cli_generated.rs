@@ -16,7 +16,7 @@ fn weft(words: &[&str]) -> String {
 
 /// The commands of the overview.
 fn verbs() -> Vec<String> {
-    let overview = weft(&["help"]);
+    let overview = weft(&["help", "all"]);
     let lines = overview
         .lines()
         .skip_while(|line| *line != "Commands:")

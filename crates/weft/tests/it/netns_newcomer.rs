@@ -466,7 +466,7 @@ fn every_verb_answers_in_json_of_one_way_of_naming_also_when_it_fails() {
     b.weft(&["stop"]).ok();
     a.wait_peers(1);
     assert_answers_in_json(&container, LEFT);
-    let help = a.weft(&["help"]).ok();
+    let help = a.weft(&["help", "all"]).ok();
     let listed = help.lines().skip_while(|line| *line != "Commands:").skip(1);
     let listed = listed.map_while(|line| line.strip_prefix("  ")?.split([' ', ',']).next());
     let asked = [ALONE, CONNECTED, LEFT].concat();
