@@ -35,6 +35,7 @@ pub(crate) use error::{Answer, Refusal};
 pub(crate) use state::Api;
 pub(crate) use text::not_found;
 pub(crate) use text::text;
+pub(crate) use ui::page_url;
 
 /// Returns the routes of the control listener, with those of the container runtimes.
 pub(crate) fn control(api: Arc<Api>, runtime_routes: Router) -> Router {

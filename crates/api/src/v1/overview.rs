@@ -13,8 +13,35 @@ pub struct Overview {
     pub status: Status,
     /// Each link of the topology once: the indexes of its peers, whether both ends call it established, and its tunnel if that is known.
     pub links: Vec<(usize, usize, bool, Option<String>)>,
-    /// For the other peers that have replied, by name: the number of their containers, and their health conditions.
-    pub hosts: BTreeMap<String, (usize, Vec<Trouble>)>,
+    /// The other peers that have replied, by name.
+    pub hosts: BTreeMap<String, Host>,
+    /// The network namespaces that are attached to this host.
+    pub namespaces: Vec<Namespace>,
     /// How long the page waits before its next request.
     pub period_secs: u32,
+}
+
+/// What another peer has said about itself.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Host {
+    /// The version of its daemon, if it gave one.
+    pub version: Option<String>,
+    /// The number of its attached containers and namespaces.
+    pub attachments: usize,
+    /// Its health conditions.
+    pub troubles: Vec<Trouble>,
+    /// Its attached network namespaces.
+    pub namespaces: Vec<Namespace>,
+}
+
+/// A network namespace that was attached without a container runtime. Peers send it in their
+/// [`Summary`](super::query::Summary), so its fields must stay compatible.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Namespace {
+    /// The owner of its addresses, which its DNS records give as their container.
+    pub id: String,
+    /// What the user called it: `netns:NAME`, `netns:PATH` or `pid:N`.
+    pub name: String,
+    /// Its first address, if it has any.
+    pub address: Option<std::net::IpAddr>,
 }

@@ -242,11 +242,14 @@ pub struct Summary {
     /// The settings of its [`Profile`].
     #[serde(default)]
     pub settings: BTreeMap<String, String>,
+    /// The network namespaces among them. Release 0.2.0 omits them.
+    #[serde(default)]
+    pub namespaces: Vec<super::overview::Namespace>,
     /// Its health conditions.
     pub troubles: Vec<Trouble>,
-    /// The version of its daemon.
-    #[serde(default)]
-    pub version: Option<String>,
     /// The names of its neighbours in the topology, each with the kind of tunnel.
     pub tunnels: Vec<(String, String)>,
+    /// The version of its daemon. Release 0.2.0 omits it.
+    #[serde(default)]
+    pub version: Option<String>,
 }

@@ -50,6 +50,9 @@ pub struct Status {
     pub attachments: usize,
     /// The path of the log file, if there is one.
     pub log_path: Option<String>,
+    /// The URL of the status page, if the status listener is on TCP.
+    #[serde(default)]
+    pub status_page: Option<String>,
     /// Peers the user asked for, as typed.
     pub targets: Vec<String>,
     /// Our connections and the targets we are not connected to.

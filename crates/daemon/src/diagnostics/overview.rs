@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use api::v1::overview::Overview;
+use api::v1::overview::{Host, Namespace, Overview};
 use api::v1::query::{Query, Summary};
 use api::v1::status::Trouble;
 use futures_util::future::join_all;
@@ -28,9 +28,10 @@ const TROUBLES_MAX: usize = 16;
 /// The memory for the summaries of all peers, which share it equally, and for that of one, in bytes.
 const ALL_BYTES_MAX: usize = 16 << 20;
 const PEER_BYTES_MAX: usize = 64 << 10;
-/// The longest sentence and the longest name that are kept of a summary, in bytes.
+/// The longest sentence, name and path that are kept of a summary, in bytes.
 const SENTENCE_BYTES_MAX: usize = 768;
 const NAME_BYTES_MAX: usize = 64;
+const PATH_BYTES_MAX: usize = 256;
 
 /// The summaries of other peers.
 #[derive(Default)]
@@ -45,16 +46,16 @@ struct Known {
 
 /// The part of a summary that fits into its peer's share of the memory.
 struct Kept {
-    attachments: usize,
-    troubles: Vec<Trouble>,
+    host: Host,
     tunnels: Vec<(PeerName, String)>,
     bytes: usize,
 }
 
 impl Kept {
-    /// Keeps tunnels up to half of `bytes_max`, and health conditions up to the rest.
+    /// Keeps tunnels up to half of `bytes_max`, then health conditions, and namespaces in what is left.
     fn new(summary: &Summary, bytes_max: usize) -> Self {
-        let mut bytes = 0;
+        let version = summary.version.as_ref().map(|it| cut(it, NAME_BYTES_MAX));
+        let mut bytes = version.as_ref().map_or(0, String::len);
         let mut fits = |size: usize, limit: usize| {
             let is_fitting = bytes + size <= limit;
             bytes += if is_fitting { size } else { 0 };
@@ -84,9 +85,21 @@ impl Kept {
         let troubles = troubles
             .take_while(|it| fits(size(it), bytes_max))
             .collect();
+        let namespaces = summary.namespaces.iter().map(|it| Namespace {
+            id: cut(&it.id, PATH_BYTES_MAX),
+            name: cut(&it.name, PATH_BYTES_MAX),
+            address: it.address,
+        });
+        let namespaces = namespaces
+            .take_while(|it| fits(size_of_val(it) + it.id.len() + it.name.len(), bytes_max))
+            .collect();
         Self {
-            attachments: summary.attachments,
-            troubles,
+            host: Host {
+                version,
+                attachments: summary.attachments,
+                troubles,
+                namespaces,
+            },
             tunnels,
             bytes,
         }
@@ -143,10 +156,10 @@ impl Summaries {
             self.with(|known| known.keep(peer, summary.as_ref()));
         };
         join_all(self.take_turn().into_iter().map(ask)).await;
-        let this = Arc::clone(self);
+        let (this, namespaces) = (Arc::clone(self), peers.namespaces());
         peers
             .status
-            .full(move |status| format(this.build(status)))
+            .full(move |status| format(this.build(status, namespaces)))
             .await
     }
 
@@ -170,7 +183,7 @@ impl Summaries {
         })
     }
 
-    fn build(&self, mut status: Status) -> Overview {
+    fn build(&self, mut status: Status, namespaces: Vec<Namespace>) -> Overview {
         let mesh = &mut status.node.mesh;
         let indexes: BTreeMap<PeerName, usize> =
             mesh.peers.iter().map(|it| it.name).zip(0..).collect();
@@ -212,9 +225,10 @@ impl Summaries {
         }
         let hosts = summaries
             .iter()
-            .map(|(peer, it)| (peer.to_string(), (it.attachments, it.troubles.clone())));
+            .map(|(peer, it)| (peer.to_string(), it.host.clone()));
         Overview {
             hosts: hosts.collect(),
+            namespaces,
             links: links
                 .into_iter()
                 .map(|((one, other), (ends, kind))| (one, other, ends == 2, kind))
@@ -246,7 +260,7 @@ mod tests {
     #[test]
     fn a_large_network_is_polled_less_often_but_its_peers_are_asked_at_the_same_rate() {
         let summaries = Summaries::default();
-        assert_eq!(summaries.build(thousand(0)).period_secs, 4);
+        assert_eq!(summaries.build(thousand(0), Vec::new()).period_secs, 4);
         assert_eq!(summaries.take_turn().len(), 4 * ASKED_MAX);
     }
 
@@ -272,14 +286,49 @@ mod tests {
                 known.keep(peer, Some(&large));
             }
             let kept = Vec::from_iter(known.peers.values().map(|it| it.1.clone().unwrap()));
-            let texts = kept.iter().flat_map(|it| &it.troubles);
+            let texts = kept.iter().flat_map(|it| &it.host.troubles);
             let bytes: usize = texts.map(|it| it.what.len() + it.remedy.len()).sum();
             assert!(bytes <= ALL_BYTES_MAX, "{bytes}");
             for it in kept {
-                assert!(!it.troubles.is_empty() && it.tunnels.len() >= 8);
-                assert_eq!((it.troubles.len(), it.tunnels.len()) == (16, 200), is_whole);
+                assert!(!it.host.troubles.is_empty() && it.tunnels.len() >= 8);
+                assert_eq!(
+                    (it.host.troubles.len(), it.tunnels.len()) == (16, 200),
+                    is_whole
+                );
             }
         }
+    }
+
+    #[test]
+    fn long_versions_and_many_namespaces_are_cut_and_displace_no_health_condition() {
+        let namespace = Namespace {
+            id: "i".repeat(1000),
+            name: "n".repeat(1000),
+            address: None,
+        };
+        let trouble = Trouble {
+            id: "id".to_owned(),
+            what: "what".to_owned(),
+            remedy: "remedy".to_owned(),
+            severity: None,
+        };
+        let large = Summary {
+            version: Some("9".repeat(10_000)),
+            namespaces: vec![namespace; 100],
+            troubles: vec![trouble],
+            ..Summary::default()
+        };
+        let Kept { host, bytes, .. } = Kept::new(&large, 4096);
+        assert_eq!(host.version, Some("9".repeat(NAME_BYTES_MAX)));
+        assert_eq!((host.troubles.len(), host.namespaces.len()), (1, 6));
+        assert!(bytes <= 4096, "{bytes}");
+    }
+
+    #[test]
+    fn the_summary_of_an_older_peer_has_no_version() {
+        let older = r#"{"attachments":2,"troubles":[],"tunnels":[]}"#;
+        let host = Kept::new(&serde_json::from_str(older).expect("valid"), 4096).host;
+        assert_eq!((host.attachments, host.version), (2, None));
     }
 
     #[test]

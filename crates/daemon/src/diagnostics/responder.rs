@@ -14,8 +14,10 @@ use wire::PeerName;
 use super::ping::test_tunnel;
 use super::traces::{self, Recording};
 use crate::base::clock;
+use crate::base::config::Config;
 use crate::base::task::{self, Tasks};
 use crate::cluster::driver::Handle;
+use crate::endpoint::Endpoints;
 use crate::status::collector::Collector;
 use crate::status::model::Status;
 use crate::status::topology::Topology;
@@ -27,6 +29,8 @@ const RECORDINGS_MAX: usize = 16;
 const RECORDING_TIME: Duration = Duration::from_secs(5);
 /// How long a probe of a tunnel is waited for.
 const TEST_TIME: Duration = Duration::from_millis(900);
+/// The most namespaces in a summary. With the longest names they take a sixth of what a reply may have.
+const NAMESPACES_MAX: usize = 128;
 
 enum Pending {
     Flow(Recording),
@@ -38,6 +42,7 @@ pub(crate) struct Responder {
     pub(crate) us: PeerName,
     pub(crate) driver: Handle,
     pub(crate) status: Arc<Collector>,
+    endpoints: Endpoints,
     bridge: String,
     tasks: Tasks,
     recordings: Arc<Mutex<BTreeMap<(PeerName, u16), Pending>>>,
@@ -48,14 +53,16 @@ impl Responder {
         us: PeerName,
         driver: &Handle,
         status: &Arc<Collector>,
-        bridge: &str,
+        endpoints: &Endpoints,
+        config: &Config,
         tasks: &Tasks,
     ) -> Arc<Self> {
         Arc::new(Self {
             us,
             driver: driver.clone(),
             status: Arc::clone(status),
-            bridge: bridge.to_owned(),
+            endpoints: endpoints.clone(),
+            bridge: config.host.bridge.clone(),
             tasks: tasks.clone(),
             recordings: Arc::default(),
         })
@@ -156,11 +163,17 @@ impl Responder {
             Query::Profile { has_changed } => {
                 serde_json::to_value(self.profile(asker, has_changed))
             }
-            Query::Summary => {
-                serde_json::to_value(self.status.own(|status| summary(&status)).await.ok()?)
-            }
+            Query::Summary => serde_json::to_value(Summary {
+                namespaces: self.namespaces(),
+                ..self.status.own(|status| summary(&status)).await.ok()?
+            }),
         };
         value.ok()
+    }
+
+    /// Returns this host's namespaces, as the status page lists them.
+    pub(super) fn namespaces(&self) -> Vec<api::v1::overview::Namespace> {
+        self.endpoints.namespaces(NAMESPACES_MAX)
     }
 
     /// Returns the interfaces on this host that have these addresses, and its health conditions if it has any of them.
@@ -228,6 +241,7 @@ pub(super) fn summary(status: &Status) -> Summary {
         acknowledged: Vec::from_iter(status.acknowledged.iter().map(crate::status::v1::trouble)),
         settings: status.settings.clone(),
         attachments: status.daemon.endpoints,
+        namespaces: Vec::new(),
         troubles: status
             .conditions
             .iter()

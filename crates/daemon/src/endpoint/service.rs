@@ -360,6 +360,21 @@ impl Endpoints {
         self.steps.table.list(None).await
     }
 
+    /// Lists at most `count_max` of the network namespaces that were attached without a container runtime.
+    pub(crate) fn namespaces(&self, count_max: usize) -> Vec<api::v1::overview::Namespace> {
+        self.steps.table.read(|table| {
+            let bare = table.entries().filter(|it| it.id.runtime().is_none());
+            let described = bare.filter_map(|entry| {
+                Some(api::v1::overview::Namespace {
+                    name: display_name(entry.tag()?),
+                    id: entry.id.to_string(),
+                    address: entry.addresses.first().map(|it| it.cidr.address()),
+                })
+            });
+            described.take(count_max).collect()
+        })
+    }
+
     /// Lists the interfaces of one endpoint.
     pub(crate) async fn inspect(&self, id: EndpointId) -> Result<Vec<Endpoint>, HostError> {
         self.steps.table.list(Some(id)).await

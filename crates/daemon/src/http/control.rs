@@ -110,7 +110,8 @@ async fn counted(answer: Response) -> Response {
 }
 
 fn is_open(request: &Request) -> bool {
-    if request.method() == Method::GET && request.uri().path().split('/').nth(1) == Some("ui") {
+    let path = request.uri().path();
+    if request.method() == Method::GET && (path == "/" || path.split('/').nth(1) == Some("ui")) {
         return true;
     }
     let path = request.extensions().get::<MatchedPath>();

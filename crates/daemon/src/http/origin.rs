@@ -4,12 +4,40 @@ use std::net::IpAddr;
 
 use axum::Router;
 use axum::extract::Request;
-use axum::http::{HeaderMap, StatusCode, header};
+use axum::http::{HeaderMap, Method, StatusCode, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 
 /// Metrics may be scraped by any host name. They reveal nothing that a page could use.
 const METRICS: &str = "/metrics";
+
+/// The check that a request is spared.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Exemption {
+    None,
+    /// A scrape of the metrics may name any host.
+    Scrape,
+    /// A link to the status page may be on any site.
+    Link,
+}
+
+impl Exemption {
+    fn of(request: &Request, loopback: bool) -> Self {
+        let path = request.uri().path();
+        let is = |name, value| request.headers().get(name).is_some_and(|it| it == value);
+        // The site that starts a top-level navigation cannot read the response. A frame has another destination.
+        let is_navigation = request.method() == Method::GET
+            && is("sec-fetch-mode", "navigate")
+            && is("sec-fetch-dest", "document");
+        if !loopback && path == METRICS {
+            Self::Scrape
+        } else if is_navigation && super::ui::ENTRANCES.contains(&path) {
+            Self::Link
+        } else {
+            Self::None
+        }
+    }
+}
 
 /// Adds the checks of TCP listeners to a router.
 pub(super) fn guarded(router: Router, loopback: bool) -> Router {
@@ -21,8 +49,8 @@ pub(super) fn guarded(router: Router, loopback: bool) -> Router {
 /// Refuses cross-origin requests. Host names other than `localhost` are refused, because a page's own name may resolve
 /// to this host. A `loopback` listener serves only loopback addresses.
 async fn check(loopback: bool, request: Request, next: Next) -> Response {
-    let is_scrape = !loopback && request.uri().path() == METRICS;
-    match objection(request.headers(), loopback, is_scrape) {
+    let exemption = Exemption::of(&request, loopback);
+    match objection(request.headers(), loopback, exemption) {
         Some((status, reason)) => {
             (status, format!("{} {reason}\n", status.as_u16())).into_response()
         }
@@ -33,7 +61,7 @@ async fn check(loopback: bool, request: Request, next: Next) -> Response {
 fn objection(
     headers: &HeaderMap,
     loopback: bool,
-    is_scrape: bool,
+    exemption: Exemption,
 ) -> Option<(StatusCode, &'static str)> {
     let all = |name| headers.get_all(name).iter().map(|value| value.to_str());
     let mut hosts = all(header::HOST);
@@ -43,9 +71,10 @@ fn objection(
     let own = format!("http://{}", host.strip_suffix(":80").unwrap_or(host));
     let is_own = |origin: &str| origin.eq_ignore_ascii_case(&own);
     let is_near = |site: &str| matches!(site, "same-origin" | "none");
-    let is_allowed = (is_scrape || is_served(host, loopback))
+    let is_allowed = (exemption == Exemption::Scrape || is_served(host, loopback))
         && all(header::ORIGIN).all(|origin| origin.is_ok_and(is_own))
-        && all(SEC_FETCH_SITE).all(|site| site.is_ok_and(is_near));
+        && (exemption == Exemption::Link
+            || all(SEC_FETCH_SITE).all(|site| site.is_ok_and(is_near)));
     (!is_allowed).then_some((
         StatusCode::FORBIDDEN,
         "request for another host or from another origin",
@@ -77,7 +106,56 @@ mod tests {
         for (name, value) in pairs {
             headers.append(*name, value.parse().expect("ascii"));
         }
-        objection(&headers, loopback, is_scrape).map(|(status, _)| status.as_u16())
+        let exemption = if is_scrape {
+            Exemption::Scrape
+        } else {
+            Exemption::None
+        };
+        objection(&headers, loopback, exemption).map(|(status, _)| status.as_u16())
+    }
+
+    #[test]
+    fn another_site_may_link_to_the_page_but_neither_read_nor_frame_it() {
+        let is_allowed = |method: &str, host: &str, path: &str, mode: &str, destination: &str| {
+            let request = Request::builder()
+                .method(method)
+                .uri(path)
+                .header("host", host)
+                .header("sec-fetch-site", "cross-site")
+                .header("sec-fetch-mode", mode)
+                .header("sec-fetch-dest", destination);
+            let request = request.body(axum::body::Body::empty()).expect("valid");
+            objection(request.headers(), true, Exemption::of(&request, true)).is_none()
+        };
+        let own = "127.0.0.1:6782";
+        for path in ["/", "/ui", "/ui/"] {
+            assert!(is_allowed("GET", own, path, "navigate", "document"));
+            assert!(!is_allowed("POST", own, path, "navigate", "document"));
+            assert!(!is_allowed(
+                "GET",
+                "wiki.example",
+                path,
+                "navigate",
+                "document"
+            ));
+            for (mode, destination) in [
+                ("navigate", "iframe"),
+                ("navigate", "object"),
+                ("no-cors", "script"),
+                ("cors", "empty"),
+            ] {
+                assert!(
+                    !is_allowed("GET", own, path, mode, destination),
+                    "{destination}"
+                );
+            }
+        }
+        for path in ["/ui/status", "/ui/page.js", "/status", "/report", METRICS] {
+            assert!(
+                !is_allowed("GET", own, path, "navigate", "document"),
+                "{path}"
+            );
+        }
     }
 
     #[test]

@@ -1,5 +1,6 @@
 //! The routes of the status page, whose files are built into the binary.
 
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 
 use axum::extract::State;
@@ -23,9 +24,13 @@ const HEADERS: [(HeaderName, &str); 4] = [
     (header::CACHE_CONTROL, "no-store"),
 ];
 
-const FILES: [(&str, &str, &str); 4] = [
+const PAGE: &str = "/ui";
+/// The paths that a link from another site may open. Their responses hold nothing about the network.
+pub(super) const ENTRANCES: [&str; 3] = ["/", PAGE, "/ui/"];
+
+const FILES: [(&str, &str, &str); 5] = [
     (
-        "/ui",
+        PAGE,
         "text/html; charset=utf-8",
         include_str!("ui/index.html"),
     ),
@@ -33,6 +38,11 @@ const FILES: [(&str, &str, &str); 4] = [
         "/ui/page.js",
         "text/javascript; charset=utf-8",
         include_str!("ui/page.js"),
+    ),
+    (
+        "/ui/labels.js",
+        "text/javascript; charset=utf-8",
+        include_str!("ui/labels.js"),
     ),
     (
         "/ui/page.css",
@@ -45,7 +55,9 @@ const FILES: [(&str, &str, &str); 4] = [
 pub(super) fn routes() -> Router<Arc<Api>> {
     let routes = Router::new()
         .route("/ui/status", get(overview))
-        .route("/ui/", get(Redirect::permanent("/ui")));
+        // Not permanent: a browser would remember it for whatever program has this port next.
+        .route("/", get(Redirect::temporary(PAGE)))
+        .route("/ui/", get(Redirect::permanent(PAGE)));
     FILES
         .into_iter()
         .fold(routes, |routes, (path, kind, text)| {
@@ -53,10 +65,37 @@ pub(super) fn routes() -> Router<Arc<Api>> {
         })
 }
 
+/// Returns the URL at which a browser on this host finds the page of a listener.
+pub(crate) fn page_url(listener: SocketAddr) -> String {
+    let ip = match listener.ip() {
+        IpAddr::V4(Ipv4Addr::UNSPECIFIED) => Ipv4Addr::LOCALHOST.into(),
+        IpAddr::V6(Ipv6Addr::UNSPECIFIED) => Ipv6Addr::LOCALHOST.into(),
+        ip @ (IpAddr::V4(_) | IpAddr::V6(_)) => ip,
+    };
+    format!("http://{}{PAGE}", SocketAddr::new(ip, listener.port()))
+}
+
 async fn overview(State(app): Shared) -> Response {
     let respond = |overview| (HEADERS, Json(overview)).into_response();
     match app.summaries.overview(&app.peers, respond).await {
         Ok(response) => response,
         Err(error) => failure(503, &error),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_url_of_the_page_has_an_address_that_a_browser_can_open() {
+        for (listener, url) in [
+            ("127.0.0.1:6782", "http://127.0.0.1:6782/ui"),
+            ("192.0.2.7:80", "http://192.0.2.7:80/ui"),
+            ("0.0.0.0:7782", "http://127.0.0.1:7782/ui"),
+            ("[::]:6782", "http://[::1]:6782/ui"),
+        ] {
+            assert_eq!(page_url(listener.parse().expect("valid")), url);
+        }
     }
 }

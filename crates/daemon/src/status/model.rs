@@ -74,6 +74,8 @@ pub(crate) struct DaemonStatus {
     pub(crate) endpoints: usize,
     /// The log file, if the log goes to one.
     pub(crate) log_path: Option<String>,
+    /// The URL of the status page, if a browser can reach it.
+    pub(crate) status_page: Option<String>,
     /// Transactions committed to the state file since the start.
     pub(crate) state_commits: u64,
 }
@@ -176,17 +178,19 @@ pub(crate) struct DaemonInfo {
     state_dir: PathBuf,
     mtu_bytes: u32,
     started: Instant,
+    status_page: Option<String>,
 }
 
 impl DaemonInfo {
     /// Describes a daemon that starts now, and whose bridge has an MTU of `mtu_bytes`.
-    pub(crate) fn new(config: &Config, mtu_bytes: usize) -> Self {
+    pub(crate) fn new(config: &Config, mtu_bytes: usize, status_page: Option<String>) -> Self {
         let Config { mesh, host, .. } = config;
         Self {
             port: mesh.port,
             state_dir: host.state_dir.clone(),
             mtu_bytes: mtu_bytes.try_into().unwrap_or(host.mtu_bytes),
             started: clock::now(),
+            status_page,
         }
     }
 }
@@ -300,6 +304,7 @@ impl Sources {
             log_path: log
                 .filter(|path| path.is_file())
                 .map(|path| path.display().to_string()),
+            status_page: self.info.status_page.clone(),
             state_commits: self.driver.commits(),
         }
     }

@@ -45,6 +45,7 @@ pub(crate) fn status(status: &Status) -> v1::Status {
         uptime_secs: daemon.uptime.as_secs(),
         attachments: daemon.endpoints,
         log_path: daemon.log_path.clone(),
+        status_page: daemon.status_page.clone(),
         targets: mesh.direct_peers.clone(),
         connections: links.chain(targets).chain(relayed).collect(),
         peers: mesh.peers.iter().map(|it| peer(status, it)).collect(),

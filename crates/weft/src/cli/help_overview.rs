@@ -17,7 +17,7 @@ const GROUPS: [(&str, &str); 11] = [
     ("Attach containers", "attach detach ps claim prime"),
     ("Reach containers", "expose hide attach-bridge"),
     ("Manage DNS names", "dns-add dns-remove dns-lookup"),
-    ("Find problems", "status doctor explain ping log report bridge-type"),
+    ("Find problems", "status doctor explain ping acknowledge log report bridge-type"),
     ("Encrypt traffic", "passphrase rotate-keys verify-encryption wg"),
     ("Use Docker", "env config dns-args docker-bridge-ip"),
     ("Use Kubernetes or CNI", "kube policy setup-cni"),

@@ -170,7 +170,7 @@ fn overview(client: &Client, summary: &str) -> Option<String> {
     let hosts: Vec<Host> = client.get_json(&format!("{ROUTE}?quick=true")).ok()?;
     let status: Status = client.get_json("/v1/status").ok()?;
     let network = report::status::network(&status, &hosts);
-    let details = report::status::details(summary, None);
+    let details = report::status::details(summary, status.status_page.as_deref());
     Some(format!("{network}\n{details}"))
 }
 

@@ -237,7 +237,7 @@ impl Core {
             follow_passphrases(config, &driver, &plane, &store, tasks);
         let profiles = Profiles::new(config, mtu_bytes);
         let status = Collector::new(Sources {
-            info: DaemonInfo::new(config, mtu_bytes),
+            info: DaemonInfo::new(config, mtu_bytes, listeners.status_page()),
             driver: driver.clone(),
             host: host.clone(),
             plane: Arc::clone(&plane),
@@ -251,7 +251,7 @@ impl Core {
             ledger: std::sync::Mutex::default(),
         });
         let api = Arc::new(Api {
-            peers: Responder::new(name, &driver, &status, &config.host.bridge, tasks),
+            peers: Responder::new(name, &driver, &status, &endpoints, config, tasks),
             summaries: Arc::default(),
             driver,
             plane,

@@ -125,6 +125,16 @@ pub(super) fn port_of(address: &str) -> u16 {
 pub(super) struct HttpListeners(Vec<(listen::Listener, Scope)>);
 
 impl HttpListeners {
+    /// Returns the URL of the status page, if the status listener is on TCP.
+    pub(super) fn status_page(&self) -> Option<String> {
+        self.0.iter().find_map(|it| match it {
+            (listen::Listener::Tcp(socket), Scope::Status) => {
+                socket.local_addr().ok().map(http::page_url)
+            }
+            _ => None,
+        })
+    }
+
     /// Serves requests for as long as the returned tasks live.
     pub(super) fn serve(
         self,
