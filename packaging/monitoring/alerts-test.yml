@@ -95,3 +95,20 @@ tests:
             exp_annotations:
               summary: "A round trip from a to p takes more than 0.5 s"
               description: "Check the load on both hosts and the network between them, and run 'weft ping'."
+  - interval: 1m
+    input_series:
+      - {series: 'weft_peer_loss_ratio{instance="a",peer="p"}', values: 0.04+0x30}
+      - {series: 'weft_peer_path_full{instance="a",peer="p"}', values: 0+0x30}
+      - {series: 'weft_peer_loss_ratio{instance="b",peer="p"}', values: 0.04+0x30}
+      - {series: 'weft_peer_path_full{instance="b",peer="p"}', values: 1+0x30}
+      - {series: 'weft_peer_loss_ratio{instance="c",peer="p"}', values: 0.001+0x30}
+      - {series: 'weft_peer_path_full{instance="c",peer="p"}', values: 0+0x30}
+    alert_rule_test:
+      - {eval_time: 1m, alertname: WeftPacketLoss, exp_alerts: []}
+      - eval_time: 25m
+        alertname: WeftPacketLoss
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a, peer: p}
+            exp_annotations:
+              summary: "More than 2% of the packets from a to p are lost"
+              description: "Run 'weft ping' on both hosts, and check the network between them."

@@ -51,3 +51,10 @@ groups:
         annotations:
           summary: "A round trip from {{ $labels.instance }} to {{ $labels.peer }} takes more than 0.5 s"
           description: "Check the load on both hosts and the network between them, and run 'weft ping'."
+      - alert: WeftPacketLoss
+        expr: avg_over_time(weft_peer_loss_ratio[5m]) * (1 - weft_peer_path_full) > 0.02
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "More than 2% of the packets from {{ $labels.instance }} to {{ $labels.peer }} are lost"
+          description: "Run 'weft ping' on both hosts, and check the network between them."
