@@ -33,6 +33,7 @@ fn response(net: &Net) -> Response {
 #[test]
 fn a_connection_that_is_silent_on_all_paths_is_replaced_within_seconds() {
     let mut net = mesh_of(2);
+    net.answers_half_open = false;
     net.vanish(1);
     net.unreachable.extend([0, 1]);
     net.run(secs(3));
