@@ -102,6 +102,8 @@ struct Shown {
     network: Vec<IpAddr>,
     /// The upstream resolvers and their health.
     upstream: Vec<(SocketAddr, ServerHealth)>,
+    /// Those of them that are dead.
+    dead: Vec<SocketAddr>,
     /// Why the server cannot listen.
     trouble: Option<String>,
     /// Why there is no upstream resolver.
@@ -274,6 +276,23 @@ impl Dns {
         used.map(|(address, _)| name_of(address)).collect()
     }
 
+    /// Returns the upstream resolvers that have not responded lately.
+    pub fn unresponsive_upstream(&self) -> Vec<String> {
+        let all = self.shown().upstream.into_iter();
+        let silent = all.filter(|(_, health)| *health == ServerHealth::Unresponsive);
+        silent.map(|(address, _)| name_of(address)).collect()
+    }
+
+    /// Returns the addresses at which containers may reach the server, beginning with those in the Weft network.
+    pub fn addresses(&self) -> Vec<SocketAddr> {
+        let Some(main) = self.address() else {
+            return Vec::new();
+        };
+        let network = self.shown().network.into_iter();
+        let network = network.map(|ip| SocketAddr::new(ip, main.port()));
+        network.chain([main]).collect()
+    }
+
     /// Returns the server's health conditions.
     pub fn conditions(&self) -> Vec<health::Condition> {
         let shown = self.shown();
@@ -291,7 +310,18 @@ impl Dns {
         let no_upstream = shown.no_upstream.iter().cloned();
         let no_upstream =
             no_upstream.map(|what| health::Condition::new(Kind::NoUpstreamResolver, what));
-        deaf.chain(loops).chain(no_upstream).collect()
+        let dead = shown.dead.iter().map(|address| {
+            let (server, file) = (name_of(*address), self.options.resolv_conf.display());
+            let effect = if shown.dead.len() < self.upstream().len() {
+                "queries go to the other resolvers"
+            } else {
+                "only container names resolve"
+            };
+            let what =
+                format!("upstream resolver {server} in {file} does not respond, so {effect}");
+            health::Condition::new(Kind::ResolverDead, what)
+        });
+        deaf.chain(loops).chain(dead).chain(no_upstream).collect()
     }
 
     fn shown(&self) -> Shown {

@@ -5,6 +5,7 @@
 //! kernel cannot know, such as whether an exposed address is masqueraded. All work is blocking and runs sequentially on
 //! a dedicated thread.
 
+mod checks;
 mod surroundings;
 mod watch;
 
@@ -579,6 +580,8 @@ type Job = Box<dyn FnOnce(&mut Host) + Send>;
 pub struct HostHandle {
     jobs: mpsc::Sender<Job>,
     troubles: Troubles,
+    /// The results of the periodic [`checks`].
+    checked: Troubles,
     bridge: String,
     containers: Containers,
     plugged: news::Receiver<BTreeSet<EndpointId>>,
@@ -591,6 +594,7 @@ impl HostHandle {
         let handle = Self {
             jobs,
             troubles: host.troubles(),
+            checked: Troubles::default(),
             bridge: host.desired.bridge.name.clone(),
             containers: host.containers.clone(),
             plugged: host.plugged.subscribe(),
@@ -609,6 +613,7 @@ impl HostHandle {
         Self {
             jobs: mpsc::channel(1).0,
             troubles: Troubles::default(),
+            checked: Troubles::default(),
             bridge: "no-such-bridge".to_owned(),
             containers: Containers::default(),
             plugged: news::channel(BTreeSet::new()).1,
@@ -632,7 +637,7 @@ impl HostHandle {
 
     /// Returns the host's current health conditions.
     pub fn conditions(&self) -> Vec<Condition> {
-        self.troubles.get()
+        [self.troubles.get(), self.checked.get()].concat()
     }
 
     /// The blocking version of [`call`](Self::call), for threads outside the async runtime.

@@ -19,6 +19,7 @@ mod process;
 pub(crate) mod profiles;
 pub(crate) mod records;
 pub(crate) mod report;
+mod shortages;
 #[cfg(test)]
 pub(crate) mod tests;
 pub(crate) mod topology;

@@ -22,6 +22,7 @@ mod occupants;
 mod ranges;
 mod reclaim;
 mod requests;
+mod shortages;
 mod store;
 mod strangers;
 mod takeback;
@@ -45,7 +46,7 @@ use wire::{DuplicatePeer, Ipv4Cidr, PeerName, Range};
 
 pub use waiting::WAITING_MAX;
 
-use crate::address::{merge_ranges, overlaps_any};
+use crate::address::{Subnet, merge_ranges, overlaps_any};
 use crate::refusal::Peer;
 use crate::ring::Ring;
 use crate::rows::RestoreError;
@@ -93,6 +94,8 @@ pub struct Ipam {
     disputes: Disputes,
     objections: Objections,
     victims: Victims,
+    /// The subnets in which a request was refused for lack of addresses, and when; the latest is last.
+    refused_subnets: Vec<(Subnet, Instant)>,
     event: Event,
 }
 
@@ -171,6 +174,7 @@ impl Ipam {
             disputes: Disputes::default(),
             objections: Objections::default(),
             victims: Victims::default(),
+            refused_subnets: Vec::new(),
             event: Event {
                 store,
                 ..Event::default()
@@ -292,6 +296,7 @@ impl Ipam {
             objections: self.objections.clone(),
             disputes: self.disputes.clone(),
             victims: self.victims.clone(),
+            refused_subnets: self.refused_subnets.clone(),
             event: self.event.clone(),
         }
     }
@@ -520,6 +525,9 @@ impl Ipam {
     fn finish(&mut self, now: Instant) {
         self.retry(now);
         self.report_free();
+        if self.event.is_ring_dirty {
+            self.forget_relieved_subnets();
+        }
         self.collect_rows();
         let mut changes = self.event.store.take_changes();
         changes.extend(self.resting.take_changes());

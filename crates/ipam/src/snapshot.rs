@@ -3,8 +3,11 @@
 //! The allocator makes one in a moment; looking at every entry of the ring is left to whoever reads
 //! it.
 
+mod shortage;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Instant;
 
 use wire::{Ipv4Cidr, PeerName, Range};
 
@@ -33,6 +36,8 @@ pub struct IpamSnapshot {
     pub(crate) displaced: Vec<DisplacedStatus>,
     pub(crate) refused: Vec<(Peer, String)>,
     pub(crate) hoarders: Vec<PeerName>,
+    /// The subnets to check for a shortage, with the time of the last refusal.
+    pub(crate) depleted: BTreeMap<Subnet, Option<Instant>>,
 }
 
 /// Counts for metrics. Taking them looks at no entry of the ring.
@@ -133,6 +138,11 @@ impl IpamSnapshot {
             unconfirmed: self.unconfirmed.clone(),
             displaced: self.displaced.clone(),
             refused: self.refused.clone(),
+            shortages: self
+                .depleted
+                .iter()
+                .filter_map(|(subnet, at)| self.shares.shortage(self.us, *subnet, *at))
+                .collect(),
         }
     }
 

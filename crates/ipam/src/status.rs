@@ -1,6 +1,7 @@
 //! What an operator sees of an allocator (docs/protocol/ipam.md 12).
 
 use std::fmt;
+use std::time::Instant;
 
 use wire::{Ipv4Cidr, PeerName, Range};
 
@@ -39,6 +40,8 @@ pub struct IpamStatus {
     pub refused: Vec<(Peer, String)>,
     /// Peers that got half of everything within a minute, by asking, and have it still.
     pub hoarders: Vec<OwnerStatus>,
+    /// The subnets in which this peer cannot get an address.
+    pub shortages: Vec<Shortage>,
 }
 
 /// How far allocation is. `Display` is the one line Weave Net shows of it, without its advice.
@@ -114,6 +117,19 @@ pub struct OwnerStatus {
     pub addresses: u64,
     /// Whether the mesh knows it; we know ourselves.
     pub is_known: bool,
+}
+
+/// A subnet in which neither this peer nor a reachable one has a free address.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Shortage {
+    /// The subnet, which may be the whole allocation range.
+    pub subnet: Subnet,
+    /// The unreachable peers that may have free addresses in it, and how many at most. Empty if all addresses are in use.
+    pub unreachable: Vec<(PeerName, u64)>,
+    /// When a request for an address in it was last refused.
+    pub refused_at: Option<Instant>,
+    /// Whether the ring proves the shortage. Otherwise the refusal is the only evidence.
+    pub is_certain: bool,
 }
 
 /// An election under way.

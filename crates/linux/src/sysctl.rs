@@ -1,4 +1,4 @@
-//! The few sysctls Weft sets, in the network namespace of the calling thread.
+//! The few sysctls that Weft sets or reads, in the network namespace of the calling thread.
 //!
 //! A sysctl that does not exist (IPv6 is off, or the kernel is old) is ignored. A failed write is only a warning,
 //! because the interface still works where `/proc/sys` is read-only.
@@ -32,6 +32,40 @@ pub fn enable_forwarding() -> io::Result<bool> {
         fs::write(PATH, "1")?;
     }
     Ok(is_off)
+}
+
+/// Returns the name of the sysctl that keeps IPv4 packets from this interface from being forwarded, if one does.
+pub fn forwarding_obstacle(interface: &str) -> Option<String> {
+    if number(&format!("ipv4/conf/{interface}/forwarding"))? != 0 {
+        return None;
+    }
+    Some(match number("ipv4/ip_forward") {
+        Some(0) => "net.ipv4.ip_forward".to_owned(),
+        Some(_) | None => format!("net.ipv4.conf.{}.forwarding", interface.replace('.', "/")),
+    })
+}
+
+/// Returns the number of entries in the connection tracking table and its limit, or `None` without connection tracking.
+pub fn conntrack_usage() -> Option<(u64, u64)> {
+    let count = number("netfilter/nf_conntrack_count")?;
+    Some((count, number("netfilter/nf_conntrack_max")?))
+}
+
+/// Returns the counter `InAddrErrors`, which includes the packets that were dropped because forwarding is off.
+pub fn unforwarded_packets() -> Option<u64> {
+    let text = fs::read_to_string("/proc/thread-self/net/snmp").ok()?;
+    let mut lines = text.lines().map(str::split_whitespace);
+    let mut counters = lines.next()?.zip(lines.next()?);
+    counters
+        .find(|(name, _)| *name == "InAddrErrors")?
+        .1
+        .parse()
+        .ok()
+}
+
+fn number(path: &str) -> Option<u64> {
+    let text = fs::read_to_string(format!("/proc/sys/net/{path}")).ok()?;
+    text.trim().parse().ok()
 }
 
 /// Returns whether bridges can pass packets to netfilter, which needs the module `br_netfilter`.

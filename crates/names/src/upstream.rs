@@ -3,7 +3,8 @@
 //!
 //! Call a `handle_*` method or [`set_servers`](DnsForwarder::set_servers), then drain
 //! [`poll_output`](DnsForwarder::poll_output) and do each output in order, then wait until
-//! [`poll_timeout`](DnsForwarder::poll_timeout) or the next input. Time must not go backwards.
+//! [`poll_timeout`](DnsForwarder::poll_timeout) or the next input. Time must not go backwards. The probes that tell
+//! whether a resolver is dead have a timer of their own, [`next_outage_probe`](DnsForwarder::next_outage_probe).
 //!
 //! ```text
 //!   query ─► first responsive server ── response ────────────────► all waiting clients
@@ -16,6 +17,7 @@
 //! response. So a query that another resolver sends back to us loops only once, and an attacker cannot make us repeat
 //! a query in order to guess its ID (a birthday attack).
 
+mod outages;
 mod ports;
 mod servers;
 
@@ -30,6 +32,7 @@ use rand::rngs::StdRng;
 use crate::message::{
     self, MESSAGE_BYTES_MAX, ResponseCode, ResponseKind, Transport, write_failure,
 };
+use outages::Outage;
 pub use ports::UpstreamSocketId;
 use ports::{Ports, Purpose};
 use servers::Servers;
@@ -279,13 +282,15 @@ impl<R: Clone + PartialEq> DnsForwarder<R> {
             }
         }
         self.ports.release(port, id);
-        self.hear_from(server);
         match purpose {
+            Purpose::OutageProbe => self.end_outage(server),
             Purpose::Query(slot) => {
+                self.hear_from(server);
                 self.servers.note_use(server);
                 self.take_answer(slot, server, message, now);
             }
             Purpose::Probe => {
+                self.hear_from(server);
                 if self.servers.note_probe_answer(server) {
                     self.notice(server, ServerHealth::Responsive);
                 }
@@ -302,6 +307,7 @@ impl<R: Clone + PartialEq> DnsForwarder<R> {
         self.miss(server, now);
         for purpose in purposes {
             if let Purpose::Query(slot) = purpose {
+                self.servers.suspect(server, now);
                 self.close_attempt(slot);
                 self.go_on(slot, now);
             }
@@ -377,6 +383,24 @@ impl<R: Clone + PartialEq> DnsForwarder<R> {
     /// Returns when to call [`handle_timeout`](Self::handle_timeout).
     pub const fn poll_timeout(&self) -> Option<Instant> {
         self.sweep_at
+    }
+
+    /// Returns the resolvers that have answered neither a client's query nor the probes that followed.
+    pub fn dead_servers(&self) -> impl Iterator<Item = SocketAddr> + '_ {
+        let outages = self.servers.outages();
+        outages.filter_map(|(server, outage)| outage.is_confirmed().then_some(server))
+    }
+
+    /// Returns when to call [`probe_outages`](Self::probe_outages), or `None` while all resolvers respond.
+    pub fn next_outage_probe(&self) -> Option<Instant> {
+        self.servers.outages().map(|(_, it)| it.probe_at).min()
+    }
+
+    /// Sends the probes that are due to suspected and dead resolvers. Forwarding does not depend on them.
+    pub fn probe_outages(&mut self, now: Instant) {
+        while let Some((server, message)) = self.servers.take_outage_probe(now, &mut self.rng) {
+            self.send(server, message, Purpose::OutageProbe, now);
+        }
     }
 
     /// Returns the next output for the caller to carry out.
@@ -567,6 +591,18 @@ impl<R: Clone + PartialEq> DnsForwarder<R> {
         }
     }
 
+    /// Handles the response to an outage probe. A resolver that was only suspected keeps its place in the order, because it may
+    /// answer probes and nothing else.
+    fn end_outage(&mut self, server: SocketAddr) {
+        if self
+            .servers
+            .take_outage(server)
+            .is_some_and(Outage::is_confirmed)
+        {
+            self.hear_from(server);
+        }
+    }
+
     fn hear_from(&mut self, server: SocketAddr) {
         if self.servers.note_answer(server) {
             self.notice(server, ServerHealth::Responsive);
@@ -576,6 +612,7 @@ impl<R: Clone + PartialEq> DnsForwarder<R> {
     /// Probes a server whose response is overdue. It may itself be waiting for another server, so it counts as
     /// unresponsive only if it misses the easy probe too.
     fn doubt(&mut self, server: SocketAddr, now: Instant) {
+        self.servers.suspect(server, now);
         if self.servers.note_miss(server) {
             return self.miss(server, now);
         }

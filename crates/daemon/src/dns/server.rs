@@ -115,6 +115,8 @@ struct Server {
     /// The upstream queries to send as one batch, from the port `asked_from`.
     questions: SendBatch,
     asked_from: Option<UpstreamSocketId>,
+    /// The dead upstream resolvers, as last published.
+    dead: Vec<SocketAddr>,
 }
 
 /// Starts the thread.
@@ -157,6 +159,7 @@ pub(super) fn start(
             heard: RecvBatch::new(ANSWERS, usize::from(u16::MAX)),
             questions: SendBatch::default(),
             asked_from: None,
+            dead: Vec::new(),
         };
         server.run();
     })
@@ -188,7 +191,9 @@ impl Server {
                 }
             }
             self.upstream.handle_timeout(now);
+            self.upstream.probe_outages(now);
             self.carry_out(now);
+            self.show_dead();
             let waiting = self.upstream.waiting() as u64;
             self.tally.waiting.store(waiting, Ordering::Relaxed);
         }
@@ -199,7 +204,11 @@ impl Server {
         if !self.changes.is_empty() {
             return Some(Timespec::default());
         }
-        let next = self.upstream.poll_timeout()?;
+        let timers = [
+            self.upstream.poll_timeout(),
+            self.upstream.next_outage_probe(),
+        ];
+        let next = timers.into_iter().flatten().min()?;
         let wait = next.saturating_duration_since(clock::now());
         // The kernel rounds timeouts down to milliseconds, and the deadline must have passed on wakeup.
         let wait = wait + Duration::from_millis(1);
@@ -457,6 +466,13 @@ impl Server {
                     let _ = reply.send(message);
                 }
             }
+        }
+    }
+
+    fn show_dead(&mut self) {
+        if !self.upstream.dead_servers().eq(self.dead.iter().copied()) {
+            self.dead = self.upstream.dead_servers().collect();
+            change_shown(&self.shown, |shown| shown.dead.clone_from(&self.dead));
         }
     }
 

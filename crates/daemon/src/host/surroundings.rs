@@ -1,4 +1,5 @@
-//! Tells the firewall where the peers are and which bridges belong to container runtimes.
+//! Tells the firewall where the peers are and which bridges belong to container runtimes, and runs the host's
+//! periodic [checks](super::checks).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -9,11 +10,12 @@ use linux::kernel::FirewallInputs;
 use tokio::sync::watch;
 
 use super::HostHandle;
+use super::checks::{Addresses, Checks};
 use crate::base::clock;
-use crate::base::task::Tasks;
+use crate::base::task::{self, Tasks};
 use crate::cluster::driver::Handle;
 
-/// The interval between updates of the peer addresses.
+/// The interval between updates of the peer addresses, and between rounds of the checks.
 const PERIOD: Duration = Duration::from_secs(5);
 
 /// How long a departed peer's address keeps its priority over unknown sources in the accept queue.
@@ -31,7 +33,8 @@ pub(crate) trait BridgeSource: Send {
     ) -> Pin<Box<dyn Future<Output = BTreeSet<String>> + Send + '_>>;
 }
 
-/// Keeps the firewall up to date, and publishes the addresses of peers in `peers` for the accept queue.
+/// Keeps the firewall up to date, and publishes the addresses of peers in `peers` for the accept queue. Also starts the
+/// periodic checks of the host.
 ///
 /// The first update replaces the firewall inherited in a handover, so it must have both the peers and the bridges.
 pub(crate) fn follow(
@@ -41,6 +44,7 @@ pub(crate) fn follow(
     peers: watch::Sender<BTreeSet<IpAddr>>,
     tasks: &Tasks,
 ) {
+    tasks.detach("host checks", keep_checking(host.clone()));
     tasks.detach("surroundings", async move {
         let (mut met, mut previous) = (BTreeMap::new(), None);
         loop {
@@ -79,4 +83,27 @@ pub(crate) fn follow(
             tokio::time::sleep(PERIOD).await;
         }
     });
+}
+
+/// Runs the checks until the host thread ends. They run beside that thread, so that they delay no attachment.
+async fn keep_checking(host: HostHandle) {
+    let mut checks = Checks::default();
+    loop {
+        let addresses = host.call(|host| {
+            Ok(Addresses {
+                exposed: host.exposed(),
+                attached: host.attached().collect(),
+            })
+        });
+        let Ok(addresses) = addresses.await else {
+            return;
+        };
+        let (bridge, results) = (host.bridge.clone(), host.checked.clone());
+        checks = task::run_blocking(move || {
+            results.set(checks.run(&bridge, addresses));
+            checks
+        })
+        .await;
+        tokio::time::sleep(PERIOD).await;
+    }
 }

@@ -331,6 +331,8 @@ impl Sources {
         let hindrances = self.plane.problems().into_iter();
         found.extend(hindrances.map(|what| Condition::new(Kind::FastdpHindered, what)));
         found.extend(self.dns.iter().flat_map(Dns::conditions));
+        let (ipam, started) = (node.ipam.as_ref(), self.info.started);
+        found.extend(super::shortages::conditions(ipam, started, clock::now()));
         found.extend(
             self.runtimes
                 .iter()

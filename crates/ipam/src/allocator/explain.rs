@@ -54,6 +54,7 @@ impl Ipam {
             displaced: self.displaced.status(),
             refused: self.refused(),
             hoarders: self.askers.hoarders.iter().copied().collect(),
+            depleted: self.depleted_subnets(),
         }
     }
 
@@ -80,7 +81,7 @@ impl Ipam {
             .collect()
     }
 
-    fn shares(&self) -> Shares {
+    pub(super) fn shares(&self) -> Shares {
         Shares {
             ring: self.ring.clone(),
             known: Arc::clone(&self.mesh.known),

@@ -302,6 +302,7 @@ impl Ipam {
         for allocation in std::mem::take(&mut self.queues.allocations) {
             if is_late(allocation.deadline) {
                 let reason = self.allocation_reason(&allocation.what);
+                self.note_refusal(&reason, now);
                 self.answer(allocation.ticket, Err(reason));
             } else {
                 self.queues.allocations.push(allocation);

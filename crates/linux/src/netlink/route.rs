@@ -238,7 +238,7 @@ pub(super) fn may_add(notification: &[u8], is_meant: impl Fn(Cidr) -> bool) -> b
     route_of(&message, RouteType::Unicast).is_some_and(|route| is_meant(route.destination))
 }
 
-fn lookup(ip: IpAddr) -> RouteMessage {
+pub(super) fn lookup(ip: IpAddr) -> RouteMessage {
     let mut message = RouteMessage::default();
     message.header.address_family = family(ip);
     message.header.destination_prefix_length = if ip.is_ipv4() { 32 } else { 128 };
@@ -248,7 +248,7 @@ fn lookup(ip: IpAddr) -> RouteMessage {
     message
 }
 
-fn address(addr: IpAddr) -> RouteAddress {
+pub(super) fn address(addr: IpAddr) -> RouteAddress {
     match addr {
         IpAddr::V4(a) => RouteAddress::Inet(a),
         IpAddr::V6(a) => RouteAddress::Inet6(a),
@@ -341,7 +341,7 @@ pub(super) fn route_in_any_table(message: &RouteNetlinkMessage, kind: RouteType)
     })
 }
 
-fn ip_of(address: &RouteAddress) -> Option<IpAddr> {
+pub(super) fn ip_of(address: &RouteAddress) -> Option<IpAddr> {
     #[expect(
         clippy::wildcard_enum_match_arm,
         reason = "only IP routes are of interest"

@@ -34,6 +34,8 @@ pub(super) enum Purpose {
     Query(QuerySlot),
     /// It is our probe for a forwarding loop or an unresponsive server.
     Probe,
+    /// A probe of a server that is suspected to be dead, or is dead.
+    OutageProbe,
 }
 
 #[derive(Debug)]

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use rand::RngExt;
 use rand::rngs::StdRng;
 
+use super::outages::Outage;
 use crate::message;
 
 /// The most upstream servers that are used. The C library uses three.
@@ -45,6 +46,7 @@ struct Server {
     probe: Option<Probe>,
     /// Whether it was asked for anything else since.
     is_used: bool,
+    outage: Option<Outage>,
 }
 
 impl Server {
@@ -92,6 +94,7 @@ impl Servers {
                 is_looping: false,
                 probe: None,
                 is_used: true,
+                outage: None,
             });
             // Whoever changed one configuration may have changed others.
             server.is_used = true;
@@ -160,7 +163,37 @@ impl Servers {
             return false;
         };
         server.doubted_at = None;
+        server.outage = None;
         server.trial_at.take().is_some()
+    }
+
+    /// Records that a server has left a client's query unanswered.
+    pub(super) fn suspect(&mut self, address: SocketAddr, now: Instant) {
+        if let Some(server) = self.get(address) {
+            server.outage.get_or_insert_with(|| Outage::begin(now));
+        }
+    }
+
+    /// Returns the suspected and the dead servers. A looping server is neither.
+    pub(super) fn outages(&self) -> impl Iterator<Item = (SocketAddr, Outage)> + '_ {
+        let usable = self.0.iter().filter(|server| !server.is_looping);
+        usable.filter_map(|server| Some((server.address, server.outage?)))
+    }
+
+    pub(super) fn take_outage(&mut self, address: SocketAddr) -> Option<Outage> {
+        self.get(address)?.outage.take()
+    }
+
+    /// Returns the next probe of a suspected or dead server that is due, with that server.
+    pub(super) fn take_outage_probe(
+        &mut self,
+        now: Instant,
+        rng: &mut StdRng,
+    ) -> Option<(SocketAddr, Vec<u8>)> {
+        let (address, _) = self.outages().find(|(_, it)| it.probe_at <= now)?;
+        let server = self.get(address)?;
+        server.outage.as_mut()?.note_probe(now);
+        Some((address, server.probe(now, rng)))
     }
 
     /// Records that a server has answered a client's query.

@@ -280,6 +280,48 @@ fn a_server_that_another_keeps_waiting_stays_the_first() {
     assert_eq!(scene.ask(2, "here.example.com.")[0].server, server(1));
 }
 
+/// Lets time pass with the probes of suspected servers, and returns the last of those.
+fn probe_for(scene: &mut Scene, time: Duration) -> Option<Sent> {
+    let (end, mut last) = (scene.now + time, None);
+    while let Some(at) = scene.upstream.next_outage_probe().filter(|at| *at <= end) {
+        scene.wait(at.saturating_duration_since(scene.now));
+        scene.upstream.probe_outages(scene.now);
+        last = scene.drain_all().pop();
+    }
+    last
+}
+
+#[test]
+fn a_server_is_dead_from_a_missed_query_and_missed_probes_until_it_answers_a_probe() {
+    let mut scene = Scene::new(&[server(1)]);
+    scene.wait(10 * PATIENCE);
+    assert_eq!(scene.upstream.next_outage_probe(), None, "nobody needs it");
+    scene.ask(1, "www.example.com.");
+    scene.wait(Duration::from_secs(1));
+    probe_for(&mut scene, Duration::from_secs(5));
+    assert_eq!(scene.upstream.dead_servers().count(), 0);
+    let probe = probe_for(&mut scene, Duration::from_secs(60)).expect("it is probed");
+    assert_eq!(Vec::from_iter(scene.upstream.dead_servers()), [server(1)]);
+    scene.answer(&probe, Rcode::NXDOMAIN);
+    assert_eq!(scene.upstream.dead_servers().count(), 0);
+    assert_eq!(scene.upstream.next_outage_probe(), None);
+    assert_eq!(scene.notices[1], (server(1), ServerHealth::Responsive));
+}
+
+#[test]
+fn a_server_that_answers_only_probes_is_not_dead_and_stays_unresponsive() {
+    let mut scene = Scene::new(&[server(1)]);
+    for who in 1..=4 {
+        scene.ask(who, &format!("slow{who}.example.com."));
+    }
+    scene.wait(Duration::from_secs(1));
+    let probe = probe_for(&mut scene, Duration::from_secs(2)).expect("it is probed");
+    assert_eq!(probe.server, server(1));
+    scene.answer(&probe, Rcode::NXDOMAIN);
+    assert_eq!(scene.notices, [(server(1), ServerHealth::Unresponsive)]);
+    assert_eq!(scene.upstream.dead_servers().count(), 0);
+}
+
 /// A little more than a silent server is left alone.
 const TRIAL: Duration = Duration::from_secs(6);
 

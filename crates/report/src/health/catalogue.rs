@@ -75,12 +75,30 @@ catalogue! {
     /// A peer reports a ring that does not match ours.
     RangesDiffer, "ranges-differ", Critical,
         "reset the hosts of one group, then launch them with the other group's --ipalloc-range and one of its peers";
+    /// Every address of the allocation range is in use.
+    RangeFull, "range-full", Warning,
+        "detach containers that are no longer needed, or move all hosts to a larger --ipalloc-range";
+    /// Every address of a subnet is in use.
+    SubnetFull, "subnet-full", Warning,
+        "detach containers of that subnet, or attach new ones to a larger subnet";
+    /// Only unreachable peers have free addresses in the range or in a subnet.
+    FreeAddressesUnreachable, "free-addresses-unreachable", Warning,
+        "reconnect those peers, or take over their addresses with 'weft rmpeer' if they are gone for good";
     /// Another program keeps changing the bridge or one of its ports.
     BridgeNotOurs, "bridge-not-ours", Critical,
         "configure other programs to ignore the interfaces weave and vethwe*";
     /// The bridge has no free port.
     BridgeFull, "bridge-full", Warning,
         "detach containers, or run new ones on another host";
+    /// A route or a routing rule takes packets for an exposed subnet away from the bridge.
+    SubnetCaptured, "subnet-captured", Warning,
+        "exclude the subnet from the VPN, or remove the route; 'ip rule add to SUBNET lookup main priority 100' overrides a later rule";
+    /// This host is the gateway of containers, but does not forward packets.
+    ForwardingOff, "forwarding-off", Warning,
+        "set that sysctl to 1, and correct the file in /etc/sysctl.d or the program that turned it off";
+    /// The connection tracking table is full.
+    ConntrackFull, "conntrack-full", Warning,
+        "raise net.netfilter.nf_conntrack_max, or find the source of the connections with 'conntrack -L'";
     /// A probe does not pass the host's firewall.
     FirewallBlocks, "firewall-blocks", Warning,
         "allow this traffic in the firewall's saved configuration, unless the block is intended";
@@ -180,6 +198,9 @@ catalogue! {
     /// An upstream resolver forwards queries back to Weft.
     ResolverLoop, "resolver-loop", Warning,
         "list a resolver in that file that does not forward to Weft";
+    /// An upstream resolver does not respond.
+    ResolverDead, "resolver-dead", Warning,
+        "check that resolver and the route and firewall on the way to it, or list another one in that file";
     /// There is no resolver for names outside the network.
     NoUpstreamResolver, "no-upstream-resolver", Warning,
         "add a nameserver line to that file, or name another file with --resolv-conf";

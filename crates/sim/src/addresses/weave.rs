@@ -655,6 +655,7 @@ impl Allocator for WeavePeer {
             displaced: Vec::new(),
             refused: Vec::new(),
             hoarders: Vec::new(),
+            shortages: Vec::new(),
         }
     }
 

@@ -86,6 +86,7 @@ mod netns_stale_links;
 mod netns_state;
 mod netns_status_page;
 mod netns_supervision;
+mod netns_surroundings;
 mod netns_switch;
 mod netns_targets;
 mod netns_transitions;

@@ -10,8 +10,9 @@ use api::doctor::Check;
 use api::v1::status::Trouble;
 use daemon::base::store::{FILE_NAME, Store};
 use linux::netlink::{Link, LinkKind, Netlink, PORTS_MAX};
+use linux::overlap::Overlap;
 use report::doctor::finding;
-use report::health::Kind;
+use report::health::{Kind, Severity};
 use wire::Cidr;
 
 use super::setup::{Setup, check, skipped};
@@ -203,17 +204,35 @@ pub(super) fn routes(setup: &Setup) -> Check {
         Ok(routes) => routes,
         Err(error) => return skipped("routes", error.to_string()),
     };
-    let findings = routes.iter().take(3).map(|route| {
-        finding(
-            Kind::RouteOverlap,
-            format!("the route to {route} overlaps the allocation range {range}"),
-        )
-    });
+    let findings = routes.iter().take(3).map(|it| overlap(setup, it, range));
     check(
         "routes",
         format!("no route overlaps {range}"),
         findings.collect(),
     )
+}
+
+/// Returns the finding for a route that overlaps the range. It is only a warning unless it stops a launch or traffic.
+fn overlap(setup: &Setup, route: &Overlap, range: Cidr) -> Trouble {
+    let found = |effect| {
+        let evidence =
+            format!("the route to {route} overlaps the allocation range {range}, so {effect}");
+        finding(Kind::RouteOverlap, evidence)
+    };
+    // A wider route loses against that of the bridge.
+    let can_capture = route.destination.prefix_len() >= range.prefix_len();
+    let mut troubles = setup.daemon.iter().flat_map(|(status, _)| &status.troubles);
+    let is_captured = troubles.any(|it| it.id == Kind::SubnetCaptured.id());
+    if !setup.is_running && !setup.config.flags.contains_key("ipalloc-range") {
+        found("a launch without --ipalloc-range fails")
+    } else if can_capture && is_captured {
+        found("this host cannot reach the containers that have addresses in both")
+    } else {
+        Trouble {
+            severity: Some(Severity::Warning.name().to_owned()),
+            ..found("containers cannot reach other machines that have addresses in both")
+        }
+    }
 }
 
 pub(super) fn state(setup: &Setup) -> Check {
