@@ -11,6 +11,7 @@ pub mod hosts;
 pub mod overview;
 pub mod policy;
 pub mod query;
+pub mod reach;
 pub mod status;
 
 use serde::{Deserialize, Serialize};

@@ -10,15 +10,18 @@ use std::io;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::{Pid, PidfdFlags, pidfd_open};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
 mod all;
+mod resolver_files;
 mod safe_open;
 
 pub(crate) use all::namespaces;
+pub use resolver_files::ResolverFiles;
 
 /// An open network namespace.
 #[derive(Debug)]
@@ -262,6 +265,16 @@ impl Netns {
             tv_nsec: 0,
         };
         matches!(poll(&mut fds, Some(&now)), Ok(n) if n > 0)
+    }
+
+    /// Reads the resolver configuration of the process through which the namespace was opened. Returns `None` if there is no such
+    /// process, if it shares the host's `resolv.conf`, or if that file cannot be read safely within a second.
+    pub fn resolver_files(&self) -> Option<ResolverFiles> {
+        let pid = self.pid?;
+        // All containers share one key, so that those whose file system hangs cannot use up the abandoned threads.
+        let (key, timeout) = (Path::new("resolver files"), Duration::from_secs(1));
+        let files = safe_open::in_time(key, timeout, move |_| resolver_files::of_process(pid));
+        files.ok().flatten().filter(|_| !self.process_has_ended())
     }
 
     /// Fails if this is the host's namespace: the caller's own, or that of process 1.

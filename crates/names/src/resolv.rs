@@ -2,6 +2,11 @@
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV6};
 
+use crate::Hostname;
+
+/// The most search domains that are tried, as in glibc before 2.26.
+const SEARCH_MAX: usize = 6;
+
 /// The DNS port. The file cannot specify another.
 const PORT: u16 = 53;
 
@@ -86,9 +91,51 @@ pub fn search_domains(text: &str) -> Vec<String> {
     domains.map(str::to_owned).collect()
 }
 
+/// Returns the names that a stub resolver tries for `name`, in order, with the default of `ndots`.
+pub fn candidates(name: &str, search: &[String]) -> Vec<Hostname> {
+    let search = search
+        .iter()
+        .take(SEARCH_MAX)
+        .filter(|_| !name.ends_with('.'));
+    let mut names = Vec::from_iter(search.map(|domain| format!("{name}.{domain}")));
+    let at = if name.contains('.') { 0 } else { names.len() };
+    names.insert(at, name.to_owned());
+    let valid = names.iter().filter_map(|it| Hostname::parse(it).ok());
+    valid.collect()
+}
+
+/// Returns the IPv4 addresses that a hosts(5) file has for a name.
+pub fn addresses_in_hosts(text: &str, name: &str) -> Vec<Ipv4Addr> {
+    let address = |line: &str| {
+        let mut words = line.split('#').next()?.split_whitespace();
+        let address = words.next()?.parse().ok()?;
+        words
+            .any(|word| word.eq_ignore_ascii_case(name))
+            .then_some(address)
+    };
+    text.lines().filter_map(address).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_name_without_a_dot_is_tried_in_the_search_domains_first() {
+        let search = ["a.test".to_owned(), "in..valid".to_owned()];
+        let tried =
+            |name| Vec::from_iter(candidates(name, &search).iter().map(Hostname::to_string));
+        assert_eq!(tried("db"), ["db.a.test.", "db."]);
+        assert_eq!(tried("db.x"), ["db.x.", "db.x.a.test."]);
+        assert_eq!(tried("db."), ["db."]);
+        assert!(tried("d b").is_empty());
+    }
+
+    #[test]
+    fn a_hosts_file_gives_the_ipv4_addresses_of_a_name_or_an_alias() {
+        let text = "10.0.0.1 web DB\n10.0.0.2 web # db\n::1 db\n\ndb";
+        assert_eq!(addresses_in_hosts(text, "db"), [Ipv4Addr::new(10, 0, 0, 1)]);
+    }
 
     #[test]
     fn addresses_have_the_forms_of_inet_aton() {

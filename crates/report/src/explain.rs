@@ -4,6 +4,8 @@
 //! a probe was seen behind it. It is blamed only if it has a fault that was observed, or if it is alone in the stretch in which
 //! the probes vanished. A cause that was not observed is never more than a guess.
 
+pub mod dns;
+pub mod gateway;
 mod steps;
 
 use std::fmt::Write as _;

@@ -17,7 +17,7 @@ pub const PORTS_ROUTE: &str = "/v1/probe-ports";
 pub struct Request {
     /// A DNS name, an IPv4 address, a container or namespace of this host, or `NAMESPACE/POD`.
     pub from: String,
-    /// The same for the destination.
+    /// The same for the destination, which may also be a name or an address outside the network.
     pub to: String,
     /// The port to try; ICMP echo alone without one.
     #[serde(default)]
@@ -79,7 +79,7 @@ impl fmt::Display for Port {
 pub struct Explanation {
     /// The source address.
     pub from: String,
-    /// The destination address.
+    /// The destination address, or the name as it was given if no address was found.
     pub to: String,
     /// The port that was tried.
     pub port: Option<Port>,
@@ -96,7 +96,7 @@ pub struct Explanation {
 pub struct Step {
     /// Whether it is on the way back.
     pub back: bool,
-    /// `interface`, `subnet`, `send`, `policy`, `bridge`, `tunnel`, `receive` or `mtu`.
+    /// `dns`, `interface`, `subnet`, `send`, `policy`, `bridge`, `tunnel`, `gateway`, `outside`, `receive` or `mtu`.
     pub kind: String,
     /// The nickname of the host, or the address of the container.
     pub at: String,

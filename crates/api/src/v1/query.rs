@@ -7,6 +7,7 @@ use std::net::Ipv4Addr;
 use serde::{Deserialize, Serialize};
 
 use super::explain::Port;
+use super::reach::{Forward, NextHop, Resolve};
 use super::status::Trouble;
 use crate::ping;
 
@@ -34,6 +35,11 @@ pub enum Query {
     Watch(Flow),
     /// Begin to record the UDP datagrams that hold this token and pass its firewall. The reply is true.
     Listen(u16),
+    /// Look a name up from inside a container on that host. The reply is a [`Resolved`](super::reach::Resolved), or null.
+    Resolve(Resolve),
+    /// What a gateway on that host does with a packet. The reply is a [`Forwarding`](super::reach::Forwarding), or null if
+    /// the host does not have the gateway's address.
+    Forward(Forward),
     /// End the recording with this token. The reply is [`Recorded`].
     Collect(u16),
     /// Send and record the probes of a flow, whose `from` is on that host. The reply is [`Probed`], or null.
@@ -103,6 +109,12 @@ pub struct Interface {
     pub is_up: bool,
     /// Where packets for the other address go.
     pub route: Route,
+    /// The details of that route, if there is one and the host tells them.
+    #[serde(default)]
+    pub next_hop: Option<NextHop>,
+    /// Whether its host answers [`Query::Resolve`] and [`Query::Forward`], so that nobody waits for one that does not.
+    #[serde(default)]
+    pub answers_reach: bool,
 }
 
 /// The result of a route lookup in a container.

@@ -1,14 +1,16 @@
 //! Gathers the evidence for `POST /v1/explain` from the peers on the path. `report::explain` draws the conclusions.
 
+mod reach;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
-use api::v1::explain::{Explanation, Request};
+use api::v1::explain::{Explanation, Port, Request};
 use api::v1::query::{Flow, Hop, Located, Query, Recorded};
 use futures_util::future::join_all;
 use node::NodeStatus;
-use report::explain::{End, Evidence, Leg, Next, judge};
+use report::explain::{End, Evidence, Leg, Next, gateway, judge};
 use wire::PeerName;
 use wire::quote::printable;
 
@@ -41,7 +43,36 @@ pub(crate) enum ExplainError {
 /// The replies of the peers that were asked for the two addresses.
 type Replies = BTreeMap<PeerName, Option<Located>>;
 
-/// Explains the path between two containers.
+/// The peers that are asked, and this host's view of the network when the request came.
+struct Inquiry<'a> {
+    peers: &'a Responder,
+    means: &'a Means<'a>,
+    node: NodeStatus,
+}
+
+/// Where two addresses are.
+struct Found {
+    addresses: [Ipv4Addr; 2],
+    ends: [End; 2],
+    /// The peer that has each address, or is the only one that can.
+    hosts: [Option<PeerName>; 2],
+    replies: Replies,
+}
+
+impl Found {
+    /// Returns the peer that has found an interface with the address of this end.
+    fn holder(&self, end: usize) -> Option<PeerName> {
+        self.hosts[end].filter(|_| self.ends[end].interface.is_some())
+    }
+
+    /// Returns that peer, unless it is too old for the queries about resolvers and gateways.
+    fn recent_holder(&self, end: usize) -> Option<PeerName> {
+        let interface = self.ends[end].interface.as_ref()?;
+        self.hosts[end].filter(|_| interface.answers_reach)
+    }
+}
+
+/// Explains the path from one container to another, or between a container and another network.
 pub(crate) async fn explain(
     peers: &Responder,
     means: &Means<'_>,
@@ -49,72 +80,152 @@ pub(crate) async fn explain(
 ) -> Result<Explanation, ExplainError> {
     let snapshot = peers.driver.snapshot().await?;
     let node = task::run_blocking(move || snapshot.status(clock::now())).await;
-    let (from, to) = tokio::try_join!(
-        resolve(peers, means, &node, &request.from),
-        resolve(peers, means, &node, &request.to)
-    )?;
-    // Of several addresses, the two with the longest common prefix are those in a common subnet.
-    let pairs = from
-        .iter()
-        .flat_map(|from| to.iter().map(move |to| (*from, *to)));
-    let pair = pairs.min_by_key(|(from, to)| (from == to, from.to_bits() ^ to.to_bits()));
-    let (from, to) = pair.ok_or_else(|| ExplainError::Unknown(printable(&request.from)))?;
-    if from == to {
-        return Err(ExplainError::Same(from));
+    let inquiry = Inquiry { peers, means, node };
+    let (from, to) = tokio::join!(
+        resolve(peers, means, &inquiry.node, &request.from),
+        resolve(peers, means, &inquiry.node, &request.to)
+    );
+    let from = from?;
+    match to {
+        Ok(to) => {
+            let found = inquiry.locate(pair(&from, &to)?).await;
+            let (path, name) = tokio::join!(
+                inquiry.path(&found, request.port),
+                inquiry.test_registered_name(&found, &request.to)
+            );
+            Ok(match name {
+                Some(name) => name.add_to(path),
+                None => path,
+            })
+        }
+        Err(_) if inquiry.is_external_name(&request.to) => {
+            let source = inquiry.locate([from[0], Ipv4Addr::UNSPECIFIED]).await;
+            let name = inquiry.test_name(&source, &request.to, Vec::new()).await;
+            if name.addresses().is_empty() {
+                return Ok(name.alone(&source.ends[0], request.port));
+            }
+            let found = inquiry.locate(pair(&from, name.addresses())?).await;
+            Ok(name.add_to(inquiry.path(&found, request.port).await))
+        }
+        Err(error) => Err(error),
     }
-    let expected = [from, to].map(|address| expected_host(&node, address));
-    let others = node.mesh.peers.iter().map(|peer| peer.name).take(ASKED_MAX);
-    let asked: BTreeSet<PeerName> = others
-        .chain([peers.us])
-        .chain(expected.iter().flatten().map(|it| it.0))
-        .collect();
-    let locate = |peer| async move {
-        (
-            peer,
-            peers.ask(peer, Query::Locate([from, to]), TIMEOUT).await,
-        )
-    };
-    let replies: Replies = join_all(asked.into_iter().map(locate))
-        .await
-        .into_iter()
-        .collect();
-    let [(source, mut first), (destination, mut second)] = [(0, from), (1, to)]
-        .map(|(index, address)| end(&node, &replies, (index, address), expected[index].clone()));
-
-    tokio::join!(
-        confirm_absence(peers, means, from, &mut first),
-        confirm_absence(peers, means, to, &mut second)
-    );
-
-    let flow = Flow {
-        from,
-        to,
-        port: request.port,
-        token: token(),
-    };
-    let has = |end: &End, host: Option<PeerName>| host.filter(|_| end.interface.is_some());
-    let (sender, receiver) = (has(&first, source), has(&second, destination));
-    let texts = [from, to].map(|it| it.to_string());
-    let ((probed, recorded), there, back, policy) = tokio::join!(
-        trace(peers, flow, sender, receiver),
-        walk(peers, &node, &replies, source.zip(destination)),
-        walk(peers, &node, &replies, destination.zip(source)),
-        peers
-            .status
-            .explain_policy([&texts[0], &texts[1]], request.port.map(String::from)),
-    );
-    first.recorded = probed.as_ref().map(|it| it.recorded.clone());
-    second.recorded = recorded;
-    Ok(judge(&Evidence {
-        ends: [first, second],
-        is_local: source.is_some() && source == destination,
-        legs: [there, back],
-        port: request.port,
-        policy,
-        probed,
-    }))
 }
 
+/// Chooses the two addresses with the longest common prefix, which are those in a common subnet. Neither list is empty.
+fn pair(from: &[Ipv4Addr], to: &[Ipv4Addr]) -> Result<[Ipv4Addr; 2], ExplainError> {
+    let pairs = from
+        .iter()
+        .flat_map(|from| to.iter().take(ASKED_MAX).map(move |to| [*from, *to]));
+    pairs
+        .filter(|[from, to]| from != to)
+        .min_by_key(|[from, to]| from.to_bits() ^ to.to_bits())
+        .ok_or(ExplainError::Same(from[0]))
+}
+
+impl Inquiry<'_> {
+    /// Asks the peers which of them have these addresses.
+    async fn locate(&self, addresses: [Ipv4Addr; 2]) -> Found {
+        let Self { peers, node, .. } = self;
+        let expected = addresses.map(|address| expected_host(node, address));
+        let others = node.mesh.peers.iter().map(|peer| peer.name).take(ASKED_MAX);
+        let asked: BTreeSet<PeerName> = others
+            .chain([peers.us])
+            .chain(expected.iter().flatten().map(|it| it.0))
+            .collect();
+        let locate = |peer| async move {
+            (
+                peer,
+                peers.ask(peer, Query::Locate(addresses), TIMEOUT).await,
+            )
+        };
+        let replies: Replies = join_all(asked.into_iter().map(locate))
+            .await
+            .into_iter()
+            .collect();
+        let [(source, first), (destination, second)] = [0, 1].map(|index| {
+            end(
+                node,
+                &replies,
+                (index, addresses[index]),
+                expected[index].clone(),
+            )
+        });
+        let mut ends = [first, second];
+        // Without a container to compare it with, an address that Weft does not manage may be any machine's.
+        if ends.iter().all(|end| end.interface.is_none()) {
+            for ((end, address), expected) in ends.iter_mut().zip(addresses).zip(&expected) {
+                let mut ranges = node.ipam.iter().map(|ipam| ipam.universe);
+                end.is_absent &=
+                    expected.is_some() || ranges.any(|it| it.contains(address.to_bits()));
+            }
+        }
+        Found {
+            addresses,
+            ends,
+            hosts: [source, destination],
+            replies,
+        }
+    }
+
+    async fn path(&self, found: &Found, port: Option<Port>) -> Explanation {
+        let texts = found.addresses.map(|it| it.to_string());
+        let policy = self
+            .peers
+            .status
+            .explain_policy([&texts[0], &texts[1]], port.map(String::from));
+        match gateway::container_end(&found.ends) {
+            None => {
+                let (evidence, policy) = tokio::join!(self.probe(found, port), policy);
+                judge(&Evidence { policy, ..evidence })
+            }
+            Some(end) => {
+                let (gateway, policy) = tokio::join!(self.gateway(found, end), policy);
+                let ends = found.ends.clone();
+                let evidence = Evidence {
+                    ends,
+                    port,
+                    policy,
+                    ..Evidence::default()
+                };
+                gateway::judge(&evidence, end, &gateway)
+            }
+        }
+    }
+
+    /// Sends probes between two addresses of a subnet, and follows the tunnels between their hosts.
+    async fn probe(&self, found: &Found, port: Option<Port>) -> Evidence {
+        let Self { peers, means, node } = self;
+        let ([from, to], [source, destination]) = (found.addresses, found.hosts);
+        let [mut first, mut second] = found.ends.clone();
+        tokio::join!(
+            confirm_absence(peers, means, from, &mut first),
+            confirm_absence(peers, means, to, &mut second)
+        );
+        let flow = Flow {
+            from,
+            to,
+            port,
+            token: token(),
+        };
+        let ((probed, recorded), there, back) = tokio::join!(
+            trace(peers, flow, found.holder(0), found.holder(1)),
+            walk(peers, node, &found.replies, source.zip(destination)),
+            walk(peers, node, &found.replies, destination.zip(source)),
+        );
+        first.recorded = probed.as_ref().map(|it| it.recorded.clone());
+        second.recorded = recorded;
+        Evidence {
+            ends: [first, second],
+            is_local: source.is_some() && source == destination,
+            legs: [there, back],
+            port,
+            policy: None,
+            probed,
+        }
+    }
+}
+
+/// Returns the addresses that a word stands for: at least one.
 async fn resolve(
     peers: &Responder,
     means: &Means<'_>,

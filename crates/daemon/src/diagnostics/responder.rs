@@ -135,6 +135,14 @@ impl Responder {
                     Pending::Ports(UdpProbeListener::open(token).ok()?),
                 );
             }
+            Query::Resolve(name) => {
+                let dns = self.status.dns().cloned();
+                serde_json::to_value(traces::lookup::resolve(bridge, dns, name).await)
+            }
+            Query::Forward(packet) => {
+                let read = move || traces::routes::forwarding(&bridge, packet);
+                serde_json::to_value(task::run_blocking(read).await)
+            }
             Query::Collect(token) => {
                 let pending = lock(&self.recordings).remove(&(asker, token))?;
                 let collect = move || match pending {

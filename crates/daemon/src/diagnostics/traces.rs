@@ -1,5 +1,8 @@
 //! This host's part in an explanation: finds the interface of an address, and sends and records probes there. All of it blocks.
 
+pub(super) mod lookup;
+pub(super) mod routes;
+
 use std::collections::BTreeSet;
 use std::io;
 use std::net::Ipv4Addr;
@@ -7,7 +10,7 @@ use std::time::Duration;
 
 use api::v1::query::{Flow, Interface, Packet, Place, Probed, Recorded, Route, Sighting};
 use linux::attachments::find_attachments;
-use linux::netlink::{LinkKind, Netlink, cached_links};
+use linux::netlink::{LinkKind, Netlink, RouteQuery, cached_links};
 use linux::netns::{Netns, run_in};
 use linux::trace::{ProbeType, Prober, Recorder, Replies};
 use wire::Cidr;
@@ -73,9 +76,10 @@ impl Holder {
             Ok::<_, linux::netlink::LinkError>((
                 netlink.require_link(&self.name)?,
                 netlink.egress_to(other.into())?,
+                routes::next_hop(&mut netlink, RouteQuery::to(other)).ok(),
             ))
         };
-        let (link, way) = run_in(&self.netns, read)
+        let (link, way, next_hop) = run_in(&self.netns, read)
             .map_err(io::Error::other)?
             .map_err(io::Error::other)?;
         let route = match way {
@@ -92,6 +96,8 @@ impl Holder {
             mtu_bytes: link.mtu_bytes,
             is_up: link.up && self.is_port_up,
             route,
+            next_hop,
+            answers_reach: true,
         };
         Ok((link.index, interface))
     }

@@ -79,6 +79,11 @@ impl Collector {
         Ok(task::run_blocking(apply).await)
     }
 
+    /// Returns the DNS server, unless it is off.
+    pub(crate) const fn dns(&self) -> Option<&crate::dns::Dns> {
+        self.sources.dns.as_ref()
+    }
+
     /// Records that the start is complete.
     pub(crate) fn set_started(&self) {
         self.sources.has_started.store(true, Ordering::Release);

@@ -73,7 +73,7 @@ fn open_held(hold: &OwnedFd) -> io::Result<File> {
 }
 
 /// Runs `work` on a thread of its own, and gives up after the timeout.
-fn in_time<T: Send + 'static>(
+pub(super) fn in_time<T: Send + 'static>(
     path: &Path,
     timeout: Duration,
     work: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,

@@ -47,6 +47,17 @@ fn draft(stretch: usize, kind: &str, at: &str, detail: String) -> Draft {
 }
 
 impl Draft {
+    /// Returns the step as it stands without any probes.
+    pub(super) fn without_probes(self) -> Step {
+        let mut step = self.step;
+        if let Some((detail, guess)) = self.fault {
+            (step.result, step.detail, step.guess) = (Verdict::Stopped, detail, guess);
+        } else if self.is_verified {
+            step.result = Verdict::Passed;
+        }
+        step
+    }
+
     fn failing(self, guess: Option<&str>) -> Self {
         Self {
             fault: Some((self.step.detail.clone(), guess.map(str::to_owned))),
@@ -112,7 +123,7 @@ pub(super) fn all(evidence: &Evidence) -> Vec<Draft> {
     steps
 }
 
-fn interface(stretch: usize, end: &End) -> Draft {
+pub(super) fn interface(stretch: usize, end: &End) -> Draft {
     let step = |detail| draft(stretch, "interface", &end.address, detail);
     let (Some(interface), Some(host)) = (&end.interface, &end.host) else {
         return match &end.host {
@@ -155,7 +166,7 @@ fn subnet(stretch: usize, end: &End, other: &End) -> Option<Draft> {
         Route::Direct => step(format!("{other} is in the subnet of {cidr}")).verified(),
         Route::Own => step(format!("{other} is an address of the same interface")),
         Route::Routed => step(format!(
-            "{other} is outside the subnet of {cidr}, and explain does not follow gateways"
+            "{other} is outside the subnet of {cidr}, so packets for it need a gateway"
         )),
         Route::Elsewhere => step(format!(
             "its route to {other} does not use {} ({cidr})",
@@ -242,7 +253,7 @@ fn between(evidence: &Evidence, from: usize) -> Vec<Draft> {
     steps
 }
 
-fn policy(evidence: &Evidence, stretch: usize, side: usize) -> Option<Draft> {
+pub(super) fn policy(evidence: &Evidence, stretch: usize, side: usize) -> Option<Draft> {
     let policy = evidence.policy.as_ref()?;
     let (end, direction) = [(&policy.from, "egress"), (&policy.to, "ingress")][side];
     let step = |detail| Some(draft(stretch, "policy", &end.address, detail));

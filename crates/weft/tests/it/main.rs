@@ -48,6 +48,7 @@ mod netns_doctor;
 mod netns_encrypted_paths;
 mod netns_endpoints;
 mod netns_explain;
+mod netns_explain_reach;
 mod netns_fastdp;
 mod netns_firewall;
 mod netns_fixed_addresses;

@@ -1,0 +1,106 @@
+//! Gathers the evidence about a container's resolver and its gateway.
+
+use std::net::{IpAddr, Ipv4Addr};
+
+use api::v1::query::{Query, Route};
+use api::v1::reach::{Forward, Resolve};
+use names::Hostname;
+use report::explain::dns::NameTest;
+use report::explain::gateway::Gateway;
+
+use super::{Found, Inquiry, PROBE_TIMEOUT};
+use crate::base::task;
+use crate::diagnostics::traces::lookup;
+
+impl Inquiry<'_> {
+    /// Returns whether a word that names no container can be a DNS name outside Weft's domain.
+    pub(super) fn is_external_name(&self, word: &str) -> bool {
+        let Some((_, last)) = word.trim_end_matches('.').rsplit_once('.') else {
+            return false;
+        };
+        let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
+        let is_ours =
+            |name: &Hostname| self.node.names.iter().any(|it| name.is_within(it.domain()));
+        word.chars().all(is_plain)
+            && last.starts_with(|c: char| c.is_ascii_alphabetic())
+            && Hostname::parse(word).is_ok_and(|name| !is_ours(&name))
+    }
+
+    /// Has the source look a word up if that is a name in Weft's table.
+    pub(super) async fn test_registered_name(&self, found: &Found, word: &str) -> Option<NameTest> {
+        let names = self.node.names.clone()?;
+        let bare = word.trim_end_matches('.');
+        let forms = [bare.to_owned(), format!("{bare}.{}", names.domain())];
+        let forms = forms.map(|form| Hostname::parse(&form).ok());
+        let registered = task::run_blocking(move || {
+            let live = names.entries().into_iter().filter(|it| it.tombstone == 0);
+            let meant = live.filter(|it| forms.iter().flatten().any(|form| *form == it.hostname));
+            Vec::from_iter(meant.map(|it| it.address))
+        });
+        let registered = Some(registered.await).filter(|all| !all.is_empty())?;
+        Some(self.test_name(found, word, registered).await)
+    }
+
+    /// Has the source look a name up.
+    pub(super) async fn test_name(
+        &self,
+        found: &Found,
+        name: &str,
+        registered: Vec<Ipv4Addr>,
+    ) -> NameTest {
+        let name = name.to_owned();
+        let query = Query::Resolve(Resolve {
+            from: found.addresses[0],
+            name: name.clone(),
+        });
+        let resolved = match found.recent_holder(0) {
+            Some(host) => {
+                self.peers
+                    .ask(host, query, lookup::TIME_MAX + PROBE_TIMEOUT)
+                    .await
+            }
+            None => None,
+        };
+        NameTest {
+            name,
+            registered,
+            resolved,
+        }
+    }
+
+    /// Examines the gateway through which one end reaches the other.
+    pub(super) async fn gateway(&self, found: &Found, end: usize) -> Gateway {
+        let (own, to) = (found.addresses[end], found.addresses[1 - end]);
+        let route = found.ends[end].interface.as_ref().and_then(|it| {
+            let hop = it.next_hop.as_ref()?;
+            Some((
+                it.route,
+                ipv4(hop.gateway?)?,
+                hop.source.and_then(ipv4).unwrap_or(own),
+            ))
+        });
+        let Some((route, gateway, from)) = route else {
+            return Gateway::default();
+        };
+        // A gateway behind another interface, such as Docker's bridge, has the same address on many hosts.
+        let (path, host) = if route == Route::Routed {
+            let way = self.locate([own, gateway]).await;
+            (Some(self.probe(&way, None).await), way.recent_holder(1))
+        } else {
+            (None, found.recent_holder(end))
+        };
+        let query = Query::Forward(Forward { gateway, from, to });
+        let forwarding = match host {
+            Some(host) => self.peers.ask(host, query, PROBE_TIMEOUT).await,
+            None => None,
+        };
+        Gateway { path, forwarding }
+    }
+}
+
+const fn ipv4(address: IpAddr) -> Option<Ipv4Addr> {
+    match address {
+        IpAddr::V4(address) => Some(address),
+        IpAddr::V6(_) => None,
+    }
+}

@@ -1,0 +1,68 @@
+//! Reads where a container or a gateway routes a packet. Nothing is sent.
+
+use std::io::ErrorKind;
+use std::net::Ipv4Addr;
+
+use api::v1::reach::{Forward, Forwarding, NextHop};
+use linux::netlink::{Egress, LinkError, Netlink, RouteQuery};
+use linux::netns::run_in;
+use wire::quote::printable;
+
+use super::holders;
+
+/// Returns where the namespace of `netlink` sends a packet.
+pub(super) fn next_hop(netlink: &mut Netlink, query: RouteQuery) -> Result<NextHop, LinkError> {
+    let Egress {
+        out_index,
+        gateway,
+        source,
+        ..
+    } = netlink.egress(query)?;
+    let link = netlink.link_by_index(out_index)?;
+    Ok(NextHop {
+        interface: link.map(|it| printable(&it.name)).unwrap_or_default(),
+        gateway,
+        source,
+    })
+}
+
+/// Returns what a gateway does with a packet, if an attached container or any interface of this host has its address.
+pub(crate) fn forwarding(bridge: &str, packet: Forward) -> Option<Forwarding> {
+    let [found, _] = holders(bridge, [packet.gateway, Ipv4Addr::UNSPECIFIED]).ok()?;
+    match found.first() {
+        Some(holder) => run_in(&holder.netns, || forwarding_here(packet)).ok()?,
+        None => forwarding_here(packet),
+    }
+}
+
+fn forwarding_here(Forward { gateway, from, to }: Forward) -> Option<Forwarding> {
+    let mut netlink = Netlink::open().ok()?;
+    let own = netlink.all_addresses().ok()?;
+    let (index, _) = own.iter().find(|(_, it)| it.address() == gateway)?;
+    if netlink
+        .egress(RouteQuery::to(to))
+        .is_ok_and(|it| it.is_local)
+    {
+        return Some(Forwarding::Local);
+    }
+    let arrival = netlink.link_by_index(*index).ok()??;
+    if let Some(name) = linux::sysctl::forwarding_obstacle(&arrival.name) {
+        return Some(Forwarding::Off(printable(&name)));
+    }
+    let query = RouteQuery {
+        to,
+        from: Some(from),
+        arrives_on: Some(*index),
+    };
+    match next_hop(&mut netlink, query) {
+        Ok(hop) => Some(Forwarding::Onward(hop)),
+        Err(LinkError::Refused { source, .. }) => Some(Forwarding::NoRoute(
+            if source.kind() == ErrorKind::CrossesDevices {
+                format!("its reverse path filter rejects the source {from}")
+            } else {
+                source.to_string()
+            },
+        )),
+        Err(_) => None,
+    }
+}
