@@ -5,7 +5,7 @@
 
 mod handover;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -414,12 +414,7 @@ impl Node {
                 None => Some(Reply::Ipam(Err(Refusal::Disabled))),
             },
             Command::Container(it) => Some(self.follow_container(&it, now)),
-            Command::Running(containers) => {
-                if let Some(allocation) = &mut self.allocation {
-                    allocation.handle_running(containers, now);
-                }
-                Some(Reply::Done)
-            }
+            Command::Running(containers) => Some(self.follow_running(containers, now)),
             Command::TestTunnel(link) => {
                 self.tunnels.test(link, now);
                 Some(Reply::Done)
@@ -468,6 +463,13 @@ impl Node {
         let is_gone = container.event != ContainerEvent::Started;
         if let Some(names) = self.names.as_mut().filter(|_| is_gone) {
             names.handle_container_gone(&container.ident, now);
+        }
+        Reply::Done
+    }
+
+    fn follow_running(&mut self, containers: BTreeSet<String>, now: Instant) -> Reply {
+        if let Some(allocation) = &mut self.allocation {
+            allocation.handle_running(containers, now);
         }
         Reply::Done
     }

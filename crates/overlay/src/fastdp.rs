@@ -32,7 +32,7 @@ use wire::handover::{Reader, Writer};
 
 use crate::capabilities::Capability;
 use crate::liveness::{RttTimer, TunnelLiveness};
-use crate::loss::PROBE_IDS;
+use crate::loss_probe::PROBE_IDS;
 use crate::protection::{Cipher, Protection};
 use crate::starvation::{LATE_THRESHOLD, RECOVERY_TIME};
 use crate::ticks::FULL_PROBE_INTERVAL;

@@ -18,6 +18,7 @@ pub mod kernel;
 pub mod kind;
 pub mod liveness;
 pub mod loss;
+mod loss_probe;
 pub mod mac;
 pub mod machine;
 pub mod offer;

@@ -13,7 +13,6 @@
 
 mod load;
 mod meter;
-pub(crate) mod probe;
 
 use std::time::{Duration, Instant};
 
@@ -21,7 +20,7 @@ use crate::kind::Kind;
 use crate::ticks::TICK;
 use load::Load;
 use meter::LossMeter;
-pub use meter::{LossSummary, PROBE_IDS, PathQuality};
+pub use meter::{LossSummary, PathQuality};
 
 /// The interval between probes while the link carries traffic.
 const BUSY_INTERVAL: Duration = Duration::from_millis(500);
@@ -59,7 +58,7 @@ pub struct LinkLoss {
 pub(crate) struct LossProbe {
     /// The index of the tunnel.
     pub(crate) tunnel: usize,
-    /// Its number, below [`PROBE_IDS`].
+    /// Its number.
     pub(crate) id: u8,
     /// Whether it is as large as bulk traffic's packets. A queue that counts bytes lets small probes pass.
     pub(crate) is_large: bool,
@@ -221,10 +220,12 @@ impl LossWatch {
     pub(crate) fn status(&self, preferred: usize, active: usize) -> LinkLoss {
         let of = |tunnel| &self.meters[self.witness(tunnel)];
         let since = of(preferred).avoided_since();
-        let summary = since.and(of(preferred).summary());
+        let summary = of(preferred).summary().filter(|_| since.is_some());
         let has_waited = since.is_some_and(|since| self.now >= Some(since + RELAY_AFTER));
         LinkLoss {
-            active: of(active).summary().or(self.meters[active].summary()),
+            active: of(active)
+                .summary()
+                .or_else(|| self.meters[active].summary()),
             avoided: summary.map(|summary| (self.meters[preferred].kind(), summary)),
             needs_relay: preferred == active && has_waited,
             is_measuring: self.train_left > 0,

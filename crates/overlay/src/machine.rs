@@ -9,7 +9,7 @@ use wire::handover::{Reader, Writer};
 use crate::fastdp::Fastdp;
 use crate::kind::{Kind, TunnelEventKind, TunnelParams, TunnelProbe};
 use crate::liveness::TunnelLiveness;
-use crate::loss::probe;
+use crate::loss_probe;
 use crate::offer::EncryptedPath;
 use crate::protection::Protection;
 use crate::sleeve::params::SleeveProbe;
@@ -176,7 +176,7 @@ impl TunnelStateMachine {
     /// Returns the loss probe with this number, unless the peer cannot acknowledge one.
     pub(crate) fn loss_probe(&self, id: u8, is_large: bool) -> Option<TunnelProbe> {
         let test = |sleeve: &Sleeve| SleeveProbe::MtuTest {
-            frame_bytes: probe::frame_bytes(id, is_large, sleeve.mtu_bytes()),
+            frame_bytes: loss_probe::frame_bytes(id, is_large, sleeve.mtu_bytes()),
         };
         match self {
             Self::Sleeve(sleeve) => Some(TunnelProbe::Sleeve(test(sleeve))),
@@ -191,7 +191,7 @@ impl TunnelStateMachine {
         let by_size = |sleeve: &Sleeve| {
             let size = body.first_chunk().filter(|_| tag == TAG_PMTU_VERIFIED)?;
             let frame_bytes = usize::from(u16::from_be_bytes(*size)) + ETHERNET_HEADER_BYTES;
-            probe::id(frame_bytes, sleeve.mtu_bytes())
+            loss_probe::id(frame_bytes, sleeve.mtu_bytes())
         };
         match self {
             Self::Sleeve(sleeve) => by_size(sleeve),

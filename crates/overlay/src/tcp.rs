@@ -21,7 +21,7 @@ use wire::ethernet::ETHERNET_HEADER_BYTES as ETHERNET_BYTES;
 use wire::sleeve::UDP_PAYLOAD_MAX_BYTES;
 
 use crate::liveness::{RttTimer, TunnelLiveness};
-use crate::loss::probe;
+use crate::loss_probe;
 use crate::protection::Protection;
 use crate::sleeve::params::{SleeveParams, SleeveProbe};
 use crate::sleeve::pmtu::{LIVENESS_PROBE_BYTES, overhead_bytes};
@@ -139,7 +139,7 @@ impl Tcp {
             TcpEvent::Closed => self.has_stream[0] = false,
             TcpEvent::Probe(frame_bytes) => {
                 self.stopwatch.liveness.heard_at = Some(now);
-                if let Some(id) = probe::id(frame_bytes, 0) {
+                if let Some(id) = loss_probe::id(frame_bytes, 0) {
                     return self.send_control(TAG_LOSS_PROBE, vec![id]);
                 }
                 return self.send_control(
@@ -172,7 +172,7 @@ impl Tcp {
 
     /// Returns the loss probe with this number, if the tunnel works. It is always small.
     pub(crate) fn loss_probe(&self, id: u8) -> Option<SleeveProbe> {
-        let frame_bytes = probe::frame_bytes(id, false, 0);
+        let frame_bytes = loss_probe::frame_bytes(id, false, 0);
         self.established
             .then_some(SleeveProbe::MtuTest { frame_bytes })
     }

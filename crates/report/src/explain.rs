@@ -44,6 +44,8 @@ pub struct End {
     pub duplicate_on: Option<String>,
     /// Whether every host has said that it does not have the address.
     pub is_absent: bool,
+    /// A sentence that says so, if the address belongs to a host that is lost or stopped.
+    pub absence: Option<String>,
     /// The health conditions of its host.
     pub troubles: Vec<Trouble>,
     /// The probes that its host has seen.
@@ -93,6 +95,11 @@ impl Evidence {
         } else {
             Packet::Echo
         }
+    }
+
+    /// Describes each tunnel on the path that loses packets or is full.
+    fn losses(&self) -> impl Iterator<Item = String> {
+        self.legs.iter().flatten().filter_map(steps::loss)
     }
 
     fn track(&self, packet: Packet) -> Track {
@@ -214,7 +221,10 @@ pub fn judge(evidence: &Evidence) -> Explanation {
     if stop.is_none() && first > SOCKET {
         steps.extend(steps::mtu(evidence));
     }
-    let (result, summary) = summarise(evidence, &steps, &track, first);
+    let (result, mut summary) = summarise(evidence, &steps, &track, first);
+    for remark in evidence.losses() {
+        let _ = write!(summary, " The {remark}.");
+    }
     let [from, to] = evidence.ends.each_ref().map(|end| end.address.clone());
     Explanation {
         from,
@@ -284,6 +294,7 @@ pub fn text(explanation: &Explanation) -> String {
             let _ = writeln!(text, "{to} -> {from}, the reply");
         }
         let mark = match step.result {
+            Verdict::Passed if step.guess.is_some() => "WARNING",
             Verdict::Passed => "ok",
             Verdict::Stopped => "STOP",
             Verdict::Unknown => "unknown",
@@ -296,7 +307,9 @@ pub fn text(explanation: &Explanation) -> String {
         );
     }
     let _ = writeln!(text, "{summary}");
-    for guess in steps.iter().filter_map(|step| step.guess.as_ref()) {
+    let mut guesses = Vec::from_iter(steps.iter().filter_map(|step| step.guess.as_ref()));
+    guesses.dedup();
+    for guess in guesses {
         let _ = writeln!(text, "Probable cause: {guess}.");
     }
     text

@@ -8,7 +8,7 @@ use api::v1::status::Trouble;
 
 use crate::doctor::finding;
 use crate::health::{Kind, MUST_MATCH, OFF};
-use crate::status::duration;
+use crate::ping::duration;
 
 /// Up to so many hosts get a line each. More are counted by version.
 const LISTED_MAX: usize = 24;

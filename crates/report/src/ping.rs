@@ -1,4 +1,4 @@
-//! The text of `weft ping`, and how a round trip is written.
+//! The text of `weft ping`, and how times are written.
 
 use std::fmt::Write;
 
@@ -51,6 +51,16 @@ pub fn text(ping: &Ping) -> String {
 pub(crate) fn millis(micros: u64) -> String {
     let hundredths = micros.div_ceil(10);
     format!("{}.{:02}ms", hundredths / 100, hundredths % 100)
+}
+
+/// The two largest units of a time.
+pub(crate) fn duration(secs: u64) -> String {
+    match (secs / 86_400, secs / 3600 % 24, secs / 60 % 60, secs % 60) {
+        (0, 0, 0, secs) => format!("{secs}s"),
+        (0, 0, minutes, secs) => format!("{minutes}m{secs}s"),
+        (0, hours, minutes, _) => format!("{hours}h{minutes}m"),
+        (days, hours, ..) => format!("{days}d{hours}h"),
+    }
 }
 
 fn tunnel_words(tunnel: &Tunnel) -> String {

@@ -15,6 +15,7 @@ use api::report::{Attrs, Connection, Report, Router, Trouble};
 pub use names::dns;
 pub use network::network;
 
+use crate::ping::duration;
 use crate::relays::{self, ON_DEMAND};
 
 /// States in the order the summary counts them.
@@ -104,16 +105,6 @@ pub fn troubles(troubles: &[Trouble]) -> String {
         text.push('\n');
     }
     text
-}
-
-/// The two largest units of a time.
-pub(crate) fn duration(secs: u64) -> String {
-    match (secs / 86_400, secs / 3600 % 24, secs / 60 % 60, secs % 60) {
-        (0, 0, 0, secs) => format!("{secs}s"),
-        (0, 0, minutes, secs) => format!("{minutes}m{secs}s"),
-        (0, hours, minutes, _) => format!("{hours}h{minutes}m"),
-        (days, hours, ..) => format!("{days}d{hours}h"),
-    }
 }
 
 /// The summary of Weave Net.

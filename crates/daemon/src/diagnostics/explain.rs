@@ -18,6 +18,7 @@ use super::ping::Means;
 use super::responder::Responder;
 use crate::base::{clock, random, task};
 use crate::cluster::driver::Stopped;
+use crate::status::absences::{Absence, find_container};
 use crate::status::topology::Topology;
 
 /// How long a peer may take to reply, and how long if it sends probes first.
@@ -48,6 +49,8 @@ struct Inquiry<'a> {
     peers: &'a Responder,
     means: &'a Means<'a>,
     node: NodeStatus,
+    /// The peers that are lost or stopped.
+    absent: Vec<(PeerName, Absence)>,
 }
 
 /// Where two addresses are.
@@ -80,13 +83,23 @@ pub(crate) async fn explain(
 ) -> Result<Explanation, ExplainError> {
     let snapshot = peers.driver.snapshot().await?;
     let node = task::run_blocking(move || snapshot.status(clock::now())).await;
-    let inquiry = Inquiry { peers, means, node };
+    let absent = means.absent(&node);
+    let inquiry = Inquiry {
+        peers,
+        means,
+        node,
+        absent,
+    };
     let (from, to) = tokio::join!(
         resolve(peers, means, &inquiry.node, &request.from),
         resolve(peers, means, &inquiry.node, &request.to)
     );
-    let from = from?;
-    match to {
+    let or_former = |found: Result<_, _>, word| {
+        let former = find_container(&inquiry.absent, word);
+        found.or_else(|error| former.map(|(_, (_, address))| vec![*address]).ok_or(error))
+    };
+    let from = or_former(from, &request.from)?;
+    match or_former(to, &request.to) {
         Ok(to) => {
             let found = inquiry.locate(pair(&from, &to)?).await;
             let (path, name) = tokio::join!(
@@ -151,6 +164,10 @@ impl Inquiry<'_> {
             )
         });
         let mut ends = [first, second];
+        for (index, end) in ends.iter_mut().enumerate() {
+            let expected = expected[index].as_ref().map(|(peer, _)| *peer);
+            self.note_absence(end, addresses[index], expected);
+        }
         // Without a container to compare it with, an address that Weft does not manage may be any machine's.
         if ends.iter().all(|end| end.interface.is_none()) {
             for ((end, address), expected) in ends.iter_mut().zip(addresses).zip(&expected) {
@@ -165,6 +182,26 @@ impl Inquiry<'_> {
             hosts: [source, destination],
             replies,
         }
+    }
+
+    /// Records that an address which nobody has found belongs to a host that is lost or stopped.
+    fn note_absence(&self, end: &mut End, address: Ipv4Addr, expected: Option<PeerName>) {
+        if end.interface.is_some() {
+            return;
+        }
+        let (absence, subject) = match find_container(&self.absent, &address.to_string()) {
+            Some(((_, absence), (name, _))) => {
+                let name = name.split('.').next().unwrap_or_default();
+                (absence, format!("{name} was on"))
+            }
+            None => match self.absent.iter().find(|(it, _)| Some(*it) == expected) {
+                Some((_, absence)) => (absence, "this address belongs to".to_owned()),
+                None => return,
+            },
+        };
+        let (host, predicate) = (&absence.nickname, absence.predicate());
+        end.absence = Some(format!("{subject} {host}, which {predicate}"));
+        (end.host, end.is_absent) = (Some(host.clone()), false);
     }
 
     async fn path(&self, found: &Found, port: Option<Port>) -> Explanation {
@@ -194,7 +231,9 @@ impl Inquiry<'_> {
 
     /// Sends probes between two addresses of a subnet, and follows the tunnels between their hosts.
     async fn probe(&self, found: &Found, port: Option<Port>) -> Evidence {
-        let Self { peers, means, node } = self;
+        let Self {
+            peers, means, node, ..
+        } = self;
         let ([from, to], [source, destination]) = (found.addresses, found.hosts);
         let [mut first, mut second] = found.ends.clone();
         tokio::join!(
@@ -214,6 +253,10 @@ impl Inquiry<'_> {
         );
         first.recorded = probed.as_ref().map(|it| it.recorded.clone());
         second.recorded = recorded;
+        if probed.as_ref().is_some_and(|it| !it.answered.is_empty()) {
+            // Something else has the address now.
+            second.absence = None;
+        }
         Evidence {
             ends: [first, second],
             is_local: source.is_some() && source == destination,

@@ -24,6 +24,7 @@ use crate::base::task;
 use crate::cluster::driver::{Handle, Stopped};
 use crate::cluster::failures;
 use crate::endpoint::{Endpoints, Sandbox, Target};
+use crate::status::absences::{Absence, find_container};
 use crate::status::connections::micros;
 use crate::status::records::HealthRecords;
 use crate::status::topology::Topology;
@@ -69,8 +70,9 @@ impl Means<'_> {
     pub(crate) async fn ping(&self, word: &str) -> Result<Ping, PingError> {
         let end = clock::now() + TIME_MAX;
         let snapshot = self.driver.snapshot().await?;
-        let NodeStatus { mesh, names, .. } =
-            task::run_blocking(move || snapshot.status(clock::now())).await;
+        let node = task::run_blocking(move || snapshot.status(clock::now())).await;
+        let gone = of_absent(&self.absent(&node), word);
+        let NodeStatus { mesh, names, .. } = node;
         let topology = Topology::new(&mesh);
         let mut meant = topology.meant_by(word);
         if meant.is_empty() {
@@ -103,14 +105,10 @@ impl Means<'_> {
             ([peer], _) => (*peer, None),
             ([], Some(IpAddr::V4(address))) => match self.find(address, mesh.name).await? {
                 Some((peer, container)) => (peer, container),
-                None => return Ok(silence(address, &mesh)),
+                None => return Ok(gone.unwrap_or_else(|| silence(address, &mesh))),
             },
             ([], Some(address)) => return Err(PingError::NotIpv4(address)),
-            ([], None) => {
-                return self
-                    .absent(word)
-                    .ok_or_else(|| PingError::Unknown(printable(word)));
-            }
+            ([], None) => return gone.ok_or_else(|| PingError::Unknown(printable(word))),
             (several, _) => {
                 let labels: Vec<_> = several
                     .iter()
@@ -125,17 +123,10 @@ impl Means<'_> {
             .await?)
     }
 
-    /// Returns the result for a peer that is lost or stopped, or for one of its containers.
-    fn absent(&self, word: &str) -> Option<Ping> {
-        let (peer, absence, _) = self.records.absences().find(word)?;
-        Some(Ping {
-            peer: Some(api::ping::Peer {
-                name: peer.to_string(),
-                nickname: absence.nickname.clone(),
-            }),
-            error: Some(format!("{} {}", absence.nickname, absence.predicate())),
-            ..Ping::default()
-        })
+    /// Returns the peers that are lost or stopped.
+    pub(super) fn absent(&self, node: &NodeStatus) -> Vec<(PeerName, Absence)> {
+        let now = clock::unix_time().as_secs();
+        self.records.absences().absent(node, now)
     }
 
     /// Measures the link and the tunnel that lead to a peer.
@@ -335,6 +326,30 @@ fn tested_since(status: &TunnelStatus, start: Instant) -> Tunnel {
         loss: crate::status::loss::of_tunnel(status),
         test,
     }
+}
+
+/// Returns the result if the word names a peer that is lost or stopped, or one of its containers.
+fn of_absent(absent: &[(PeerName, Absence)], word: &str) -> Option<Ping> {
+    let is_meant =
+        |(peer, it): &&(PeerName, Absence)| it.nickname == word || word.parse() == Ok(*peer);
+    let (peer, error) = match absent.iter().find(is_meant) {
+        Some(peer @ (_, it)) => (peer, format!("{} {}", it.nickname, it.predicate())),
+        None => {
+            let (peer @ (_, it), _) = find_container(absent, word)?;
+            (
+                peer,
+                format!("{word} was on {}, which {}", it.nickname, it.predicate()),
+            )
+        }
+    };
+    Some(Ping {
+        peer: Some(api::ping::Peer {
+            name: peer.0.to_string(),
+            nickname: peer.1.nickname.clone(),
+        }),
+        error: Some(error),
+        ..Ping::default()
+    })
 }
 
 /// Returns the result for a configured peer that is not connected.

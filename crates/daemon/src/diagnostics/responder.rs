@@ -115,15 +115,7 @@ impl Responder {
                         .ok()?,
                 )
             }
-            Query::Test(to) => {
-                let (to, counts): (PeerName, _) =
-                    (to.parse().ok()?, self.driver.counts().await.ok()?);
-                let link = counts.tunnels.iter().find(|it| it.remote == to)?.link;
-                let tested = test_tunnel(&self.driver, link, clock::now() + TEST_TIME)
-                    .await
-                    .ok()?;
-                serde_json::to_value(tested.map(|(tunnel, _)| tunnel))
-            }
+            Query::Test(to) => serde_json::to_value(self.test(to.parse().ok()?).await?),
             Query::Watch(flow) => {
                 let record = move || Recording::at_destination(&bridge, flow);
                 let recording = task::run_blocking(record).await.ok()?;
@@ -202,6 +194,14 @@ impl Responder {
             interfaces,
             troubles,
         })
+    }
+
+    /// Probes the tunnel to a neighbour.
+    async fn test(&self, to: PeerName) -> Option<api::ping::Tunnel> {
+        let counts = self.driver.counts().await.ok()?;
+        let link = counts.tunnels.iter().find(|it| it.remote == to)?.link;
+        let tested = test_tunnel(&self.driver, link, clock::now() + TEST_TIME).await;
+        Some(tested.ok()??.0)
     }
 
     /// Takes over what another peer says of an absent one.

@@ -34,6 +34,9 @@ const NAMED_PEERS_MAX: usize = 16;
 const NAMES_MAX: usize = 256;
 const NICKNAME_CHARS_MAX: usize = 128;
 
+/// A DNS name with its address.
+pub(crate) type ContainerName = (String, Ipv4Addr);
+
 /// A peer to which there is no route.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Absence {
@@ -43,7 +46,7 @@ pub(crate) struct Absence {
     /// Whether it owned addresses. If so, it counts as removed once another peer has them.
     was_owner: bool,
     /// The DNS names of its containers, each with its address.
-    pub(crate) names: Vec<(String, Ipv4Addr)>,
+    pub(crate) names: Vec<ContainerName>,
 }
 
 /// What the node knows at one moment.
@@ -53,7 +56,7 @@ pub(crate) struct Observation<'a> {
     /// The owners of addresses, if there is a ring.
     pub(crate) owners: Option<BTreeSet<PeerName>>,
     /// Returns the names that a peer had registered.
-    pub(crate) names_of: &'a dyn Fn(PeerName) -> Vec<(String, Ipv4Addr)>,
+    pub(crate) names_of: &'a dyn Fn(PeerName) -> Vec<ContainerName>,
 }
 
 /// The absent peers.
@@ -200,30 +203,6 @@ impl Absences {
         reported.map(|(peer, it)| (*peer, it.clone())).collect()
     }
 
-    /// Returns the absent peer that has this name or nickname, or that had a container with this DNS name or address.
-    /// For a container, its address is returned too.
-    pub(crate) fn find(&self, word: &str) -> Option<(PeerName, Absence, Option<Ipv4Addr>)> {
-        let (name, address) = (word.parse().ok(), word.parse().ok());
-        let wanted = word.trim_end_matches('.');
-        let is_named = |hostname: &str| {
-            let mut forms = hostname
-                .split('.')
-                .take(1)
-                .chain([hostname.trim_end_matches('.')]);
-            forms.any(|form| form.eq_ignore_ascii_case(wanted))
-        };
-        let kept = self.records.iter();
-        let kept = kept.filter(|(_, it)| it.cause != AbsenceCause::Removed);
-        let matches = kept.filter_map(|(peer, it)| {
-            let mut names = it.names.iter();
-            let container =
-                names.find(|(hostname, its)| is_named(hostname) || Some(*its) == address);
-            let is_meant = container.is_some() || Some(*peer) == name || it.nickname == word;
-            is_meant.then(|| (*peer, it.clone(), container.map(|(_, address)| *address)))
-        });
-        matches.max_by_key(|(_, it, _)| it.since)
-    }
-
     /// Returns whether this host has a route to any other.
     pub(crate) fn reaches_anybody(&self) -> bool {
         self.present.as_ref().is_some_and(|it| !it.is_empty())
@@ -275,6 +254,22 @@ impl Absence {
             age_secs: now.saturating_sub(self.since),
         }
     }
+}
+
+/// Returns the absent peer that had a container with this DNS name or address, and that container's name and address.
+pub(crate) fn find_container<'a>(
+    absent: &'a [(PeerName, Absence)],
+    word: &str,
+) -> Option<(&'a (PeerName, Absence), &'a ContainerName)> {
+    let (address, wanted) = (word.parse().ok(), word.trim_end_matches('.'));
+    let is_meant = |(hostname, its): &&ContainerName| {
+        let short = hostname.split('.').take(1);
+        let mut forms = short.chain([hostname.trim_end_matches('.')]);
+        Some(*its) == address || forms.any(|form| form.eq_ignore_ascii_case(wanted))
+    };
+    let all = absent.iter();
+    let found = all.filter_map(|it| Some((it, it.1.names.iter().find(is_meant)?)));
+    found.max_by_key(|((_, absence), _)| absence.since)
 }
 
 /// Returns the owners of addresses, if there is a ring.

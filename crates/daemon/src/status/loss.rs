@@ -49,7 +49,7 @@ pub(super) fn conditions(node: &NodeStatus) -> Vec<Condition> {
 fn condition(connection: &ConnectionStatus, tunnel: &TunnelStatus) -> Option<Condition> {
     let avoided = tunnel.loss.avoided.map(|(kind, it)| (kind.name(), it));
     let avoided = avoided.filter(|(_, it)| it.quality == PathQuality::Lossy);
-    let (kind, summary) = avoided.or(tunnel.loss.active.map(|it| (tunnel.name, it)))?;
+    let (kind, summary) = avoided.or_else(|| tunnel.loss.active.map(|it| (tunnel.name, it)))?;
     let (name, nickname) = (connection.remote, &connection.remote_nickname);
     let peer = format!("{name}({nickname}) at {}", connection.remote_address.ip());
     let loss = report::loss::counted(&value(summary));

@@ -65,14 +65,7 @@ impl HealthRecords {
     where
         T: Serialize + DeserializeOwned + Default + PartialEq,
     {
-        if self
-            .store
-            .get(name)
-            .ok()
-            .flatten()
-            .unwrap_or_else(T::default)
-            != *value
-        {
+        if self.store.get::<T>(name).ok().flatten().unwrap_or_default() != *value {
             self.store.put_eventually(name, value);
         }
     }

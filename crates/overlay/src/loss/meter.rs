@@ -8,9 +8,8 @@ use std::time::{Duration, Instant};
 
 use super::load::Load;
 use crate::kind::Kind;
+use crate::loss_probe::PROBE_IDS;
 
-/// How many probe numbers there are. Probing pauses while all are outstanding.
-pub const PROBE_IDS: u8 = 40;
 /// After this long an outstanding probe is forgotten, and counts neither way.
 const OUTSTANDING_TIME: Duration = Duration::from_secs(10);
 /// The loss rate covers this long, in buckets of the second length.

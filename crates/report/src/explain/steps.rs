@@ -4,7 +4,11 @@ use api::v1::explain::{Step, Verdict};
 use api::v1::query::{Packet, Route};
 
 use super::{End, Evidence, Leg, Next, SOCKET, Track};
+use crate::loss::counted;
 use crate::ping::millis;
+
+/// A tunnel gets a warning if it has lost one in so many probes.
+const LOSS_FELT: u32 = 25;
 
 /// An observation, and a guess at its cause.
 type Finding = (String, Option<String>);
@@ -125,6 +129,12 @@ pub(super) fn all(evidence: &Evidence) -> Vec<Draft> {
 
 pub(super) fn interface(stretch: usize, end: &End) -> Draft {
     let step = |detail| draft(stretch, "interface", &end.address, detail);
+    if let Some(absence) = &end.absence {
+        return Draft {
+            is_fatal: true,
+            ..step(absence.clone()).failing(None)
+        };
+    }
     let (Some(interface), Some(host)) = (&end.interface, &end.host) else {
         return match &end.host {
             Some(host) => step(format!(
@@ -302,7 +312,36 @@ fn bridge(evidence: &Evidence, stretch: usize, end: usize, way: &str) -> Option<
     ))
 }
 
-fn tunnel(stretch: usize, Leg { host, next }: &Leg, goal: &str) -> Draft {
+/// Describes the tunnel of a leg, if it is full or loses enough to be felt.
+pub(super) fn loss(leg: &Leg) -> Option<String> {
+    let Next::Tunnel(hop, tested) = &leg.next else {
+        return None;
+    };
+    let loss = tested.as_ref()?.loss.as_ref()?;
+    let (path, counted) = (
+        format!("from {} to {}", leg.host, label(&hop.peer)),
+        counted(loss),
+    );
+    if loss.is_full() {
+        let queue = millis(loss.queue_delay_us);
+        return Some(format!(
+            "path {path} is full, with a loss of {counted} and a queue of {queue}"
+        ));
+    }
+    let is_felt = loss.probes_lost > 1 && loss.probes_lost >= loss.probes_sent / LOSS_FELT;
+    is_felt.then(|| format!("tunnel {path} has a loss of {counted}"))
+}
+
+fn label(peer: &api::ping::Peer) -> &str {
+    if peer.nickname.is_empty() {
+        &peer.name
+    } else {
+        &peer.nickname
+    }
+}
+
+fn tunnel(stretch: usize, leg: &Leg, goal: &str) -> Draft {
+    let Leg { host, next } = leg;
     let step = |detail| draft(stretch, "tunnel", host, detail);
     let (hop, tested) = match next {
         Next::Tunnel(hop, tested) => (hop, tested),
@@ -318,25 +357,30 @@ fn tunnel(stretch: usize, Leg { host, next }: &Leg, goal: &str) -> Draft {
             );
         }
     };
-    let next = if hop.peer.nickname.is_empty() {
-        &hop.peer.name
-    } else {
-        &hop.peer.nickname
-    };
+    let next = label(&hop.peer);
+    let measured = tested.as_ref().and_then(|it| it.loss.as_ref());
     let rtt = tested.as_ref().and_then(|it| it.test.as_ref());
     let words = [
         Some(format!("to {next} by {} ({})", hop.tunnel, hop.reason)),
         hop.encrypted.then(|| "encrypted".to_owned()),
         hop.mtu_bytes.map(|bytes| format!("mtu {bytes}")),
         rtt.map(|test| format!("rtt {}", millis(test.rtt_us))),
+        measured.map(|it| format!("loss {}", crate::loss::cell(it))),
         hop.relay_reason
             .as_ref()
             .map(|why| format!("a relay ({why})")),
     ];
     let mut step = step(Vec::from_iter(words.into_iter().flatten()).join(", "));
-    let guess = format!(
-        "{next} is down or overloaded, or a firewall between {host} and {next} drops the tunnel's packets"
-    );
+    step.step.guess = loss(leg).and(measured).map(|it| {
+        if it.is_full() {
+            format!("bulk traffic from {host} to {next} takes all the bandwidth")
+        } else {
+            "the network between the hosts loses packets".to_owned()
+        }
+    });
+    let guess = step.step.guess.clone().unwrap_or_else(|| {
+        format!("{next} is down or overloaded, or a firewall between {host} and {next} drops the tunnel's packets")
+    });
     if tested.as_ref().is_some_and(|it| !it.answered) {
         step.fault = Some((
             format!("{next} does not answer probes of the {} tunnel", hop.tunnel),
@@ -368,6 +412,8 @@ pub(super) fn mtu(evidence: &Evidence) -> Option<Step> {
     .step;
     if answered.contains(&Packet::Large) {
         step.result = Verdict::Passed;
+    } else if evidence.losses().next().is_some() {
+        step.detail = format!("packets of {bytes} bytes got no reply, which the loss can explain");
     } else if answered.contains(&Packet::Echo) {
         let seen = last_seen(evidence, &evidence.track(Packet::Large));
         (step.result, step.detail) = (

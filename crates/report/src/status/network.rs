@@ -6,10 +6,9 @@ use std::fmt::Write as _;
 use api::v1::hosts::{Host, HostState};
 use api::v1::status::{Connection, Status};
 
-use super::duration;
 use super::tables::{WIDTH_MAX, path};
 use crate::hosts::{label, some_of, version};
-use crate::ping::millis;
+use crate::ping::{duration, millis};
 use crate::table::table;
 
 /// The most rows. Hosts with a problem come first.
@@ -113,7 +112,9 @@ fn row(host: &Host, link: Option<&Connection>, is_own: bool) -> Vec<String> {
     let cells = [
         Some(label(host).to_owned()),
         Some(health),
-        is_own.then(|| "this host".to_owned()).or(link.map(path)),
+        is_own
+            .then(|| "this host".to_owned())
+            .or_else(|| link.map(path)),
         tunnel.and_then(|it| it.rtt_us).map(millis),
         tunnel
             .and_then(|it| it.loss.as_ref())

@@ -99,6 +99,11 @@ fn a_path_that_loses_everything_alike_is_shown_and_gives_way_to_a_relay() {
         (15..=45).contains(&(loss.probes_lost * 100 / loss.probes_sent)),
         "{loss:?}"
     );
+    let explained = hosts[0].weft(&["explain", "10.32.0.1", TO]).out;
+    assert!(
+        explained.contains("The tunnel from a to b has a loss of "),
+        "{explained}"
+    );
     let metrics = hosts[0]
         .namespace
         .within(|| request("GET", "/metrics"))

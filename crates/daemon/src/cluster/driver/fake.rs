@@ -139,7 +139,7 @@ impl FakePlane {
 }
 
 impl DataPlane for FakePlane {
-    fn sent_bytes(&self, _: wire::LinkId) -> Option<u64> {
+    fn sent_bytes(&self, _: LinkId) -> Option<u64> {
         None
     }
 

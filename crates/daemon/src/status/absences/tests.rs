@@ -1,3 +1,5 @@
+//! Tests of the table of absent peers.
+
 use super::*;
 
 const PEER: PeerName = PeerName::from_u64(7);

@@ -4,9 +4,10 @@
 
 use wire::ethernet::ETHERNET_HEADER_BYTES as ETHERNET_BYTES;
 
-use super::PROBE_IDS;
 use crate::sleeve::pmtu::LIVENESS_PROBE_BYTES;
 
+/// How many probe numbers there are. Probing pauses while all are outstanding.
+pub(crate) const PROBE_IDS: u8 = 40;
 /// The frame length of the small probe with the number 0.
 const SMALL_BYTES: usize = LIVENESS_PROBE_BYTES + 1;
 /// The bounds of the MTU from which large probes count down. Below the first there are none.
