@@ -41,9 +41,11 @@ pub const FAILURE_DETECTION_MAX: Duration = READ_DEADLINE.saturating_add(Duratio
 /// The interval between TCP heartbeats, which are sent regardless of other traffic.
 pub(crate) const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(30);
 /// The longest silence on a live link, given that every peer sends heartbeats regardless of other traffic.
-const SILENCE_MAX: Duration = HEARTBEAT_INTERVAL.saturating_add(Duration::from_secs(5));
+pub(crate) const SILENCE_MAX: Duration = HEARTBEAT_INTERVAL.saturating_add(Duration::from_secs(5));
 /// How long a Weft peer has to reply over TCP after the tunnels have failed.
 pub(crate) const REPLY_TIME: Duration = Duration::from_secs(4);
+/// The same while its datagrams still arrive.
+const REPLY_TIME_MAX: Duration = Duration::from_secs(25);
 /// A link with more unwritten bytes than this in the I/O shell is congested, and relayed messages for it are dropped.
 pub(crate) const CONGESTED_BYTES: usize = 4 << 20;
 
@@ -169,6 +171,10 @@ pub(crate) struct ReadyLink {
     pub(crate) is_detoured: bool,
     /// When to check whether the link is silent on all paths, and if so dial its peer again.
     pub(crate) redial_at: Option<Instant>,
+    /// Whether the last such check has found it silent.
+    pub(crate) was_silent: bool,
+    /// When a heartbeat or probe last arrived through a tunnel.
+    pub(crate) datagram_at: Option<Instant>,
     /// When the next heartbeat message is due on this link.
     pub(crate) heartbeat_at: Instant,
     /// When the overlay reported that the tunnel, which had worked, stopped working.
@@ -208,6 +214,8 @@ impl ReadyLink {
             has_tunnel: false,
             is_detoured: false,
             redial_at: None,
+            was_silent: false,
+            datagram_at: None,
             features: Arc::new(features),
             is_connection: false,
             admission: Admission::Open,
@@ -349,9 +357,14 @@ impl Link {
         let failed_at = ready.tunnel_failed_at.filter(|at| heard_at < *at);
         // A Weft peer was asked for a reply when the tunnel failed. Weave Net only sends its heartbeats.
         let asked_at = failed_at.filter(|_| ready.has_capability(DELTA_CAPABILITY));
+        // While datagrams arrive, the path is probably lossy and TCP is backing off.
+        let deadline = |asked_at: Instant| {
+            let extended = ready.datagram_at.map_or(asked_at, |at| at + REPLY_TIME);
+            extended.clamp(asked_at + REPLY_TIME, asked_at + REPLY_TIME_MAX)
+        };
         Some(Silence {
             is_awaited: failed_at.is_some(),
-            silent_at: asked_at.map_or(heard_at + SILENCE_MAX, |at| at + REPLY_TIME),
+            silent_at: asked_at.map_or(heard_at + SILENCE_MAX, deadline),
         })
     }
 

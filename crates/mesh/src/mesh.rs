@@ -65,7 +65,7 @@ use table::LinkTable;
 use timers::{TimerKind, Timers};
 use topology::Topology;
 
-pub use gossiping::{GossipContent, UnicastError};
+pub use gossiping::{GossipContent, QUERY_CHANNEL, UnicastError};
 pub use snapshot::MeshSnapshot;
 
 /// One peer's part of the mesh. Performs no I/O.
@@ -301,6 +301,13 @@ impl Mesh {
     pub fn note_udp_address(&mut self, link: LinkId, address: Option<SocketAddr>) {
         if let Some(ready) = self.table.get_mut(link).and_then(|it| it.ready_mut()) {
             ready.udp_address = address;
+        }
+    }
+
+    /// Records when a datagram last arrived from the peer of a connection.
+    pub fn note_datagram(&mut self, link: LinkId, at: Option<Instant>) {
+        if let Some(ready) = self.table.get_mut(link).and_then(|it| it.ready_mut()) {
+            ready.datagram_at = at;
         }
     }
 

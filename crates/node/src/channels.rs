@@ -12,7 +12,7 @@ pub(crate) enum Owner {
 }
 
 /// The channel of those queries.
-pub(crate) const QUERIES: &str = "weft-query";
+pub(crate) const QUERIES: &str = mesh::QUERY_CHANNEL;
 /// The largest message of that channel that is given to the shell.
 pub(crate) const QUERY_BYTES_MAX: usize = 256 << 10;
 

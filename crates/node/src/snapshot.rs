@@ -122,6 +122,15 @@ impl NodeSnapshot {
         for tunnel in tunnels.iter_mut().filter(|it| silent.contains(&it.link)) {
             tunnel.reason = SelectionReason::NoResponse;
         }
+        let detoured = mesh.connections.iter().filter(|it| it.is_detoured);
+        let detoured = BTreeSet::from_iter(detoured.map(|it| it.link));
+        for tunnel in tunnels.iter_mut().filter(|it| detoured.contains(&it.link)) {
+            let lossy = tunnel
+                .loss
+                .avoided
+                .map(|(kind, _)| SelectionReason::PreferredLossy(kind));
+            tunnel.reason = lossy.unwrap_or(tunnel.reason);
+        }
         NodeStatus {
             mesh,
             tunnels,

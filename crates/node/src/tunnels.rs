@@ -103,6 +103,7 @@ impl Tunnels {
         let link = event.link;
         self.touch().handle_tunnel_event(event, now);
         mesh.note_udp_address(link, self.overlay.sleeve_address(link));
+        mesh.note_datagram(link, self.overlay.heard_at(link));
     }
 
     /// Somebody wants to know whether one works now.

@@ -14,6 +14,7 @@
 mod load;
 mod meter;
 
+use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use crate::kind::Kind;
@@ -31,6 +32,12 @@ const INVESTIGATION_INTERVAL: Duration = Duration::from_millis(100);
 /// An investigation has this many periods of this length. A verdict needs loss in all, so a short outage gets none.
 const PERIODS: u8 = 3;
 const PERIOD: Duration = Duration::from_secs(5);
+/// While an investigation sends large probes, one in so many is small, for comparison.
+const REFERENCE_ROUNDS: u32 = 3;
+/// A link is unstable if all its tunnels have failed so often within [`UNSTABLE_TIME`].
+pub const UNSTABLE_FAILURES: usize = 3;
+/// How long a failure of all tunnels of a link is remembered.
+pub const UNSTABLE_TIME: Duration = Duration::from_mins(2);
 /// The pause after an investigation, on a busy and on an idle link.
 const BUSY_REST: Duration = Duration::from_secs(10);
 const IDLE_REST: Duration = Duration::from_secs(40);
@@ -51,6 +58,8 @@ pub struct LinkLoss {
     pub needs_relay: bool,
     /// Whether a measurement on demand is in progress.
     pub is_measuring: bool,
+    /// Until when the link counts as unstable, because its tunnels keep failing and recovering.
+    pub unstable_until: Option<Instant>,
 }
 
 /// A probe to send.
@@ -82,6 +91,9 @@ pub(crate) struct LossWatch {
     busy_until: Option<Instant>,
     probe_at: Option<Instant>,
     train_left: u8,
+    rounds: u32,
+    /// When the last tunnel failed, the last few times.
+    failures: VecDeque<Instant>,
     investigation: Option<Investigation>,
     /// When the next investigation begins, if there is a reason for one.
     investigate_at: Option<Instant>,
@@ -99,6 +111,8 @@ impl LossWatch {
             busy_until: None,
             probe_at: None,
             train_left: 0,
+            rounds: 0,
+            failures: VecDeque::new(),
             investigation: None,
             investigate_at: None,
             rest_until: None,
@@ -108,12 +122,37 @@ impl LossWatch {
 
     /// Records that a tunnel works, for the first time or again.
     pub(crate) fn handle_established(&mut self, tunnel: usize, now: Instant) {
-        self.meters[tunnel].forget_outstanding();
+        self.meters[tunnel].note_recovery();
         let is_candidate = !self.meters[tunnel].has_verdict();
         if is_candidate && self.meters.iter().any(LossMeter::is_avoided) {
             self.investigate_at = Some(now);
         }
         self.schedule_probe(now);
+    }
+
+    /// Records that no tunnel works any more.
+    pub(crate) fn handle_failure(&mut self, now: Instant) {
+        if self.failures.len() == UNSTABLE_FAILURES {
+            self.failures.pop_front();
+        }
+        self.failures.push_back(now);
+    }
+
+    /// Returns whether there is a finding that a new link to the same peer should inherit.
+    pub(crate) fn has_finding(&self) -> bool {
+        !self.is_settled() || !self.failures.is_empty()
+    }
+
+    /// Continues with the findings of the previous link to the same peer, if that had the same tunnels.
+    pub(crate) fn inherit(&mut self, previous: Self, now: Instant) {
+        let kinds = |it: &Self| Vec::from_iter(it.meters.iter().map(LossMeter::kind));
+        if kinds(self) == kinds(&previous) {
+            (self.meters, self.failures) = (previous.meters, previous.failures);
+            self.meters.iter_mut().for_each(LossMeter::note_recovery);
+            if !self.is_settled() {
+                self.suspect(now);
+            }
+        }
     }
 
     /// Records that the link carries traffic.
@@ -130,9 +169,6 @@ impl LossWatch {
     /// Records the acknowledgement of a loss probe.
     pub(crate) fn handle_ack(&mut self, tunnel: usize, id: u8, now: Instant) {
         let finding = self.meters[tunnel].record_ack(id, self.load.is_steady(now), now);
-        if finding.has_loss {
-            self.load.note_loss(now);
-        }
         if finding.has_loss || finding.is_queued {
             self.suspect(now);
         }
@@ -190,11 +226,17 @@ impl LossWatch {
             Vec::from_iter(usable.iter().filter(is_due).copied()),
             self.load.is_bulk(now),
         );
+        self.rounds = self.rounds.wrapping_add(1);
+        let is_reference = is_large
+            && self.investigation.is_some()
+            && self.rounds.is_multiple_of(REFERENCE_ROUNDS);
         let probe = |tunnel: usize| {
+            // The probes of the TCP tunnel are always small.
+            let is_reference = is_reference && self.meters[tunnel].kind() != Kind::Tcp;
             Some(LossProbe {
                 tunnel,
-                id: self.meters[tunnel].next_id(now)?,
-                is_large,
+                id: self.meters[tunnel].next_id(is_reference, now)?,
+                is_large: is_large && !is_reference,
             })
         };
         tunnels.into_iter().filter_map(probe).collect()
@@ -229,6 +271,8 @@ impl LossWatch {
             avoided: summary.map(|summary| (self.meters[preferred].kind(), summary)),
             needs_relay: preferred == active && has_waited,
             is_measuring: self.train_left > 0,
+            unstable_until: (self.failures.len() == UNSTABLE_FAILURES)
+                .then(|| self.failures[0] + UNSTABLE_TIME),
         }
     }
 
@@ -298,7 +342,9 @@ impl LossWatch {
     }
 
     fn is_settled(&self) -> bool {
-        let is_fine = |it: &LossMeter| it.quality() == PathQuality::Clean && !it.is_avoided();
+        let is_fine = |it: &LossMeter| {
+            it.quality() == PathQuality::Clean && !it.is_avoided() && !it.is_undecided()
+        };
         self.meters.iter().all(is_fine)
     }
 }

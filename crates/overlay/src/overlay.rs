@@ -16,7 +16,7 @@ use wire::{LinkId, PeerName};
 use crate::capabilities::{Capabilities, Capability};
 use crate::kind::{Kind, ProbeRequest, TunnelEvent, TunnelParams};
 use crate::liveness::TunnelLiveness;
-use crate::loss::LinkLoss;
+use crate::loss::{LinkLoss, LossWatch};
 use crate::offer::{NegotiatedPaths, PathOffer};
 use crate::protection::{Cipher, Protection};
 use crate::renewal::{KeyStatus, Renewal, RenewalConfig, RenewalOutput};
@@ -25,6 +25,10 @@ use crate::starvation::Starvation;
 use crate::table::Neighbour;
 use crate::ticks::Ticks;
 use crate::tunnel::{LocalConfig, StreamRequest, TunnelConfig};
+
+/// For how long, and for how many peers, the findings about loss outlast a connection.
+const LOSS_MEMORY: Duration = Duration::from_mins(1);
+const LOSS_FINDINGS_MAX: usize = 64;
 
 /// What the overlay needs to know about a connection.
 #[derive(Clone)]
@@ -165,6 +169,8 @@ struct Connection {
     /// The key, if there is one that is not renewed.
     key: Option<Arc<SessionKey>>,
     paths: Option<NegotiatedPaths>,
+    /// When the connection last had an input or a timer.
+    active_at: Instant,
     /// What was published last.
     published: Option<Arc<Neighbour>>,
     /// The connection's next timer, as entered in the overlay's timetable.
@@ -186,6 +192,8 @@ pub struct Overlay {
     keying: RenewalSettings,
     connections: BTreeMap<LinkId, Connection>,
     registered: BTreeMap<PeerName, LinkId>,
+    /// What ended connections have found out about loss, by peer, oldest first. Heavy loss also ends connections.
+    loss_findings: VecDeque<(PeerName, Instant, LossWatch)>,
     /// How many connections were ever registered.
     serials: u64,
     /// What each connection is due for.
@@ -215,6 +223,7 @@ impl Overlay {
             connections: BTreeMap::new(),
             timetable: BTreeSet::new(),
             registered: BTreeMap::new(),
+            loss_findings: VecDeque::new(),
             serials: 0,
             ticks: None,
             starvation: Starvation::default(),
@@ -239,6 +248,16 @@ impl Overlay {
         let (link, renewal) = (params.link, self.renewal(&params, now));
         match self.prepare(params, renewal, now) {
             Ok(mut connection) => {
+                self.loss_findings
+                    .retain(|(_, at, _)| now < *at + LOSS_MEMORY);
+                let position = self
+                    .loss_findings
+                    .iter()
+                    .position(|it| it.0 == connection.remote);
+                if let Some((.., previous)) = position.and_then(|it| self.loss_findings.remove(it))
+                {
+                    connection.selector.inherit_loss_findings(previous, now);
+                }
                 connection.selector.confirm(now);
                 self.register(link, connection, now);
             }
@@ -344,6 +363,7 @@ impl Overlay {
             renewal,
             key,
             paths,
+            active_at: now,
             published: None,
             due: None,
         })
@@ -407,6 +427,13 @@ impl Overlay {
         if self.registered.get(&connection.remote) == Some(&link) {
             self.registered.remove(&connection.remote);
             self.outputs.push_back(OverlayOutput::NeighboursChanged);
+            if let Some(findings) = connection.selector.into_loss_findings() {
+                if self.loss_findings.len() == LOSS_FINDINGS_MAX {
+                    self.loss_findings.pop_front();
+                }
+                self.loss_findings
+                    .push_back((connection.remote, connection.active_at, findings));
+            }
         }
     }
 
@@ -510,6 +537,11 @@ impl Overlay {
         self.connections.get(&link)?.selector.sleeve_address()
     }
 
+    /// Returns when a heartbeat or probe last arrived from the peer of a connection.
+    pub fn heard_at(&self, link: LinkId) -> Option<Instant> {
+        self.connections.get(&link)?.selector.liveness().heard_at
+    }
+
     /// Returns the number of connections.
     pub fn len(&self) -> usize {
         self.connections.len()
@@ -540,6 +572,7 @@ impl Overlay {
         let Some(connection) = self.connections.get_mut(&link) else {
             return;
         };
+        connection.active_at = now;
         while let Some(output) = connection.renewal.as_mut().and_then(Renewal::poll_output) {
             match output {
                 RenewalOutput::Keys(protection) => connection.selector.rekey(&protection, now),

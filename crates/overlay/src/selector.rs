@@ -422,6 +422,7 @@ impl PathSelector {
 
     /// Turns what the machines say into outputs and, if their health changed, a new choice.
     fn drain_machines(&mut self, now: Instant) {
+        let was_established = self.established;
         for index in 0..self.entries.len() {
             let is_out = |entry: &Entry| !entry.health.is_alive || entry.health.blocked.is_some();
             if self.entries[index].is_in_reserve && self.entries[..index].iter().all(is_out) {
@@ -433,6 +434,9 @@ impl PathSelector {
             while let Some(output) = self.entries[index].next_output() {
                 self.follow(index, output, now);
             }
+        }
+        if was_established && !self.established {
+            self.loss.handle_failure(now);
         }
     }
 

@@ -22,6 +22,9 @@ use crate::link::CONGESTED_BYTES;
 use crate::link::outbox::{OutboxItem, Topic};
 use crate::peers::{CacheLookup, ChangedEntries, EncodeCache, GossipSource, MergeResult};
 
+/// The channel of diagnostic queries. Their order does not matter, so they may take any route.
+pub const QUERY_CHANNEL: &str = "weft-query";
+
 /// What gossip keeps from one input to the next.
 pub(super) struct GossipState {
     pub(super) channels: Channels,
@@ -132,7 +135,25 @@ impl Gossip<'_> {
             destination,
             payload,
         };
-        self.relay_unicast(channel, destination, &message.encode())
+        let hop = self.relay_for_query(channel, destination);
+        self.relay_unicast(channel, hop.unwrap_or(destination), &message.encode())
+    }
+
+    /// Returns the relay that frames for a neighbour take, because its own link is dead or lossy. Only queries take this
+    /// way, and only at their source, so that no message can loop.
+    fn relay_for_query(&self, channel: &str, destination: PeerName) -> Option<PeerName> {
+        self.links
+            .connection_to(destination)
+            .filter(|_| channel == QUERY_CHANNEL)?;
+        let hop = *self.topology.established().unicast().get(&destination)?;
+        let onward = self
+            .topology
+            .peers
+            .get(hop)?
+            .adjacencies
+            .get(&destination)?;
+        let link = self.links.connection_to(hop)?;
+        (onward.established && self.links.may_receive(link, channel)).then_some(hop)
     }
 
     /// Synchronises a new connection. If the peer may lack our state (`is_news`), sends that of every channel.

@@ -96,7 +96,8 @@ impl Mesh {
             .put(&optional)
             .put(&ready.punched_port)
             .put(&(listing.ours.to_byte(), listing.theirs.to_byte()))
-            .put(&self.dials.sparse.has_traffic(ready.remote()));
+            .put(&self.dials.sparse.has_traffic(ready.remote()))
+            .put(&ready.was_silent);
         Some(out)
     }
 
@@ -137,6 +138,8 @@ impl Mesh {
             has_tunnel: false,
             is_detoured: false,
             redial_at: None,
+            was_silent: false,
+            datagram_at: None,
             // The last may have been almost a whole interval ago.
             heartbeat_at: now + HEARTBEAT_INTERVAL / 10,
             tunnel_failed_at: None,
@@ -191,6 +194,7 @@ impl Mesh {
         if from.take() == Some(true) {
             self.note_traffic(ready.remote(), now);
         }
+        ready.was_silent = from.take() == Some(true);
     }
 
     /// Writes, for a handover, whether the mesh is sparse (a partial mesh), and the silent neighbours that are being
@@ -269,6 +273,11 @@ impl Mesh {
         for (_, link) in Vec::from_iter(self.table.listed()) {
             self.gossip().sync_new_link(link, true);
             self.gossip().restart_differences(link);
+        }
+        for (_, link) in Vec::from_iter(self.table.connections()) {
+            if !self.table.ready(link).has_tunnel {
+                self.links().resume_without_tunnel(link, now);
+            }
         }
         self.links().greet_after_upgrade();
         self.rotation().resume(now);

@@ -49,6 +49,25 @@ fn a_connection_that_is_silent_on_all_paths_is_replaced_within_seconds() {
 }
 
 #[test]
+fn datagrams_postpone_the_verdict_and_a_handover_keeps_it() {
+    let mut net = mesh_of(2);
+    net.answers_half_open = false;
+    net.vanish(1);
+    net.unreachable.extend([0, 1]);
+    net.run(secs(3));
+    let [link, _] = block_tunnels(&mut net);
+    for _ in 0..24 {
+        net.meshes[0].note_datagram(link, Some(net.now));
+        net.run(secs(1));
+        assert_eq!(response(&net), Response::Awaited);
+    }
+    assert_eq!(net.seen[0].introduced, []);
+    net.run(secs(2));
+    net.reload(0, config(0));
+    assert_eq!(response(&net), Response::Silent);
+}
+
+#[test]
 fn a_peer_that_responds_over_tcp_is_not_dialled_again() {
     let mut net = mesh_of(2);
     let old = block_tunnels(&mut net);

@@ -1,4 +1,4 @@
-//! The rate at which a link sends, which tells a full path from a faulty one.
+//! The rate at which a link sends. Only a link under load can be full.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -7,10 +7,6 @@ use std::time::{Duration, Instant};
 const INTERVAL: Duration = Duration::from_millis(900);
 /// The rates of this long describe the current load.
 const WINDOW: Duration = Duration::from_secs(5);
-/// A rate counts as one that the path can carry if no loss was seen within this time of it.
-const LOSS_MARGIN: Duration = Duration::from_secs(10);
-/// How long such a rate is remembered.
-const PEAK_MEMORY: Duration = Duration::from_mins(10);
 /// In bytes per second: the least load that can fill a path, 0.5 Mbit/s.
 const LOAD_MIN: u64 = 62_500;
 /// In bytes per second: a load that TCP cannot sustain on a path with random loss, 200 Mbit/s.
@@ -21,9 +17,6 @@ const LOAD_HEAVY: u64 = 25_000_000;
 pub(super) struct Load {
     reading: Option<(Instant, u64)>,
     rates: VecDeque<(Instant, u64)>,
-    /// The highest rate that the path has lately carried without loss.
-    peak: Option<(Instant, u64)>,
-    lost_at: Option<Instant>,
 }
 
 impl Load {
@@ -36,20 +29,10 @@ impl Load {
             }
             let millis = u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX);
             let rate = bytes.saturating_sub(before).saturating_mul(1000) / millis;
+            self.rates.retain(|(at, _)| now < *at + WINDOW);
             self.rates.push_back((now, rate));
         }
         self.reading = Some((now, bytes));
-        self.peak.take_if(|(at, _)| *at + PEAK_MEMORY < now);
-        while let Some((at, rate)) = self.rates.pop_front_if(|(at, _)| *at + LOSS_MARGIN < now) {
-            let was_clean = self.lost_at.is_none_or(|lost| lost + LOSS_MARGIN < at);
-            if was_clean && self.peak.is_none_or(|(_, peak)| peak <= rate) {
-                self.peak = Some((at, rate));
-            }
-        }
-    }
-
-    pub(super) const fn note_loss(&mut self, now: Instant) {
-        self.lost_at = Some(now);
     }
 
     /// Returns whether the link sends so much that large probes add little.
@@ -57,19 +40,15 @@ impl Load {
         self.mean(now) >= LOAD_MIN
     }
 
-    /// Returns whether the link sends at an even rate, as TCP does through a bottleneck. With random loss it stalls.
+    /// Returns whether the link sends at an even rate, as it does through a bottleneck.
     pub(super) fn is_steady(&self, now: Instant) -> bool {
         let (least, most) = (self.current(now).min(), self.current(now).max());
         self.is_bulk(now) && self.current(now).count() >= 3 && least >= most.map(|it| it / 3)
     }
 
-    /// Returns whether the load explains the loss of `lost` in `sent` probes: the path still delivers nearly as much as
-    /// it did without loss.
-    pub(super) fn explains_loss(&self, lost: u32, sent: u32, now: Instant) -> bool {
-        let mean = self.mean(now);
-        let delivered = mean / u64::from(sent.max(1)) * u64::from(sent - lost);
-        let peak = self.peak.map_or(0, |(_, rate)| rate);
-        mean >= LOAD_HEAVY || (self.is_steady(now) && delivered >= peak / 4 * 3)
+    /// Returns whether the link sends more than a faulty path would let it.
+    pub(super) fn is_heavy(&self, now: Instant) -> bool {
+        self.mean(now) >= LOAD_HEAVY
     }
 
     fn current(&self, now: Instant) -> impl Iterator<Item = u64> {

@@ -11,7 +11,7 @@ use crate::kind::Kind;
 use crate::loss_probe::PROBE_IDS;
 
 /// After this long an outstanding probe is forgotten, and counts neither way.
-const OUTSTANDING_TIME: Duration = Duration::from_secs(10);
+const OUTSTANDING_TIME: Duration = Duration::from_secs(30);
 /// The loss rate covers this long, in buckets of the second length.
 const WINDOW: Duration = Duration::from_secs(60);
 const BUCKET: Duration = Duration::from_secs(10);
@@ -22,6 +22,8 @@ const CLEAN_PERCENT: u32 = 2;
 /// The fewest probes in a period, and in an investigation, that allow a conclusion.
 const PERIOD_PROBES_MIN: u32 = 15;
 const VERDICT_PROBES_MIN: u32 = 45;
+/// The most periods that add up to one verdict, if the TCP link is so slow that few acknowledgements arrive.
+const PERIODS_MAX: usize = 12;
 /// The least delay that counts as a standing queue.
 const QUEUE_MIN: Duration = Duration::from_millis(20);
 /// The TCP tunnel hides loss, so a probe that it delays by this much counts as retransmitted.
@@ -97,6 +99,17 @@ impl Tally {
     }
 }
 
+/// A probe that has not been acknowledged.
+#[derive(Debug, Clone, Copy)]
+struct Outstanding {
+    id: u8,
+    sent_at: Instant,
+    /// Whether it is a small probe among large ones, which serves only to compare the two.
+    is_reference: bool,
+    /// Whether the tunnel has recovered since. Its loss then says nothing about the path as it is now.
+    is_outdated: bool,
+}
+
 /// A finished period of an investigation.
 #[derive(Debug, Clone, Copy)]
 struct Period {
@@ -111,13 +124,15 @@ struct Period {
 pub(super) struct LossMeter {
     kind: Kind,
     next_id: u8,
-    outstanding: VecDeque<(u8, Instant)>,
+    outstanding: VecDeque<Outstanding>,
     has_answered: bool,
     buckets: VecDeque<(Instant, Tally)>,
     base_rtt: Option<(Instant, Duration)>,
     /// The probes and the lowest round-trip time of the current period.
     current: (Tally, Option<Duration>),
     periods: Vec<Period>,
+    /// The small probes that were sent among large ones in those periods.
+    reference: Tally,
     verdict: Option<PathQuality>,
     queue_delay: Duration,
     /// Since when it is avoided, and until when at least.
@@ -137,6 +152,7 @@ impl LossMeter {
             base_rtt: None,
             current: Default::default(),
             periods: Vec::new(),
+            reference: Tally::default(),
             verdict: None,
             queue_delay: Duration::ZERO,
             avoided: None,
@@ -184,40 +200,56 @@ impl LossMeter {
     }
 
     /// Returns the number for a probe that is sent now, unless all are in use.
-    pub(super) fn next_id(&mut self, now: Instant) -> Option<u8> {
+    pub(super) fn next_id(&mut self, is_reference: bool, now: Instant) -> Option<u8> {
         if self.outstanding.len() >= PROBE_IDS.into() {
-            return None;
+            self.outstanding.pop_front_if(|it| it.is_outdated)?;
         }
         let id = self.next_id;
         self.next_id = (id + 1) % PROBE_IDS;
-        self.outstanding.push_back((id, now));
+        self.outstanding.push_back(Outstanding {
+            id,
+            sent_at: now,
+            is_reference,
+            is_outdated: false,
+        });
         Some(id)
     }
 
-    /// Forgets the probes of an outage, which say nothing about the path as it is now.
-    pub(super) fn forget_outstanding(&mut self) {
-        self.outstanding.clear();
+    /// Records that the tunnel has recovered. If only the TCP link had stalled, the acknowledgements are about to arrive.
+    pub(super) fn note_recovery(&mut self) {
+        for probe in &mut self.outstanding {
+            probe.is_outdated = true;
+        }
     }
 
     pub(super) fn expire(&mut self, now: Instant) {
         self.outstanding
-            .retain(|(_, at)| now < *at + OUTSTANDING_TIME);
+            .retain(|it| now < it.sent_at + OUTSTANDING_TIME);
         self.buckets.retain(|(at, _)| now < *at + WINDOW);
     }
 
     pub(super) fn record_ack(&mut self, id: u8, is_loaded: bool, now: Instant) -> Finding {
-        let Some(skipped) = self.outstanding.iter().position(|(it, _)| *it == id) else {
+        let Some(position) = self.outstanding.iter().position(|it| it.id == id) else {
             return Finding::default();
         };
-        let rtt = now.saturating_duration_since(self.outstanding[skipped].1);
-        self.outstanding.drain(..=skipped);
+        let acked = self.outstanding[position];
+        let rtt = now.saturating_duration_since(acked.sent_at);
         self.has_answered = true;
-        let lost = u32::try_from(skipped).unwrap_or_default();
-        let mut tally = Tally {
-            sent: lost + 1,
-            lost,
-        };
-        self.count(tally, now);
+        let mut tally = Tally::default();
+        let decided = self.outstanding.drain(..=position);
+        for probe in decided.filter(|it| it.is_outdated == acked.is_outdated) {
+            let sum = if probe.is_reference {
+                &mut self.reference
+            } else {
+                &mut tally
+            };
+            let lost = (probe.id != id).into();
+            *sum = sum.plus(Tally { sent: 1, lost });
+        }
+        let lost = tally.lost;
+        if tally.sent > 0 {
+            self.count(tally, now);
+        }
         let delay = rtt - self.update_base_rtt(rtt, is_loaded, now);
         tally.lost += u32::from(self.kind == Kind::Tcp && delay >= RETRANSMISSION_DELAY);
         let (current, rtt_min) = self.current;
@@ -238,7 +270,32 @@ impl LossMeter {
 
     pub(super) fn begin_periods(&mut self) {
         self.current = Default::default();
+        if !self.is_undecided() {
+            self.forget_periods();
+        }
+    }
+
+    /// Returns whether the last investigation has found loss, but had too few acknowledgements for a verdict.
+    pub(super) fn is_undecided(&self) -> bool {
+        let total = self.total();
+        total.lost > 0 && total.sent < VERDICT_PROBES_MIN && self.periods.len() < PERIODS_MAX
+    }
+
+    fn total(&self) -> Tally {
+        let tallies = self.periods.iter().map(|period| period.tally);
+        tallies.fold(Tally::default(), Tally::plus)
+    }
+
+    fn forget_periods(&mut self) {
         self.periods.clear();
+        self.reference = Tally::default();
+    }
+
+    /// Returns whether small probes were spared the loss of large ones. A policer or a queue counts bytes, and a fault does
+    /// not.
+    fn spares_small_probes(&self, large: Tally) -> bool {
+        let expected = self.reference.sent * large.lost / large.sent.max(1);
+        expected >= 3 && self.reference.lost <= expected / 4
     }
 
     /// Ends a period of an investigation. Returns whether the period had loss or a standing queue.
@@ -253,7 +310,7 @@ impl LossMeter {
             // The TCP tunnel's own traffic delays its probes.
             is_loss_explained: queue_delay.is_some()
                 || (self.kind == Kind::Tcp && load.is_bulk(now))
-                || load.explains_loss(tally.lost, tally.sent, now),
+                || load.is_heavy(now),
         });
         tally.lost > 0 || queue_delay.is_some()
     }
@@ -261,7 +318,7 @@ impl LossMeter {
     /// Draws the conclusion from the periods of an investigation.
     pub(super) fn judge(&mut self, now: Instant) {
         let tallies = || self.periods.iter().map(|period| period.tally);
-        let total = tallies().fold(Tally::default(), Tally::plus);
+        let total = self.total();
         if total.sent < VERDICT_PROBES_MIN {
             // A tunnel that is down or closed gets a fresh verdict when it returns.
             if total.sent == 0 && self.avoided.is_none_or(|(_, until)| until <= now) {
@@ -272,7 +329,9 @@ impl LossMeter {
         let keeps_losing = total.reaches(LOSSY_PERCENT)
             && tallies().filter(|it| it.lost > 0).count() > 1
             && tallies().all(|it| it.lost > 0 || it.sent < PERIOD_PROBES_MIN);
-        let is_explained = self.periods.iter().any(|it| it.is_loss_explained);
+        let explained = self.periods.iter().filter(|it| it.is_loss_explained);
+        let is_explained =
+            2 * explained.count() > self.periods.len() || self.spares_small_probes(total);
         let queue_delay = self.periods.iter().map(|it| it.queue_delay).min().flatten();
         let quality = match self.quality() {
             // More traffic does not turn a faulty path into a full one.

@@ -5,7 +5,7 @@ use std::time::Instant;
 use wire::message::OverlayControl;
 
 use super::{PathSelector, SelectorOutput, TunnelHealth, choose_tunnel};
-use crate::loss::LinkLoss;
+use crate::loss::{LinkLoss, LossWatch};
 
 impl PathSelector {
     /// Records how many bytes of frames the link has sent so far.
@@ -19,6 +19,16 @@ impl PathSelector {
         tunnels.map_or_else(LinkLoss::default, |(preferred, active)| {
             self.loss.status(preferred, active)
         })
+    }
+
+    /// Ends the connection, and returns its findings if the next one to the same peer should know them.
+    pub(crate) fn into_loss_findings(self) -> Option<LossWatch> {
+        Some(self.loss).filter(LossWatch::has_finding)
+    }
+
+    /// Continues with the findings of the previous connection.
+    pub(crate) fn inherit_loss_findings(&mut self, previous: LossWatch, now: Instant) {
+        self.loss.inherit(previous, now);
     }
 
     /// Returns the tunnel to use: the preferred one, unless that is avoided and another is clean.
@@ -74,8 +84,7 @@ impl PathSelector {
             let entry = &self.entries[*index];
             entry.has_worked && entry.health.is_alive && !entry.health.on_hold
         };
-        let all = (0..self.entries.len()).filter(|_| self.established);
-        let usable = Vec::from_iter(all.filter(is_usable));
+        let usable = Vec::from_iter((0..self.entries.len()).filter(is_usable));
         for probe in self.loss.handle_timeout(self.best, &usable, now) {
             let machine = self.entries[probe.tunnel].machine.as_ref();
             let probe = machine.and_then(|it| it.loss_probe(probe.id, probe.is_large));

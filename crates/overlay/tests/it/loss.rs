@@ -108,15 +108,12 @@ fn a_short_outage_and_slight_loss_get_no_verdict() {
 }
 
 #[test]
-fn a_path_that_the_load_fills_is_called_full_and_kept_but_one_that_collapses_is_not() {
-    for (before, after, quality) in [
-        (MBIT, 50 * MBIT, PathQuality::Full),
-        (100 * MBIT, 10 * MBIT, PathQuality::Lossy),
-    ] {
+fn a_policed_path_is_called_full_and_kept_but_one_with_random_loss_under_load_is_not() {
+    for (lost_bytes_min, quality) in [(500, PathQuality::Full), (0, PathQuality::Lossy)] {
         let mut pair = busy(Kind::Sleeve, 1);
-        pair.bytes_per_sec = before;
+        pair.bytes_per_sec = 10 * MBIT;
         pair.run(60);
-        (pair.bytes_per_sec, pair.loss_percent) = (after, [(Kind::Sleeve, 30)].into());
+        (pair.lost_bytes_min, pair.loss_percent) = (lost_bytes_min, [(Kind::Sleeve, 20)].into());
         let used = tunnels_during(&mut pair, 120);
         let LinkLoss {
             active, avoided, ..
@@ -145,4 +142,14 @@ fn an_idle_link_notices_loss_and_is_quiet_again_after_it() {
     pair.run(100);
     assert!(pair.sent.len() <= 44, "{}", pair.sent.len());
     assert_eq!(loss(&pair).avoided, None);
+}
+
+#[test]
+fn a_new_connection_to_the_same_peer_keeps_avoiding_the_lossy_tunnel() {
+    let mut pair = busy(Kind::Sleeve, 1);
+    pair.loss_percent = [(Kind::Sleeve, 40)].into();
+    pair.run(30);
+    pair.reconnect();
+    pair.run(1);
+    assert_eq!(tunnels_during(&mut pair, 60), ["wireguard"]);
 }

@@ -21,6 +21,7 @@ const MTU_BYTES: usize = 1500;
 
 pub(crate) struct Pair {
     pub(crate) ends: [Overlay; 2],
+    params: Vec<ConnectionParams>,
     pub(crate) now: Instant,
     pub(crate) blocked: Vec<Kind>,
     /// How many probes of each kind were sent.
@@ -37,6 +38,8 @@ pub(crate) struct Pair {
     /// How many of a hundred probes of the first end each kind of tunnel loses, and the state of the random choice.
     pub(crate) loss_percent: BTreeMap<Kind, u64>,
     pub(crate) dice: u64,
+    /// Smaller packets are never lost, as behind a policer.
+    pub(crate) lost_bytes_min: usize,
     /// The rate at which the first end sends frames, and what it has sent.
     pub(crate) bytes_per_sec: u64,
     sent_bytes: u64,
@@ -107,6 +110,7 @@ impl Pair {
                 .filter(|it| *it != Capability::TcpTunnel)
                 .collect::<Capabilities>()
         };
+        let mut all_params = Vec::new();
         let ends = [0, 1].map(|n| {
             let local = LocalConfig {
                 port: PORT,
@@ -130,11 +134,13 @@ impl Pair {
                 punched_port: None,
                 overlays: Some(Overlay::feature_value(Kind::ALL)),
             };
+            all_params.push(params.clone());
             end.handle_connection_added(params, now);
             end
         });
         Self {
             ends,
+            params: all_params,
             now,
             blocked: Vec::new(),
             probes: BTreeMap::new(),
@@ -145,8 +151,17 @@ impl Pair {
             losses: 0,
             loss_percent: BTreeMap::new(),
             dice: 0,
+            lost_bytes_min: 0,
             bytes_per_sec: 0,
             sent_bytes: 0,
+        }
+    }
+
+    /// Replaces the connection with a new one.
+    pub(crate) fn reconnect(&mut self) {
+        for (n, end) in self.ends.iter_mut().enumerate() {
+            end.handle_connection_removed(LINKS[n]);
+            end.handle_connection_added(self.params[n].clone(), self.now);
         }
     }
 
@@ -197,7 +212,7 @@ impl Pair {
                 if n == 0 && fits(MTU_BYTES) {
                     self.sent.push((now, probe));
                 }
-                let is_lost = n == 0 && self.loses(kind);
+                let is_lost = n == 0 && packet_bytes >= self.lost_bytes_min && self.loses(kind);
                 if !fits(MTU_BYTES) {
                     let refusal = TunnelEventKind::from_signal(
                         kind,

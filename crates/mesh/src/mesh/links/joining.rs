@@ -180,7 +180,7 @@ impl Links<'_> {
         }
         let ready = self.table.ready_mut(id);
         if std::mem::replace(&mut ready.has_tunnel, works) != works {
-            ready.tunnel_failed_at = (!works).then_some(now);
+            (ready.tunnel_failed_at, ready.was_silent) = ((!works).then_some(now), false);
             if !works {
                 self.await_reply(id, now);
             }

@@ -12,7 +12,7 @@ use wire::LinkId;
 use super::Links;
 use crate::MeshOutput;
 use crate::dial_scheduler::{DialAttempt, ExpectedPeer};
-use crate::link::{Link, REPLY_TIME};
+use crate::link::{Link, READ_DEADLINE, REPLY_TIME, SILENCE_MAX};
 
 /// The interval between two dials to a silent peer.
 const REDIAL_INTERVAL: Duration = Duration::from_secs(5);
@@ -24,12 +24,31 @@ impl Links<'_> {
         self.schedule_redial(id, Some(now + REPLY_TIME));
     }
 
+    /// Continues to watch a connection that was handed over without a working tunnel.
+    pub(in crate::mesh) fn resume_without_tunnel(&mut self, id: LinkId, now: Instant) {
+        let was_silent = self.table.ready(id).was_silent;
+        let ago = |time| now.checked_sub(time).unwrap_or(now);
+        let heard_at = ago(if was_silent { SILENCE_MAX } else { REPLY_TIME });
+        let failed_at = if was_silent {
+            heard_at + REPLY_TIME
+        } else {
+            now
+        };
+        if let Some(link) = self.table.get_mut(id) {
+            link.deadline = heard_at + READ_DEADLINE;
+        }
+        self.table.due_at(heard_at + READ_DEADLINE);
+        self.table.ready_mut(id).tunnel_failed_at = Some(failed_at);
+        self.await_reply(id, now);
+    }
+
     /// Dials the peers of the silent connections whose turn it is.
     pub(super) fn redial_silent(&mut self, now: Instant) {
         let all = self.table.connections().map(|(_, id)| id);
         let is_due = |id: &LinkId| self.table.ready(*id).redial_at.is_some_and(|at| at <= now);
         for id in Vec::from_iter(all.filter(is_due)) {
             let silence = self.table.get(id).and_then(Link::silence);
+            self.table.ready_mut(id).was_silent = silence.is_some_and(|it| it.silent_at <= now);
             let next = match silence.map(|it| it.silent_at) {
                 Some(at) if at <= now => {
                     self.redial(id, now);
