@@ -334,7 +334,8 @@ fn find_all_faults(lab: &Lab) {
     );
     net.expect_pass(&[WEB, DB]);
     c.weft(&["stop"]).ok();
-    net.expect_stop(&[WEB, DB], ("tunnel", "a", false), "no working route to c");
+    let stopped = "db was on c, which was stopped";
+    net.expect_stop(&[WEB, DB], ("interface", DB, false), stopped);
 }
 
 #[test]

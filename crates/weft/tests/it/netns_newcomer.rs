@@ -397,6 +397,7 @@ rotate-keys | 0 | /renewed/0/nickname | "b"
 ping nobody | 1 | /error
 forget 192.168.77.2 192.168.77.9 | 0 | /targets | []"#;
 const LEFT: &str = r#"
+acknowledge peer-lost | 1 | /error
 rmpeer b | 0 | /taken/0/target | "b"
 rmpeer nobody | 1 | /taken | []
 dns-remove @ | 0 | /count | 1

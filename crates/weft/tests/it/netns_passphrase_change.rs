@@ -450,7 +450,7 @@ fn an_expelled_host_that_keeps_its_keys_neither_sends_nor_receives_nor_connects(
         expelled.weft(&["stop"]).ok();
         launch(expelled, &others[0], path);
         let status = wait_trouble(expelled, "passphrase-wrong");
-        assert!(status.contains("needs the new one"), "{status}");
+        assert!(status.contains("give both the same passphrase"), "{status}");
         others.iter().for_each(|host| host.wait_peers(2));
         let variables = format!(
             "EXPELLED_ADDRESS={address} EXPELLED_NAME={}\n",

@@ -133,12 +133,12 @@ fn a_peer_whose_datagrams_are_dropped_does_not_answer_though_its_link_stands() {
     let rules = "add table inet t; add chain inet t in { type filter hook input priority 0; }; \
                  add rule inet t in udp dport 6783-6785 drop";
     b.namespace.run("nft", &[rules]);
-    // Answers to earlier tests may be under way.
+    // UDP is blamed only once b has responded over TCP.
     let answer = wait_for("silence", || match a.weft(&["ping", "b"]) {
-        answer if answer.code == 1 => Ok(answer),
+        answer if answer.err.contains("(b) over UDP") => Ok(answer),
         answer => Err(format!("{answer:?}")),
     });
-    assert!(answer.err.contains("(b) over UDP"), "{answer:?}");
+    assert_eq!(answer.code, 1, "{answer:?}");
     assert!(answer.out.contains("\nlink "), "{answer:?}");
     let answer = a.weft(&["ping", "--json", "b"]);
     let ping: Value = serde_json::from_str(&answer.out).expect("one object");
