@@ -23,4 +23,5 @@ mod shortages;
 #[cfg(test)]
 pub(crate) mod tests;
 pub(crate) mod topology;
+pub(crate) mod underlay;
 pub mod v1;

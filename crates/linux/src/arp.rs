@@ -1,5 +1,6 @@
-//! Gratuitous ARP (RFC 5227 section 3, RFC 826): announces the MAC address that an IP address now has.
+//! ARP: reads the kernel's table, and announces the MAC address that an IP address now has (RFC 5227 section 3, RFC 826).
 
+use std::collections::BTreeMap;
 use std::io;
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -8,6 +9,33 @@ use socket2::Socket;
 use wire::ethernet::MacAddr;
 
 use crate::netlink::Link;
+
+/// What the kernel knows of a neighbour.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ArpEntry {
+    /// It has this MAC address.
+    Resolved(MacAddr),
+    /// It was asked for, and has not answered.
+    Unresolved,
+}
+
+/// Returns the ARP table of the calling thread's namespace. It is empty if it cannot be read.
+pub fn read_table() -> BTreeMap<Ipv4Addr, ArpEntry> {
+    let text = std::fs::read_to_string("/proc/thread-self/net/arp").unwrap_or_default();
+    let mut table = BTreeMap::new();
+    for line in text.lines() {
+        if let [address, _, flags, mac, ..] = Vec::from_iter(line.split_whitespace())[..]
+            && let Ok(address) = address.parse()
+        {
+            // An address can have an entry on each of several interfaces, and one answer is enough.
+            match mac.parse().ok().filter(|_| flags != "0x0") {
+                Some(mac) => drop(table.insert(address, ArpEntry::Resolved(mac))),
+                None => drop(table.entry(address).or_insert(ArpEntry::Unresolved)),
+            }
+        }
+    }
+    table
+}
 
 /// Broadcasts a gratuitous ARP request for each address, from a link in the calling thread's namespace.
 ///

@@ -17,7 +17,7 @@ compile_error!(
 );
 
 pub mod acl;
-mod arp;
+pub mod arp;
 pub mod attach;
 pub mod attach_config;
 pub mod attachments;

@@ -47,7 +47,7 @@ pub fn some_of(names: &[&str]) -> String {
 pub fn checks(hosts: &[Host]) -> Vec<Check> {
     let answered = Vec::from_iter(hosts.iter().filter(|it| it.state == HostState::Answered));
     let mut all = versions(&answered);
-    let findings = findings(hosts.get(1..).unwrap_or_default());
+    let findings = findings(hosts);
     all.extend((!findings.is_empty()).then(|| Check {
         findings,
         ..check("hosts", String::new())
@@ -104,7 +104,10 @@ fn versions(answered: &[&Host]) -> Vec<Check> {
 }
 
 /// Returns the conditions of other hosts, and a finding for each that has not answered.
-fn findings(others: &[Host]) -> Vec<Trouble> {
+fn findings(hosts: &[Host]) -> Vec<Trouble> {
+    let Some((own, others)) = hosts.split_first() else {
+        return Vec::new();
+    };
     let mut by_id = BTreeMap::<String, Vec<(&str, Trouble)>>::new();
     for host in others {
         let reported = host.troubles.iter().map(|it| Trouble {
@@ -113,6 +116,8 @@ fn findings(others: &[Host]) -> Vec<Trouble> {
         });
         let silence = match host.state {
             HostState::NoAnswer => Some("did not answer".to_owned()),
+            // Unless this host reports the loss, the operator has acknowledged it.
+            HostState::Lost if !own.troubles.iter().any(|it| it.id == Kind::PeerLost.id()) => None,
             HostState::Lost => {
                 let time = duration(host.absent_secs.unwrap_or_default());
                 Some(format!(

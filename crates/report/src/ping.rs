@@ -31,7 +31,7 @@ pub fn text(ping: &Ping) -> String {
     }
     if let Some(tunnel) = &ping.tunnel {
         line("tunnel", tunnel_words(tunnel));
-        if let Some(loss) = &tunnel.loss {
+        if let Some(loss) = tunnel.loss.as_ref().filter(|_| tunnel.answered) {
             let remark = if loss.is_full() {
                 "; the path is full"
             } else {

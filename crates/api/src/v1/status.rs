@@ -97,6 +97,8 @@ pub struct LostPeer {
     pub name: String,
     /// Its nickname.
     pub nickname: String,
+    /// Its address, if this host was connected to it.
+    pub address: Option<std::net::IpAddr>,
     /// For how long it has been unreachable.
     pub lost_secs: u64,
 }

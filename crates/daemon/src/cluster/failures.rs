@@ -118,6 +118,10 @@ fn condition(cause: FailureCause, peer: &str, error: &str) -> Condition {
             Kind::PeerNotListening,
             format!("{peer} refused the TCP connection, so Weft is probably not running there"),
         ),
+        FailureCause::Unreachable if error.ends_with(": network is unreachable") => (
+            Kind::NoRouteToPeer,
+            format!("cannot reach {peer}: network is unreachable"),
+        ),
         FailureCause::Unreachable => {
             let how = error
                 .split_once(": connect: ")

@@ -12,51 +12,66 @@ use futures_util::future::join_all;
 use node::{Detour, NodeSnapshot};
 use overlay::TunnelStatus;
 use overlay::loss::PathQuality;
-use wire::{LinkId, PeerName};
+use wire::PeerName;
 
 use super::responder::Responder;
 
+/// The longest and the shortest interval between two rounds.
 const PERIOD: Duration = Duration::from_secs(10);
+const PAUSE: Duration = Duration::from_secs(2);
 const TIMEOUT: Duration = Duration::from_millis(1700);
 /// The most links that can have a detour.
 const DETOURS_MAX: usize = 8;
 /// A path counts as clean if it has lost less than one in so many probes, and has had at least so many.
 const CLEAN_PROBES: u32 = 50;
 
-/// Starts and ends detours until the node stops.
+/// Starts and ends detours until the node stops. A link that replaces another takes over its detour.
 pub(crate) async fn watch(peers: Arc<Responder>) {
-    let mut relays: BTreeMap<LinkId, PeerName> = BTreeMap::new();
+    let mut relays: BTreeMap<PeerName, PeerName> = BTreeMap::new();
+    let mut changes = peers.driver.peer_changes();
     while let Ok(snapshot) = peers.driver.snapshot().await {
-        let lossy = snapshot.tunnels().iter();
-        let lossy = lossy
-            .filter(|it| it.loss.avoided.is_some())
-            .take(DETOURS_MAX);
+        let tunnels = snapshot.tunnels();
+        let lossy = Vec::from_iter(
+            tunnels
+                .iter()
+                .filter(|it| it.loss.avoided.is_some())
+                .take(DETOURS_MAX),
+        );
         let choose = |it| choose_relay(&peers, &snapshot, it, &relays);
-        let chosen = join_all(Vec::from_iter(lossy.map(choose))).await;
-        drop(snapshot);
+        let chosen = join_all(Vec::from_iter(lossy.iter().copied().map(choose))).await;
         let before = std::mem::replace(&mut relays, chosen.into_iter().flatten().collect());
-        for &link in before.keys().chain(relays.keys()) {
-            let is_wanted = relays.contains_key(&link);
-            // The driver's end shows in the next snapshot.
-            let _ = peers.driver.ask(Detour { link, is_wanted }).await;
+        for &TunnelStatus { link, remote, .. } in tunnels {
+            let is_wanted = relays.contains_key(&remote);
+            if is_wanted || before.contains_key(&remote) {
+                // The driver's end shows in the next snapshot.
+                let _ = peers.driver.ask(Detour { link, is_wanted }).await;
+            }
         }
-        tokio::time::sleep(PERIOD).await;
+        let is_idle = lossy.is_empty();
+        drop(snapshot);
+        if is_idle {
+            tokio::time::sleep(PERIOD).await;
+        } else {
+            changes.mark_unchanged();
+            tokio::time::sleep(PAUSE).await;
+            let _ = tokio::time::timeout(PERIOD - PAUSE, changes.changed()).await;
+        }
     }
 }
 
-/// Returns the link and its relay, if it is to have a detour. Both hops are measured before the other tunnels have had
+/// Returns the peer and its relay, if the link is to have a detour. Both hops are measured before the other tunnels have had
 /// their chance, so that the result is ready by then.
 async fn choose_relay(
     peers: &Responder,
     snapshot: &NodeSnapshot,
     tunnel: &TunnelStatus,
-    relays: &BTreeMap<LinkId, PeerName>,
-) -> Option<(LinkId, PeerName)> {
+    relays: &BTreeMap<PeerName, PeerName>,
+) -> Option<(PeerName, PeerName)> {
     if tunnel.loss.avoided?.0.name() != tunnel.name {
         return None;
     }
     let relay = snapshot.detour_relay(tunnel.remote)?;
-    let is_in_use = relays.get(&tunnel.link) == Some(&relay);
+    let is_in_use = relays.get(&tunnel.remote) == Some(&relay);
     let mut is_proven = true;
     for (from, to) in [(peers.us, relay), (relay, tunnel.remote)] {
         let tested: Option<Tunnel> = peers.ask(from, Query::Test(to.to_string()), TIMEOUT).await;
@@ -69,7 +84,7 @@ async fn choose_relay(
         }
         is_proven &= loss.as_ref().is_some_and(is_clean);
     }
-    (tunnel.loss.needs_relay && (is_proven || is_in_use)).then_some((tunnel.link, relay))
+    ((tunnel.loss.needs_relay && is_proven) || is_in_use).then_some((tunnel.remote, relay))
 }
 
 fn is_clean(loss: &Loss) -> bool {

@@ -18,7 +18,7 @@ use super::ping::Means;
 use super::responder::Responder;
 use crate::base::{clock, random, task};
 use crate::cluster::driver::Stopped;
-use crate::status::absences::{Absence, find_container};
+use crate::status::absences::{Absence, find_container, owners};
 use crate::status::topology::Topology;
 
 /// How long a peer may take to reply, and how long if it sends probes first.
@@ -436,8 +436,10 @@ async fn walk(
                 Next::Tunnel(Box::new(hop), tested)
             }
         };
+        // A host that has left the topology is still known to the allocator.
+        let owner = owners(node).and_then(|all| all.get(&at).copied());
         Leg {
-            host: label(node, at, ""),
+            host: label(node, at, owner.unwrap_or_default()),
             next,
         }
     };

@@ -118,9 +118,13 @@ impl Means<'_> {
                 return Err(PingError::Ambiguous(printable(word), labels.join(", ")));
             }
         };
-        Ok(self
+        let mut ping = self
             .measure(&mesh, &topology, (peer, container), end)
-            .await?)
+            .await?;
+        if let Some(gone) = gone.filter(|_| !ping.answered) {
+            ping.error = gone.error;
+        }
+        Ok(ping)
     }
 
     /// Returns the peers that are lost or stopped.
@@ -150,9 +154,11 @@ impl Means<'_> {
         };
         let hop = topology.hop(peer).unwrap_or(peer);
         let mut connections = mesh.connections.iter();
-        let (mut reason, mut is_silent) = (None, false);
+        let (mut reason, mut is_new, mut is_silent) = (None, false, false);
         if let Some(connection) = connections.find(|connection| connection.remote == hop) {
-            is_silent = connection.established || connection.response != Response::Responding;
+            // TCP is tested only after the tunnel has been declared dead.
+            is_new = connection.established;
+            is_silent = connection.response != Response::Responding;
             (ping.tunnel, reason) = test_tunnel(self.driver, connection.link, end)
                 .await?
                 .unzip();
@@ -167,6 +173,7 @@ impl Means<'_> {
         ping.answered = ping.local || ping.container.is_some() || (is_tested && has_route);
         ping.error = (!ping.answered).then(|| match (reason, topology.label(hop)) {
             (Some(_), hop) if !is_tested && is_tcp => format!("no response from {hop} over the TCP tunnel: check that it is running"),
+            (Some(_), hop) if !is_tested && is_new => format!("no response from {hop}: it is down or cut off, or a firewall has begun to drop the tunnel's packets; try again in 15 seconds to learn which"),
             (Some(_), hop) if !is_tested && is_silent => format!("no response from {hop}: check that the host is up and connected, and that its daemon runs"),
             (Some(reason), hop) if !is_tested => format!(
                 "no response from {hop} over UDP ({reason}): check that it is running and that its UDP ports (6783-6785 by default) are open"

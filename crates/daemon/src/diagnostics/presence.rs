@@ -89,7 +89,11 @@ fn observe(
         });
         tables.find(|it| !it.is_empty()).unwrap_or_default()
     };
+    let links = node.mesh.connections.iter();
     let seen = Observation {
+        addresses: links
+            .map(|it| (it.remote, it.remote_address.ip()))
+            .collect(),
         peers: snapshot.peers().collect(),
         owners: owners(&node),
         names_of: &names_of,
@@ -105,7 +109,7 @@ fn observe(
 impl Asking {
     fn next(&mut self, mesh: &MeshStatus, lost: usize) -> Option<PeerName> {
         let now = clock::now();
-        if std::mem::replace(&mut self.lost, lost) < lost {
+        if std::mem::replace(&mut self.lost, lost) != lost {
             (self.interval, self.due) = (ASK_INTERVAL_MIN, now);
         }
         let is_new = !self.has_answer && self.count < FIRST_ASKS_MAX;

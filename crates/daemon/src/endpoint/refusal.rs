@@ -63,8 +63,8 @@ mod tests {
         };
         let advised = "peer 00:00:00:00:00:01 (a) is reachable and may be using its addresses; run 'weft \
              reset' on that host to hand them over, or run 'weft stop' there and try again; a \
-             peer that crashed is detected within 65 s; with --force, addresses in use there may \
-             be allocated twice";
+             peer that crashed is detected within 65 s, which can be later than 'weft status' \
+             reports it as lost; with --force, addresses in use there may be allocated twice";
         assert_eq!(explain(&Refusal::PeerInReach(peer)), advised);
     }
 }

@@ -4,7 +4,7 @@
 //! from one that was stopped or removed. Times are seconds since 1970, because the table is stored.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
 use api::v1::query::{AbsenceCause, AbsenceNotice};
@@ -21,6 +21,8 @@ use crate::base::clock::Calendar;
 pub(crate) const RECORD: &str = "absent_peers";
 /// How long a peer may be unreachable before it is reported. A crashed daemon is back sooner.
 const GRACE_SECS: u64 = 5;
+/// The same for an owner of addresses that this host has not seen since its start.
+const UNSEEN_GRACE_SECS: u64 = 30;
 /// The same for a peer that has announced its restart, as a Kubernetes pod does.
 const RESTART_GRACE_SECS: u64 = 120;
 /// How long a peer's notice applies if the peer does not go.
@@ -43,8 +45,12 @@ pub(crate) struct Absence {
     pub(crate) nickname: String,
     pub(crate) cause: AbsenceCause,
     pub(crate) since: u64,
+    /// Where this host was connected to it.
+    pub(crate) address: Option<IpAddr>,
     /// Whether it owned addresses. If so, it counts as removed once another peer has them.
     was_owner: bool,
+    /// Whether this host only knows it from the ring, so that any other peer knows better.
+    is_inferred: bool,
     /// The DNS names of its containers, each with its address.
     pub(crate) names: Vec<ContainerName>,
 }
@@ -53,48 +59,65 @@ pub(crate) struct Absence {
 pub(crate) struct Observation<'a> {
     /// Each other peer of the topology, with its nickname and whether there is a route to it.
     pub(crate) peers: Vec<(PeerName, &'a str, bool)>,
-    /// The owners of addresses, if there is a ring.
-    pub(crate) owners: Option<BTreeSet<PeerName>>,
+    /// The address of each neighbour.
+    pub(crate) addresses: BTreeMap<PeerName, IpAddr>,
+    /// The other owners of addresses with their nicknames, if there is a ring.
+    pub(crate) owners: Option<BTreeMap<PeerName, &'a str>>,
     /// Returns the names that a peer had registered.
     pub(crate) names_of: &'a dyn Fn(PeerName) -> Vec<ContainerName>,
+}
+
+/// What is kept of a reachable peer, in case it goes.
+#[derive(Debug)]
+struct Presence {
+    nickname: String,
+    address: Option<IpAddr>,
+    is_owner: bool,
 }
 
 /// The absent peers.
 #[derive(Debug, Default)]
 pub(crate) struct Absences {
     records: BTreeMap<PeerName, Absence>,
-    /// The reachable peers, each with its nickname and whether it owns addresses. `None` before the first observation.
-    present: Option<BTreeMap<PeerName, (String, bool)>>,
+    /// The reachable peers. `None` before the first observation.
+    present: Option<BTreeMap<PeerName, Presence>>,
     /// The notices about peers that are still reachable.
     announced: BTreeMap<PeerName, (AbsenceCause, u64)>,
 }
 
 impl Absences {
-    /// Restores the table from its stored form.
-    pub(crate) fn restore(stored: BTreeMap<String, Absence>) -> Self {
-        let parsed = stored.into_iter();
+    /// Restores the table from its stored form. After `weft stop` the host may join another network, so then only the
+    /// peers stay that own addresses in its ring.
+    pub(crate) fn restore(stored: BTreeMap<String, Absence>, was_stopped: bool) -> Self {
+        let kept = stored
+            .into_iter()
+            .filter(|(_, it)| it.was_owner || !was_stopped);
         Self {
-            records: parsed
+            records: kept
                 .filter_map(|(name, it)| Some((name.parse().ok()?, it)))
                 .collect(),
             ..Self::default()
         }
     }
 
-    /// Returns the stored form. A peer that may only be restarting is left out, so that a restart causes no write.
-    pub(crate) fn stored(&self, now: u64) -> BTreeMap<String, Absence> {
-        let lasting = self.records.iter();
-        let lasting = lasting.filter(|(_, it)| it.since + GRACE_SECS <= now);
-        lasting
-            .map(|(name, it)| (name.to_string(), it.clone()))
+    /// Returns the stored form.
+    pub(crate) fn stored(&self) -> BTreeMap<String, Absence> {
+        let all = self.records.iter();
+        all.map(|(name, it)| (name.to_string(), it.clone()))
             .collect()
     }
 
     /// Records who has gone and who has returned.
     pub(crate) fn observe(&mut self, seen: &Observation<'_>, now: u64) {
-        let owns = |peer: &PeerName| seen.owners.as_ref().is_some_and(|it| it.contains(peer));
-        let described =
-            |(peer, nickname, _): &(PeerName, &str, bool)| (*peer, (bounded(nickname), owns(peer)));
+        let owns = |peer: &PeerName| seen.owners.as_ref().is_some_and(|it| it.contains_key(peer));
+        let described = |(peer, nickname, _): &(PeerName, &str, bool)| {
+            let presence = Presence {
+                nickname: bounded(nickname),
+                address: seen.addresses.get(peer).copied(),
+                is_owner: owns(peer),
+            };
+            (*peer, presence)
+        };
         let routed = seen.peers.iter().filter(|(.., has_route)| *has_route);
         let present = BTreeMap::from_iter(routed.map(described));
         // After a handover, the topology can have a peer that the previous process has just lost.
@@ -102,22 +125,33 @@ impl Absences {
         let before = before.unwrap_or_else(|| seen.peers.iter().map(described).collect());
         self.announced.retain(|_, (_, at)| now < *at + NOTICE_SECS);
         self.records.retain(|peer, _| !present.contains_key(peer));
-        for (peer, (nickname, was_owner)) in before {
+        for (peer, presence) in before {
             if present.contains_key(&peer) || self.records.contains_key(&peer) {
                 continue;
             }
             let announced = self.announced.remove(&peer);
-            let named = self.records.values().filter(|it| !it.names.is_empty());
-            let has_room = named.count() < NAMED_PEERS_MAX;
+            let has_room = self.make_room_for_names();
             let names = has_room.then(|| (seen.names_of)(peer)).into_iter();
             let absence = Absence {
-                nickname,
+                nickname: presence.nickname,
                 cause: announced.map_or(AbsenceCause::Lost, |(cause, _)| cause),
                 since: now,
-                was_owner,
+                address: presence.address,
+                was_owner: presence.is_owner,
+                is_inferred: false,
                 names: names.flatten().take(NAMES_MAX).collect(),
             };
             self.insert(peer, absence);
+        }
+        // An owner without a nickname is a seed that has never run.
+        let owners = seen.owners.iter().flatten();
+        for (peer, nickname) in owners.filter(|(_, nickname)| !nickname.is_empty()) {
+            if !present.contains_key(peer)
+                && !self.records.contains_key(peer)
+                && self.records.len() < RECORDS_MAX
+            {
+                self.insert(*peer, Absence::inferred(nickname, now));
+            }
         }
         for (peer, absence) in &mut self.records {
             absence.since = absence.since.min(now);
@@ -152,14 +186,17 @@ impl Absences {
                 nickname: bounded(&notice.nickname),
                 cause,
                 since,
+                address: None,
                 was_owner: false,
+                is_inferred: false,
                 names: Vec::new(),
             };
             return self.insert(peer, absence);
         };
         let is_later = since > known.since + TOLERANCE_SECS;
-        if is_later || (cause > known.cause && since + TOLERANCE_SECS >= known.since) {
-            (known.cause, known.since) = (cause, since);
+        let is_better = known.is_inferred && (cause != known.cause || since < known.since);
+        if is_better || is_later || (cause > known.cause && since + TOLERANCE_SECS >= known.since) {
+            (known.cause, known.since, known.is_inferred) = (cause, since, false);
             if cause == AbsenceCause::Removed {
                 known.names.clear();
             }
@@ -179,7 +216,7 @@ impl Absences {
 
     /// Returns all records, for another peer.
     pub(crate) fn notices(&self, now: u64) -> Vec<AbsenceNotice> {
-        let all = self.records.iter();
+        let all = self.records.iter().filter(|(_, it)| !it.is_inferred);
         all.map(|(peer, it)| it.notice(*peer, now)).collect()
     }
 
@@ -191,12 +228,14 @@ impl Absences {
         let owners = owners(node);
         let is_reported = |(peer, it): &(&PeerName, &Absence)| {
             let grace = match it.cause {
+                AbsenceCause::Lost if it.is_inferred => UNSEEN_GRACE_SECS,
                 AbsenceCause::Lost => GRACE_SECS,
                 AbsenceCause::Restarting => RESTART_GRACE_SECS,
                 AbsenceCause::Stopped => 0,
                 AbsenceCause::Removed => return false,
             };
-            let is_removed = it.was_owner && owners.as_ref().is_some_and(|it| !it.contains(peer));
+            let is_removed =
+                it.was_owner && owners.as_ref().is_some_and(|it| !it.contains_key(peer));
             it.since + grace <= now && !alive.contains(peer) && !is_removed
         };
         let reported = self.records.iter().filter(is_reported);
@@ -206,6 +245,19 @@ impl Absences {
     /// Returns whether this host has a route to any other.
     pub(crate) fn reaches_anybody(&self) -> bool {
         self.present.as_ref().is_some_and(|it| !it.is_empty())
+    }
+
+    /// Returns whether the names of one more peer may be kept. Those of a stopped peer give way.
+    fn make_room_for_names(&mut self) -> bool {
+        let mut named = Vec::from_iter(self.records.values_mut().filter(|it| !it.names.is_empty()));
+        if named.len() < NAMED_PEERS_MAX {
+            return true;
+        }
+        let stopped = named.iter_mut().filter(|it| !it.is_lost());
+        stopped
+            .min_by_key(|it| it.since)
+            .map(|it| it.names.clear())
+            .is_some()
     }
 
     fn insert(&mut self, peer: PeerName, absence: Absence) {
@@ -220,6 +272,18 @@ impl Absences {
 }
 
 impl Absence {
+    fn inferred(nickname: &str, now: u64) -> Self {
+        Self {
+            nickname: bounded(nickname),
+            cause: AbsenceCause::Lost,
+            since: now,
+            address: None,
+            was_owner: true,
+            is_inferred: true,
+            names: Vec::new(),
+        }
+    }
+
     /// Returns whether the peer is away against the operator's intent.
     pub(crate) const fn is_lost(&self) -> bool {
         matches!(self.cause, AbsenceCause::Lost | AbsenceCause::Restarting)
@@ -228,15 +292,12 @@ impl Absence {
     /// Says what has become of the peer and when, as the predicate of a sentence.
     pub(crate) fn predicate(&self) -> String {
         let stamp = Calendar::from_unix(Duration::from_secs(self.since)).rfc3339();
-        let verb = if self.is_lost() {
-            "has been unreachable since"
+        let time = stamp.trim_end_matches('Z').replace('T', " ");
+        if self.is_lost() {
+            format!("has been unreachable since {time} UTC")
         } else {
-            "was stopped at"
-        };
-        format!(
-            "{verb} {} UTC",
-            stamp.trim_end_matches('Z').replace('T', " ")
-        )
+            format!("was stopped at {time} UTC and has not connected since")
+        }
     }
 
     fn remove(&mut self, now: u64) {
@@ -272,10 +333,11 @@ pub(crate) fn find_container<'a>(
     found.max_by_key(|((_, absence), _)| absence.since)
 }
 
-/// Returns the owners of addresses, if there is a ring.
-pub(crate) fn owners(node: &NodeStatus) -> Option<BTreeSet<PeerName>> {
+/// Returns the other owners of addresses with their nicknames, if there is a ring.
+pub(crate) fn owners(node: &NodeStatus) -> Option<BTreeMap<PeerName, &str>> {
     let entries = node.ipam.as_ref()?.entries.as_ref()?;
-    Some(entries.iter().map(|entry| entry.peer).collect())
+    let others = entries.iter().filter(|it| it.peer != node.mesh.name);
+    Some(others.map(|it| (it.peer, it.nickname.as_str())).collect())
 }
 
 /// Returns a condition for each lost peer. A host that has lost several and reaches none is probably cut off itself.

@@ -99,6 +99,7 @@ impl Collector {
             let this = Arc::clone(&self);
             task::run_blocking(move || {
                 let node = snapshot.own_status(clock::now());
+                this.sources.check_underlay(&node);
                 let [conditions, acknowledged] = this.sources.conditions(&node);
                 this.log.update(&conditions, &acknowledged, at);
                 this.checked.send_replace(conditions);

@@ -28,7 +28,6 @@ pub(crate) fn of_node(status: &NodeStatus) -> Vec<Condition> {
     clash
         .chain(status.ipam.iter().flat_map(of_addresses))
         .chain(failures::conditions(&status.mesh))
-        .chain(super::loss::conditions(status))
         .chain(
             status
                 .mesh
@@ -135,6 +134,11 @@ impl BlockedPeers {
             known.remove(&peer);
         }
         known.extend(of_tunnels(status, port).map(|(peer, condition)| (peer, (condition, now))));
+        for tunnel in &status.tunnels {
+            if super::loss::is_unreliable(tunnel, now) {
+                known.remove(&tunnel.remote);
+            }
+        }
         known
             .values()
             .map(|(condition, _)| condition.clone())

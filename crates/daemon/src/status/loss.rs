@@ -1,13 +1,13 @@
 //! The loss of this host's links, as API values and as health conditions.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use api::ping::Loss;
 use mesh::status::{ConnectionStatus, Response};
 use node::NodeStatus;
 use overlay::TunnelStatus;
-use overlay::loss::{LossSummary, PathQuality};
+use overlay::loss::{LossSummary, PathQuality, UNSTABLE_FAILURES, UNSTABLE_TIME};
 use report::health::{Condition, Kind};
 
 use super::connections::micros;
@@ -30,20 +30,43 @@ fn value(summary: LossSummary) -> Loss {
     }
 }
 
-/// Returns a condition for each link that is lossy or full.
-pub(super) fn conditions(node: &NodeStatus) -> Vec<Condition> {
+/// Returns whether a link is known to lose packets or to keep failing. A failure of its tunnels is then no sign of a firewall.
+pub(super) fn is_unreliable(tunnel: &TunnelStatus, now: Instant) -> bool {
+    let avoided = tunnel.loss.avoided.map(|(_, it)| it);
+    let mut summaries = avoided.into_iter().chain(tunnel.loss.active);
+    summaries.any(|it| it.quality == PathQuality::Lossy) || tunnel.loss.unstable_until > Some(now)
+}
+
+/// Returns a condition for each link that is lossy, full or unstable.
+pub(super) fn conditions(node: &NodeStatus, now: Instant) -> Vec<Condition> {
     let tunnels = BTreeMap::from_iter(node.tunnels.iter().map(|it| (it.link, it)));
     let links = node.mesh.connections.iter();
-    let links = links.filter(|it| it.response == Response::Responding);
-    let mut found = Vec::from_iter(links.filter_map(|it| condition(it, tunnels.get(&it.link)?)));
+    let links = links.filter(|it| it.response != Response::Silent);
+    let mut found = Vec::from_iter(links.filter_map(|connection| {
+        let tunnel = tunnels.get(&connection.link)?;
+        condition(connection, tunnel).or_else(|| instability(connection, tunnel, now))
+    }));
     let lossy = found.iter().filter(|it| it.kind == Kind::PacketLoss);
     if found.len() > 1 && lossy.count() == node.mesh.connections.len() {
         for condition in &mut found {
-            condition.evidence +=
-                ", as do those to all other peers, so the fault is probably at this host";
+            condition.evidence += "; the tunnels to all other peers lose packets too, so the fault is probably at this host";
         }
     }
     found
+}
+
+fn instability(
+    connection: &ConnectionStatus,
+    tunnel: &TunnelStatus,
+    now: Instant,
+) -> Option<Condition> {
+    tunnel.loss.unstable_until.filter(|until| now < *until)?;
+    let (name, nickname) = (connection.remote, &connection.remote_nickname);
+    let (address, minutes) = (connection.remote_address.ip(), UNSTABLE_TIME.as_secs() / 60);
+    let evidence = format!(
+        "the path to {name}({nickname}) at {address} has failed at least {UNSTABLE_FAILURES} times in the last {minutes} minutes"
+    );
+    Some(Condition::new(Kind::ConnectionUnstable, evidence).about(name))
 }
 
 fn condition(connection: &ConnectionStatus, tunnel: &TunnelStatus) -> Option<Condition> {
@@ -63,7 +86,7 @@ fn condition(connection: &ConnectionStatus, tunnel: &TunnelStatus) -> Option<Con
             } else {
                 format!(", so traffic takes the {} tunnel", tunnel.name)
             };
-            let evidence = format!("packets to {peer} over {kind} suffer a loss of {loss}{escape}");
+            let evidence = format!("the {kind} tunnel to {peer} has a loss of {loss}{escape}");
             Condition::new(Kind::PacketLoss, evidence)
         }
         PathQuality::Full => {

@@ -450,6 +450,7 @@ mod tests {
         status.datapath = datapath::sample();
         status.node = crate::status::tests::node(false);
         status.node.tunnels[0].liveness.rtt = Some(std::time::Duration::from_millis(1));
+        status.node.tunnels[0].loss.active = Some(overlay::loss::LossSummary::default());
         let peer = status.node.tunnels[0].remote.to_string();
         status.totals.traffic = BTreeMap::from([(peer, datapath::sample())]);
         let text = render(&status);

@@ -23,9 +23,11 @@ use super::metrics::cni::CniTotals;
 use super::metrics::ledger::{Carried, Counters, Ledger};
 use super::process::{self, Process};
 use super::records::HealthRecords;
+use super::underlay::Underlay;
 use crate::base::clock;
 use crate::base::config::Config;
 use crate::base::store::Store;
+use crate::base::sync::locked;
 use crate::cluster::driver::Handle;
 use crate::dns::{Dns, ServerStatus};
 use crate::host::HostHandle;
@@ -209,6 +211,7 @@ pub(crate) struct Sources {
     pub(crate) has_started: AtomicBool,
     pub(crate) blocked_peers: conditions::BlockedPeers,
     pub(crate) records: Arc<HealthRecords>,
+    pub(crate) underlay: Mutex<Underlay>,
     pub(crate) ledger: Mutex<Ledger>,
 }
 
@@ -314,6 +317,12 @@ impl Sources {
         self.records.absences().absent(node, now)
     }
 
+    /// Examines the paths to the peers that do not respond.
+    pub(super) fn check_underlay(&self, node: &NodeStatus) {
+        let absent = self.absent(node);
+        locked(&self.underlay).check(node, &absent, clock::now());
+    }
+
     fn settings(&self) -> BTreeMap<String, String> {
         self.records.profiles().own().settings.clone()
     }
@@ -353,6 +362,8 @@ impl Sources {
         let reaches_anybody = self.records.absences().reaches_anybody();
         found.extend(absences::conditions(&absent, reaches_anybody));
         found.extend(self.records.profiles().conditions(now));
+        found.extend(locked(&self.underlay).conditions.iter().cloned());
+        found.extend(super::loss::conditions(node, now));
         found.extend(conditions::of_node(node));
         found
     }

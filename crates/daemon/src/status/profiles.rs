@@ -103,6 +103,8 @@ impl Profiles {
             let mut other = known.remove(&peer).unwrap_or_default();
             other.label = label;
             other.is_told &= !has_changed;
+            // A peer that goes back to an older release tells of no change, so a conflict is confirmed again and again.
+            other.is_current &= !self.conflicts_with(&other.profile);
             self.others.insert(peer, other);
         }
         self.find_duplicates(now);
@@ -130,8 +132,11 @@ impl Profiles {
             profile.settings = bounded(profile.settings);
             (other.profile, other.attempts) = (profile, 0);
         } else {
-            other.attempts += 1;
+            other.attempts = other.attempts.saturating_add(1);
             (other.is_current, other.is_told) = (false, false);
+            if other.attempts >= ATTEMPTS_MAX {
+                other.profile = Profile::default();
+            }
         }
         self.find_duplicates(now);
     }
@@ -146,13 +151,12 @@ impl Profiles {
     pub(super) fn conditions(&self, now: Instant) -> Vec<Condition> {
         let mut found = Vec::new();
         for name in MUST_MATCH {
-            let value = |of: &'_ Profile| of.settings.get(name).filter(|it| *it != OFF).cloned();
-            let Some(ours) = value(&self.own) else {
+            let Some(ours) = required(&self.own, name) else {
                 continue;
             };
-            let mut others = BTreeMap::<String, Vec<&str>>::new();
+            let mut others = BTreeMap::<&str, Vec<&str>>::new();
             for other in self.others.values() {
-                if let Some(theirs) = value(&other.profile).filter(|it| *it != ours) {
+                if let Some(theirs) = required(&other.profile, name).filter(|it| *it != ours) {
                     others.entry(theirs).or_default().push(&other.label);
                 }
             }
@@ -169,6 +173,16 @@ impl Profiles {
             found.push(Condition::new(Kind::AddressDuplicate, evidence).about(address));
         }
         found
+    }
+
+    fn conflicts_with(&self, theirs: &Profile) -> bool {
+        let differs = |name| {
+            required(&self.own, name)
+                .zip(required(theirs, name))
+                .is_some_and(|(ours, theirs)| ours != theirs)
+        };
+        MUST_MATCH.into_iter().any(differs)
+            || theirs.addresses.iter().any(|it| self.in_use.contains(it))
     }
 
     fn find_duplicates(&mut self, now: Instant) {
@@ -188,6 +202,12 @@ impl Other {
     const fn is_due(&self) -> bool {
         !(self.is_current && self.is_told) && self.attempts < ATTEMPTS_MAX
     }
+}
+
+/// Returns the value of a setting that must match, unless its feature is off.
+fn required<'a>(profile: &'a Profile, name: &str) -> Option<&'a str> {
+    let value = profile.settings.get(name)?;
+    (value != OFF).then_some(value)
 }
 
 /// Returns the settings of another peer that are within the limits.

@@ -26,12 +26,12 @@ pub(crate) struct HealthRecords {
 }
 
 impl HealthRecords {
-    /// Reads the stored tables. After `weft stop` the host may join another network, so it learns the absent peers anew.
-    pub(crate) fn open(store: Arc<Store>, profiles: Profiles, keeps_absences: bool) -> Self {
-        let absences = keeps_absences.then(|| read(&store, absences::RECORD));
+    /// Reads the stored tables. `was_stopped` says whether the last daemon ended by `weft stop`.
+    pub(crate) fn open(store: Arc<Store>, profiles: Profiles, was_stopped: bool) -> Self {
+        let absences = read(&store, absences::RECORD);
         let acknowledged = read(&store, acknowledgements::RECORD);
         Self {
-            absences: Absences::restore(absences.unwrap_or_default()).into(),
+            absences: Absences::restore(absences, was_stopped).into(),
             profiles: profiles.into(),
             acknowledgements: Acknowledgements::restore(acknowledged, clock::now()).into(),
             profile_changed: Notify::new(),
@@ -55,7 +55,7 @@ impl HealthRecords {
     /// Writes the tables if they have changed. Blocks.
     pub(crate) fn save(&self) {
         let _saving = locked(&self.saving);
-        let absences = self.absences().stored(clock::unix_time().as_secs());
+        let absences = self.absences().stored();
         let acknowledged = self.acknowledgements().stored();
         self.write(absences::RECORD, &absences);
         self.write(acknowledgements::RECORD, &acknowledged);

@@ -68,6 +68,7 @@ fn lost_peers(status: &Status) -> Vec<v1::LostPeer> {
     lost.map(|(peer, it)| v1::LostPeer {
         name: peer.to_string(),
         nickname: it.nickname.clone(),
+        address: it.address,
         lost_secs: status.unix_time.as_secs().saturating_sub(it.since),
     })
     .collect()

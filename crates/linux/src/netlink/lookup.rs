@@ -2,6 +2,7 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 
+use netlink_packet_route::link::{LinkFlags, LinkMessage};
 use netlink_packet_route::route::{RouteAttribute, RouteFlags, RouteMessage, RouteType};
 use netlink_packet_route::rule::{RuleAction, RuleAttribute, RuleFlags, RuleMessage};
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
@@ -89,6 +90,17 @@ impl Netlink {
             }
         }
         Ok(egress)
+    }
+
+    /// Returns whether the interface with this index has a carrier.
+    pub fn has_carrier(&mut self, index: u32) -> Result<bool, LinkError> {
+        let mut query = LinkMessage::default();
+        query.header.index = index;
+        let reply = self.get(RouteNetlinkMessage::GetLink(query), "find a link", "")?;
+        let RouteNetlinkMessage::NewLink(link) = reply else {
+            return Err(LinkError::Malformed("find a link".to_owned()));
+        };
+        Ok(link.header.flags.contains(LinkFlags::LowerUp))
     }
 
     /// Returns the destination prefix of the route that a packet takes.

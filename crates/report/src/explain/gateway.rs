@@ -42,7 +42,7 @@ pub fn container_end(ends: &[End; 2]) -> Option<usize> {
     }
 }
 
-fn contains(cidr: &str, address: &str) -> Option<bool> {
+pub(super) fn contains(cidr: &str, address: &str) -> Option<bool> {
     let bits = |text: &str| text.parse().ok().map(Ipv4Addr::to_bits);
     let (own, prefix_len) = cidr.split_once('/')?;
     Some((bits(own)? ^ bits(address)?).leading_zeros() >= prefix_len.parse().ok()?)

@@ -172,6 +172,7 @@ fn subnet(stretch: usize, end: &End, other: &End) -> Option<Draft> {
     let interface = end.interface.as_ref()?;
     let (other, cidr) = (&other.address, &interface.cidr);
     let step = |detail| draft(stretch, "subnet", &end.address, detail);
+    let is_neighbour = super::gateway::contains(cidr, other) == Some(true);
     Some(match interface.route {
         Route::Direct => step(format!("{other} is in the subnet of {cidr}")).verified(),
         Route::Own => step(format!("{other} is an address of the same interface")),
@@ -182,8 +183,13 @@ fn subnet(stretch: usize, end: &End, other: &End) -> Option<Draft> {
             "its route to {other} does not use {} ({cidr})",
             interface.name
         ))
-        .failing(Some(
-            "the containers are in different subnets, or another route takes precedence",
+        .failing(Some(if is_neighbour {
+            "the container's route to its own subnet has been deleted, or another route takes precedence"
+        } else {
+            "the containers are in different subnets, or another route takes precedence"
+        })),
+        Route::Missing if is_neighbour => step(format!("it has no route to {other} from {cidr}")).failing(Some(
+            "the container's route to its own subnet has been deleted; add it, or attach the container again",
         )),
         Route::Missing => step(format!("it has no route to {other} from {cidr}")).failing(Some(
             "the containers are in different subnets, which are isolated by design",
@@ -350,7 +356,7 @@ fn tunnel(stretch: usize, leg: &Leg, goal: &str) -> Draft {
             return step(format!("it has no working route to {goal}")).failing(Some(guess));
         }
         Next::Unknown => {
-            let step = step("no reply to queries; it runs Weave Net or an older Weft, is behind Weave Net, or is down".to_owned());
+            let step = step("no reply to queries in time; it is down or slow to reach, runs Weave Net or Weft 0.1.0, or is behind Weave Net".to_owned());
             return step.unseen().losing(
                 "the probes do not get past it".to_owned(),
                 "that host or one behind it has failed".to_owned(),

@@ -156,12 +156,18 @@ catalogue! {
     /// Only one of two hosts has a passphrase.
     PassphraseOneSided, "passphrase-one-sided", Warning,
         "launch all hosts with the same passphrase, or all without one";
+    /// This host's own interfaces or routes keep it from reaching a peer.
+    NoRouteToPeer, "no-route-to-peer", Warning,
+        "check this host's interfaces, addresses, netmasks and routes, for example with 'ip route get' and 'ip neigh'";
+    /// The address of a peer that does not respond has moved to another MAC address.
+    PeerAddressConflict, "peer-address-conflict", Warning,
+        "check whether two machines have that IP address, for example with 'arping -D'";
     /// A peer has vanished without being stopped or removed.
     PeerLost, "peer-lost", Warning,
         "check that host, its daemon and its network; if it is gone for good, remove it with 'weft rmpeer'";
     /// A configured peer does not respond to TCP.
     TcpBlocked, "tcp-blocked", Warning,
-        "check that the host is up and that firewalls allow that TCP port, or remove the peer with 'weft forget'";
+        "check that the host is up, that both hosts have a route to each other, and that firewalls allow that TCP port; or remove the peer with 'weft forget'";
     /// A configured peer refuses the TCP connection.
     PeerNotListening, "peer-not-listening", Warning,
         "run 'weft launch' on that host and check its port and firewall, or remove the peer with 'weft forget'";
@@ -179,7 +185,10 @@ catalogue! {
         "allow UDP ports 6783-6785 between the two hosts (with --port, that port and the next two)";
     /// A tunnel keeps losing packets, and this host's load does not explain that.
     PacketLoss, "packet-loss", Warning,
-        "check the network between the two hosts, for example with mtr and the error counters of 'ip -s link'";
+        "check the network between the two hosts for faults and congestion, for example with mtr, 'ip -s link' and 'tc -s qdisc'";
+    /// All tunnels to a peer keep failing and recovering.
+    ConnectionUnstable, "connection-unstable", Warning,
+        "check the network between the two hosts for heavy loss, a failing cable or an IP address that two machines have, and check the load on both hosts";
     /// This host sends as much as the path to a peer can carry.
     LinkFull, "link-full", Warning,
         "limit the bulk traffic to that host, or give the path more bandwidth";
@@ -218,7 +227,7 @@ catalogue! {
         "resume it with 'kill -CONT' if it is stopped; otherwise check the disk and 'dmesg', and restart it";
     /// Another host does not answer `doctor --all`.
     HostNotAnswering, "host-not-answering", Notice,
-        "run 'weft doctor' there; a host cannot answer if it is down, runs Weave Net or Weft 0.1.0, or is reached only through Weave Net";
+        "run 'weft doctor' there; a host does not answer if it is down, overloaded or cut off, runs Weave Net or Weft 0.1.0, or is reached only through Weave Net";
     /// The settings or the passphrase cannot be used.
     SettingsInvalid, "settings-invalid", Error,
         "correct it; 'weft config check' tests the settings file";
@@ -251,7 +260,7 @@ catalogue! {
         "use the peer name instead of the nickname";
     /// `rmpeer` names a peer that is reachable.
     PeerReachable, "peer-in-reach", Error,
-        "run 'weft reset' on that host to hand them over, or run 'weft stop' there and try again; a peer that crashed is detected within {seconds} s; with --force, addresses in use there may be allocated twice";
+        "run 'weft reset' on that host to hand them over, or run 'weft stop' there and try again; a peer that crashed is detected within {seconds} s, which can be later than 'weft status' reports it as lost; with --force, addresses in use there may be allocated twice";
     /// `rmpeer` names this peer.
     PeerIsSelf, "is-us", Error,
         "use 'weft reset' to hand its addresses to another peer";

@@ -239,13 +239,9 @@ fn each_port_of_a_peer_is_tried() {
     a.wait_established(1);
     expect(&a, peer, &[], 0);
     b.shell("iptables -A INPUT -p udp --dport 6785 -j DROP; iptables -A INPUT -p tcp --dport 6783 --syn -j DROP").ok();
-    expect(
-        &a,
-        peer,
-        &[
-            "[tcp-blocked] TCP 192.168.77.2:6783",
-            "[udp-blocked] UDP 192.168.77.2:6785 is blocked",
-        ],
-        1,
-    );
+    expect(&a, peer, &["[tcp-blocked] TCP 192.168.77.2:6783"], 1);
+    b.shell("iptables -D INPUT -p tcp --dport 6783 --syn -j DROP")
+        .ok();
+    let udp = ["[udp-blocked] UDP 192.168.77.2:6785 is blocked"];
+    expect(&a, peer, &udp, 1);
 }

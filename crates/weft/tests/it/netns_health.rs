@@ -62,8 +62,9 @@ fn a_lost_host_is_named_everywhere_across_a_reload_until_it_returns() {
     });
     assert!(wait_trouble(&c, "peer-lost").contains("(b) has been unreachable since "));
     assert!(wait_trouble(&b, "peer-lost").contains("this host may be the one that is cut off"));
-    a.weft(&["reload"]).ok();
     wait_trouble(&a, "peer-lost");
+    a.weft(&["reload"]).ok();
+    assert_eq!(trouble_ids(&a), ["peer-lost"]);
     assert_eq!(status(&a).lost_peers[0].nickname, "b");
     let explained = a.weft(&["explain", "web", "db"]);
     assert!(
@@ -156,6 +157,46 @@ fn a_stopped_host_is_not_lost_and_a_killed_one_can_be_acknowledged_and_removed()
         wait_over(host, "peer-lost");
     }
     assert_eq!(doctor_all(&a).result, "healthy");
+}
+
+#[test]
+fn a_fault_in_this_hosts_own_routes_and_a_stolen_address_are_named() {
+    let Some(lab) = Lab::plain() else { return };
+    let [a, b, c] = three(&lab);
+    let through_nobody = [&b.address(0), "via", "192.168.77.254"];
+    a.namespace
+        .ip(&[&["route", "add"][..], &through_nobody].concat());
+    let said = wait_trouble(&a, "no-route-to-peer");
+    assert!(
+        said.contains("the gateway 192.168.77.254 on eth0 does not answer ARP"),
+        "{said}"
+    );
+    // The query takes the relay, although the dead connection still exists.
+    assert!(
+        doctor_all(&a)
+            .hosts
+            .iter()
+            .all(|it| it.state == HostState::Answered)
+    );
+
+    let stolen = [
+        "neigh",
+        "replace",
+        &c.address(0),
+        "lladdr",
+        "02:00:00:00:00:99",
+        "dev",
+        "eth0",
+    ];
+    a.namespace.ip(&stolen);
+    assert!(wait_trouble(&a, "peer-address-conflict").contains(" to 02:00:00:00:00:99;"));
+    a.namespace.ip(&["addr", "flush", "dev", "eth0"]);
+    wait_until("the missing route to be named", || {
+        status(&a)
+            .troubles
+            .iter()
+            .any(|it| it.what.ends_with(": it has no route there"))
+    });
 }
 
 #[test]

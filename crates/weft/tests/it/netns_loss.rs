@@ -148,3 +148,19 @@ fn a_full_link_is_called_that_and_kept() {
     assert_eq!(tunnel.reason.as_deref(), Some("preferred"));
     assert!(tunnel.loss.is_some_and(|it| it.is_full()));
 }
+
+#[test]
+fn a_path_that_keeps_failing_is_called_unstable() {
+    let Some(lab) = Lab::plain() else { return };
+    let hosts = lab.hosts(["a", "b"]);
+    let [from, _to] = connect(&lab, &hosts);
+    let _traffic = Background::start(&from, "ping", &["-i", "0.1", TO]);
+    let cut = "add table inet lab { chain lab { type filter hook prerouting priority 0; iifname eth0 drop; }; }";
+    for _ in 0..3 {
+        hosts[1].namespace.run("nft", &[cut]);
+        hosts[0].wait_established(0);
+        hosts[1].namespace.run("nft", &["delete table inet lab"]);
+        hosts[0].wait_established(1);
+    }
+    wait_trouble(&hosts[0], "connection-unstable");
+}

@@ -247,7 +247,8 @@ impl Core {
             passphrase_remarks,
             has_started: false.into(),
             blocked_peers: BlockedPeers::default(),
-            records: HealthRecords::open(Arc::clone(&store), profiles, keeps_extern_names).into(),
+            records: HealthRecords::open(Arc::clone(&store), profiles, !keeps_extern_names).into(),
+            underlay: std::sync::Mutex::default(),
             ledger: std::sync::Mutex::default(),
         });
         let api = Arc::new(Api {

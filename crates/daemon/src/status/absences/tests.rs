@@ -8,7 +8,8 @@ const START: u64 = 1_800_000_000;
 fn observe(table: &mut Absences, has_route: Option<bool>, is_owner: bool, now: u64) {
     let seen = Observation {
         peers: Vec::from_iter(has_route.map(|it| (PEER, "db-host", it))),
-        owners: Some(is_owner.then_some(PEER).into_iter().collect()),
+        addresses: BTreeMap::new(),
+        owners: Some(is_owner.then_some((PEER, "db-host")).into_iter().collect()),
         names_of: &|_| vec![("db.weave.local.".to_owned(), Ipv4Addr::new(10, 40, 0, 1))],
     };
     table.observe(&seen, now);
@@ -39,9 +40,9 @@ fn notice(cause: AbsenceCause, age_secs: u64) -> AbsenceNotice {
 #[test]
 fn a_lost_peer_is_reported_after_a_grace_period_and_across_a_restart_until_it_returns() {
     let table = after_loss(true);
-    assert!(lost(&table, START + 4).is_empty() && table.stored(START + 4).is_empty());
-    let json = serde_json::to_string(&table.stored(START + 5)).unwrap();
-    let mut table = Absences::restore(serde_json::from_str(&json).unwrap());
+    assert!(lost(&table, START + 4).is_empty());
+    let json = serde_json::to_string(&table.stored()).unwrap();
+    let mut table = Absences::restore(serde_json::from_str(&json).unwrap(), true);
     observe(&mut table, None, true, START + 86_400);
     assert_eq!(
         lost(&table, START + 86_400),
@@ -50,6 +51,16 @@ fn a_lost_peer_is_reported_after_a_grace_period_and_across_a_restart_until_it_re
     assert_eq!(table.records[&PEER].names.len(), 1);
     observe(&mut table, Some(true), true, START + 86_401);
     assert!(table.records.is_empty());
+}
+
+#[test]
+fn an_unreachable_owner_of_addresses_is_lost_unless_another_peer_knows_better() {
+    let mut table = Absences::default();
+    observe(&mut table, None, true, START);
+    assert!(lost(&table, START + 29).is_empty() && table.notices(START).is_empty());
+    assert_eq!(lost(&table, START + 30).len(), 1);
+    table.merge(&notice(AbsenceCause::Stopped, 86_400), START + 31);
+    assert!(lost(&table, START + 31).is_empty());
 }
 
 #[test]

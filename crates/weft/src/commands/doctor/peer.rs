@@ -37,7 +37,19 @@ pub(super) fn ports(client: &Client, setup: &Setup, host: &str) -> Vec<Check> {
         let udp = Vec::from_iter(
             ports.map(|port| udp(SocketAddr::new(address.ip(), port), arrived.as_deref())),
         );
-        tcp.join().into_iter().chain(udp).collect()
+        let tcp = Vec::from_iter(tcp.join());
+        if tcp.iter().all(|it| it.findings.is_empty()) {
+            return [tcp, udp].concat();
+        }
+        // Without TCP, lost datagrams do not show that UDP in particular is blocked.
+        let undecided = udp.into_iter().map(|it| match it.findings.first() {
+            Some(finding) => skipped(
+                "peer",
+                finding.what.replace(" is blocked", " fails, as TCP does"),
+            ),
+            None => it,
+        });
+        tcp.into_iter().chain(undecided).collect()
     })
 }
 
@@ -59,7 +71,13 @@ fn resolve(setup: &Setup, host: &str) -> Option<SocketAddr> {
             SocketAddr::new(address.ip(), setup.port())
         })
     });
-    known.or_else(|| {
+    let mut lost = setup
+        .daemon
+        .iter()
+        .flat_map(|(status, _)| &status.lost_peers);
+    let lost = lost.find(|it| it.nickname == host || it.name == host);
+    let lost = lost.and_then(|it| Some(SocketAddr::new(it.address?, setup.port())));
+    known.or(lost).or_else(|| {
         // The resolver has no deadline of its own.
         let ((sender, receiver), host, port) =
             (std::sync::mpsc::channel(), host.to_owned(), setup.port());
@@ -85,6 +103,9 @@ fn tcp(address: SocketAddr) -> Check {
         Ok(stream) => stream,
         Err(error) if error.kind() == ErrorKind::ConnectionRefused => {
             return failed(Kind::PeerNotListening, "refuses the connection");
+        }
+        Err(error) if error.kind() == ErrorKind::NetworkUnreachable => {
+            return failed(Kind::NoRouteToPeer, &format!("cannot be reached: {error}"));
         }
         Err(error) => return failed(Kind::TcpBlocked, &format!("cannot be reached: {error}")),
     };
