@@ -54,6 +54,8 @@ pub struct LinkLoss {
     pub active: Option<LossSummary>,
     /// The preferred tunnel and its loss, while that loss is a reason to avoid it.
     pub avoided: Option<(Kind, LossSummary)>,
+    /// The first tunnel that has been lossy in the last minute. Heavy loss also makes a tunnel fail for moments.
+    pub lossy: Option<(Kind, LossSummary)>,
     /// Whether the avoided tunnel stays in use because no other tunnel is clean.
     pub needs_relay: bool,
     /// Whether a measurement on demand is in progress.
@@ -264,7 +266,12 @@ impl LossWatch {
         let since = of(preferred).avoided_since();
         let summary = of(preferred).summary().filter(|_| since.is_some());
         let has_waited = since.is_some_and(|since| self.now >= Some(since + RELAY_AFTER));
+        let mut summaries = self
+            .meters
+            .iter()
+            .filter_map(|it| Some((it.kind(), it.summary()?)));
         LinkLoss {
+            lossy: summaries.find(|(_, it)| it.quality == PathQuality::Lossy),
             active: of(active)
                 .summary()
                 .or_else(|| self.meters[active].summary()),

@@ -32,9 +32,7 @@ fn value(summary: LossSummary) -> Loss {
 
 /// Returns whether a link is known to lose packets or to keep failing. A failure of its tunnels is then no sign of a firewall.
 pub(super) fn is_unreliable(tunnel: &TunnelStatus, now: Instant) -> bool {
-    let avoided = tunnel.loss.avoided.map(|(_, it)| it);
-    let mut summaries = avoided.into_iter().chain(tunnel.loss.active);
-    summaries.any(|it| it.quality == PathQuality::Lossy) || tunnel.loss.unstable_until > Some(now)
+    tunnel.loss.lossy.is_some() || tunnel.loss.unstable_until > Some(now)
 }
 
 /// Returns a condition for each link that is lossy, full or unstable.
@@ -70,8 +68,12 @@ fn instability(
 }
 
 fn condition(connection: &ConnectionStatus, tunnel: &TunnelStatus) -> Option<Condition> {
-    let avoided = tunnel.loss.avoided.map(|(kind, it)| (kind.name(), it));
+    let avoided = tunnel.loss.avoided;
     let avoided = avoided.filter(|(_, it)| it.quality == PathQuality::Lossy);
+    // The TCP tunnel hides loss, and takes over while a lossy tunnel has failed.
+    let is_hidden = tunnel.name == overlay::kind::Kind::Tcp.name();
+    let avoided = avoided.or_else(|| tunnel.loss.lossy.filter(|_| is_hidden));
+    let avoided = avoided.map(|(kind, it)| (kind.name(), it));
     let (kind, summary) = avoided.or_else(|| tunnel.loss.active.map(|it| (tunnel.name, it)))?;
     let (name, nickname) = (connection.remote, &connection.remote_nickname);
     let peer = format!("{name}({nickname}) at {}", connection.remote_address.ip());

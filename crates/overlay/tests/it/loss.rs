@@ -153,3 +153,15 @@ fn a_new_connection_to_the_same_peer_keeps_avoiding_the_lossy_tunnel() {
     pair.run(1);
     assert_eq!(tunnels_during(&mut pair, 60), ["wireguard"]);
 }
+
+#[test]
+fn a_lossy_tunnel_that_fails_counts_as_lossy_for_one_more_minute() {
+    let mut pair = busy(Kind::Sleeve, 1);
+    pair.loss_percent = [(Kind::Sleeve, 40)].into();
+    pair.run(30);
+    pair.loss_percent = [(Kind::Sleeve, 100)].into();
+    pair.run(20);
+    assert_eq!(loss(&pair).lossy.map(|(kind, _)| kind), Some(Kind::Sleeve));
+    pair.run(90);
+    assert_eq!(loss(&pair).lossy, None);
+}
