@@ -110,10 +110,13 @@ impl Absences {
     /// Records who has gone and who has returned.
     pub(crate) fn observe(&mut self, seen: &Observation<'_>, now: u64) {
         let owns = |peer: &PeerName| seen.owners.as_ref().is_some_and(|it| it.contains_key(peer));
+        let before = self.present.take();
         let described = |(peer, nickname, _): &(PeerName, &str, bool)| {
+            // The direct connection can end before the route through a relay does.
+            let former_address = || before.as_ref()?.get(peer)?.address;
             let presence = Presence {
                 nickname: bounded(nickname),
-                address: seen.addresses.get(peer).copied(),
+                address: seen.addresses.get(peer).copied().or_else(former_address),
                 is_owner: owns(peer),
             };
             (*peer, presence)
@@ -121,8 +124,10 @@ impl Absences {
         let routed = seen.peers.iter().filter(|(.., has_route)| *has_route);
         let present = BTreeMap::from_iter(routed.map(described));
         // After a handover, the topology can have a peer that the previous process has just lost.
-        let before = self.present.take();
-        let before = before.unwrap_or_else(|| seen.peers.iter().map(described).collect());
+        let in_topology = before
+            .is_none()
+            .then(|| seen.peers.iter().map(described).collect());
+        let before = before.or(in_topology).unwrap_or_default();
         self.announced.retain(|_, (_, at)| now < *at + NOTICE_SECS);
         self.records.retain(|peer, _| !present.contains_key(peer));
         for (peer, presence) in before {

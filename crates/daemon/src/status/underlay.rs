@@ -26,6 +26,7 @@ const CHANGE_MEMORY: Duration = Duration::from_mins(10);
 struct Sighting {
     mac: MacAddr,
     former: Option<(MacAddr, Instant)>,
+    watched_at: Instant,
 }
 
 /// The result of the last check, and what the next one compares with.
@@ -80,27 +81,27 @@ impl Underlay {
         table: &BTreeMap<Ipv4Addr, ArpEntry>,
         now: Instant,
     ) {
-        let known = std::mem::take(&mut self.macs);
+        // For a few seconds after its connection is reset, a peer is neither connected nor lost.
+        self.macs
+            .retain(|_, it| now < it.watched_at + CHANGE_MEMORY);
         for address in watched {
-            let sighting = match (known.get(address).copied(), table.get(address)) {
-                (Some(before), Some(ArpEntry::Resolved(mac))) if before.mac != *mac => {
-                    Some(Sighting {
-                        mac: *mac,
-                        former: Some((before.mac, now)),
-                    })
-                }
-                (None, Some(ArpEntry::Resolved(mac))) => Some(Sighting {
-                    mac: *mac,
-                    former: None,
-                }),
-                (before, _) => before,
+            let Some(ArpEntry::Resolved(mac)) = table.get(address) else {
+                continue;
             };
-            self.macs.extend(sighting.map(|it| (*address, it)));
+            let sighting = self.macs.entry(*address).or_insert(Sighting {
+                mac: *mac,
+                former: None,
+                watched_at: now,
+            });
+            if sighting.mac != *mac {
+                sighting.former = Some((sighting.mac, now));
+            }
+            (sighting.mac, sighting.watched_at) = (*mac, now);
         }
     }
 
     fn conflict(&self, address: Ipv4Addr, now: Instant) -> Option<Condition> {
-        let Sighting { mac, former } = self.macs.get(&address)?;
+        let Sighting { mac, former, .. } = self.macs.get(&address)?;
         let (former, _) = former.filter(|(_, at)| now < *at + CHANGE_MEMORY)?;
         let evidence = format!(
             "the peer at {address} does not respond, and its MAC address has changed from {former} to {mac}"
@@ -155,5 +156,26 @@ const fn ipv4(address: IpAddr) -> Option<Ipv4Addr> {
     match address.to_canonical() {
         IpAddr::V4(address) => Some(address),
         IpAddr::V6(_) => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_changed_mac_address_is_noticed_across_a_check_in_which_the_peer_was_not_watched() {
+        let address = Ipv4Addr::new(192, 0, 2, 1);
+        let table = |mac: &str| {
+            let entry = ArpEntry::Resolved(mac.parse().expect("a MAC address"));
+            BTreeMap::from([(address, entry)])
+        };
+        let (mut underlay, now) = (Underlay::default(), crate::base::clock::now());
+        underlay.follow_macs(&[address], &table("02:00:00:00:00:01"), now);
+        underlay.follow_macs(&[], &BTreeMap::new(), now);
+        assert!(underlay.conflict(address, now).is_none());
+        underlay.follow_macs(&[address], &table("02:00:00:00:00:02"), now);
+        assert!(underlay.conflict(address, now).is_some());
+        assert!(underlay.conflict(address, now + CHANGE_MEMORY).is_none());
     }
 }
