@@ -88,32 +88,33 @@ fn lossy_udp_gives_way_to_the_tcp_tunnel() {
 fn a_path_that_loses_everything_alike_is_shown_and_gives_way_to_a_relay() {
     let Some(lab) = Lab::encrypted() else { return };
     let hosts = lab.hosts(["a", "b", "c"]);
-    let [from, _to] = connect(&lab, &hosts);
+    let [from, _to] = connect(&lab, &hosts[..2]);
     let _traffic = Background::start(&from, "ping", &["-i", "0.1", TO]);
     lose(&hosts[1], "");
     wait_trouble(&hosts[0], "packet-loss");
-    let pinged: Ping =
-        serde_json::from_str(&hosts[0].weft(&["ping", "b", "--json"]).out).expect("a ping");
-    let loss = pinged.tunnel.and_then(|it| it.loss).expect("a loss");
-    assert!(
-        (15..=45).contains(&(loss.probes_lost * 100 / loss.probes_sent)),
-        "{loss:?}"
-    );
-    let explained = hosts[0].weft(&["explain", "10.32.0.1", TO]).out;
-    assert!(
-        explained.contains("The tunnel from a to b has a loss of "),
-        "{explained}"
-    );
-    let metrics = hosts[0]
-        .namespace
-        .within(|| request("GET", "/metrics"))
-        .expect("metrics");
-    let name = format!(
-        "weft_peer_loss_ratio{{peer=\"{}\"}} 0.",
-        hosts[1].peer_name()
-    );
-    assert!(metrics.body.contains(&name), "{}", metrics.body);
+    // With so much loss the tunnel fails for a moment now and then, and has no figure meanwhile.
+    wait_for("ping to show the loss", || {
+        let said = hosts[0].weft(&["ping", "b", "--json"]).out;
+        let pinged: Ping = serde_json::from_str(&said).expect("a ping");
+        let loss = pinged.tunnel.and_then(|it| it.loss);
+        let percent = loss.map(|it| it.probes_lost * 100 / it.probes_sent);
+        let is_right = percent.is_some_and(|it| (15..=45).contains(&it));
+        is_right.then_some(()).ok_or(said)
+    });
+    wait_for("explain to show the loss", || {
+        let said = hosts[0].weft(&["explain", "10.32.0.1", TO]).out;
+        let is_right = said.contains("The tunnel from a to b has a loss of ");
+        is_right.then_some(()).ok_or(said)
+    });
+    let peer = hosts[1].peer_name();
+    let sample = format!("weft_peer_loss_ratio{{peer=\"{peer}\"}} 0.");
+    wait_for("the metrics to show the loss", || {
+        let metrics = hosts[0].namespace.within(|| request("GET", "/metrics"));
+        let said = metrics.expect("metrics").body;
+        said.contains(&sample).then_some(()).ok_or(said)
+    });
 
+    hosts[2].join(&[&hosts[0], &hosts[1]]);
     let detoured = wait_connection(&hosts[0], |it| it.relay.is_some());
     assert_eq!(detoured.relay_reason.as_deref(), Some("packet-loss"));
     wait_for("the relay to carry every ping", || {
@@ -132,14 +133,13 @@ fn a_full_link_is_called_that_and_kept() {
     let Some(lab) = Lab::encrypted() else { return };
     let hosts = lab.hosts(["a", "b"]);
     let [from, _to] = connect(&lab, &hosts);
-    let limit = "qdisc add dev eth0 root tbf rate 2mbit burst 16kb latency 200ms";
+    let limit = "qdisc add dev eth0 root tbf rate 1mbit burst 16kb latency 200ms";
     hosts[0]
         .namespace
         .run("tc", &Vec::from_iter(limit.split(' ')));
-    // Each of the 400 datagrams of a second has 1,200 bytes, which is twice what the link carries.
-    let flood = "while :; do for i in {1..20}; do printf %1200s >&3; done; sleep 0.05; done";
-    let script = format!("exec 3>/dev/udp/{TO}/9 2>/dev/null; {flood}");
-    let _traffic = Background::start(&from, "bash", &["-c", &script]);
+    // Together they send 250 packets a second, which is more than twice what the link carries.
+    let flood = ["-i", "0.02", "-s", "1200", TO];
+    let _traffic = [(); 5].map(|()| Background::start(&from, "ping", &flood));
     let said = wait_trouble(&hosts[0], "link-full");
     assert!(!said.contains("packet-loss"), "{said}");
     let tunnel = wait_connection(&hosts[0], |_| true)
