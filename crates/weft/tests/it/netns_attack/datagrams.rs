@@ -96,6 +96,8 @@ impl Scene {
 
     fn assert_still_works(&self) {
         self.middle.pass_datagrams();
+        // The attack may have spoiled the containers' ARP requests too.
+        wait_ping(&self.one.namespace, "10.32.0.2");
         assert_pings(&self.one.namespace, "10.32.0.2");
         transfer(
             &self.one.namespace,
