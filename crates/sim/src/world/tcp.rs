@@ -323,8 +323,9 @@ impl World {
         {
             return Ok(());
         }
-        // Whoever does not hear of it is told when it next writes.
+        // Whoever does not hear of it is told when it next writes. A socket that is gone retransmits nothing.
         if self.hosts[stream.ends[end].site].power == Power::Suspended {
+            stream.ends[end].incoming.clear();
             return Ok(());
         }
         let hit = &mut stream.ends[end];
