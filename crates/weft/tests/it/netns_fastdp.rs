@@ -347,7 +347,7 @@ fn frames_go_on_among_four_hosts_while_one_has_no_daemon() {
     hosts.iter().for_each(|host| wait_by(host, "fastdp", 3));
     let a = lab.attached(&hosts[0], "c", &["10.32.0.1/24"]);
     let _b = lab.attached(&hosts[1], "c", &["10.32.0.2/24"]);
-    assert_no_loss_during_kill(&hosts[1], &[], &a, "10.32.0.2");
+    assert_no_loss_during_kill(&hosts[1], &[&hosts[0].address(0)], &a, "10.32.0.2");
 }
 
 #[test]
