@@ -1,8 +1,9 @@
-//! What every command uses: errors, hints, output, environment variables, privileges and systemd.
+//! What every command uses: errors, files, hints, output, environment variables, privileges and systemd.
 
 pub(crate) mod argv0;
 pub(crate) mod encoding;
 pub(crate) mod error;
+pub(crate) mod files;
 pub(crate) mod hints;
 pub(crate) mod output;
 pub(crate) mod privilege;

@@ -24,9 +24,10 @@ use wire::ipam::stored::{Database, Owned};
 use wire::{Ipv4Cidr, PeerName};
 
 use super::settings::cni_directories;
+use crate::base::files::{remove, replace};
 use crate::base::variables::{read, state_dir};
 use crate::plugin::install::CONFLIST;
-use crate::takeover::plan::{read_database, remove, replace};
+use crate::takeover::plan::read_database;
 
 /// The network and the interface of a pod, as Weave Net's configuration and the kubelet name them.
 const NETWORK: &str = "weave";

@@ -1,7 +1,6 @@
 //! What a takeover is to do, as it was found before anything was changed, and how far it has come. No secret is in it.
 
-use std::io::{ErrorKind, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
@@ -11,6 +10,7 @@ use wire::ipam::stored::Database;
 
 use super::engine::Container;
 use super::router::Router;
+use crate::base::files::{remove, replace};
 use crate::base::variables::state_dir;
 
 const JOURNAL_NAME: &str = "weft.takeover.json";
@@ -201,31 +201,4 @@ pub(crate) fn read_database(
         daemon::lifecycle::weave::check(&database).map(|range| (database, range))
     };
     read().with_context(|| format!("cannot use {} as Weave Net's database", path.display()))
-}
-
-/// Has a file be the old one or the new one, whole, at any moment and after any crash.
-pub(crate) fn replace(path: &Path, bytes: &[u8], mode: u32) -> anyhow::Result<()> {
-    let (fresh, directory) = (path.with_added_extension("new"), path.with_file_name(""));
-    remove(&fresh)?;
-    let write = || {
-        std::fs::create_dir_all(&directory)?;
-        let mut file = std::fs::File::options()
-            .write(true)
-            .create_new(true)
-            .mode(mode)
-            .open(&fresh)?;
-        file.write_all(bytes)?;
-        file.sync_all()?;
-        std::fs::rename(&fresh, path)?;
-        std::fs::File::open(&directory)?.sync_all()
-    };
-    write().with_context(|| format!("writing {}", path.display()))
-}
-
-/// Not an error if it is gone.
-pub(crate) fn remove(path: &Path) -> anyhow::Result<()> {
-    match std::fs::remove_file(path) {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
-        removed => removed.with_context(|| format!("removing {}", path.display())),
-    }
 }

@@ -11,8 +11,9 @@ use mesh::Password;
 use serde_json::json;
 use zeroize::Zeroizing;
 
-use super::plan::{Journal, Plan, remove, replace};
+use super::plan::{Journal, Plan};
 use super::router;
+use crate::base::files::{remove, replace};
 use crate::base::systemd;
 use crate::base::variables::{self, state_dir};
 use crate::config;
