@@ -118,7 +118,8 @@ impl Machine {
         shell
     }
 
-    fn first_process(&self) -> Option<u32> {
+    /// Returns the PID of its systemd, whose namespaces are the machine's, once that takes requests.
+    pub fn first_process(&self) -> Option<u32> {
         let outer = self.running.as_ref()?.id();
         let children = fs::read_to_string(format!("/proc/{outer}/task/{outer}/children")).ok()?;
         let pid = children.split(' ').next()?.parse().ok()?;

@@ -79,6 +79,8 @@ pub const FOR_TEST: &[Program] = &[
     program("wg", "wireguard-tools"),
     program("clang-14", "clang-14"),
     program("script", "bsdutils"),
+    program("ssh", "openssh-client"),
+    program("sshd", "openssh-server"),
     program("groff", "groff-base"),
     program("chromedriver", "chromium-driver"),
     program("prometheus", "prometheus"),

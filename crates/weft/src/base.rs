@@ -1,4 +1,4 @@
-//! What every command uses: errors, files, hints, output, environment variables, privileges and systemd.
+//! What every command uses: errors, files, hints, output, environment variables, privileges, prompts and systemd.
 
 pub(crate) mod argv0;
 pub(crate) mod encoding;
@@ -7,5 +7,6 @@ pub(crate) mod files;
 pub(crate) mod hints;
 pub(crate) mod output;
 pub(crate) mod privilege;
+pub(crate) mod prompt;
 pub(crate) mod systemd;
 pub(crate) mod variables;

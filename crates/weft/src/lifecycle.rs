@@ -1,5 +1,8 @@
-//! The commands that start, replace, stop and reset the daemon.
+//! The commands that set up, start, replace, stop and reset the daemon.
 
 pub(crate) mod handover;
+pub(crate) mod init;
 pub(crate) mod launch;
+pub(crate) mod running;
+pub(crate) mod service;
 pub(crate) mod stop;

@@ -5,7 +5,7 @@
 //! standard error.
 //!
 //! The folders are layers. Each uses only those listed before it (ARCHITECTURE.md):
-//! `base`, `client`, `cli`, `config`, `plugin`, `lifecycle`, `takeover`, `kubernetes`, `commands`.
+//! `base`, `client`, `cli`, `config`, `plugin`, `lifecycle`, `passphrase_change`, `takeover`, `kubernetes`, `commands`.
 
 /// Replaces the standard macro, which panics if it cannot write. A daemon's standard error is its log, and that disk may be full.
 macro_rules! eprintln {
@@ -21,6 +21,7 @@ mod commands;
 mod config;
 mod kubernetes;
 mod lifecycle;
+mod passphrase_change;
 mod plugin;
 #[cfg(test)]
 #[path = "reference/tests.rs"]
@@ -42,8 +43,8 @@ use client::Client;
 use commands::{
     attach, bridges, doctor, encryption, explain, log, names, ping, proxy, verbs, wireguard,
 };
-use config::{settings, strength};
-use lifecycle::{handover, launch, stop};
+use config::settings;
+use lifecycle::{handover, init, launch, stop};
 
 fn main() -> ExitCode {
     #[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
@@ -95,13 +96,14 @@ fn main() -> ExitCode {
 /// Does what is asked.
 fn run(client: Client, verb: Verb, given: &Given) -> Outcome {
     match verb {
+        Verb::Init(args) => init::init(&client, &args, given),
         Verb::Launch(args) => launch::launch(&client, &args, given),
         Verb::Daemon(args) => launch::daemon(&client, &args, given),
         Verb::Supervise(args) => launch::supervise(&args, given),
         Verb::Stop => stop::stop(&client),
         Verb::Takeover(args) => takeover::takeover(&client, &args),
         Verb::Upgrade => handover::upgrade(&client),
-        Verb::Reload => handover::reload(&client),
+        Verb::Reload(args) => handover::reload(&client, &args),
         Verb::Reset(args) => stop::reset(&client, &args),
         Verb::Connect(args) => verbs::connect(&client, &args),
         Verb::Forget(args) => verbs::forget(&client, &args),
@@ -139,7 +141,9 @@ fn run(client: Client, verb: Verb, given: &Given) -> Outcome {
         Verb::Acknowledge(args) => commands::acknowledge::acknowledge(&client, args),
         Verb::Ping(args) => ping::ping(&client, args),
         Verb::Log(args) => log::log(&client, &args),
-        Verb::Passphrase => strength::passphrase(&client),
+        Verb::Passphrase(args) => passphrase_change::passphrase(&client, &args, given),
+        Verb::PassphraseAgent => passphrase_change::agent::serve(&client),
+        Verb::Expel(args) => passphrase_change::expel(&client, &args),
         Verb::Version => verbs::version(&client),
         Verb::Completion(args) => generate::completion(&client, args.shell),
         Verb::Man(args) => generate::man(&client, &args),

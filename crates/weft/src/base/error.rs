@@ -56,6 +56,17 @@ impl Failure {
             code,
         }
     }
+
+    /// Returns the cause and any hint as one line, to become part of another message.
+    pub(crate) fn in_one_line(&self) -> String {
+        let text = if let Self::Other(error) = self {
+            format!("{error:#}")
+        } else {
+            self.to_string()
+        };
+        let text = text.trim().trim_start_matches("weft: ");
+        text.replace("\nhint: ", "; ").replace('\n', "; ")
+    }
 }
 
 impl From<UsageError> for Failure {

@@ -1,14 +1,48 @@
 //! Replaces and removes files so that a crash leaves none half written.
 
+use std::fs::{Metadata, Permissions};
 use std::io::{ErrorKind, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 
 use anyhow::Context;
+use rustix::fs::{CWD, RenameFlags, renameat_with};
 
-/// Has a file be the old one or the new one, whole, at any moment and after any crash.
+/// Like [`replace`], for a file that the operator may have made: it follows a symbolic link, and keeps the owner and the permissions,
+/// except that it gives other users no more than `mode` does.
+pub(crate) fn rewrite(path: &Path, bytes: &[u8], mode: u32) -> anyhow::Result<()> {
+    let Ok((target, former)) = path
+        .canonicalize()
+        .and_then(|it| Ok((it, path.metadata()?)))
+    else {
+        return replace(path, bytes, mode);
+    };
+    replace(&target, bytes, 0o600)?;
+    set_owner(&target, &former, mode)
+}
+
+/// Swaps the contents of two files in one step; the first keeps its owner and permissions as in [`rewrite`]. This fails across file
+/// systems, and on some, such as NFS.
+pub(crate) fn exchange(first: &Path, second: &Path, mode: u32) -> anyhow::Result<()> {
+    let (first, second) = (first.canonicalize()?, second.canonicalize()?);
+    set_owner(&second, &first.metadata()?, mode)?;
+    renameat_with(CWD, &first, CWD, &second, RenameFlags::EXCHANGE)?;
+    Ok(std::fs::File::open(first.with_file_name(""))?.sync_all()?)
+}
+
+fn set_owner(path: &Path, like: &Metadata, mode: u32) -> anyhow::Result<()> {
+    let permissions = Permissions::from_mode(like.mode() & (mode | 0o660));
+    std::os::unix::fs::chown(path, Some(like.uid()), Some(like.gid()))
+        .and_then(|()| std::fs::set_permissions(path, permissions))
+        .with_context(|| format!("setting the permissions of {}", path.display()))
+}
+
+/// Replaces a file atomically and durably.
 pub(crate) fn replace(path: &Path, bytes: &[u8], mode: u32) -> anyhow::Result<()> {
-    let (fresh, directory) = (path.with_added_extension("new"), path.with_file_name(""));
+    let (fresh, directory) = (
+        path.with_added_extension("incomplete"),
+        path.with_file_name(""),
+    );
     remove(&fresh)?;
     let write = || {
         std::fs::create_dir_all(&directory)?;
@@ -25,7 +59,7 @@ pub(crate) fn replace(path: &Path, bytes: &[u8], mode: u32) -> anyhow::Result<()
     write().with_context(|| format!("writing {}", path.display()))
 }
 
-/// Not an error if it is gone.
+/// Removes a file, if it exists.
 pub(crate) fn remove(path: &Path) -> anyhow::Result<()> {
     match std::fs::remove_file(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),

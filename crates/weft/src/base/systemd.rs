@@ -3,13 +3,24 @@
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use anyhow::{Context, ensure};
+use anyhow::{Context, anyhow, ensure};
 use linux::systemd::is_running;
 
+use crate::base::files;
 use crate::base::variables::{has_usual_directories, read};
 
 const SERVICE: &str = "weft.service";
 const SOCKET: &str = "weft-plugin.socket";
+/// The units of the package, by name.
+const UNITS: [(&str, &str); 2] = [
+    (SERVICE, include_str!("../../../../packaging/weft.service")),
+    (
+        SOCKET,
+        include_str!("../../../../packaging/weft-plugin.socket"),
+    ),
+];
+/// Where systemd looks for units that no package has installed.
+const LOCAL_UNITS: &str = "/usr/local/lib/systemd/system";
 
 /// What runs a program so that it outlives the session it was started from: in a scope, which leaves it our input, output
 /// and namespaces. Whoever runs in a unit already, or has no systemd to ask, gets the bare program.
@@ -52,16 +63,75 @@ pub(crate) fn has_service() -> bool {
     is_running() && has_usual_directories() && systemctl(&["cat", SERVICE]).is_ok()
 }
 
-/// Starts that, now and at each boot; before it the sockets of Docker's drivers, if it has those.
-pub(crate) fn enable_service(has_drivers: bool) -> anyhow::Result<()> {
+/// Installs the units for this binary, which no package has brought. Returns their directory.
+pub(crate) fn install_units() -> anyhow::Result<&'static str> {
+    let program = std::env::current_exe().context("locating the weft binary")?;
+    let is_plain = |it: char| it.is_ascii_alphanumeric() || "/._-+".contains(it);
+    let is_lasting = !["/tmp", "/var/tmp", "/run", "/dev"]
+        .iter()
+        .any(|it| program.starts_with(it));
+    let path = program
+        .to_str()
+        .filter(|it| is_lasting && it.chars().all(is_plain));
+    let path = path.with_context(|| {
+        format!(
+            "a service cannot run {}: install it as /usr/local/bin/weft, and run that",
+            program.display()
+        )
+    })?;
+    for (name, text) in UNITS {
+        let text = text.replace("/usr/bin/weft", path);
+        files::replace(&Path::new(LOCAL_UNITS).join(name), text.as_bytes(), 0o644)?;
+    }
+    systemctl(&["daemon-reload"])?;
+    Ok(LOCAL_UNITS)
+}
+
+/// Returns the process of the service, if it runs.
+pub(crate) fn service_pid() -> Option<u32> {
+    let shown =
+        has_service().then(|| systemctl(&["show", "--value", "--property=MainPID", SERVICE]));
+    shown?.ok()?.trim().parse().ok().filter(|pid| *pid != 0)
+}
+
+/// Has the service started at each boot, with the sockets of Docker's drivers only if it has those. Returns whether that changed anything.
+pub(crate) fn enable_service(has_drivers: bool) -> anyhow::Result<bool> {
+    let mut has_changed = false;
+    for (unit, is_wanted) in [(SOCKET, has_drivers), (SERVICE, true)] {
+        let state = systemctl(&["is-enabled", unit]).unwrap_or_default();
+        if (state.trim() == "enabled") != is_wanted {
+            systemctl(&[if is_wanted { "enable" } else { "disable" }, unit])?;
+            has_changed = true;
+        }
+    }
+    Ok(has_changed)
+}
+
+/// Starts the service, and first the sockets of Docker's drivers if it has those. The error has the daemon's own reason.
+pub(crate) fn start_service(has_drivers: bool) -> anyhow::Result<()> {
+    let since = format!("--since=@{}", daemon::base::clock::unix_time().as_secs());
     let mut units = has_drivers.then_some(SOCKET).into_iter().chain([SERVICE]);
-    units.try_for_each(|unit| systemctl(&["enable", "--now", unit]))
+    let started = units.try_for_each(|unit| systemctl(&["start", unit]).map(drop));
+    started.map_err(|error| {
+        let _ = run("journalctl", &["--sync"]);
+        let log =
+            run("journalctl", &["--output=cat", "--unit", SERVICE, &since]).unwrap_or_default();
+        // The daemon's log has "FATA: date time message", and an error before that log exists "weft: message".
+        let reason = log
+            .lines()
+            .rev()
+            .find_map(|line| match line.strip_prefix("FATA: ") {
+                Some(rest) => rest.splitn(3, ' ').nth(2),
+                None => line.strip_prefix("weft: "),
+            });
+        reason.map_or(error, |it| anyhow!("the daemon failed to start: {it}"))
+    })
 }
 
 /// Keeps it from starting at boot, if there is one.
 pub(crate) fn disable_service() -> anyhow::Result<()> {
     if has_service() {
-        systemctl(&["disable", SERVICE, SOCKET])
+        systemctl(&["disable", SERVICE, SOCKET]).map(drop)
     } else {
         Ok(())
     }
@@ -70,25 +140,29 @@ pub(crate) fn disable_service() -> anyhow::Result<()> {
 /// Stops it, if there is one: a daemon that is only signalled is started again.
 pub(crate) fn stop_service() -> anyhow::Result<()> {
     if has_service() {
-        systemctl(&["stop", SOCKET, SERVICE])
+        systemctl(&["stop", SOCKET, SERVICE]).map(drop)
     } else {
         Ok(())
     }
 }
 
-fn systemctl(words: &[&str]) -> anyhow::Result<()> {
-    let ran = Command::new("systemctl")
+fn systemctl(words: &[&str]) -> anyhow::Result<String> {
+    run("systemctl", words)
+}
+
+fn run(program: &str, words: &[&str]) -> anyhow::Result<String> {
+    let ran = Command::new(program)
         // The lock of a takeover.
         .stdin(Stdio::inherit())
         .args(words)
         .output()
-        .context("running systemctl")?;
+        .with_context(|| format!("running {program}"))?;
     let said = String::from_utf8_lossy(&ran.stderr);
     ensure!(
         ran.status.success(),
-        "systemctl {}: {}",
+        "{program} {}: {}",
         words.join(" "),
         said.trim()
     );
-    Ok(())
+    Ok(String::from_utf8_lossy(&ran.stdout).into_owned())
 }

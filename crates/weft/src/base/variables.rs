@@ -18,6 +18,9 @@ pub(crate) const HTTP_ADDR: &str = "WEAVE_HTTP_ADDR";
 /// The daemon's own name for "off": here, unlike elsewhere, an empty value is one.
 pub(crate) const STATUS_ADDR: &str = "WEAVE_STATUS_ADDR";
 
+/// The addresses and ports of the client and the server of an ssh session.
+pub(crate) const SSH_CONNECTION: &str = "SSH_CONNECTION";
+
 /// The real user of a rootless Podman.
 pub(crate) const ROOTLESS_UID: &str = "_CONTAINERS_ROOTLESS_UID";
 
@@ -137,7 +140,7 @@ pub(crate) const DNS_DOMAIN: Variable = Variable {
 };
 
 /// Those that are read where others' conventions are followed, in this crate or another.
-const FOLLOWED: [(&str, &str); 27] = [
+const FOLLOWED: [(&str, &str); 28] = [
     (
         LAUNCHED_PASSWORD_FILE,
         "internal: set for the daemon by launch --password-file",
@@ -209,6 +212,10 @@ const FOLLOWED: [(&str, &str); 27] = [
     (
         "PATH",
         "searched for nft and iptables before the standard directories",
+    ),
+    (
+        SSH_CONNECTION,
+        "set by sshd: a host refuses a new passphrase that would arrive through the Weft network",
     ),
     ("WEAVE_CONTAINER_NAME", "same as takeover --container"),
     (

@@ -10,6 +10,7 @@ mod diagnosis;
 mod ignored;
 pub(crate) mod kube;
 pub(crate) mod parse;
+mod setup;
 
 use std::path::PathBuf;
 
@@ -18,6 +19,9 @@ use clap::{Arg, ArgAction, Args, Command, CommandFactory, Parser, Subcommand, Va
 
 pub(crate) use daemon::{DaemonArgs, LaunchArgs};
 pub(crate) use diagnosis::{AcknowledgeArgs, DoctorArgs, ExplainArgs};
+pub(crate) use setup::{
+    ChangeArgs, ExpelArgs, InitArgs, PassphraseAction, PassphraseArgs, ReloadArgs,
+};
 
 use crate::base::argv0::CalledAs;
 use crate::cli::help_footer::{List, lists};
@@ -41,7 +45,8 @@ Connections, keys and sockets are handed to the new daemon. If that fails, the o
 running. You can upgrade or downgrade by one release at a time.";
 const RELOAD: &str = "\
 The daemon restarts in place, with the same binary, and reads its passphrase files again. If a
-changed setting needs a full restart, reload names it and applies nothing.";
+changed setting needs a full restart, reload names it and applies nothing. If the reload would
+disconnect this host from all its peers, it warns first, and asks if it runs in a terminal.";
 const RESET: &str = "\
 Hands this host's address ranges to another peer, then removes the bridge, the containers'
 interfaces, Weft's tunnels and firewall rules, and its state and log. Containers keep running
@@ -80,10 +85,10 @@ that still run on that peer keep their addresses, which may then be allocated tw
 peer is therefore refused: run 'weft reset' on it instead, or 'weft stop' first. A peer that
 crashed counts as reachable until its connections time out, which can take a minute.
 
-This does not lock the host out, even with --force: see \"Expel a host\" in the operations guide.";
+This does not lock the host out, even with --force: 'weft expel' does.";
 const FORGET: &str = "\
 Existing connections stay, and the host can still connect or be discovered. This does not lock it
-out: see \"Expel a host\" in the operations guide.";
+out: 'weft expel' does.";
 const DNS_ADD_EXAMPLES: &str = "\
 Examples:
   weft dns-add web -h www.weave.local           all addresses of a container
@@ -145,10 +150,6 @@ Examples:
   WG_QUICK_USERSPACE_IMPLEMENTATION=weft-wg wg-quick up wg0
                                    where weft-wg is a symlink to this program
   rm /var/run/wireguard/wg0.sock   removes the interface";
-const PASSPHRASE_EXAMPLES: &str = "\
-Examples:
-  (umask 077; weft passphrase > /etc/weft.passphrase)
-  weft launch --password-file /etc/weft.passphrase host1";
 const COMPLETION_EXAMPLES: &str = "\
 Examples:
   weft completion bash > /etc/bash_completion.d/weft
@@ -174,6 +175,9 @@ pub(crate) struct CommandLine {
 /// What can be done.
 #[derive(Subcommand)]
 pub(crate) enum Verb {
+    /// Set this host up to run Weft now and at every boot, and connect it to peers.
+    #[command(after_help = setup::INIT)]
+    Init(Box<InitArgs>),
     /// Start the daemon on this host and connect to peers.
     #[command(after_help = LAUNCH_EXAMPLES)]
     Launch(Box<LaunchArgs>),
@@ -192,7 +196,7 @@ pub(crate) enum Verb {
     Upgrade,
     /// Apply the current settings to the running daemon, without interrupting traffic.
     #[command(after_help = RELOAD)]
-    Reload,
+    Reload(ReloadArgs),
     /// Leave the network, stop the daemon, and remove its interfaces, firewall rules and state.
     #[command(after_help = RESET)]
     Reset(ResetArgs),
@@ -235,6 +239,9 @@ pub(crate) enum Verb {
     /// Reclaim the address ranges of peers that are permanently gone.
     #[command(after_help = RMPEER)]
     Rmpeer(RmpeerArgs),
+    /// Lock a host out of the network by changing the passphrase on all others.
+    #[command(after_help = setup::EXPEL)]
+    Expel(ExpelArgs),
     /// Add a DNS name for a container or an address.
     #[command(after_help = DNS_ADD_EXAMPLES)]
     DnsAdd(NamesArgs),
@@ -285,9 +292,12 @@ pub(crate) enum Verb {
     /// Print the daemon's log.
     #[command(after_help = LOG_EXAMPLES)]
     Log(LogArgs),
-    /// Generate a strong passphrase, to be shared by all hosts of a network.
-    #[command(after_help = PASSPHRASE_EXAMPLES)]
-    Passphrase,
+    /// Generate a strong passphrase, or change the passphrase on all hosts.
+    #[command(after_help = setup::PASSPHRASE)]
+    Passphrase(PassphraseArgs),
+    /// Carry out one host's part of a passphrase change; used internally over ssh.
+    #[command(hide = true)]
+    PassphraseAgent,
     /// Show the version.
     #[command(long_flag = "version", short_flag = 'v')]
     Version,

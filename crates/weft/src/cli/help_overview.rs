@@ -6,14 +6,14 @@ use clap::Command;
 
 /// The commands whose description is shown, in the order in which a new user needs them.
 const COMMON: [&str; 7] = [
-    "launch", "attach", "expose", "status", "doctor", "explain", "stop",
+    "init", "attach", "expose", "status", "doctor", "explain", "stop",
 ];
 
 /// Each task with its commands, which are separated by spaces. Every visible command must be in one.
 #[rustfmt::skip]
 const GROUPS: [(&str, &str); 11] = [
-    ("Run the daemon", "launch stop reload upgrade reset daemon takeover"),
-    ("Manage peers", "connect forget rmpeer"),
+    ("Run the daemon", "init launch stop reload upgrade reset daemon takeover"),
+    ("Manage peers", "connect forget rmpeer expel"),
     ("Attach containers", "attach detach ps claim prime"),
     ("Reach containers", "expose hide attach-bridge"),
     ("Manage DNS names", "dns-add dns-remove dns-lookup"),

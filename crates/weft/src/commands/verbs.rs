@@ -42,9 +42,7 @@ pub(crate) fn forget(client: &Client, args: &PeersArgs) -> Outcome {
 /// Weave Net's commands print nothing here, so neither do those of `weave`.
 fn say_not_locked_out(client: &Client, command: &str) {
     if client.program == CalledAs::Weft && !client.json {
-        eprintln!(
-            "note: '{command}' does not lock a host out; to do that, see \"Expel a host\" in the operations guide (docs/operations.md)"
-        );
+        eprintln!("note: '{command}' does not lock a host out; 'weft expel' does");
     }
 }
 

@@ -1,4 +1,4 @@
-//! Reads the passphrases from their flag, files or variable.
+//! Reads the passphrases from their flag, files or variable, and writes their files.
 
 use std::fs::File;
 use std::io::ErrorKind;
@@ -11,10 +11,12 @@ use api::passphrase::Source;
 use daemon::base::passphrase::CHANGED_MARK;
 use daemon::lifecycle::supervise::is_supervised;
 use mesh::Password;
+use rustix::rand::{GetRandomFlags, getrandom};
 use zeroize::Zeroizing;
 
 use crate::base::encoding::take_text;
 use crate::base::error::Failure;
+use crate::base::files;
 use crate::base::variables::{LAUNCHED_PASSWORD_FILE, run_dir};
 
 /// Size limit of a passphrase with its line end. That is the capacity of the pipe through which a daemon gets it.
@@ -49,11 +51,15 @@ pub(crate) fn read_file(path: &str) -> Result<Option<Password>, Failure> {
     let source = if path == "-" { "standard input" } else { path };
     match read_line(path).with_context(|| format!("reading the passphrase from {source}"))? {
         Some(password) => Ok(Some(password)),
+        None if path == "-" => {
+            Err(anyhow!("passphrase file - is empty: nothing arrived on standard input").into())
+        }
         None => Err(anyhow!("passphrase file {path} is empty").into()),
     }
 }
 
-fn read_line(path: &str) -> anyhow::Result<Option<Password>> {
+/// Like [`read_file`], but an empty file is no passphrase.
+pub(crate) fn read_line(path: &str) -> anyhow::Result<Option<Password>> {
     let mut text = match path {
         "-" => read_input()?,
         path => read_whole(&File::open(path)?)?,
@@ -64,6 +70,20 @@ fn read_line(path: &str) -> anyhow::Result<Option<Password>> {
         }
     }
     from_text(text)
+}
+
+/// Writes a passphrase so that [`read_file`] returns it unchanged.
+pub(crate) fn write_file(path: &Path, password: &Password) -> anyhow::Result<()> {
+    let text = password.expose();
+    let end = if text.ends_with('\r') { LINE_END } else { "\n" };
+    files::rewrite(path, Zeroizing::new([text, end].concat()).as_bytes(), 0o600)
+}
+
+/// Returns a random salt for [`Password::proof`].
+pub(crate) fn salt() -> anyhow::Result<String> {
+    let mut salt = [0; 16];
+    getrandom(&mut salt, GetRandomFlags::empty()).context("generating a random number")?;
+    Ok(format!("{:032x}", u128::from_be_bytes(salt)))
 }
 
 /// Returns the absolute path of a regular file that other processes find there too, unlike a pipe or `/dev/stdin`, and that
@@ -134,7 +154,7 @@ pub(super) fn source(flag: Option<&str>) -> Source {
     }
 }
 
-pub(super) fn are_same(one: Option<&Password>, other: Option<&Password>) -> bool {
+pub(crate) fn are_same(one: Option<&Password>, other: Option<&Password>) -> bool {
     one.map(Password::id) == other.map(Password::id)
 }
 

@@ -1,11 +1,13 @@
 //! The file of settings: the daemon's flags as keys of TOML (docs/operations.md). It has no vocabulary and no meaning of its
 //! own: what it says becomes flags in front of those that were typed, and its schema comes of their declaration.
 
+mod draft;
 mod keys;
 
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, anyhow};
+use daemon::base::store::{Lock, StoreError};
 use serde_json::json;
 use toml::de::DeTable;
 
@@ -13,18 +15,21 @@ use crate::base::argv0::CalledAs;
 use crate::base::encoding::take_text;
 use crate::base::error::{Failure, Outcome};
 use crate::base::hints;
-use crate::base::variables::{self, USUAL_SETTINGS_FILE, settings_file};
-use crate::cli::args::parse::{Invocation, PEERS, parse, variable};
+use crate::base::variables::{self, USUAL_SETTINGS_FILE, run_dir, settings_file};
+use crate::cli::args::parse::{Environment, Invocation, PEERS, parse, variable};
 use crate::cli::args::{DaemonArgs, Verb};
 use crate::client::Client;
 use crate::config::Options;
 use crate::config::check::refuse_wrong_words;
 use crate::config::passphrase::read_secondary;
 
+pub(crate) use draft::Draft;
 pub(crate) use keys::{Key, all as all_keys};
 
 /// Size limit of the settings file.
 pub(crate) const FILE_BYTES_MAX: usize = 1 << 20;
+/// The name of the [`lock`] in the run directory.
+const LOCK_NAME: &str = "weft.settings.lock";
 
 /// What a file says of one key.
 struct Setting {
@@ -36,6 +41,15 @@ struct Setting {
 
 /// The same invocation with the settings of its file, if its verb takes one and there is one.
 pub(crate) fn add_file(program: CalledAs, typed: Invocation) -> Result<Invocation, Failure> {
+    add_file_in(program, typed, &|name| std::env::var_os(name))
+}
+
+/// Like [`add_file`], for a process with this environment.
+pub(crate) fn add_file_in(
+    program: CalledAs,
+    typed: Invocation,
+    environment: Environment<'_>,
+) -> Result<Invocation, Failure> {
     let Some(args) = daemon_args(&typed.verb) else {
         return Ok(typed);
     };
@@ -52,15 +66,22 @@ pub(crate) fn add_file(program: CalledAs, typed: Invocation) -> Result<Invocatio
         (PEERS, _) => !args.peers.is_empty() || args.mesh.resume,
         ("resume", _) if !args.peers.is_empty() => true,
         ("password-file", _) if args.encryption.password.is_some() => true,
-        (flag, arg) => {
-            typed.given.has(flag) || variable(arg, &|name| std::env::var_os(name)).is_some()
-        }
+        (flag, arg) => typed.given.has(flag) || variable(arg, environment).is_some(),
     };
     settings.retain(|setting| !is_said(setting));
     let mut words = vec![format!("--config={}", path.display())];
     words.extend(typed.given.without(&["config"], &args.peers));
-    merge(program, (&typed.name, &words), &settings, &|name| {
-        std::env::var_os(name)
+    merge(program, (&typed.name, &words), &settings, environment)
+}
+
+/// Takes the lock of the commands that change the settings or the passphrase files.
+pub(crate) fn lock() -> anyhow::Result<Lock> {
+    Lock::take_named(&run_dir(), LOCK_NAME).map_err(|error| {
+        if let StoreError::InUse { pid, .. } = error {
+            anyhow!("another 'weft init', 'weft passphrase change' or 'weft expel' is running on this host (process {pid}): wait for it")
+        } else {
+            error.into()
+        }
     })
 }
 
@@ -212,17 +233,11 @@ fn merge(
     program: CalledAs,
     (verb, typed): (&str, &[String]),
     settings: &[Setting],
-    environment: crate::cli::args::parse::Environment<'_>,
+    environment: Environment<'_>,
 ) -> Result<Invocation, Failure> {
     let with = |settings: &[Setting]| {
-        let (mut words, mut peers) = (vec![verb.to_owned()], &[][..]);
-        for Setting { key, values, .. } in settings {
-            match key.flag.as_str() {
-                PEERS => peers = values,
-                flag => words.extend(values.iter().map(|value| format!("--{flag}={value}"))),
-            }
-        }
-        let parsed = parse(program, &[&words, typed, peers].concat(), environment);
+        let words = [vec![verb.to_owned()], words_of(settings, typed)].concat();
+        let parsed = parse(program, &words, environment);
         let mut whole = parsed.map_err(|wrong| Failure::exit(1, wrong.mistake.message(program)))?;
         whole
             .given
@@ -242,6 +257,18 @@ fn merge(
             .and_then(|count| count.checked_sub(1));
         blamed(program, last.map(|at| &settings[at]), failure)
     })
+}
+
+/// Returns the flags of these settings, then the `typed` words, then the peers of the settings.
+fn words_of(settings: &[Setting], typed: &[String]) -> Vec<String> {
+    let (mut words, mut peers) = (Vec::new(), &[][..]);
+    for Setting { key, values, .. } in settings {
+        match key.flag.as_str() {
+            PEERS => peers = values,
+            flag => words.extend(values.iter().map(|value| format!("--{flag}={value}"))),
+        }
+    }
+    [&words, typed, peers].concat()
 }
 
 fn blamed(program: CalledAs, setting: Option<&Setting>, failure: Failure) -> Failure {

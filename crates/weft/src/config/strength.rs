@@ -1,6 +1,7 @@
 //! What a passphrase is worth to somebody who guesses, and passphrases that nobody guesses.
 
 use anyhow::Context;
+use mesh::Password;
 use rustix::rand::{GetRandomFlags, getrandom};
 use zeroize::Zeroizing;
 
@@ -50,6 +51,11 @@ pub(crate) fn passphrase(client: &Client) -> Outcome {
     ["{\n    \"passphrase\": \"", made.trim_end(), "\"\n}\n"]
         .into_iter()
         .try_for_each(print)
+}
+
+/// Returns a new passphrase.
+pub(crate) fn generate() -> anyhow::Result<Password> {
+    Password::new(make()?.trim_end()).context("generating a passphrase")
 }
 
 /// One that `launch` does not warn about, with the end of its line.

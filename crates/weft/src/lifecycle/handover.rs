@@ -1,5 +1,6 @@
 //! `upgrade` and `reload`: another process takes the daemon's place (docs/internals/upgrade.md).
 
+mod cut_off;
 mod passphrase;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,9 +15,10 @@ use serde_json::json;
 use wire::quote::printable;
 
 use crate::base::error::{Failure, Outcome};
-use crate::base::hints;
 use crate::base::privilege::need_root;
 use crate::base::variables::{run_dir, state_dir};
+use crate::base::{hints, prompt};
+use crate::cli::args::ReloadArgs;
 use crate::client::Client;
 use passphrase::{Reading, round};
 
@@ -27,6 +29,11 @@ pub(crate) fn upgrade(client: &Client) -> Outcome {
     let program = std::env::current_exe().context("locating the weft binary")?;
     let (path, version) = (program.display(), env!("CARGO_PKG_VERSION"));
     let before = status(client);
+    hints::warn(
+        before
+            .as_ref()
+            .and_then(|it| cut_off::warning(client.program, it)),
+    );
     hand_over(client, Some(&program))?;
     let mut done = match before.as_ref().filter(|before| before.version != version) {
         Some(before) => format!(
@@ -49,9 +56,10 @@ pub(crate) fn upgrade(client: &Client) -> Outcome {
     confirm(client, &done)
 }
 
-pub(crate) fn reload(client: &Client) -> Outcome {
+pub(crate) fn reload(client: &Client, args: &ReloadArgs) -> Outcome {
     let settings = || client.get_json::<Settings>("/v1/settings").ok();
     let (settings_before, before) = (settings(), status(client));
+    confirm_cut_off(client, args, before.as_ref())?;
     hand_over(client, None)?;
     let now = status(client);
     let round = round(before.as_ref(), now.as_ref());
@@ -89,6 +97,22 @@ pub(crate) fn reload(client: &Client) -> Outcome {
     ));
     let remark = remark.map(|it| format!("; {it}")).unwrap_or_default();
     confirm(client, &format!("{done}{remark}\n{hint}"))
+}
+
+/// Warns if the reload would disconnect this host. Only a person at a terminal is asked, because scripts and systemd cannot answer.
+fn confirm_cut_off(client: &Client, args: &ReloadArgs, status: Option<&Status>) -> Outcome {
+    let Some(warning) = status.and_then(|it| cut_off::warning(client.program, it)) else {
+        return Ok(());
+    };
+    hints::warn([warning]);
+    if !args.yes && prompt::confirm("Reload anyway?") == Some(false) {
+        let kept = hints::line("the daemon keeps its settings until it is reloaded or restarted");
+        return Err(Failure::exit(
+            1,
+            format!("{}: not reloaded\n{kept}", client.program),
+        ));
+    }
+    Ok(())
 }
 
 fn status(client: &Client) -> Option<Status> {
@@ -134,7 +158,8 @@ fn confirm(client: &Client, done: &str) -> Outcome {
     client.say(&json!({ "pid": Lock::holder(&state_dir()) }), "")
 }
 
-fn hand_over(client: &Client, to: Option<&Path>) -> Outcome {
+/// Has the daemon hand over to another binary, or to its own with the present settings.
+pub(crate) fn hand_over(client: &Client, to: Option<&Path>) -> Outcome {
     let (program, unreachable) = (client.program, client.codes.unreachable);
     need_root(program)?;
     let daemon = || Lock::holder(&state_dir());

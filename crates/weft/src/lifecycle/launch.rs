@@ -3,7 +3,7 @@
 //! `launch` starts `supervise` in a session of its own and waits for its word; `supervise` starts
 //! `daemon` and starts it again when it dies. The passphrase travels through pipes only.
 
-mod started;
+pub(super) mod started;
 
 use std::fs::OpenOptions;
 use std::io::Write;
@@ -14,13 +14,12 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use anyhow::Context;
-use api::client::{Endpoint, encode_form};
-use api::v1::PassphraseFound;
+use api::client::Endpoint;
 use daemon::base::store::{self, Lock};
 use daemon::lifecycle::supervise::{self, Orphan, Plan, SUPERVISOR_LOCK};
 use mesh::Password;
-use rustix::rand::{GetRandomFlags, getrandom};
 
+use super::running::is_passphrase_of_daemon;
 use crate::base::argv0::CalledAs;
 use crate::base::error::{Failure, Outcome};
 use crate::base::privilege::need_root;
@@ -240,7 +239,7 @@ fn last_words(program: CalledAs, log_path: &Path, log_start: u64) -> String {
 }
 
 /// Whether a flag asked for a word instead of a launch.
-fn answers_at_once(
+pub(super) fn answers_at_once(
     client: &Client,
     args: &DaemonArgs,
     options: &Options<'_>,
@@ -297,26 +296,15 @@ fn watch_again(
     start_supervisor(program, args, given, password.as_ref(), &run_dir())
 }
 
-/// Asks the daemon of our run directory, and nobody else: who sees the proof can guess.
-fn is_passphrase_of_daemon(password: Option<&Password>) -> Result<bool, Failure> {
-    let mut salt = [0; 16];
-    getrandom(&mut salt, GetRandomFlags::empty()).context("generating a random number")?;
-    let salt = format!("{:032x}", u128::from_be_bytes(salt));
-    let proof = password.map_or_else(String::new, |password| password.proof(&salt));
-    let query = encode_form([("salt", salt.as_str()), ("proof", proof.as_str())]);
-    let daemon = Endpoint::Unix(run_dir().join(api::SOCKET_NAME));
-    let answer = daemon.probe(&format!("/v1/passphrase?{query}"), PROBE_PATIENCE);
-    let answer = answer.map_err(anyhow::Error::from)?;
-    let found: PassphraseFound =
-        serde_json::from_str(&answer.body).context("invalid response from the daemon")?;
-    Ok(found.is_right)
-}
-
 fn refuse_second(program: CalledAs, control_address: &str) -> Outcome {
     if is_running() {
         return Err(Failure::exit(EXIT_RUNNING, hints::already_running(program)));
     }
-    // Another daemon, or Weave Net, on the same control address.
+    refuse_taken_address(program, control_address)
+}
+
+/// Fails if another daemon, or Weave Net, listens on the control address.
+pub(super) fn refuse_taken_address(program: CalledAs, control_address: &str) -> Outcome {
     if !control_address.starts_with('/') && !control_address.is_empty() {
         let endpoint = Endpoint::Tcp(control_address.to_owned());
         let status = endpoint.probe("/status", PROBE_PATIENCE);

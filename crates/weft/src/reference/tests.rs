@@ -84,7 +84,7 @@ fn add_command(command: &Command, path: &str, page: &mut String) {
         .unwrap_or_default();
     let _ = writeln!(page, "| **{}** | | {} |", code(path.trim()), cell(&about));
     let keys = settings::all_keys();
-    let has_settings = matches!(command.get_name(), "launch" | "daemon");
+    let has_settings = matches!(command.get_name(), "init" | "launch" | "daemon");
     let is_setting =
         |arg: &Arg| has_settings && keys.iter().any(|key| key.arg.get_id() == arg.get_id());
     let is_common = |arg: &Arg| matches!(arg.get_long(), Some("help" | "json"));

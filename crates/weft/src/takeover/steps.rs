@@ -1,24 +1,20 @@
 //! The steps of a takeover, and what undoes each. Any of them may be done again, whatever part of it or of its undo was done.
 
 use std::path::Path;
-use std::process::{Command, Stdio};
 
-use anyhow::{Context, bail, ensure};
-use daemon::base::store::Lock;
+use anyhow::{Context, ensure};
 use daemon::lifecycle::weave::Changed;
 use linux::weave::{self, DEFAULT_DATAPATH, Switch};
 use mesh::Password;
 use serde_json::json;
-use zeroize::Zeroizing;
 
 use super::plan::{Journal, Plan};
 use super::router;
 use crate::base::files::{remove, replace};
 use crate::base::systemd;
-use crate::base::variables::{self, state_dir};
+use crate::base::variables::state_dir;
 use crate::config;
-use crate::config::settings;
-use crate::lifecycle::stop;
+use crate::lifecycle::{service, stop};
 
 /// What Weave Net's wait program is called while ours has its place.
 const KEPT_PROGRAM: &str = "w.weave";
@@ -114,17 +110,7 @@ impl Step {
         match self {
             Self::Settings => {
                 if let Some((path, password)) = plan.passphrase_file.as_ref().zip(password) {
-                    // What reads it takes one end of a line away, of either kind.
-                    let end: &[u8] = if password.expose().ends_with('\r') {
-                        b"\r\n"
-                    } else {
-                        b"\n"
-                    };
-                    replace(
-                        path,
-                        &Zeroizing::new([password.expose().as_bytes(), end].concat()),
-                        0o600,
-                    )?;
+                    config::passphrase::write_file(path, password)?;
                 }
                 replace(&plan.settings_file, plan.settings.as_bytes(), 0o644)
             }
@@ -271,34 +257,7 @@ fn refuse_beside_router() -> anyhow::Result<()> {
 }
 
 fn start(plan: &Plan) -> anyhow::Result<()> {
-    if systemd::has_service() {
-        return systemd::enable_service(plan.has_drivers);
-    }
-    let mut launch = Command::new(std::env::current_exe().context("locating the weft binary")?);
-    launch
-        .arg("launch")
-        .arg("--config")
-        .arg(&plan.settings_file)
-        .stdin(Stdio::inherit());
-    // What the operator's shell has for Weave Net would win over the file.
-    let keys = settings::all_keys();
-    for variable in keys
-        .iter()
-        .filter_map(|key| key.arg.get_env())
-        .chain(variables::PASSWORDS.map(AsRef::as_ref))
-    {
-        launch.env_remove(variable);
-    }
-    let launched = launch.output().context("launching Weft")?;
-    if !launched.status.success() && Lock::holder(&state_dir()).is_none() {
-        bail!(
-            "{}",
-            String::from_utf8_lossy(&launched.stderr)
-                .trim()
-                .trim_start_matches("weft: ")
-        );
-    }
-    Ok(())
+    service::start(&plan.settings_file, plan.has_drivers)
 }
 
 /// Unless it turns out at the last moment that Weave Net could not go on.

@@ -422,7 +422,7 @@ fn left(router: Option<&Router>, switch: Option<&Switch>, has_password: bool) ->
                 .to_owned(),
         ),
         (!cni.is_empty(), format!("Weave Net's CNI files stay in place ({}): run 'weft setup-cni' to replace the plugins.", cni.join(", "))),
-        (!systemd::has_service(), "Weft will not start at boot, because weft.service is not installed (docs/operations.md).".to_owned()),
+        (!systemd::has_service(), "Weft will not start at boot, because weft.service is not installed; 'weft init' installs it afterwards.".to_owned()),
     ];
     all.into_iter()
         .filter_map(|(holds, words)| holds.then_some(words))

@@ -410,6 +410,8 @@ docker-bridge-ip | 1 | /error
 env | 0 | /docker_host
 config | 0 | /docker_host
 passphrase | 0 | /passphrase
+passphrase change --yes | 1 | /error
+expel b --yes | 1 | /error
 version | 0 | /daemon
 help | 0 | /text
 man | 0 | /text
@@ -423,6 +425,7 @@ doctor --config /dev/null/weft.toml | 2 | /result | "broken"
 policy explain a b | 1 | /error
 status policy | 1 | /error
 upgrade | 0 | /pid
+init | 0 | /encryption | true
 reload | 0 | /pid
 stop | 0 | /stopped | true
 reset --force | 0 | /stopped | false"#;

@@ -90,7 +90,7 @@ pub(super) fn wait(
 /// Says in one line what runs now; in JSON its whole status.
 pub(super) fn say(client: &Client, run_dir: &Path) -> Outcome {
     let daemon = Endpoint::Unix(run_dir.join(api::SOCKET_NAME));
-    let status = wait_for_first_peer(&daemon);
+    let status = status(run_dir);
     if !client.json {
         let what = status.as_ref().map(in_words).unwrap_or_default();
         eprintln!("{} started{what}", client.program);
@@ -105,14 +105,20 @@ pub(super) fn say(client: &Client, run_dir: &Path) -> Outcome {
     {
         eprintln!("the Docker proxy listens on {address}");
     }
-    let troubles = status.iter().flat_map(|status| &status.troubles);
-    let shown = troubles.filter(|trouble| SHOWN.iter().any(|kind| kind.id() == trouble.id));
-    hints::warn(shown.map(|trouble| format!("{}; {}", trouble.what, trouble.remedy)));
+    status.iter().for_each(warn);
     client.say(&status, "")
 }
 
+/// Prints the health conditions that concern a daemon that has just started.
+pub(crate) fn warn(status: &Status) {
+    let troubles = status.troubles.iter();
+    let shown = troubles.filter(|trouble| SHOWN.iter().any(|kind| kind.id() == trouble.id));
+    hints::warn(shown.map(|trouble| format!("{}; {}", trouble.what, trouble.remedy)));
+}
+
 /// Returns the status once a peer is connected, every first attempt has failed, or the time is up.
-fn wait_for_first_peer(daemon: &Endpoint) -> Option<Status> {
+pub(crate) fn status(run_dir: &Path) -> Option<Status> {
+    let daemon = Endpoint::Unix(run_dir.join(api::SOCKET_NAME));
     let end = clock::now() + PEER_WAIT;
     loop {
         let status: Status =
@@ -133,7 +139,7 @@ fn wait_for_first_peer(daemon: &Endpoint) -> Option<Status> {
     }
 }
 
-fn in_words(status: &Status) -> String {
+pub(crate) fn in_words(status: &Status) -> String {
     let Status {
         name,
         nickname,

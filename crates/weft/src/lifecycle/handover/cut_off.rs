@@ -1,0 +1,52 @@
+//! Predicts whether a reload would disconnect this host from all its peers.
+
+use api::v1::Status;
+
+use crate::base::argv0::CalledAs;
+use crate::config::passphrase::{read_file, read_secondary};
+use crate::lifecycle::running::{Running, is_passphrase_of_daemon};
+
+/// Returns the cause and the remedy. Settings that cannot be read give no warning, because the reload then fails and says why.
+pub(super) fn warning(program: CalledAs, status: &Status) -> Option<String> {
+    if status.peers.len() < 2 {
+        return None;
+    }
+    let running = Running::find(program).ok()??;
+    let cause =
+        lost_passphrase(program, &running, status).or_else(|| lost_tunnel(&running, status));
+    cause.map(|it| format!("this will disconnect this host from all its peers: {it}"))
+}
+
+fn lost_passphrase(program: CalledAs, running: &Running, status: &Status) -> Option<String> {
+    // Once a peer has a second passphrase, this host cannot tell whether the one in its file is that one.
+    let have_only_old = status.passphrase_change.as_ref().is_none_or(|change| {
+        let mut others = change.hosts.iter().filter(|it| it.name != status.name);
+        !change.hosts.is_empty() && others.all(|it| ["old", "unsupported"].contains(&&*it.stage))
+    });
+    let file = running
+        .password_file()
+        .filter(|_| status.encryption && have_only_old)?;
+    let primary = read_file(&file).ok()??;
+    let secondary = read_secondary(running.secondary_file().as_deref(), Some(&primary)).ok()?;
+    let is_same_primary = is_passphrase_of_daemon(Some(&primary)).ok()?;
+    let keeps_old = if status.secondary_passphrase.as_deref() == Some("old") {
+        secondary.is_some() || !is_same_primary
+    } else {
+        is_same_primary
+            || secondary.is_some() && is_passphrase_of_daemon(secondary.as_ref()).ok()?
+    };
+    (!keeps_old).then(|| {
+        format!("they do not have the passphrase in {file}. Restore that file from another host, and use '{program} passphrase change' to change it everywhere")
+    })
+}
+
+fn lost_tunnel(running: &Running, status: &Status) -> Option<String> {
+    let established = status
+        .connections
+        .iter()
+        .filter(|it| it.state == "established");
+    let tunnels = Vec::from_iter(established.filter_map(|it| it.tunnel.as_ref()));
+    let needs_tcp = !tunnels.is_empty() && tunnels.iter().all(|it| it.kind == "tcp");
+    (needs_tcp && running.args.mesh.no_tcp_fallback)
+        .then(|| "UDP to them is blocked, and no-tcp-fallback is set. Allow UDP first".to_owned())
+}

@@ -1,0 +1,283 @@
+//! `init`: turns flags, and the arguments of a launched daemon, into a settings file and a service that starts at boot.
+//!
+//! Everything is checked before the first file is written. If the daemon then fails to start, the host returns to its former settings.
+
+mod flags;
+mod next_host;
+mod passphrase;
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, anyhow};
+use api::v1::Status;
+use daemon::base::config::Config;
+use daemon::base::store::Lock;
+use daemon::lifecycle::supervise::{self, SUPERVISOR_LOCK};
+use report::health::Kind;
+use serde_json::json;
+
+use super::launch::{self, started};
+use super::running::Running;
+use super::{handover, service, stop};
+use crate::base::argv0::CalledAs;
+use crate::base::error::{Failure, Outcome};
+use crate::base::privilege::need_root;
+use crate::base::variables::{self, USUAL_SETTINGS_FILE, run_dir, state_dir};
+use crate::base::{hints, systemd};
+use crate::cli::args::parse::{Given, PEERS, parse};
+use crate::cli::args::{InitArgs, Verb};
+use crate::client::Client;
+use crate::config::check::refuse_wrong_words;
+use crate::config::settings::{self, Draft};
+use crate::config::{Options, addresses};
+
+pub(crate) use next_host::copy_passphrase;
+
+/// What runs the daemon before `init`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Owner {
+    Nobody,
+    Service,
+    /// The supervisor of `launch`, and whether the daemon has arguments that override the settings file.
+    Launch {
+        has_flags: bool,
+    },
+}
+
+pub(crate) fn init(client: &Client, args: &InitArgs, given: &Given) -> Outcome {
+    let (program, options) = (client.program, Options::new(&args.daemon, given));
+    if launch::answers_at_once(client, &args.daemon, &options)? {
+        return Ok(());
+    }
+    need_root(program)?;
+    refuse_wrong_words(&args.daemon, &options)?;
+    let typed = launch::take_password(program, &options)?;
+    let mut draft = Draft::open(&settings_path(args)?)?;
+    let _lock = settings::lock()?;
+    let running = Running::find(program)?;
+    let owner = owner(running.as_ref(), &draft)?;
+    let status = running
+        .as_ref()
+        .map(|_| client.get_json::<Status>("/v1/status"));
+    let status = status.transpose()?;
+
+    let launched = running.as_ref().filter(|_| owner != Owner::Service);
+    if let Some((launched, status)) = launched.zip(status.as_ref()) {
+        flags::adopt(&mut draft, launched)?;
+        passphrase::set_encryption(&mut draft, status.encryption)?;
+    }
+    let former = draft.clone();
+    flags::apply(&mut draft, &args.daemon, given)?;
+    let choice = passphrase::choose(
+        program,
+        args,
+        typed,
+        &draft,
+        running.as_ref().zip(status.as_ref()),
+    )?;
+    passphrase::set_encryption(&mut draft, choice.is_encrypted())?;
+    let config = check(program, &draft, owner)?;
+
+    let mut changes = choice.save()?;
+    changes.extend(
+        draft
+            .save()?
+            .then(|| format!("wrote {}", draft.path().display())),
+    );
+    if let Err(error) = activate(client, &draft, &config, owner, &mut changes) {
+        let undone = choice.undo().and_then(|()| go_back(&former, owner));
+        let state = undone.map_or_else(
+            |also| format!("the former settings failed too: {also:#}"),
+            |()| "the settings are as they were; correct the cause and run this again".to_owned(),
+        );
+        return Err(Failure::exit(
+            1,
+            format!("{program}: {error:#}\n{}", hints::line(&state)),
+        ));
+    }
+    hints::warn(launched.into_iter().flat_map(flags::dropped_variables));
+    report(client, &draft, &changes)
+}
+
+/// Returns whether systemd can run the daemon, once the units are installed.
+fn uses_systemd() -> bool {
+    linux::systemd::is_running() && variables::has_usual_directories()
+}
+
+fn settings_path(args: &InitArgs) -> anyhow::Result<PathBuf> {
+    let Some(named) = args.daemon.config.as_deref() else {
+        return Ok(variables::settings_file());
+    };
+    let path = std::path::absolute(named).context("--config needs the path of a file")?;
+    anyhow::ensure!(
+        !uses_systemd() || path == Path::new(USUAL_SETTINGS_FILE),
+        "the service reads {USUAL_SETTINGS_FILE}: copy {named} there, and leave out --config"
+    );
+    Ok(path)
+}
+
+fn owner(running: Option<&Running>, draft: &Draft) -> anyhow::Result<Owner> {
+    let Some(running) = running else {
+        return Ok(Owner::Nobody);
+    };
+    if systemd::service_pid() == Some(running.pid) {
+        return Ok(Owner::Service);
+    }
+    anyhow::ensure!(
+        supervise::orphan(&state_dir(), &run_dir()).is_some(),
+        "neither 'weft launch' nor weft.service started the daemon (process {}): stop it and disable whatever starts it, and run this again",
+        running.pid
+    );
+    let is_supervised = Lock::holder_named(&run_dir(), SUPERVISOR_LOCK).is_some();
+    let has_flags = !is_supervised || flags::override_file(running, draft);
+    Ok(Owner::Launch { has_flags })
+}
+
+/// Makes the checks of `launch`, and returns the configuration that the settings give.
+fn check(program: CalledAs, draft: &Draft, owner: Owner) -> Result<Config, Failure> {
+    draft.check(program)?;
+    let words = [vec!["daemon".to_owned()], draft.arguments()?].concat();
+    let whole = parse(program, &words, &|_| None).map_err(|wrong| wrong.mistake)?;
+    let Verb::Daemon(args) = &whole.verb else {
+        return Err(anyhow!("the settings are not those of a daemon").into());
+    };
+    let config = Options::new(args, &whole.given).config_without_password()?;
+    if owner == Owner::Nobody {
+        launch::refuse_taken_address(program, &args.api.http_addr)?;
+        if let Some(ipam) = &config.ipam
+            && let Some(warning) =
+                addresses::check_routes(&args.addresses, ipam, &config.host.bridge)?
+        {
+            eprintln!("{warning}");
+        }
+    }
+    Ok(config)
+}
+
+/// Has the daemon run with the saved settings, now and after each boot. `changes` lists what was done so far.
+fn activate(
+    client: &Client,
+    draft: &Draft,
+    config: &Config,
+    owner: Owner,
+    changes: &mut Vec<String>,
+) -> anyhow::Result<()> {
+    let (has_drivers, has_new_files) = (config.plugin.is_some(), !changes.is_empty());
+    if uses_systemd() {
+        if !systemd::has_service() {
+            changes.push(format!(
+                "installed the units in {}",
+                systemd::install_units()?
+            ));
+        }
+        if systemd::enable_service(has_drivers)? {
+            changes.push("enabled weft.service".to_owned());
+        }
+    }
+    let can_stay = match owner {
+        Owner::Nobody => false,
+        Owner::Service => true,
+        Owner::Launch { has_flags } => !has_flags && !uses_systemd(),
+    };
+    if can_stay && !has_new_files {
+        return Ok(());
+    }
+    // A reload fails, and changes nothing, if a setting needs a restart.
+    if can_stay && handover::hand_over(client, None).is_ok() {
+        changes.push("reloaded the daemon".to_owned());
+        return Ok(());
+    }
+    stop::end_daemon().map_err(|failure| anyhow!(failure.in_one_line()))?;
+    service::start(draft.path(), has_drivers)?;
+    changes.push(
+        match owner {
+            Owner::Nobody => "started the daemon",
+            Owner::Launch { .. } if uses_systemd() => "moved the running daemon to weft.service",
+            Owner::Launch { .. } | Owner::Service => "restarted the daemon",
+        }
+        .to_owned(),
+    );
+    Ok(())
+}
+
+/// Returns to the former settings, and starts the daemon as it was started before.
+fn go_back(former: &Draft, owner: Owner) -> anyhow::Result<()> {
+    former.save()?;
+    // systemd would keep restarting a daemon that fails.
+    systemd::stop_service()?;
+    match owner {
+        Owner::Service => {
+            let has_drivers = former.value("plugin").is_none_or(|it| it == "true");
+            service::start(former.path(), has_drivers)
+        }
+        Owner::Launch { .. } => {
+            systemd::disable_service().and_then(|()| service::launch(former.path()))
+        }
+        Owner::Nobody => systemd::disable_service(),
+    }
+}
+
+fn report(client: &Client, draft: &Draft, changes: &[String]) -> Outcome {
+    let program = client.program;
+    let status = started::status(&run_dir()).with_context(|| {
+        format!("the daemon was started but does not answer: see '{program} doctor'")
+    })?;
+    if !client.json {
+        changes.iter().for_each(|change| eprintln!("{change}"));
+        let unchanged = if changes.is_empty() {
+            "nothing to change: "
+        } else {
+            ""
+        };
+        eprintln!("{unchanged}{program} runs{}", started::in_words(&status));
+    }
+    if !uses_systemd() {
+        hints::warn([format!(
+            "systemd does not manage this daemon: have your init system run '{program} launch' at boot, before Docker"
+        )]);
+    }
+    let mut done = json!({
+        "changes": changes,
+        "settings_file": draft.path(),
+        "name": status.name,
+        "encryption": status.encryption,
+        "starts_at_boot": uses_systemd(),
+    });
+    if let Some(refusal) = refusal(program, draft, &status) {
+        return Err(Failure::Partly {
+            done,
+            rest: Box::new(refusal),
+        });
+    }
+    started::warn(&status);
+    if !status.encryption {
+        hints::warn([
+            "traffic is not encrypted, and any host that reaches this one can join".to_owned(),
+        ]);
+    }
+    let line = next_host::line(program, draft, &status);
+    done["next_host"] = line.as_str().into();
+    client.say(
+        &done,
+        &format!("To add a host, run this on it:\n  {line}\n"),
+    )
+}
+
+/// Returns an error if the host has no peer because its passphrase is not theirs.
+fn refusal(program: CalledAs, draft: &Draft, status: &Status) -> Option<Failure> {
+    let is_about_passphrase =
+        |id: &str| id == Kind::PassphraseWrong.id() || id == Kind::PassphraseOneSided.id();
+    let condition = status
+        .troubles
+        .iter()
+        .find(|it| is_about_passphrase(&it.id));
+    let condition = condition.filter(|_| status.peers.len() < 2)?;
+    let (peer, _) = daemon::cluster::resolve::split(draft.values(PEERS)?.first()?).ok()?;
+    let copy = copy_passphrase(program, &peer, &passphrase::file(draft).to_string_lossy());
+    let hint = hints::line(&format!("to use the passphrase of {peer}, run: {copy}"));
+    let what = &condition.what;
+    Some(Failure::exit(
+        1,
+        format!("{program}: this host is set up, but not connected: {what}\n{hint}"),
+    ))
+}

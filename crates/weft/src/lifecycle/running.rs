@@ -1,0 +1,111 @@
+//! Finds out how the daemon on this host was started, and which settings it would have after a reload.
+
+use std::collections::BTreeMap;
+use std::ffi::{OsStr, OsString};
+use std::os::unix::ffi::OsStrExt;
+use std::time::Duration;
+
+use anyhow::{Context, anyhow};
+use api::client::{Endpoint, encode_form};
+use api::v1::PassphraseFound;
+use daemon::base::store::Lock;
+use mesh::Password;
+
+use crate::base::argv0::CalledAs;
+use crate::base::error::Failure;
+use crate::base::variables::{LAUNCHED_PASSWORD_FILE, run_dir, state_dir};
+use crate::cli::args::parse::{Given, Invocation, parse};
+use crate::cli::args::{DaemonArgs, Verb};
+use crate::config::passphrase::{SECONDARY_SUFFIX, lasting_path, salt};
+use crate::config::settings;
+
+/// The timeout of the question about the passphrase.
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A daemon process, with its arguments and the present contents of its settings file.
+pub(crate) struct Running {
+    pub(crate) pid: u32,
+    pub(crate) args: DaemonArgs,
+    pub(crate) given: Given,
+    variables: BTreeMap<OsString, OsString>,
+}
+
+impl Running {
+    /// Returns the daemon that uses our state directory, if there is one.
+    pub(crate) fn find(program: CalledAs) -> Result<Option<Self>, Failure> {
+        let Some(pid) = Lock::holder(&state_dir()) else {
+            return Ok(None);
+        };
+        let variables = entries(pid, "environ")?.into_iter().filter_map(|entry| {
+            let (name, value) = entry.split_at(entry.iter().position(|it| *it == b'=')?);
+            let [name, value] = [name, &value[1..]].map(|it| OsStr::from_bytes(it).to_owned());
+            Some((name, value))
+        });
+        let variables = BTreeMap::from_iter(variables);
+        let environment = |name: &OsStr| variables.get(name).cloned();
+        let words = entries(pid, "cmdline")?.into_iter().skip(1);
+        let words = Vec::from_iter(words.map(|it| String::from_utf8_lossy(&it).into_owned()));
+        let typed = parse(program, &words, &environment).map_err(|wrong| {
+            let why = wrong.mistake.message(program);
+            anyhow!("cannot read the arguments of the daemon (process {pid}): {why}")
+        })?;
+        let Invocation { verb, given, .. } = settings::add_file_in(program, typed, &environment)?;
+        let args = if let Verb::Daemon(args) = verb {
+            *args
+        } else if let Verb::Launch(args) = verb {
+            args.daemon
+        } else {
+            return Err(
+                anyhow!("Kubernetes runs the daemon of this host: see docs/kubernetes.md").into(),
+            );
+        };
+        Ok(Some(Self {
+            pid,
+            args,
+            given,
+            variables,
+        }))
+    }
+
+    /// Returns a variable of the daemon's environment.
+    pub(crate) fn variable(&self, name: &OsStr) -> Option<OsString> {
+        self.variables.get(name).cloned()
+    }
+
+    /// Returns the file from which a reload reads the passphrase, if there is one that it can use.
+    pub(crate) fn password_file(&self) -> Option<String> {
+        match self.args.encryption.password_file.as_deref()? {
+            "-" => lasting_path(self.variable(LAUNCHED_PASSWORD_FILE.as_ref())?.to_str()?),
+            path if path.starts_with('/') => lasting_path(path),
+            _ => None,
+        }
+    }
+
+    /// Returns the file from which a reload reads the secondary passphrase. It need not exist.
+    pub(crate) fn secondary_file(&self) -> Option<String> {
+        let named = self.args.encryption.secondary_password_file.clone();
+        named.or_else(|| Some(self.password_file()? + SECONDARY_SUFFIX))
+    }
+}
+
+/// Reads a file in `/proc` whose entries end with a zero byte.
+fn entries(pid: u32, file: &str) -> anyhow::Result<Vec<Vec<u8>>> {
+    let path = format!("/proc/{pid}/{file}");
+    let bytes = std::fs::read(&path).with_context(|| format!("reading {path}"))?;
+    let entries = bytes.strip_suffix(&[0]).unwrap_or(&bytes);
+    Ok(entries.split(|it| *it == 0).map(<[u8]>::to_vec).collect())
+}
+
+/// Returns whether this is the daemon's primary passphrase. Only the daemon of our run directory is asked, because whoever
+/// sees the proof can test guesses.
+pub(crate) fn is_passphrase_of_daemon(password: Option<&Password>) -> Result<bool, Failure> {
+    let salt = salt()?;
+    let proof = password.map_or_else(String::new, |password| password.proof(&salt));
+    let query = encode_form([("salt", salt.as_str()), ("proof", proof.as_str())]);
+    let daemon = Endpoint::Unix(run_dir().join(api::SOCKET_NAME));
+    let answer = daemon.probe(&format!("/v1/passphrase?{query}"), TIMEOUT);
+    let answer = answer.context("asking the daemon")?;
+    let found: PassphraseFound =
+        serde_json::from_str(&answer.body).context("invalid response from the daemon")?;
+    Ok(found.is_right)
+}

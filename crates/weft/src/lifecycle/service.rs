@@ -1,0 +1,50 @@
+//! Starts a daemon that takes all its settings from a file: as the systemd service, or else with `launch`.
+
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+use anyhow::{Context, bail};
+use daemon::base::store::Lock;
+
+use crate::base::systemd;
+use crate::base::variables::{self, state_dir};
+use crate::config::settings;
+
+/// Starts the daemon, and has it started at each boot if the service is installed.
+pub(crate) fn start(settings_file: &Path, has_drivers: bool) -> anyhow::Result<()> {
+    if systemd::has_service() {
+        systemd::enable_service(has_drivers)?;
+        return systemd::start_service(has_drivers);
+    }
+    launch(settings_file)
+}
+
+/// Runs `launch` without flags.
+pub(crate) fn launch(settings_file: &Path) -> anyhow::Result<()> {
+    let mut launch = Command::new(std::env::current_exe().context("locating the weft binary")?);
+    launch
+        .arg("launch")
+        .arg("--config")
+        .arg(settings_file)
+        // The lock of a takeover.
+        .stdin(Stdio::inherit());
+    // The variables of the operator's shell would override the file.
+    let keys = settings::all_keys();
+    for variable in keys
+        .iter()
+        .filter_map(|key| key.arg.get_env())
+        .chain(variables::PASSWORDS.map(AsRef::as_ref))
+    {
+        launch.env_remove(variable);
+    }
+    let launched = launch.output().context("launching Weft")?;
+    if !launched.status.success() && Lock::holder(&state_dir()).is_none() {
+        bail!(
+            "{}",
+            String::from_utf8_lossy(&launched.stderr)
+                .trim()
+                .trim_start_matches("weft: ")
+        );
+    }
+    Ok(())
+}

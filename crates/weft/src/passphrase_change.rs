@@ -1,0 +1,334 @@
+//! `passphrase change` and `expel`: the three rounds of a passphrase change, driven over the operator's own access to the hosts.
+//!
+//! The command starts an [agent] on this host and on each host that the operator names, and never on one that a peer announced.
+//! It keeps no record. Each run reads the hosts' state, and then distributes a passphrase that no earlier run has used, so a run
+//! that follows an interrupted one is safe even if it leaves out a host that the other included.
+
+pub(crate) mod agent;
+mod describe;
+mod lines;
+mod plan;
+mod protocol;
+mod rounds;
+mod session;
+
+use std::net::{IpAddr, ToSocketAddrs};
+use std::process::Command;
+
+use anyhow::{Context, anyhow, ensure};
+use api::ping::Peer;
+use daemon::base::store::Lock;
+use mesh::Password;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use serde::Serialize;
+use serde_json::json;
+use wire::quote::printable;
+
+use crate::base::error::{Failure, Outcome, UsageError};
+use crate::base::privilege::need_root;
+use crate::base::variables::{SSH_CONNECTION, state_dir};
+use crate::base::{hints, prompt};
+use crate::cli::args::parse::Given;
+use crate::cli::args::{ChangeArgs, ExpelArgs, PassphraseAction, PassphraseArgs};
+use crate::client::Client;
+use crate::config::passphrase::{read_file, salt};
+use crate::config::strength::{self, BITS_ENOUGH};
+use plan::{Member, Plan};
+use protocol::{Request, Survey};
+use rounds::Rounds;
+use session::Session;
+
+/// Why a host does not take part if its session runs inside the network whose passphrase is changed.
+const THROUGH_NETWORK: &str = "ssh reaches it through the Weft network, which must not carry the new passphrase: name its own address";
+
+/// A host that does not get the new passphrase.
+#[derive(Serialize)]
+struct Missed {
+    /// Its ssh destination, or its peer name and nickname.
+    host: String,
+    reason: String,
+}
+
+/// The hosts that the operator has named, and this one.
+#[derive(Default)]
+struct Hosts {
+    members: Vec<Member>,
+    /// The session of each member.
+    sessions: Vec<Session>,
+    missed: Vec<Missed>,
+}
+
+pub(crate) fn passphrase(client: &Client, args: &PassphraseArgs, given: &Given) -> Outcome {
+    match args.action {
+        Some(PassphraseAction::Change) => change(client, &args.change, None),
+        None if given.redacted().keys().all(|flag| flag == "json") => strength::passphrase(client),
+        None => Err(UsageError::Missing("action".to_owned()).into()),
+    }
+}
+
+pub(crate) fn expel(client: &Client, args: &ExpelArgs) -> Outcome {
+    change(client, &args.change, Some(&args.peer))
+}
+
+fn change(client: &Client, args: &ChangeArgs, expelled: Option<&str>) -> Outcome {
+    let program = client.program;
+    let refuse = |cause: &str, hint: &str| {
+        Failure::exit(1, format!("{program}: {cause}\n{}", hints::line(hint)))
+    };
+    linux::proc::disable_core_dumps().context("keeping the passphrase out of core dumps")?;
+    let (new, salt) = (new_passphrase(args)?, salt()?);
+    let Hosts {
+        members,
+        mut sessions,
+        mut missed,
+    } = reach(client, args, &salt)?;
+    if members.is_empty() {
+        hints::warn(
+            missed
+                .iter()
+                .map(|it| format!("{}: {}", it.host, it.reason)),
+        );
+        return Err(refuse(
+            "no host can take part",
+            "name the ssh destination of each host; this host takes part if you are root and its daemon runs",
+        ));
+    }
+    let plan = Plan::new(&members, &new.proof(&salt), expelled)?;
+    add_missed(
+        &mut missed,
+        &plan.unnamed,
+        "it is connected, but is none of the hosts above",
+    );
+    add_missed(&mut missed, &plan.absent, "it is down or cut off");
+    eprintln!("{}", describe::plan(&members, &plan, &missed).trim_end());
+    if !plan.unnamed.is_empty() && !args.force {
+        let cause = format!(
+            "the change would lock out {} that the network reaches; nothing was changed",
+            describe::hosts(plan.unnamed.len())
+        );
+        return Err(refuse(
+            &cause,
+            "name the ssh destination of every host that stays, or use --force to go on without them",
+        ));
+    }
+    match args
+        .yes
+        .then_some(true)
+        .or_else(|| prompt::confirm("Continue?"))
+    {
+        Some(true) => {}
+        Some(false) => return Err(anyhow!("nothing was changed").into()),
+        None => {
+            return Err(refuse(
+                "nothing was changed",
+                "use --yes to apply this plan",
+            ));
+        }
+    }
+    let mut rounds = Rounds {
+        members: &members,
+        sessions: &mut sessions,
+        plan: &plan,
+    };
+    rounds.change(&new, &salt).map_err(|error| {
+        refuse(&format!("{error:#}"), "the change is incomplete, but the hosts stay connected; correct the cause, and run the same command again")
+    })?;
+    let removed = rounds.verify().and_then(|()| {
+        plan.expelled
+            .as_ref()
+            .map(|it| rounds.remove(&it.name))
+            .transpose()
+    });
+    report(client, &members, &plan, &missed, removed)
+}
+
+fn new_passphrase(args: &ChangeArgs) -> Result<Password, Failure> {
+    let Some(path) = &args.password_file else {
+        return Ok(strength::generate()?);
+    };
+    let new = read_file(path)?.context("the new passphrase is empty")?;
+    let stray = daemon::base::passphrase::stray_characters(&new).into_iter();
+    let weak = (strength::bits(new.expose()) < BITS_ENOUGH).then(|| "could be guessed".to_owned());
+    hints::warn(
+        stray
+            .chain(weak)
+            .map(|what| format!("the new passphrase {what}")),
+    );
+    Ok(new)
+}
+
+/// Starts the agents, one after the other, because ssh may ask questions on the terminal.
+fn reach(client: &Client, args: &ChangeArgs, salt: &str) -> anyhow::Result<Hosts> {
+    let ssh = shlex::split(&args.ssh).unwrap_or_default();
+    let (ssh, options) = ssh
+        .split_first()
+        .context("--ssh needs a command, such as 'ssh -l admin', with balanced quotes")?;
+    for host in &args.hosts {
+        let is_odd = |it: char| it.is_whitespace() || it.is_control() || it == ',';
+        ensure!(
+            !host.is_empty() && !host.starts_with('-') && !host.contains(is_odd),
+            "invalid host {host:?}: give each ssh destination as one argument, such as root@host2"
+        );
+    }
+    // Each session takes three descriptors. If the limit stays, the hosts beyond it are reported.
+    let maximum = getrlimit(Resource::Nofile).maximum;
+    let _ = setrlimit(
+        Resource::Nofile,
+        Rlimit {
+            current: maximum,
+            maximum,
+        },
+    );
+    let mut hosts = Hosts::default();
+    if need_root(client.program).is_ok() && Lock::holder(&state_dir()).is_some() {
+        let mut command =
+            Command::new(std::env::current_exe().context("locating the weft binary")?);
+        // The operator's own login does not carry the passphrase.
+        command.env_remove(SSH_CONNECTION);
+        hosts.add(None, command, salt);
+    }
+    for (at, host) in args
+        .hosts
+        .iter()
+        .enumerate()
+        .filter(|(at, host)| !args.hosts[..*at].contains(host))
+    {
+        eprintln!("connecting: {}/{} {host}", at + 1, args.hosts.len());
+        let mut command = Command::new(ssh);
+        command
+            .args(options)
+            .arg(host)
+            .args(args.remote_weft.split_whitespace());
+        hosts.add(Some(host), command, salt);
+    }
+    Ok(hosts)
+}
+
+impl Hosts {
+    fn add(&mut self, destination: Option<&String>, command: Command, salt: &str) {
+        let addresses = destination
+            .map(|it| addresses_of(host_part(it)))
+            .unwrap_or_default();
+        let opened = Session::open(command).and_then(|mut session| {
+            let survey: Survey = session.ask(&Request::Survey {
+                salt: salt.to_owned(),
+            })?;
+            ensure!(
+                !addresses.iter().any(|it| survey.exposed.contains(it)),
+                THROUGH_NETWORK
+            );
+            Ok((session, survey.printable()))
+        });
+        let local = self.members.first().filter(|it| it.destination.is_none());
+        match opened {
+            // The operator has named this host too.
+            Ok((_, survey)) if local.is_some_and(|it| it.survey.peer.name == survey.peer.name) => {}
+            Ok((session, survey)) => {
+                self.sessions.push(session);
+                self.members.push(Member {
+                    destination: destination.cloned(),
+                    addresses,
+                    survey,
+                });
+            }
+            Err(error) => self.missed.push(Missed {
+                host: destination.map_or("this host", String::as_str).to_owned(),
+                reason: printable(&format!("{error:#}")),
+            }),
+        }
+    }
+}
+
+/// Returns the host name or address in `[ssh://][user@]host[:port]`.
+fn host_part(destination: &str) -> &str {
+    let url = destination.strip_prefix("ssh://");
+    let host = url
+        .unwrap_or(destination)
+        .rsplit('@')
+        .next()
+        .unwrap_or_default();
+    match host.strip_prefix('[').and_then(|it| it.split_once(']')) {
+        Some((address, _)) => address,
+        None if url.is_some() => host.split(':').next().unwrap_or_default(),
+        None => host,
+    }
+}
+
+/// Resolves a name. One that only ssh knows has no addresses.
+fn addresses_of(host: &str) -> Vec<IpAddr> {
+    let resolved = (host, 0).to_socket_addrs().into_iter().flatten();
+    resolved.map(|it| it.ip().to_canonical()).collect()
+}
+
+/// Lists these peers too, except those that are already listed by their host name.
+fn add_missed(missed: &mut Vec<Missed>, peers: &[Peer], reason: &str) {
+    for peer in peers {
+        if !missed.iter().any(|it| host_part(&it.host) == peer.nickname) {
+            missed.push(Missed {
+                host: format!("peer {peer}"),
+                reason: reason.to_owned(),
+            });
+        }
+    }
+}
+
+/// Reports a change whose rounds are complete. `removed` has the number of addresses taken from an expelled peer.
+fn report(
+    client: &Client,
+    members: &[Member],
+    plan: &Plan,
+    missed: &[Missed],
+    removed: anyhow::Result<Option<u64>>,
+) -> Outcome {
+    let mut text = format!(
+        "Changed the passphrase on {}.\n",
+        describe::hosts(members.len())
+    );
+    let count = removed.as_ref().ok().copied().flatten();
+    if let Some((peer, count)) = plan.expelled.as_ref().zip(count) {
+        text += &format!(
+            "Expelled {peer}, and took back {count} addresses. While it keeps dialling, the others report passphrase-wrong.\n"
+        );
+    }
+    let (remedy, words) = describe::remedy(client.program, members, missed).unzip();
+    text.extend(words);
+    hints::warn(describe::trusted(members, plan));
+    let changed = members
+        .iter()
+        .map(|it| json!({ "host": it.destination, "peer": it.survey.peer }));
+    let done = json!({
+        "changed": Vec::from_iter(changed),
+        "missed": missed,
+        "remedy": remedy,
+        "expelled": plan.expelled,
+        "reclaimed_address_count": count,
+    });
+    let Err(error) = removed else {
+        return client.say(&done, &text);
+    };
+    if !client.json {
+        client.say_text(&text)?;
+    }
+    Err(Failure::Partly {
+        done,
+        rest: Box::new(error.into()),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_host_is_found_in_each_form_of_destination() {
+        for (destination, host) in [
+            ("host2", "host2"),
+            ("me@example.com@host2", "host2"),
+            ("root@fd00::2", "fd00::2"),
+            ("ssh://root@host2:2222", "host2"),
+            ("ssh://[fd00::2]:2222", "fd00::2"),
+        ] {
+            assert_eq!(host_part(destination), host);
+        }
+    }
+}

@@ -1,0 +1,250 @@
+//! One host's part of a passphrase change: it answers the requests of [`protocol`](super::protocol) on standard input.
+
+mod peers;
+
+use std::collections::BTreeSet;
+use std::os::fd::AsFd;
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context, anyhow};
+use api::v1::Status;
+use daemon::base::clock;
+use daemon::base::store::Lock;
+use mesh::Password;
+use rustix::fs::{Access, access};
+use serde_json::{Value, json};
+
+use super::lines::Lines;
+use super::protocol::{GREETING, Pair, Request, Survey};
+use crate::base::error::{Failure, Outcome};
+use crate::base::files;
+use crate::base::output::print;
+use crate::base::privilege::need_root;
+use crate::base::variables::{self, SSH_CONNECTION};
+use crate::client::Client;
+use crate::config::passphrase::{from_text, read_file, read_secondary, write_file};
+use crate::config::settings;
+use crate::lifecycle::handover::hand_over;
+use crate::lifecycle::running::{Running, is_passphrase_of_daemon};
+
+/// How long an agent keeps the host locked for a command that has gone silent.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(900);
+/// How long a host waits for its connections to return before the next host is changed, and how often it looks.
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+const RECONNECT_POLL: Duration = Duration::from_millis(50);
+
+/// A passphrase that is compared by its text.
+#[derive(Clone)]
+struct Secret(Password);
+
+impl PartialEq for Secret {
+    fn eq(&self, other: &Self) -> bool {
+        self.0.id() == other.0.id()
+    }
+}
+
+/// The state of a session after its survey.
+struct Agent<'a> {
+    client: &'a Client,
+    salt: String,
+    file: String,
+    secondary_file: String,
+    /// What the files had at the survey, or what this agent last wrote.
+    pair: Pair<Secret>,
+    /// Held from `Begin` on.
+    lock: Option<Lock>,
+    leaving: Vec<String>,
+}
+
+pub(crate) fn serve(client: &Client) -> Outcome {
+    linux::proc::disable_core_dumps().context("keeping the passphrase out of core dumps")?;
+    let input = std::io::stdin().as_fd().try_clone_to_owned();
+    let mut lines = Lines::new(input.context("reading standard input")?);
+    let mut agent: Option<Agent<'_>> = None;
+    print(&format!("{GREETING}\n"))?;
+    loop {
+        let is_locked = agent.as_ref().is_some_and(|it| it.lock.is_some());
+        let Some(line) = lines.read(is_locked.then(|| clock::now() + IDLE_TIMEOUT))? else {
+            return Ok(());
+        };
+        // The parser's error could quote the passphrase.
+        let response = match (serde_json::from_slice(&line), &mut agent) {
+            (Ok(Request::Survey { salt }), None) => {
+                Agent::survey(client, salt).map(|(new, survey)| {
+                    agent = Some(new);
+                    json!(survey)
+                })
+            }
+            (Ok(request), Some(agent)) => agent.answer(request),
+            _ => Err(anyhow!("the request is not valid").into()),
+        };
+        print(&format!(
+            "{}\n",
+            json!(response.map_err(|it| it.in_one_line()))
+        ))?;
+    }
+}
+
+impl<'a> Agent<'a> {
+    /// Describes this host, or says why it cannot take part.
+    fn survey(client: &'a Client, salt: String) -> Result<(Self, Survey), Failure> {
+        need_root(client.program).map_err(|_| {
+            anyhow!("the login is not root's: log in as root, or use --remote-weft 'sudo weft'")
+        })?;
+        let running = Running::find(client.program)?.context("its daemon is not running")?;
+        let status: Status = client.get_json("/v1/status")?;
+        if !status.encryption {
+            return Err(anyhow!(
+                "it has no passphrase, and turning encryption on needs a restart of every host"
+            )
+            .into());
+        }
+        let (file, secondary_file) = running.password_file().zip(running.secondary_file())
+            .context("its daemon has no passphrase file to read again: run 'weft init --password-file FILE' there")?;
+        for path in [&file, &secondary_file] {
+            let target = Path::new(path)
+                .canonicalize()
+                .unwrap_or_else(|_| path.into());
+            access(target.with_file_name(""), Access::WRITE_OK)
+                .with_context(|| format!("cannot replace {path}"))?;
+        }
+        let pair = read_pair(&file, &secondary_file)?;
+        if !pair
+            .iter()
+            .any(|it| is_passphrase_of_daemon(Some(&it.0)).unwrap_or(false))
+        {
+            return Err(anyhow!("its daemon does not use the passphrase in {file}: restore that file, or run 'weft reload' there").into());
+        }
+        let exposed = peers::exposed(&running)?;
+        let session = variables::read(SSH_CONNECTION).unwrap_or_default();
+        let server = session.split(' ').nth(2).and_then(|it| it.parse().ok());
+        if server.is_some_and(|it| exposed.contains(&it)) {
+            return Err(anyhow!(super::THROUGH_NETWORK).into());
+        }
+        let fingerprints = Pair {
+            primary: pair.primary.0.proof(&salt),
+            secondary: pair.secondary.as_ref().map(|it| it.0.proof(&salt)),
+        };
+        let survey = peers::survey(status, file.clone(), fingerprints, exposed);
+        let agent = Self {
+            client,
+            salt,
+            file,
+            secondary_file,
+            pair,
+            lock: None,
+            leaving: Vec::new(),
+        };
+        Ok((agent, survey))
+    }
+
+    fn answer(&mut self, request: Request) -> Result<Value, Failure> {
+        match request {
+            Request::Begin { leaving } => {
+                (self.lock, self.leaving) = (Some(settings::lock()?), leaving);
+                self.refuse_changed_files()?;
+            }
+            _ if self.lock.is_none() => return Err(anyhow!("the change has not begun").into()),
+            Request::Survey { .. } => return Err(anyhow!("the change has already begun").into()),
+            Request::Add { passphrase } => {
+                let new = from_text(passphrase)?.context("the new passphrase is empty")?;
+                self.change_to(Some(self.pair.added(&Secret(new))))?;
+            }
+            Request::Promote { fingerprint } => {
+                self.change_to(
+                    self.find(&fingerprint)
+                        .and_then(|it| self.pair.promoted(it)),
+                )?;
+            }
+            Request::Finish { fingerprint } => {
+                self.change_to(
+                    self.find(&fingerprint)
+                        .and_then(|it| self.pair.finished(it)),
+                )?;
+            }
+            Request::Reachable => {
+                let status: Status = self.client.get_json("/v1/status")?;
+                return Ok(status.peers.into_iter().map(|it| it.name).collect());
+            }
+            Request::Forget { addresses } => peers::forget(self.client, &addresses)?,
+            Request::Reclaim { name } => return Ok(peers::reclaim(self.client, &name)?.into()),
+        }
+        Ok(Value::Null)
+    }
+
+    fn find(&self, fingerprint: &str) -> Option<&Secret> {
+        self.pair
+            .iter()
+            .find(|it| it.0.proof(&self.salt) == fingerprint)
+    }
+
+    fn refuse_changed_files(&self) -> Outcome {
+        if read_pair(&self.file, &self.secondary_file)? == self.pair {
+            return Ok(());
+        }
+        Err(anyhow!("something else has changed {} meanwhile", self.file).into())
+    }
+
+    /// Writes the files, reloads, and returns when the daemon uses them and has its connections again.
+    fn change_to(&mut self, next: Option<Pair<Secret>>) -> Outcome {
+        let next = next.context("it has missed the round before")?;
+        self.refuse_changed_files()?;
+        let neighbours = self.neighbours()?;
+        self.write(&next)?;
+        self.pair = next;
+        hand_over(self.client, None)
+            .map_err(|it| anyhow!("the reload failed: {}", it.in_one_line()))?;
+        let status: Status = self.client.get_json("/v1/status")?;
+        if !is_passphrase_of_daemon(Some(&self.pair.primary.0))?
+            || status.secondary_passphrase.is_some() != self.pair.secondary.is_some()
+        {
+            return Err(anyhow!("its daemon did not read {} at the reload", self.file).into());
+        }
+        let deadline = clock::now() + RECONNECT_TIMEOUT;
+        while !self.neighbours()?.is_superset(&neighbours) && clock::now() < deadline {
+            std::thread::sleep(RECONNECT_POLL);
+        }
+        Ok(())
+    }
+
+    fn write(&self, next: &Pair<Secret>) -> anyhow::Result<()> {
+        let (file, secondary_file) = (Path::new(&self.file), Path::new(&self.secondary_file));
+        let is_swap = next.primary != self.pair.primary;
+        if is_swap && files::exchange(file, secondary_file, 0o600).is_ok() {
+            return Ok(());
+        }
+        // In this order, a crash during a swap leaves the passphrase that all other hosts still have.
+        match &next.secondary {
+            Some(secondary) => write_file(secondary_file, &secondary.0)?,
+            None => files::remove(secondary_file)?,
+        }
+        if is_swap {
+            write_file(file, &next.primary.0)?;
+        }
+        Ok(())
+    }
+
+    /// Returns the names of the peers with a lasting, working connection, except those that will be locked out.
+    fn neighbours(&self) -> Result<BTreeSet<String>, Failure> {
+        let connections = self
+            .client
+            .get_json::<Status>("/v1/status")?
+            .connections
+            .into_iter();
+        let working = connections.filter(|it| it.state == "established" && !it.on_demand);
+        Ok(working
+            .filter_map(|it| it.name)
+            .filter(|it| !self.leaving.contains(it))
+            .collect())
+    }
+}
+
+fn read_pair(file: &str, secondary_file: &str) -> Result<Pair<Secret>, Failure> {
+    let primary = read_file(file)?.context("the passphrase file is empty")?;
+    let secondary = read_secondary(Some(secondary_file), Some(&primary))?;
+    Ok(Pair {
+        primary: Secret(primary),
+        secondary: secondary.map(Secret),
+    })
+}

@@ -1,0 +1,156 @@
+//! What an agent reports about the peers of its host, and how it removes an expelled one.
+
+use std::net::{IpAddr, SocketAddr};
+use std::path::PathBuf;
+
+use anyhow::Context;
+use api::ping::Peer;
+use api::v1::Status;
+use api::v1::status::Connection;
+use daemon::cluster::resolve::split;
+use linux::netlink::Netlink;
+
+use crate::base::error::{Failure, Outcome};
+use crate::base::variables::settings_file;
+use crate::cli::args::parse::PEERS;
+use crate::client::Client;
+use crate::config::settings::Draft;
+use crate::lifecycle::running::Running;
+use crate::passphrase_change::addresses_of;
+use crate::passphrase_change::protocol::{Pair, Survey};
+
+/// How many neighbours take the place of a host's last configured peer.
+const SUBSTITUTES: usize = 3;
+
+/// Returns the addresses of this host inside the Weft network.
+pub(super) fn exposed(running: &Running) -> anyhow::Result<Vec<IpAddr>> {
+    let addresses = Netlink::open().and_then(|mut netlink| {
+        let bridge = netlink.link(&running.args.host.weave_bridge)?;
+        bridge.map_or(Ok(Vec::new()), |it| netlink.addresses(&it))
+    });
+    Ok(addresses
+        .context("reading the bridge")?
+        .iter()
+        .map(|it| it.address())
+        .collect())
+}
+
+pub(super) fn survey(
+    status: Status,
+    file: String,
+    fingerprints: Pair<String>,
+    exposed: Vec<IpAddr>,
+) -> Survey {
+    let peer = |name: &String, nickname: &String| Peer {
+        name: name.clone(),
+        nickname: nickname.clone(),
+    };
+    let others = status.peers.iter().filter(|it| it.name != status.name);
+    let ring = status.ipam.iter().flat_map(|it| &it.ring);
+    let owners = ring.filter(|it| !it.reachable).map(|it| it.peer.clone());
+    let lost = status.lost_peers.iter();
+    let connected = status
+        .connections
+        .iter()
+        .filter_map(|it| Some((it.name.clone()?, address(it)?.ip())));
+    Survey {
+        peer: peer(&status.name, &status.nickname),
+        file,
+        fingerprints,
+        reachable: others.map(|it| peer(&it.name, &it.nickname)).collect(),
+        absent: lost
+            .clone()
+            .map(|it| peer(&it.name, &it.nickname))
+            .chain(owners)
+            .collect(),
+        neighbours: connected
+            .chain(lost.filter_map(|it| Some((it.name.clone(), it.address?))))
+            .collect(),
+        exposed,
+        trusted_subnets: status.trusted_subnets.clone(),
+    }
+}
+
+fn address(connection: &Connection) -> Option<SocketAddr> {
+    connection.address.as_ref()?.parse().ok()
+}
+
+/// Removes the peers with these addresses from the daemon and from its settings file. If none is left, some neighbours take their
+/// place, so that this host still finds the network after a restart.
+pub(super) fn forget(client: &Client, addresses: &[IpAddr]) -> Outcome {
+    let status: Status = client.get_json("/v1/status")?;
+    let mut neighbours = Vec::from_iter(
+        status
+            .connections
+            .iter()
+            .filter(|it| it.state == "established"),
+    );
+    // A host that was dialled is known to accept connections.
+    neighbours.sort_by_key(|it| !it.outbound);
+    // Behind a NAT, a remaining peer can have the same address.
+    let is_shared = |ip: &IpAddr| {
+        neighbours
+            .iter()
+            .any(|it| address(it).is_some_and(|it| it.ip() == *ip))
+    };
+    let is_expelled = |target: &String| {
+        let resolved = split(target)
+            .map(|(host, _)| addresses_of(&host))
+            .unwrap_or_default();
+        resolved.iter().any(|it| addresses.contains(it)) && !resolved.iter().any(is_shared)
+    };
+    let substitutes = neighbours.iter().filter_map(|it| {
+        let address = address(it)?;
+        let has_own_port = it.outbound && address.port() != status.port;
+        Some(if has_own_port {
+            address.to_string()
+        } else {
+            address.ip().to_string()
+        })
+    });
+    let substitutes = Vec::from_iter(substitutes.take(SUBSTITUTES));
+    let without = |peers: &[String]| {
+        let kept = Vec::from_iter(peers.iter().filter(|it| !is_expelled(it)).cloned());
+        (kept.len() < peers.len()).then(|| {
+            if kept.is_empty() {
+                substitutes.clone()
+            } else {
+                kept
+            }
+        })
+    };
+    if let Some(targets) = without(&status.targets) {
+        let mut fields = Vec::from_iter(targets.iter().map(|it| ("peer", it.as_str())));
+        fields.push(("replace", "true"));
+        client
+            .waiting("the resolver")
+            .post_form("/connect", &fields)?;
+    }
+    let running = Running::find(client.program)?.context("its daemon is not running")?;
+    if let Some(peers) =
+        without(&running.args.peers).filter(|_| running.given.from_file.contains(PEERS))
+    {
+        let mut draft = Draft::open(
+            &running
+                .args
+                .config
+                .map_or_else(settings_file, PathBuf::from),
+        )?;
+        draft.set(PEERS, &peers)?;
+        draft.save()?;
+    }
+    Ok(())
+}
+
+/// Does what `rmpeer` does, and returns the number of addresses taken over. The peer may have had none.
+pub(super) fn reclaim(client: &Client, name: &str) -> Result<u64, Failure> {
+    let path = format!("/peer/{}", api::client::encode_segment(name));
+    let said = client
+        .waiting("the other peers to agree")
+        .call("DELETE", &path, None, None)?;
+    Ok(said
+        .split(' ')
+        .next()
+        .and_then(|it| it.parse().ok())
+        .unwrap_or(0))
+}
