@@ -5,6 +5,7 @@
 mod check;
 mod deb;
 mod image;
+mod manual;
 mod notices;
 mod tree;
 

@@ -6,7 +6,7 @@
 mod circles;
 mod claims;
 mod finding;
-mod links;
+pub(crate) mod links;
 mod manifest;
 mod paths;
 mod schedule;

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use lab::program::{command, output};
 
+use super::manual;
 use super::tree::{Origin, Tree, VERSION, about};
 use lab::Outcome;
 use lab::cargo::workspace_root;
@@ -56,28 +57,6 @@ const GENERATED: [([&str; 2], &str); 4] = [
     ),
     (["config", "schema"], "usr/share/weft/weft.schema.json"),
 ];
-const GUIDES: [&str; 20] = [
-    "addresses.md",
-    "cni.md",
-    "compose.md",
-    "concepts.md",
-    "dns.md",
-    "docker.md",
-    "getting-started.md",
-    "install.md",
-    "kubernetes.md",
-    "limits-and-comparison.md",
-    "migrating-from-weave.md",
-    "network-policy.md",
-    "operations.md",
-    "podman.md",
-    "reference/cli.md",
-    "reference/http-api.md",
-    "reference/metrics.md",
-    "reference/settings.md",
-    "security.md",
-    "troubleshooting.md",
-];
 
 /// Writes it into a directory, and says what it is called.
 pub(super) fn build(shared: &Tree, origin: &Origin, into: &Path) -> Outcome<PathBuf> {
@@ -90,9 +69,9 @@ pub(super) fn build(shared: &Tree, origin: &Origin, into: &Path) -> Outcome<Path
     for (words, name) in GENERATED {
         tree.write(name, weft(&words)?)?;
     }
-    let manual = weft(&["man"])?;
-    tree.write_compressed("usr/share/man/man1/weft.1", &manual)?;
-    for verb in manual
+    let overview = weft(&["man"])?;
+    tree.write_compressed("usr/share/man/man1/weft.1", &overview)?;
+    for verb in overview
         .lines()
         .filter_map(|line| line.strip_prefix("weft\\-")?.strip_suffix("(1)"))
     {
@@ -102,12 +81,7 @@ pub(super) fn build(shared: &Tree, origin: &Origin, into: &Path) -> Outcome<Path
             &weft(&["man", &verb])?,
         )?;
     }
-    for guide in GUIDES {
-        tree.write_compressed(
-            &format!("usr/share/doc/weft/{guide}"),
-            &read(root.join("docs").join(guide))?,
-        )?;
-    }
+    manual::install(&tree)?;
     let Origin {
         maintainer,
         architecture,

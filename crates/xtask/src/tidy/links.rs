@@ -34,6 +34,17 @@ pub(super) fn check(
     findings
 }
 
+/// The files that a Markdown page links to, relative to its directory.
+pub(crate) fn linked_files(page: &str) -> impl Iterator<Item = &str> {
+    let targets = outside_fences(page).flat_map(links);
+    let files = targets.filter_map(|target| target.split('#').next());
+    files.filter(|file| !file.is_empty())
+}
+
+fn outside_fences(page: &str) -> impl Iterator<Item = &str> {
+    page.split("```").step_by(2).flat_map(str::lines)
+}
+
 /// The targets of the relative links in a line.
 fn links(line: &str) -> impl Iterator<Item = &str> {
     let outside_code = line.split('`').step_by(2);
@@ -116,8 +127,8 @@ fn missing_section<'a>(page: &str, rest: &'a str) -> Option<&'a str> {
 }
 
 fn headings(page: &str) -> impl Iterator<Item = &str> {
-    let outside_fences = page.split("```").step_by(2).flat_map(str::lines);
-    outside_fences.filter_map(|line| Some(line.strip_prefix('#')?.trim_start_matches('#').trim()))
+    outside_fences(page)
+        .filter_map(|line| Some(line.strip_prefix('#')?.trim_start_matches('#').trim()))
 }
 
 /// The anchor that GitHub gives a heading.
