@@ -113,14 +113,31 @@ mod tests {
     #[test]
     fn the_document_has_a_row_for_each_kind_with_its_remedy_and_no_other() {
         let document = include_str!("../../../docs/troubleshooting.md");
-        let (_, table) = document.split_once("## Troubles").expect("the section");
-        let rows = table.lines().filter(|line| line.starts_with("| `"));
-        let rows: Vec<Vec<&str>> = rows.map(|row| row.split(" | ").collect()).collect();
-        assert_eq!(rows.len(), Kind::monitored().count());
-        for (row, kind) in rows.iter().zip(Kind::monitored()) {
+        let (_, tables) = document
+            .split_once("## Health conditions")
+            .expect("the section");
+        let (monitored, of_doctor) = tables.split_once("\n### ").expect("two tables");
+        let monitored = rows(monitored);
+        assert_eq!(monitored.len(), Kind::monitored().count());
+        for (row, kind) in monitored.iter().zip(Kind::monitored()) {
             assert_eq!(row[0], format!("| `{}`", kind.id()));
             assert_eq!(row[2].replace('`', ""), format!("{} |", kind.remedy()));
         }
+
+        let has_id = |row: &[&str], kind: &Kind| row[0] == format!("| `{}`", kind.id());
+        let of_doctor = rows(of_doctor);
+        for row in &of_doctor {
+            assert!(Kind::ALL.iter().any(|kind| has_id(row, kind)), "{row:?}");
+        }
+        for kind in Kind::ALL {
+            let is_listed = of_doctor.iter().any(|row| has_id(row, kind));
+            assert!(is_listed || kind.severity() != Severity::Notice, "{kind:?}");
+        }
+    }
+
+    fn rows(table: &str) -> Vec<Vec<&str>> {
+        let rows = table.lines().filter(|line| line.starts_with("| `"));
+        rows.map(|row| row.split(" | ").collect()).collect()
     }
 
     #[test]

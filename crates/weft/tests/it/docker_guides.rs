@@ -1,7 +1,8 @@
 //! Runs the commands of the README and the guides as they are written, on two hosts with a Docker Engine each.
 //!
 //! In a `console` block, a line that starts with `host1# ` or `host2# ` is a command, and the lines below it must appear in its
-//! output in that order. `…` stands for any text, and a space for any white space.
+//! output in that order. `…` stands for any text, and a space for any white space. Commands run on a terminal, because Weft prints
+//! other tables into a pipe.
 
 use std::rc::Rc;
 
@@ -52,6 +53,12 @@ fn single_spaced(text: &str) -> String {
     Vec::from_iter(text.split_whitespace()).join(" ")
 }
 
+/// Wraps lines of the shell so that they print to a terminal.
+fn on_terminal(script: &str) -> String {
+    let quoted = script.replace('\'', r"'\''");
+    format!("SHELL=/bin/sh script -qec 'set -e; {quoted}' /dev/null")
+}
+
 /// Two hosts, and the shell that a reader has open on each.
 struct Site {
     /// The `eval` commands so far, whose effect the next command must see.
@@ -68,7 +75,8 @@ struct Site {
 impl Site {
     fn new(number: u8) -> Option<Self> {
         let lab = Lab::plain()?;
-        let hosts = lab.hosts(["a", "b"]);
+        lab::require::program("script");
+        let hosts = lab.hosts(["host1", "host2"]);
         let engines = [0, 1].map(|n| Engine::start(&hosts[usize::from(n)], number + n));
         for engine in &engines {
             engine.docker(&["tag", IMAGE, "busybox"]);
@@ -103,7 +111,11 @@ impl Site {
     fn translate(&self, host: usize, text: &str) -> String {
         let settings = |host: usize| self.hosts[host].path("settings").display().to_string();
         // The hosts share a file system, a machine ID and a host name.
-        let launch = format!("weft launch --name {}", self.hosts[host].peer_name());
+        let launch = format!(
+            "weft launch --name {} --nickname host{}",
+            self.hosts[host].peer_name(),
+            host + 1
+        );
         text.replace("scp ", "cp ")
             .replace("192.0.2.2:/etc/weft", &settings(1))
             .replace("192.0.2.1:/etc/weft", &settings(0))
@@ -128,7 +140,7 @@ impl Site {
             let expected = single_spaced(&self.translate(host, &output.join("…")));
             let script = format!("{}{line}", self.shells[host]);
             let attempt = || {
-                let answer = self.hosts[host].shell(&script);
+                let answer = self.hosts[host].shell(&on_terminal(&script));
                 let printed = single_spaced(&answer.out);
                 let mut pieces = expected.split('…').map(str::trim);
                 let rest = pieces.try_fold(printed.as_str(), |rest, piece| {
@@ -204,12 +216,8 @@ fn the_guides_to_docker_dns_addresses_and_security_work() {
     };
     site.follow(include_str!("../../../../docs/docker.md"));
     site.follow(include_str!("../../../../docs/dns.md"));
-    for page in [
-        include_str!("../../../../docs/security.md"),
-        include_str!("../../../../docs/addresses.md"),
-    ] {
-        for block in blocks(page, "sh") {
-            site.hosts[0].shell(&site.translate(0, block)).ok();
-        }
+    site.follow(include_str!("../../../../docs/addresses.md"));
+    for block in blocks(include_str!("../../../../docs/security.md"), "sh") {
+        site.hosts[0].shell(&site.translate(0, block)).ok();
     }
 }

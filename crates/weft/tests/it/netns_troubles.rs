@@ -236,18 +236,8 @@ fn every_command_of_the_guide_says_what_the_guide_says_and_the_last_finds_all_we
     let steps = steps(include_str!("../../../../docs/troubleshooting.md"));
     assert!(steps.len() >= 10);
     for Step { host, line, pieces } in steps {
-        let script = format!(
-            "weft() {{ {} \"$@\"; }}; {line} 2>&1",
-            env!("CARGO_BIN_EXE_weft")
-        );
         wait_for(line, || {
-            let mut shell = hosts[host].namespace.command("sh");
-            let ours = hosts[host].command();
-            shell.envs(
-                ours.get_envs()
-                    .filter_map(|(name, value)| Some((name, value?))),
-            );
-            let said = Answer::new(&run(shell.args(["-c", &script])));
+            let said = hosts[host].shell(&format!("script -qec '{line}' /dev/null"));
             let rest = pieces.iter().try_fold(said.out.as_str(), |rest, piece| {
                 Some(rest.split_once(piece)?.1)
             });

@@ -1,5 +1,5 @@
 //! The packages on a machine that boots, with the real systemd, Docker, networkd and NetworkManager: by the commands of
-//! docs/install.md, docs/operations.md and docs/migrating-from-weave.md.
+//! docs/install.md, docs/operations.md, docs/upgrading.md and docs/migrating-from-weave.md.
 //!
 //! They are made of the `weft` that lies beside `xtask`, unless `WEFT_PACKAGES` names a directory that has them.
 
@@ -56,8 +56,10 @@ fn a_machine_is_set_up_booted_upgraded_and_cleared_by_the_guides() {
     assert_stopped_engine_stays_stopped(&machine);
     boot_in_any_order(&mut machine);
     run_otherwise(&machine, &mut guide, &mut install);
+    machine.run("docker rm -f plugged; systemctl start weft");
+    change_mtu_and_range(&machine, &mut guide);
     machine.run(&format!(
-        "docker rm -f proxied plugged; systemctl start weft\n{}",
+        "docker rm -f proxied\n{}",
         install.take("Uninstall")
     ));
     assert_eq!(machine.run("find /etc /usr/bin /usr/lib/systemd /usr/share/man /var/lib/weft/* -name '*weft*' 2>&- || true"), "");
@@ -155,9 +157,11 @@ fn assert_hardening_takes_nothing(machine: &Machine) {
 /// Each time there is another process, which systemd knows for the daemon.
 fn change_in_place(machine: &Machine, guide: &mut Guide) {
     let interface = machine.run(INTERFACE);
-    for heading in ["Change settings", "Upgrade", "Upgrade"] {
+    let mut upgrading = Guide::new(include_str!("../../../../docs/upgrading.md"));
+    let upgrades = [(); 2].map(|()| upgrading.take("Upgrade a host"));
+    for commands in [guide.take("Change settings")].iter().chain(&upgrades) {
         let before = machine.run(DAEMON);
-        machine.run(&guide.take(heading));
+        machine.run(commands);
         assert_ne!(machine.run(DAEMON), before);
         machine.run(&format!(
             "test $(readlink /proc/$({DAEMON})/exe) = /usr/bin/weft"
@@ -186,6 +190,19 @@ fn change_in_place(machine: &Machine, guide: &mut Guide) {
         (machine.run(INTERFACE), machine.run("weft ps")),
         (interface, attached)
     );
+}
+
+fn change_mtu_and_range(machine: &Machine, guide: &mut Guide) {
+    machine.run(&guide.take("Change the MTU"));
+    for _ in 0..3 {
+        machine.run(&guide.take("Grow the range"));
+    }
+    machine.run("docker restart proxied");
+    machine.wait(&format!("{INTERFACE} | grep 'mtu 1300'"));
+    machine.run(&format!(
+        "docker $(weft config) run --rm {IMAGE} ip -o -4 address show ethwe | grep /11"
+    ));
+    machine.wait("docker network inspect weave | grep 10.32.0.0/11");
 }
 
 /// By managers that are told to take every interface, and do take Docker's.
