@@ -4,6 +4,7 @@ pub(crate) mod data_plane;
 pub mod driver;
 pub mod encrypted_paths;
 pub(crate) mod failures;
+pub(crate) mod former_neighbours;
 pub(crate) mod given_names;
 pub mod links;
 pub(crate) mod own_addresses;

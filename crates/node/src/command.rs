@@ -45,6 +45,10 @@ pub struct Forget {
 #[derive(Debug)]
 pub struct Readdress(pub Vec<DirectPeer>);
 
+/// Dials each of these addresses once, on our own port, if discovery is on.
+#[derive(Debug)]
+pub struct DialOnce(pub Vec<std::net::IpAddr>);
+
 /// These are the host's own addresses, which other peers may be told.
 #[derive(Debug)]
 pub struct SetAddresses(pub Vec<std::net::IpAddr>);
@@ -110,6 +114,8 @@ pub enum Command {
     Forget(Forget),
     /// See [`Readdress`].
     Readdress(Vec<DirectPeer>),
+    /// See [`DialOnce`].
+    DialOnce(Vec<std::net::IpAddr>),
     /// See [`SetAddresses`].
     SetAddresses(Vec<std::net::IpAddr>),
     /// See [`SendQuery`].
@@ -198,6 +204,18 @@ impl Ask for Readdress {
 
     fn command(self) -> Command {
         Command::Readdress(self.0)
+    }
+
+    fn read(reply: Reply) -> Option<()> {
+        reply.done()
+    }
+}
+
+impl Ask for DialOnce {
+    type Reply = ();
+
+    fn command(self) -> Command {
+        Command::DialOnce(self.0)
     }
 
     fn read(reply: Reply) -> Option<()> {

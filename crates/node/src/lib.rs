@@ -21,8 +21,8 @@ mod tunnels;
 mod turn;
 
 pub use command::{
-    Addresses, Ask, Command, Connect, Container, Detour, Forget, Readdress, Register, Reply,
-    RequestId, RotateKeys, Running, SendQuery, SetAddresses, SetPassphrases, TestTunnel,
+    Addresses, Ask, Command, Connect, Container, Detour, DialOnce, Forget, Readdress, Register,
+    Reply, RequestId, RotateKeys, Running, SendQuery, SetAddresses, SetPassphrases, TestTunnel,
 };
 pub use input::Input;
 pub use node::{Config, MTU_BYTES, Node, Resumed};

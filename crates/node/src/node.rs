@@ -401,6 +401,10 @@ impl Node {
                 self.mesh.update_addresses(peers, now);
                 Some(Reply::Done)
             }
+            Command::DialOnce(addresses) => {
+                self.mesh.dial_once(&addresses, now);
+                Some(Reply::Done)
+            }
             Command::SetAddresses(addresses) => {
                 self.mesh.set_addresses(addresses);
                 Some(Reply::Done)

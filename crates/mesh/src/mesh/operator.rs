@@ -4,7 +4,7 @@
 //! 12-bit id of a peer in tunnel headers. A connection is *established* while its data-plane tunnel works.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -30,6 +30,13 @@ impl Mesh {
     pub fn update_addresses(&mut self, peers: Vec<DirectPeer>, now: Instant) {
         self.dials.scheduler.update_addresses(peers);
         self.direct_peers_touched(false, now);
+    }
+
+    /// Dials each address once, on our own port, if discovery is on.
+    pub fn dial_once(&mut self, addresses: &[IpAddr], now: Instant) {
+        self.dials.scheduler.dial_once(addresses, now);
+        self.dials.request_scan();
+        self.settle(now);
     }
 
     /// Removes direct peers by the text that they were given as. Connections stay. Returns the texts that matched none.

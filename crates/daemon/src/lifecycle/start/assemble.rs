@@ -27,6 +27,7 @@ use crate::base::restart::{forget_launch, forget_user_stop, is_stopped_by_user, 
 use crate::base::store::{self, Lock, Store};
 use crate::base::task::{Task, Tasks};
 use crate::cluster::driver::{Driver, Handle};
+use crate::cluster::former_neighbours;
 use crate::cluster::links::{self, LinkEvent, Links};
 use crate::cluster::passphrases::Follower;
 use crate::diagnostics::responder::Responder;
@@ -148,6 +149,7 @@ pub(super) async fn run(
     };
     let (api, _front_ends) = core.serve(config, listeners.http, runtimes, tasks).await?;
     let _diagnostics = start_diagnostics(&api, config, tasks);
+    let _former_neighbours = watch_former_neighbours(&api, config, &store, tasks);
     host::watch(host, Arc::clone(&plane), tasks)?;
     let state = HandoverState {
         settings,
@@ -161,6 +163,19 @@ pub(super) async fn run(
         commands: &api.commands,
     };
     run_until_stopped(config, &api, &state, resumed.client, stop, tasks).await
+}
+
+/// Kubernetes names all peers, so it needs no others.
+fn watch_former_neighbours(
+    api: &Api,
+    config: &Config,
+    store: &Arc<Store>,
+    tasks: &Tasks,
+) -> Option<Task> {
+    let is_wanted =
+        config.mesh.password.is_some() && config.mesh.discovery && config.kubernetes.is_none();
+    let watch = || former_neighbours::watch(api.driver.clone(), Arc::clone(store));
+    is_wanted.then(|| tasks.spawn("former neighbours", watch()))
 }
 
 /// Starts the tasks that answer and ask other peers.

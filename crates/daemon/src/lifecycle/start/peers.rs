@@ -12,7 +12,7 @@ use crate::base::restart::{is_restart, is_stopped_by_user};
 use crate::base::store::{CONFIGURED_PEERS, Store, StoreError};
 use crate::base::task::{Task, Tasks};
 use crate::cluster::driver::{DIRECT_PEERS, Handle};
-use crate::cluster::resolve;
+use crate::cluster::{former_neighbours, resolve};
 
 /// Whether a daemon ran on this state before and the user has not stopped it.
 fn is_continuation(host: &HostOptions, store: &Store) -> Result<bool, StoreError> {
@@ -103,6 +103,9 @@ pub(super) async fn initial_peers(
         .collect();
     if !resumes && !fatal.is_empty() {
         bail!("{}", fatal.join("\n"));
+    }
+    if !resumes {
+        former_neighbours::forget(store);
     }
     retry_later(&mut peers, errors);
     Ok(peers)

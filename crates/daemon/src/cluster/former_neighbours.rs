@@ -1,0 +1,153 @@
+//! Finds the network again when none of the configured peers answers, by dialling the hosts that this one was last connected to.
+//!
+//! Most networks give every host the address of the first. Without this, a host that restarts after the first has died would stay
+//! alone. It applies only with a passphrase, because the addresses may belong to other machines by now.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use mesh::status::MeshStatus;
+use node::DialOnce;
+
+use super::driver::Handle;
+use crate::base::store::Store;
+use crate::base::{clock, task};
+
+/// The name of the stored addresses.
+const RECORD: &str = "former_neighbours";
+/// The most addresses that are stored.
+const ADDRESSES_MAX: usize = 8;
+/// How long fewer neighbours must last to replace the record. A host that loses its network loses them one by one.
+const SHRINK_AFTER: Duration = Duration::from_secs(60);
+/// How long the configured peers get to answer, and the longest interval between later dials.
+const BACKOFF_MIN: Duration = Duration::from_secs(3);
+const BACKOFF_MAX: Duration = Duration::from_secs(60);
+/// The shortest interval between two looks at the connections.
+const PAUSE: Duration = Duration::from_secs(1);
+
+/// What the task does next.
+#[derive(Debug, PartialEq, Eq)]
+enum Action {
+    Store,
+    Dial,
+}
+
+struct FormerNeighbours {
+    stored: BTreeSet<IpAddr>,
+    /// The addresses of the present neighbours, and since when they have been these.
+    present: (BTreeSet<IpAddr>, Instant),
+    /// How long after that the next dial is due, if there are no neighbours.
+    dial_after: Duration,
+}
+
+impl FormerNeighbours {
+    fn new(stored: BTreeSet<IpAddr>, now: Instant) -> Self {
+        Self {
+            stored,
+            present: (BTreeSet::new(), now),
+            dial_after: BACKOFF_MIN,
+        }
+    }
+
+    fn observe(&mut self, present: BTreeSet<IpAddr>, now: Instant) -> Option<Action> {
+        if present != self.present.0 {
+            (self.present, self.dial_after) = ((present, now), BACKOFF_MIN);
+        }
+        let (present, lasted) = (&self.present.0, now - self.present.1);
+        if present.is_empty() {
+            if lasted < self.dial_after {
+                return None;
+            }
+            self.dial_after = lasted + lasted.min(BACKOFF_MAX);
+            return Some(Action::Dial);
+        }
+        if *present == self.stored || present.len() < self.stored.len() && lasted < SHRINK_AFTER {
+            return None;
+        }
+        self.stored.clone_from(present);
+        Some(Action::Store)
+    }
+
+    /// Returns how long nothing is due, unless the connections change.
+    fn idle_time(&self, now: Instant) -> Duration {
+        if !self.present.0.is_empty() {
+            return SHRINK_AFTER;
+        }
+        (self.present.1 + self.dial_after).saturating_duration_since(now)
+    }
+}
+
+/// Forgets the addresses, for a host that may be joining another network.
+pub(crate) fn forget(store: &Store) {
+    if store
+        .get::<BTreeSet<IpAddr>>(RECORD)
+        .is_ok_and(|it| it.is_some_and(|it| !it.is_empty()))
+    {
+        store.put_eventually(RECORD, &[""; 0]);
+    }
+}
+
+/// Follows the connections until the node stops.
+pub(crate) async fn watch(driver: Handle, store: Arc<Store>) {
+    let stored = store.get(RECORD).ok().flatten().unwrap_or_default();
+    let mut neighbours = FormerNeighbours::new(stored, clock::now());
+    let mut changes = driver.peer_changes();
+    while let Ok(snapshot) = driver.snapshot().await {
+        let mesh = task::run_blocking(move || snapshot.own_status(clock::now()).mesh).await;
+        let lasting = mesh.connections.iter().filter(|it| it.is_listed);
+        let present = lasting.map(|it| it.remote_address.ip()).take(ADDRESSES_MAX);
+        match neighbours.observe(present.collect(), clock::now()) {
+            Some(Action::Store) => {
+                let (store, addresses) = (Arc::clone(&store), neighbours.stored.clone());
+                task::run_blocking(move || store.put_eventually(RECORD, &addresses)).await;
+            }
+            // The driver's end shows in the next snapshot.
+            Some(Action::Dial) => drop(driver.ask(worth_dialling(&neighbours.stored, &mesh)).await),
+            None => {}
+        }
+        tokio::time::sleep(PAUSE).await;
+        let _ = tokio::time::timeout(neighbours.idle_time(clock::now()), changes.changed()).await;
+    }
+}
+
+/// Configured peers have their own backoff. A host without any is meant to wait for others.
+fn worth_dialling(stored: &BTreeSet<IpAddr>, mesh: &MeshStatus) -> DialOnce {
+    let is_configured = |ip: &IpAddr| mesh.resolved.values().flatten().any(|it| it.ip() == *ip);
+    let wanted = stored
+        .iter()
+        .filter(|it| !mesh.direct_peers.is_empty() && !is_configured(it));
+    DialOnce(wanted.copied().collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_record_outlasts_a_lost_network_and_is_dialled_with_backoff() {
+        let hosts = |numbers: &[u8]| {
+            BTreeSet::from_iter(numbers.iter().map(|it| IpAddr::from([192, 0, 2, *it])))
+        };
+        let start = clock::now();
+        let mut neighbours = FormerNeighbours::new(BTreeSet::new(), start);
+        for (secs, present, action, stored) in [
+            (1, &[1, 2, 3][..], Some(Action::Store), &[1, 2, 3][..]),
+            (10, &[1], None, &[1, 2, 3]),
+            (11, &[], None, &[1, 2, 3]),
+            (14, &[], Some(Action::Dial), &[1, 2, 3]),
+            (16, &[], None, &[1, 2, 3]),
+            (17, &[], Some(Action::Dial), &[1, 2, 3]),
+            (1000, &[], Some(Action::Dial), &[1, 2, 3]),
+            (1060, &[], Some(Action::Dial), &[1, 2, 3]),
+            (1061, &[2, 3], None, &[1, 2, 3]),
+            (1121, &[2, 3], Some(Action::Store), &[2, 3]),
+            (1200, &[2, 3], None, &[2, 3]),
+        ] {
+            let now = start + Duration::from_secs(secs);
+            assert_eq!(neighbours.observe(hosts(present), now), action, "{secs}");
+            assert_eq!(neighbours.stored, hosts(stored), "{secs}");
+        }
+    }
+}
