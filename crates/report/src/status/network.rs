@@ -67,7 +67,7 @@ fn verdict(hosts: &[Host], is_own_fine: bool) -> String {
     let unchecked = with(HostState::NotAsked).len() + with(HostState::WeaveNet).len();
     let parts = [
         (with(HostState::Lost), "lost"),
-        (troubled, "troubles on"),
+        (troubled, "health conditions on"),
         (with(HostState::NoAnswer), "no answer from"),
     ];
     let has_trouble = !is_own_fine || !parts[1].0.is_empty();
@@ -76,16 +76,20 @@ fn verdict(hosts: &[Host], is_own_fine: bool) -> String {
         Vec::from_iter(parts.map(|(names, what)| format!("{what} {}", some_of(names)))).join("; ");
     let all = "Run 'weft doctor --all'";
     match (has_trouble, parts.is_empty(), unchecked, answered) {
-        (true, true, ..) => "Not healthy: this host has troubles.".to_owned(),
+        (true, true, ..) => "Not healthy: this host has health conditions.".to_owned(),
         (true, false, ..) => format!("Not healthy: {parts}. {all} for the details."),
-        (false, false, ..) => format!("This host reports no trouble, but: {parts}."),
+        (false, false, ..) => format!("This host reports no health condition, but: {parts}."),
         (false, true, 0, 1) => "Healthy. This host is the only one that runs.".to_owned(),
-        (false, true, 0, _) => format!("Healthy. All {answered} running hosts report no trouble."),
+        (false, true, 0, _) => {
+            format!("Healthy. All {answered} running hosts report no health condition.")
+        }
         (false, true, ..) => {
             let hint =
                 (!with(HostState::NotAsked).is_empty()).then(|| format!(" {all} to ask all."));
             let (total, hint) = (answered + unchecked, hint.unwrap_or_default());
-            format!("No trouble on {answered} of {total} hosts; the others were not checked.{hint}")
+            format!(
+                "No health condition on {answered} of {total} hosts; the others were not checked.{hint}"
+            )
         }
     }
 }
@@ -135,7 +139,7 @@ mod tests {
         let with = |state| verdict(&[host(1, HostState::Answered), host(2, state)], true);
         assert_eq!(
             with(HostState::Answered),
-            "Healthy. All 2 running hosts report no trouble."
+            "Healthy. All 2 running hosts report no health condition."
         );
         assert!(with(HostState::Stopped).starts_with("Healthy."));
         for state in [
@@ -150,6 +154,9 @@ mod tests {
         let trouble = crate::doctor::finding(crate::health::Kind::ClockSkew, String::new());
         other.troubles.push(trouble);
         let said = verdict(&[host(1, HostState::Answered), other], true);
-        assert!(said.starts_with("Not healthy: troubles on h2."), "{said}");
+        assert!(
+            said.starts_with("Not healthy: health conditions on h2."),
+            "{said}"
+        );
     }
 }

@@ -42,7 +42,10 @@ pub(super) fn ask(program: CalledAs) -> (Check, Option<Daemon>, bool) {
         let flags = get("/v1/settings")
             .ok()
             .and_then(|it| serde_json::from_str(&it.body).ok());
-        let note = format!("version {} runs and reports no trouble", status.version);
+        let note = format!(
+            "version {} runs and reports no health condition",
+            status.version
+        );
         return (
             check("daemon", note, status.troubles.clone()),
             Some((status, flags.unwrap_or_default())),
