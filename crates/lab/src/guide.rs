@@ -2,6 +2,8 @@
 
 use std::collections::VecDeque;
 
+use crate::host::Answer;
+
 /// Its blocks of `sh` that have not been run yet, each with the heading above it. All have to be when it is dropped.
 pub struct Guide(VecDeque<(String, String)>);
 
@@ -47,4 +49,70 @@ impl Drop for Guide {
             self.0
         );
     }
+}
+
+/// A command of a `console` block, which follows a prompt such as `host2# `, and the lines below it.
+pub struct Step<'a> {
+    /// The number of the host, from 0.
+    pub host: usize,
+    /// The line after the prompt.
+    pub command: &'a str,
+    /// What it prints.
+    pub output: Vec<&'a str>,
+}
+
+/// Returns the text under a heading of the second level.
+pub fn section<'a>(page: &'a str, heading: &str) -> &'a str {
+    let mut sections = page.split("\n## ");
+    let found = sections.find_map(|it| it.strip_prefix(heading)?.strip_prefix('\n'));
+    found.unwrap_or_else(|| panic!("there is no heading {heading:?}"))
+}
+
+/// Returns the contents of the fenced blocks in a language.
+pub fn blocks<'a>(page: &'a str, language: &str) -> Vec<&'a str> {
+    let fenced = page.split("```").skip(1).step_by(2);
+    fenced
+        .filter_map(|block| block.strip_prefix(language)?.strip_prefix('\n'))
+        .collect()
+}
+
+/// Returns the commands of all `console` blocks.
+pub fn steps(page: &str) -> Vec<Step<'_>> {
+    let mut steps: Vec<Step<'_>> = Vec::new();
+    for line in blocks(page, "console").into_iter().flat_map(str::lines) {
+        let prompt = line.strip_prefix("host").and_then(|it| it.split_once("# "));
+        let prompt =
+            prompt.and_then(|(number, command)| Some((number.parse::<usize>().ok()?, command)));
+        match (prompt, steps.last_mut()) {
+            (Some((number, command)), _) => steps.push(Step {
+                host: number - 1,
+                command,
+                output: Vec::new(),
+            }),
+            (None, Some(step)) => step.output.push(line),
+            (None, None) => panic!("no command has printed {line}"),
+        }
+    }
+    assert!(!steps.is_empty());
+    steps
+}
+
+/// Wraps lines of the shell so that they print to a terminal, because Weft prints other tables into a pipe.
+pub fn on_terminal(script: &str) -> String {
+    let quoted = script.replace('\'', r"'\''");
+    format!("SHELL=/bin/sh script -qec 'set -e; {quoted}' /dev/null")
+}
+
+/// Checks that a command has succeeded and printed the `expected` text, in which `…` stands for any text and a space for any white space.
+pub fn check(command: &str, expected: &str, answer: &Answer) -> Result<(), String> {
+    let [expected, printed] =
+        [expected, &answer.out].map(|it| Vec::from_iter(it.split_whitespace()).join(" "));
+    let mut pieces = expected.split('…').map(str::trim);
+    let rest = pieces.try_fold(printed.as_str(), |rest, piece| {
+        Some(rest.split_once(piece)?.1)
+    });
+    let is_right = answer.code == 0 && rest.is_some();
+    is_right
+        .then_some(())
+        .ok_or_else(|| format!("{command}\nexpected {expected:?}\n{answer:?}"))
 }

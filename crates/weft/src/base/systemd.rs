@@ -98,13 +98,21 @@ pub(crate) fn service_pid() -> Option<u32> {
 pub(crate) fn enable_service(has_drivers: bool) -> anyhow::Result<bool> {
     let mut has_changed = false;
     for (unit, is_wanted) in [(SOCKET, has_drivers), (SERVICE, true)] {
-        let state = systemctl(&["is-enabled", unit]).unwrap_or_default();
-        if (state.trim() == "enabled") != is_wanted {
+        if is_enabled(unit) != is_wanted {
             systemctl(&[if is_wanted { "enable" } else { "disable" }, unit])?;
             has_changed = true;
         }
     }
     Ok(has_changed)
+}
+
+/// Returns whether the service starts at boot.
+pub(crate) fn starts_at_boot() -> bool {
+    has_service() && is_enabled(SERVICE)
+}
+
+fn is_enabled(unit: &str) -> bool {
+    systemctl(&["is-enabled", unit]).is_ok_and(|it| it.trim() == "enabled")
 }
 
 /// Starts the service, and first the sockets of Docker's drivers if it has those. The error has the daemon's own reason.

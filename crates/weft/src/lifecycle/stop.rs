@@ -104,6 +104,11 @@ pub(crate) fn reset(client: &Client, args: &ResetArgs) -> Outcome {
     let in_use = linux::libnetwork_veth::LibnetworkVeth::count_in_use().unwrap_or(0);
     hints::warn((in_use > 0).then(|| hints::slow_removal(client.program)));
     let failures = daemon::lifecycle::reset::reset(&state_dir(), &run_dir());
+    if systemd::starts_at_boot() {
+        eprintln!(
+            "note: this host joins again at its next boot, unless you run 'systemctl disable weft weft-plugin.socket'"
+        );
+    }
     if failures.is_empty() {
         return client.say(&json!({ "stopped": running }), "");
     }

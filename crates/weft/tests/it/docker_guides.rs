@@ -1,12 +1,9 @@
 //! Runs the commands of the README and the guides as they are written, on two hosts with a Docker Engine each.
-//!
-//! In a `console` block, a line that starts with `host1# ` or `host2# ` is a command, and the lines below it must appear in its
-//! output in that order. `…` stands for any text, and a space for any white space. Commands run on a terminal, because Weft prints
-//! other tables into a pipe.
 
 use std::rc::Rc;
 
 use lab::docker::{Engine, IMAGE};
+use lab::guide::{Step, blocks, check, on_terminal, steps};
 use lab::host::Host;
 use lab::namespace::next_id;
 use lab::polling::wait_for;
@@ -14,50 +11,6 @@ use lab::{Lab, PASSWORD};
 
 /// Commands that change nothing, and may be repeated until gossip has arrived.
 const QUERIES: [&str; 3] = ["weft status", "weft dns-lookup", "ping -c"];
-
-struct Step<'a> {
-    host: usize,
-    command: &'a str,
-    output: Vec<&'a str>,
-}
-
-/// The contents of the fenced blocks in a language.
-fn blocks<'a>(page: &'a str, language: &str) -> Vec<&'a str> {
-    let fenced = page.split("```").skip(1).step_by(2);
-    fenced
-        .filter_map(|block| block.strip_prefix(language)?.strip_prefix('\n'))
-        .collect()
-}
-
-fn steps(page: &str) -> Vec<Step<'_>> {
-    let mut steps: Vec<Step<'_>> = Vec::new();
-    for line in blocks(page, "console").into_iter().flat_map(str::lines) {
-        match (line.split_at_checked(7), steps.last_mut()) {
-            (Some((prompt @ ("host1# " | "host2# "), command)), _) => {
-                let (host, output) = (usize::from(prompt == "host2# "), Vec::new());
-                steps.push(Step {
-                    host,
-                    command,
-                    output,
-                });
-            }
-            (_, Some(step)) => step.output.push(line),
-            (_, None) => panic!("no command has printed {line}"),
-        }
-    }
-    assert!(!steps.is_empty());
-    steps
-}
-
-fn single_spaced(text: &str) -> String {
-    Vec::from_iter(text.split_whitespace()).join(" ")
-}
-
-/// Wraps lines of the shell so that they print to a terminal.
-fn on_terminal(script: &str) -> String {
-    let quoted = script.replace('\'', r"'\''");
-    format!("SHELL=/bin/sh script -qec 'set -e; {quoted}' /dev/null")
-}
 
 /// Two hosts, and the shell that a reader has open on each.
 struct Site {
@@ -109,24 +62,26 @@ impl Site {
 
     /// Replaces the addresses, paths and names of the guides with those of this site.
     fn translate(&self, host: usize, text: &str) -> String {
-        let settings = |host: usize| self.hosts[host].path("settings").display().to_string();
-        // The hosts share a file system, a machine ID and a host name.
-        let launch = format!(
-            "weft launch --name {} --nickname host{}",
-            self.hosts[host].peer_name(),
-            host + 1
-        );
-        text.replace("scp ", "cp ")
-            .replace("192.0.2.2:/etc/weft", &settings(1))
-            .replace("192.0.2.1:/etc/weft", &settings(0))
-            .replace("/etc/weft", &settings(host))
-            .replace("192.0.2.1", &self.hosts[0].address(0))
-            .replace("192.0.2.2", &self.hosts[1].address(0))
-            .replace("weft launch", &launch)
-            .replace("weavemesh", &self.drivers[host])
-            .replace("netns blue", &format!("netns {}", self.namespace))
-            .replace("add blue", &format!("add {}", self.namespace))
-            .replace("delete blue", &format!("delete {}", self.namespace))
+        let settings = |host: usize| self.hosts[host].path("state").display().to_string();
+        // The hosts share a file system, and have no systemd.
+        text.replace(
+            "ssh 192.0.2.1 cat /etc/weft",
+            &format!("cat {}", settings(0)),
+        )
+        .replace("/etc/weft", &settings(host))
+        .replace("systemctl ", "true ")
+        .replace("192.0.2.1", &self.hosts[0].address(0))
+        .replace("192.0.2.2", &self.hosts[1].address(0))
+        .replace("weavemesh", &self.drivers[host])
+        .replace("netns blue", &format!("netns {}", self.namespace))
+        .replace("add blue", &format!("add {}", self.namespace))
+        .replace("delete blue", &format!("delete {}", self.namespace))
+    }
+
+    /// The hosts share a machine ID and a host name.
+    fn init(&self, host: usize) -> String {
+        let name = self.hosts[host].peer_name();
+        format!("weft init --name {name} --nickname host{}", host + 1)
     }
 
     fn follow(&mut self, page: &str) {
@@ -136,20 +91,14 @@ impl Site {
             output,
         } in steps(page)
         {
-            let line = self.translate(host, command);
-            let expected = single_spaced(&self.translate(host, &output.join("…")));
+            let line = self
+                .translate(host, command)
+                .replace("weft init", &self.init(host));
+            let expected = self.translate(host, &output.join("…"));
             let script = format!("{}{line}", self.shells[host]);
             let attempt = || {
                 let answer = self.hosts[host].shell(&on_terminal(&script));
-                let printed = single_spaced(&answer.out);
-                let mut pieces = expected.split('…').map(str::trim);
-                let rest = pieces.try_fold(printed.as_str(), |rest, piece| {
-                    Some(rest.split_once(piece)?.1)
-                });
-                let is_right = answer.code == 0 && rest.is_some();
-                is_right
-                    .then_some(())
-                    .ok_or_else(|| format!("{line}\nexpected {expected:?}\n{answer:?}"))
+                check(&line, &expected, &answer)
             };
             if QUERIES.iter().any(|query| command.contains(query)) {
                 wait_for(command, attempt);

@@ -216,3 +216,23 @@ fn a_reload_that_would_disconnect_the_host_warns_and_asks_on_a_terminal() {
             .contains(WARNING)
     );
 }
+
+#[test]
+fn a_host_whose_only_configured_peer_has_died_finds_the_others_after_a_restart() {
+    let Some(lab) = Lab::encrypted() else { return };
+    let [a, b, c] = lab.hosts(["a", "b", "c"]);
+    a.launch(&[]);
+    b.join(&[&a]);
+    c.join(&[&a]);
+    c.wait_established(2);
+    // The neighbours are stored within a second.
+    lab::polling::wait_until("the record", || {
+        let state = std::fs::read(c.path("state/weft.redb")).unwrap_or_default();
+        String::from_utf8_lossy(&state).contains(&format!("\"{}\"]", b.address(0)))
+    });
+    a.kill_everything();
+    c.kill_everything();
+    b.wait_peers(1);
+    c.join(&[&a]);
+    c.wait_established(1);
+}

@@ -1,4 +1,4 @@
-//! Changes the passphrase and expels a host by the commands of the operations guide. Every lab has the plaintext tripwire.
+//! Changes the passphrase and expels a host by hand, with the commands of docs/passphrase.md. Every lab has the plaintext tripwire.
 
 use std::os::unix::fs::PermissionsExt;
 use std::rc::Rc;
@@ -29,11 +29,9 @@ struct Commands {
 
 impl Commands {
     fn of_guide() -> Self {
-        let headings = ["Change the passphrase", "Expel a host"];
-        let mut guide = Guide::new(include_str!("../../../../docs/operations.md"))
-            .only(|it| headings.contains(&it));
-        let [generate, add, check, swap, remove] = [(); 5].map(|()| guide.take(headings[0]));
-        let [forget, rmpeer] = [(); 2].map(|()| guide.take(headings[1]));
+        let mut guide = Guide::new(include_str!("../../../../docs/passphrase.md"));
+        let [generate, add, check, swap, remove, forget, rmpeer] =
+            [(); 7].map(|()| guide.take("Change the passphrase by hand"));
         Self {
             generate,
             check,

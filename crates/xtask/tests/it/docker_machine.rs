@@ -3,6 +3,8 @@
 //!
 //! They are made of the `weft` that lies beside `xtask`, unless `WEFT_PACKAGES` names a directory that has them.
 
+mod three_hosts;
+
 use std::path::Path;
 
 use lab::contained::{self, DATABASE, RANGE, Router};
@@ -14,7 +16,7 @@ use lab::program::{command, output};
 
 const OPERATIONS: &str = include_str!("../../../../docs/operations.md");
 /// The sections of that guide that have a test of their own.
-const TESTED_APART: [&str; 4] = ["firewalld", "ufw", "Change the passphrase", "Expel a host"];
+const TESTED_APART: [&str; 2] = ["firewalld", "ufw"];
 const DAEMON: &str = "systemctl show --value --property MainPID weft";
 /// What stays the same for as long as no container is started again.
 const INTERFACE: &str = "docker exec proxied ip -o link show ethwe";
@@ -37,13 +39,8 @@ fn a_machine_is_set_up_booted_upgraded_and_cleared_by_the_guides() {
     machine.run("! systemctl is-active weft && test -s /usr/share/man/man1/weft-takeover.1.gz");
     machine.run("! systemctl start weft");
     // Without a passphrase there is the fast datapath.
-    machine.run("install -D /dev/null /etc/weft/weft.toml; systemctl start weft; weft status | grep udp=6783,6784; weft reset");
-    for heading in [
-        "Settings",
-        "Start at boot",
-        "Ports and firewall",
-        "Capabilities",
-    ] {
+    machine.run("install -D /dev/null /etc/weft/weft.toml; systemctl start weft; weft status | grep udp=6783,6784; weft reset; rm /etc/weft/weft.toml");
+    for heading in ["Start at boot", "Ports and firewall", "Capabilities"] {
         machine.run(&guide.take(heading));
     }
     machine.wait("docker network inspect weave");
