@@ -1,5 +1,6 @@
 //! The plugin interface of netavark, Podman's network stack, in its version 1.0.0.
 
+mod container_options;
 #[cfg(test)]
 mod tests;
 
@@ -83,6 +84,8 @@ struct ContainerOptions {
     #[serde(default, deserialize_with = "or_default")]
     static_ips: Vec<String>,
     static_mac: Option<String>,
+    #[serde(default, deserialize_with = "or_default")]
+    options: BTreeMap<String, String>,
 }
 
 /// The parameters of `setup`.
@@ -152,6 +155,7 @@ impl Setup {
     /// Parses the standard input.
     pub fn parse(input: &[u8]) -> Result<Self, String> {
         let input: Input = decode(input)?;
+        container_options::check(&input.network_options.options)?;
         let mut addresses = Addresses {
             subnets: input.network.checked_subnets()?,
             fixed: Vec::new(),
@@ -212,9 +216,12 @@ impl Setup {
     /// Returns what the user should know. Every network of a container gets its ports, so they are no reason to fail.
     pub fn warning(&self) -> Option<String> {
         let network = &self.input.network.name;
-        (!self.input.port_mappings.is_empty()).then(|| {
+        let ports = (!self.input.port_mappings.is_empty()).then(|| {
             format!("the network {network} does not publish ports: they work only if the container also has a network such as podman")
-        })
+        });
+        let options = container_options::warning(&self.input.network_options.options);
+        let all = ports.into_iter().chain(options);
+        all.reduce(|first, second| format!("{first}; {second}"))
     }
 
     /// Returns the status block for the daemon's response.

@@ -43,7 +43,7 @@ const PURE: [&str; 14] = [
 const ABOUT_TYPES_OF: [(&str, &str); 2] = [("report", "api"), ("plugins", "api")];
 
 /// Everything foreign a pure crate may link.
-const PURE_MAY_USE: [&str; 23] = [
+const PURE_MAY_USE: [&str; 24] = [
     "blake2",
     "curve25519-dalek",
     "domain",
@@ -60,6 +60,7 @@ const PURE_MAY_USE: [&str; 23] = [
     "serde-saphyr",
     "serde_json",
     "sha2",
+    "strsim",
     "subtle",
     "thiserror",
     "tracing",

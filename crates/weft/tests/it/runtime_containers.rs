@@ -93,6 +93,11 @@ fn try_options(node: &Node) {
         "{rootless:?}"
     );
     assert!(node.run("weft info").contains(r#""api_version": "1.0.0""#));
+    let mistyped = node.answer("podman run --rm --network weave:IP=10.32.9.8 busybox id");
+    assert!(
+        mistyped.code != 0 && mistyped.err.contains("write ip"),
+        "{mistyped:?}"
+    );
 }
 
 #[test]

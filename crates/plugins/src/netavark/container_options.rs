@@ -1,0 +1,74 @@
+//! The options in `podman run --network NAME:OPTION=VALUE` that Podman does not know, and so passes on unchecked.
+
+use std::collections::BTreeMap;
+
+use crate::input::quoted;
+
+/// The options of one container that take effect.
+const OF_CONTAINER: [&str; 6] = ["ip", "ip6", "mac", "alias", "interface_name", "resolver"];
+/// The options that only a network has.
+const OF_NETWORK: [&str; 4] = ["mtu", "metric", "no_default_route", "dns"];
+
+/// Refuses an option that resembles a known one, because the container would silently lack what it asks for.
+pub(super) fn check(options: &BTreeMap<String, String>) -> Result<(), String> {
+    for name in unknown(options) {
+        let folded = String::from_iter(name.to_lowercase().chars().take(100));
+        let distance = |known: &&str| strsim::damerau_levenshtein(&folded, known);
+        let known = OF_CONTAINER.into_iter().chain(OF_NETWORK);
+        let near = known.filter(|known| distance(known) <= if known.len() < 5 { 1 } else { 2 });
+        let fix = match near.min_by_key(distance) {
+            Some(meant) if OF_CONTAINER.contains(&meant) => format!("write {meant}"),
+            Some(meant) => format!("set it with 'podman network create -o {meant}=VALUE'"),
+            None => continue,
+        };
+        return Err(format!(
+            "unknown option {} in --network: {fix}",
+            quoted(name)
+        ));
+    }
+    Ok(())
+}
+
+/// Returns a warning for the other options, which may be meant for another driver.
+pub(super) fn warning(options: &BTreeMap<String, String>) -> Option<String> {
+    let names = Vec::from_iter(unknown(options).take(10).map(|name| quoted(name)));
+    (!names.is_empty()).then(|| {
+        format!(
+            "unknown options in --network have no effect: {}",
+            names.join(", ")
+        )
+    })
+}
+
+fn unknown(options: &BTreeMap<String, String>) -> impl Iterator<Item = &String> {
+    options
+        .keys()
+        .filter(|name| !OF_CONTAINER.contains(&name.as_str()))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use crate::netavark::{Setup, teardown};
+
+    #[test]
+    fn a_mistyped_option_fails_setup_but_not_teardown_and_a_foreign_one_is_a_warning() {
+        let input = |name: &str| {
+            let options = json!({"interface_name": "eth0", "options": {name: "1"}});
+            json!({"container_id": "a", "network": {"name": "weave"}, "network_options": options})
+                .to_string()
+        };
+        for (name, fix) in [
+            ("IP", "write ip"),
+            ("aliases", "write alias"),
+            ("mtu", "-o mtu="),
+        ] {
+            let error = Setup::parse(input(name).as_bytes()).unwrap_err();
+            assert!(error.contains(fix), "{error}");
+            assert!(teardown(input(name).as_bytes()).is_ok());
+        }
+        let setup = Setup::parse(input("host_interface_name").as_bytes()).unwrap();
+        assert!(setup.warning().unwrap().contains("host_interface_name"));
+    }
+}
