@@ -25,6 +25,7 @@ pub fn run(bytes: &[u8]) {
     let delegated = Assignment::of_delegate("other", output).ok();
     Error::of_delegate("other", output);
     conflist::uses_weft(config);
+    assert!(conflist::mistakes(config).iter().all(|it| it.len() < 8192));
     assert!(conflist::render(true, Some(output))["cniVersion"].is_string());
     for (role, command) in [Role::Network, Role::Ipam]
         .into_iter()

@@ -1,6 +1,6 @@
 //! The Container Network Interface, versions 0.1.0 to 1.1.0.
 //!
-//! DEL, GC and STATUS read only the parts of the input that they need. A mistake in the configuration fails ADD, and the DEL
+//! DEL, CHECK, GC and STATUS read only the parts of the input that they need. A mistake in the configuration fails ADD, and the DEL
 //! that follows must still succeed, or the runtime could never remove the container.
 
 mod add;
@@ -9,6 +9,8 @@ mod config;
 pub mod conflist;
 mod error;
 mod input;
+mod keys;
+mod nomad;
 mod result;
 #[cfg(test)]
 mod tests;

@@ -8,8 +8,9 @@ use wire::Cidr;
 
 use super::config::{self, Arguments, Interface, Ipam, invalid};
 use super::input::{Input, check_id, key, required};
+use super::nomad::Allocation;
 use super::result::CniResult;
-use super::{Assignment, Environment, Error, Role, Version};
+use super::{Assignment, Code, Environment, Error, Role, Version, keys};
 
 /// The fewest hexadecimal digits by which a container id counts as generated, and so is no name.
 const GENERATED_ID_CHARS_MIN: usize = 12;
@@ -21,11 +22,14 @@ pub struct Add {
     pub id: Id,
     /// The path of the container's network namespace.
     pub netns: String,
+    /// The keys that have no effect, for the runtime's log.
+    pub warnings: Vec<String>,
     role: Role,
     version: Version,
     ipam: Ipam,
     interface: Interface,
     pod: Option<Pod>,
+    name: Option<String>,
     names: Vec<String>,
     dns: Map<String, Value>,
     previous: Map<String, Value>,
@@ -41,7 +45,15 @@ impl Add {
         check_id(&id)?;
         let netns = required(environment, "CNI_NETNS")?;
         let (arguments, input) = (Arguments::parse(environment)?, &given.json);
+        let mut warnings = Vec::from_iter(arguments.warnings());
+        for ignored in keys::in_plugin(given.role, input) {
+            if ignored.changes_result {
+                return Err(Error::new(Code::UnsupportedField, ignored.message));
+            }
+            warnings.push(ignored.message);
+        }
         let mut add = Self {
+            warnings,
             role: given.role,
             version: given.version,
             ipam: if is_delegated {
@@ -51,6 +63,7 @@ impl Add {
             },
             interface: Interface::default(),
             pod: arguments.pod(),
+            name: None,
             names: config::names(&given, &arguments)?,
             dns: Map::new(),
             previous: Map::new(),
@@ -63,7 +76,11 @@ impl Add {
             add.dns = key(input, "dns")?;
             key::<CniResult>(input, "prevResult")?;
             add.previous = key(input, "prevResult")?;
-            if add.names.is_empty() && add.pod.is_none() && !is_generated(&add.id.container) {
+            if let Some(allocation) = Allocation::of(&arguments, &add.id.container) {
+                add.names.push(allocation.dns_name);
+                add.name = Some(allocation.name);
+            } else if add.names.is_empty() && add.pod.is_none() && !is_generated(&add.id.container)
+            {
                 add.names.push(add.id.container.clone());
             }
         }
@@ -119,6 +136,7 @@ impl Add {
             netns: Some(self.netns.clone()),
             addresses_only: self.role == Role::Ipam,
             pod: self.pod.clone(),
+            name: self.name.clone(),
             addresses,
             mac: self.interface.mac.clone(),
             names: self.names.clone(),

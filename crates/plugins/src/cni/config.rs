@@ -14,7 +14,10 @@ use crate::addresses::{Addresses, parse_subnet};
 use crate::input::quoted;
 
 /// The keys by which other IPAM plugins restrict the addresses. Ignoring one would allocate addresses that it excludes.
-const FOREIGN_IPAM_KEYS: [&str; 4] = ["ranges", "rangeStart", "rangeEnd", "addresses"];
+pub(super) const FOREIGN_IPAM_KEYS: [&str; 4] = ["ranges", "rangeStart", "rangeEnd", "addresses"];
+
+/// The key in `CNI_ARGS` for further DNS names, which are separated by commas.
+const NAMES_ARGUMENT: &str = "WEFT_NAMES";
 
 /// What is allocated, unless another IPAM plugin decides that.
 #[derive(Debug, Default)]
@@ -36,6 +39,7 @@ pub(super) struct Interface {
 }
 
 /// The pairs of `CNI_ARGS` that have a value.
+#[derive(Default)]
 pub(super) struct Arguments(BTreeMap<String, String>);
 
 impl Arguments {
@@ -54,6 +58,20 @@ impl Arguments {
 
     pub(super) fn get(&self, name: &str) -> Option<String> {
         self.0.get(name).cloned()
+    }
+
+    /// Returns a warning for each key that was probably meant for Weft. All plugins of a list get the same keys.
+    pub(super) fn warnings(&self) -> impl Iterator<Item = String> {
+        self.0.keys().filter_map(|name| {
+            let upper = name.to_ascii_uppercase();
+            let meant = match upper.as_str() {
+                "IP" | "MAC" => &upper,
+                _ if upper.starts_with("WEFT_") => NAMES_ARGUMENT,
+                _ => return None,
+            };
+            (name != meant)
+                .then(|| format!("unknown key {} in CNI_ARGS: write {meant}", quoted(name)))
+        })
     }
 
     pub(super) fn pod(&self) -> Option<Pod> {
@@ -160,6 +178,9 @@ pub(super) fn names(given: &Input, arguments: &Arguments) -> Result<Vec<String>,
         None => Vec::new(),
     };
     names.extend(arguments.get("NERDCTL_CNI_DHCP_HOSTNAME"));
+    let listed = arguments.get(NAMES_ARGUMENT).unwrap_or_default();
+    let listed = listed.split(',').map(str::trim);
+    names.extend(listed.filter(|name| !name.is_empty()).map(str::to_owned));
     Ok(names)
 }
 

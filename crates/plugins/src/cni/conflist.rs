@@ -1,9 +1,11 @@
-//! The network configuration that `weft setup-cni` installs.
+//! Configuration files: the one that `weft setup-cni` installs, and what others contain.
 
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::{Role, Version, WEAVE_NET};
+use super::config::{Arguments, Interface, Ipam};
+use super::input::{Input, check_network};
+use super::{Error, Role, Version, WEAVE_IPAM, WEAVE_NET, WEFT_CNI, keys};
 
 /// Returns the configuration. `portmap` is what that plugin printed for VERSION, if it is installed.
 ///
@@ -60,12 +62,92 @@ pub fn is_meta_plugin(file: &[u8]) -> bool {
 
 fn has_type(file: &[u8], matches: impl Fn(&str) -> bool) -> bool {
     let file: Value = serde_json::from_slice(file).unwrap_or_default();
-    let mut all = file["plugins"]
-        .as_array()
-        .into_iter()
-        .flatten()
-        .chain([&file]);
-    all.any(|plugin| plugin["type"].as_str().is_some_and(&matches))
+    plugins(&file).any(|plugin| type_of(plugin).is_some_and(&matches))
+}
+
+/// Returns the entries of a list, and the file itself, which may be a single configuration.
+fn plugins(file: &Value) -> impl Iterator<Item = &Value> {
+    let listed = file["plugins"].as_array().into_iter().flatten();
+    listed.chain([file])
+}
+
+/// Looks up a key as runtimes do: those written in Go ignore its case.
+fn in_any_case<'a>(object: &'a Value, key: &str) -> Option<&'a Value> {
+    let mut entries = object.as_object()?.iter();
+    let (_, value) = entries.rfind(|(name, _)| name.eq_ignore_ascii_case(key))?;
+    Some(value)
+}
+
+fn type_of(object: &Value) -> Option<&str> {
+    in_any_case(object, "type")?.as_str()
+}
+
+/// Returns which of Weft's plugins gets an entry as its input.
+fn role_of(plugin: &Value) -> Option<Role> {
+    let allocator = in_any_case(plugin, "ipam").and_then(type_of);
+    let as_allocator = (allocator == Some(WEAVE_IPAM)).then_some(Role::Ipam);
+    type_of(plugin).and_then(Role::of).or(as_allocator)
+}
+
+/// Returns what is wrong in a file that uses one of Weft's plugins: its syntax, keys without effect, and values that ADD refuses.
+pub fn mistakes(file: &[u8]) -> Vec<String> {
+    let parsed: Value = match serde_json::from_slice(file) {
+        Ok(parsed) => parsed,
+        Err(error) => return Vec::from_iter(syntax_error(file, &error)),
+    };
+    let entries = parsed["plugins"].as_array();
+    let entries = entries.map_or_else(|| std::slice::from_ref(&parsed), Vec::as_slice);
+    let own = entries.iter().filter_map(|it| Some((role_of(it)?, it)));
+    let mut found = Vec::new();
+    if parsed["plugins"].is_array() && own.clone().next().is_some() {
+        found.extend(keys::in_list(&parsed));
+    }
+    let fatal = |message| format!("no container starts: {message}");
+    for (role, plugin) in own {
+        found.extend(
+            check_values(role, plugin, &parsed)
+                .err()
+                .map(|it| fatal(it.message)),
+        );
+        for ignored in keys::in_plugin(role, plugin) {
+            found.push(if ignored.changes_result {
+                fatal(ignored.message)
+            } else {
+                ignored.message
+            });
+        }
+    }
+    found
+}
+
+/// Describes the error if the file mentions one of Weft's plugins.
+fn syntax_error(file: &[u8], error: &serde_json::Error) -> Option<String> {
+    // Without its zero bytes, UTF-16 can be searched too.
+    let text = String::from_utf8_lossy(file).replace('\0', "");
+    let mut names = [WEAVE_NET, WEAVE_IPAM, WEFT_CNI].into_iter();
+    names.any(|name| text.contains(name)).then(|| match file {
+        [0xef, 0xbb, 0xbf, ..] | [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [0, ..] | [_, 0, ..] => {
+            "invalid JSON: save the file as UTF-8 without a byte order mark".to_owned()
+        }
+        _ => format!("invalid JSON: {error}"),
+    })
+}
+
+/// Reads an entry as ADD does. A runtime gives it the name and the version of its file.
+fn check_values(role: Role, plugin: &Value, file: &Value) -> Result<(), Error> {
+    let mut input = plugin.clone();
+    for key in ["name", "cniVersion"] {
+        input[key] = in_any_case(file, key).cloned().into();
+    }
+    let given = Input::parse(role, input.to_string().as_bytes())?;
+    check_network(&given.network)?;
+    if given.delegate()?.is_none() {
+        Ipam::parse(&given, &Arguments::default())?;
+    }
+    if role == Role::Network {
+        Interface::parse(plugin, &Arguments::default())?;
+    }
+    Ok(())
 }
 
 /// Returns the hairpin mode of a file that [`render`] produced. Returns `None` for any other, which must be kept.

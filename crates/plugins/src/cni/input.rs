@@ -149,13 +149,17 @@ pub fn with_valid_attachments(input: &[u8], valid: &[Kept]) -> Result<Vec<u8>, E
 /// Checks that the daemon accepts an id, and blames the variable or key that it came from.
 pub(super) fn check_id(id: &Id) -> Result<(), Error> {
     let blame = |code, source: &str, error| Error::new(code, format!("{source}: {error}"));
-    ManagedId::check_network(CNI, &id.network)
-        .map_err(|error| blame(Code::InvalidConfig, "name", error))?;
+    check_network(&id.network)?;
     ManagedId::new(CNI, &id.network, &id.container, "eth0")
         .map_err(|error| blame(Code::InvalidEnvironment, "CNI_CONTAINERID", error))?;
     ManagedId::new(CNI, &id.network, &id.container, &id.interface)
         .map_err(|error| blame(Code::InvalidEnvironment, "CNI_IFNAME", error))?;
     Ok(())
+}
+
+pub(super) fn check_network(name: &str) -> Result<(), Error> {
+    ManagedId::check_network(CNI, name)
+        .map_err(|error| Error::new(Code::InvalidConfig, format!("name: {error}")))
 }
 
 pub(super) fn required(environment: Environment<'_>, name: &str) -> Result<String, Error> {

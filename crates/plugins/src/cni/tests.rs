@@ -4,7 +4,7 @@ use api::v1::endpoint::{Checked, Endpoint};
 
 use super::*;
 
-fn parse(role: Role, variables: &[(&str, &str)], config: &Value) -> Result<Call, Error> {
+pub(super) fn parse(role: Role, variables: &[(&str, &str)], config: &Value) -> Result<Call, Error> {
     let usual = [
         ("CNI_COMMAND", "ADD"),
         ("CNI_CONTAINERID", "0123456789abcdef"),
@@ -26,7 +26,7 @@ fn parse(role: Role, variables: &[(&str, &str)], config: &Value) -> Result<Call,
     Call::parse(role, &environment, input.to_string().as_bytes())
 }
 
-fn add(role: Role, variables: &[(&str, &str)], config: &Value) -> Box<Add> {
+pub(super) fn add(role: Role, variables: &[(&str, &str)], config: &Value) -> Box<Add> {
     let Operation::Add(add) = parse(role, variables, config).unwrap().operation else {
         panic!("not ADD");
     };
@@ -202,6 +202,29 @@ fn a_container_is_named_by_its_aliases_or_by_a_readable_id() {
     assert_eq!(names(&[readable, pod], Value::Null), "");
     assert_eq!(names(&[readable], json!(["a", "b"])), "a b");
     assert_eq!(names(&[], json!({"weave": ["a"], "other": ["b"]})), "a");
+}
+
+#[test]
+fn a_nomad_allocation_is_named_by_its_job_and_group() {
+    let added = |arguments: &str| add(Role::Network, &[("CNI_ARGS", arguments)], &json!({}));
+    for (arguments, names) in [
+        ("NOMAD_NAMESPACE=default", "shop-web"),
+        ("NOMAD_NAMESPACE=Test_1", "shop-web.test-1"),
+        ("NOMAD_JOB_ID=a.b/periodic-1", "a-b-periodic-1-web"),
+        ("WEFT_NAMES=www, front,", "www front shop-web"),
+    ] {
+        let add = added(&format!(
+            "NOMAD_JOB_ID=shop;NOMAD_GROUP_NAME=web;{arguments}"
+        ));
+        assert_eq!(add.request(None, None).unwrap().names.join(" "), names);
+        assert_eq!(add.warnings, [""; 0]);
+    }
+    let add = added("NOMAD_JOB_ID=shop;NOMAD_GROUP_NAME=web;WEFT_NAME=www;ip=10.32.0.9");
+    let name = add.request(None, None).unwrap().name;
+    assert_eq!(
+        (name.as_deref(), add.warnings.len()),
+        (Some("shop-web-01234567"), 2)
+    );
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! `weft doctor`: the daemon's health conditions, and the checks that need no daemon. It changes nothing.
 
+mod cni;
 mod daemon_state;
 mod host;
 mod network;
@@ -89,7 +90,7 @@ fn run_checks(client: &Client, setup: &Setup, args: &DoctorArgs) -> Vec<Check> {
         &|| host::state(setup),
         &|| host::tables(setup),
         &|| runtimes::docker(setup),
-        &|| runtimes::cni(setup, args),
+        &|| cni::installation(setup, args),
         &runtimes::weave_net,
     ];
     let mut all = Vec::new();

@@ -70,6 +70,9 @@ fn serve(role: Role, input: &[u8]) -> Result<Option<Value>, Error> {
 }
 
 fn add(role: Role, add: &Add, delegate: Option<&Delegate<'_>>) -> Result<Value, Error> {
+    for warning in &add.warnings {
+        eprintln!("weft: {warning}");
+    }
     let netns = match role {
         Role::Network => Some(open(&add.netns)?),
         // The caller may isolate its container by other means.

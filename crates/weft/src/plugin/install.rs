@@ -77,6 +77,7 @@ pub(crate) fn install(bin_dir: &Path, conf_dir: &Path, hairpin: bool) -> anyhow:
         warnings: problems
             .into_iter()
             .chain(portmap_problem(bin_dir, conf_dir))
+            .chain(mistakes(conf_dir))
             .collect(),
     })
 }
@@ -191,18 +192,32 @@ fn install_plugins(directory: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Returns another network's configuration that sorts before Weft's.
-fn preferred_file(directory: &Path) -> Option<PathBuf> {
+/// Returns the files that runtimes read, in their order.
+fn configurations(directory: &Path) -> Vec<PathBuf> {
     let is_configuration = |path: &PathBuf| {
         EXTENSIONS
             .iter()
             .any(|it| path.extension() == Some(it.as_ref()))
     };
-    let files = fs::read_dir(directory)
-        .ok()?
-        .flatten()
-        .map(|entry| entry.path());
-    let first = files.filter(is_configuration).min()?;
+    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
+    let mut files = Vec::from_iter(entries.map(|entry| entry.path()).filter(is_configuration));
+    files.sort();
+    files
+}
+
+/// Returns the mistakes in all configurations that use one of Weft's plugins, each with its file.
+pub(crate) fn mistakes(conf_dir: &Path) -> Vec<String> {
+    let of_file = |path: PathBuf| {
+        let found = conflist::mistakes(&read(&path).unwrap_or_default());
+        let path = printable(&path.to_string_lossy());
+        found.into_iter().map(move |it| format!("{path}: {it}"))
+    };
+    Vec::from_iter(configurations(conf_dir).into_iter().flat_map(of_file))
+}
+
+/// Returns another network's configuration that sorts before Weft's.
+fn preferred_file(directory: &Path) -> Option<PathBuf> {
+    let first = configurations(directory).into_iter().next()?;
     let leads_to_weft =
         |file: Vec<u8>| conflist::uses_weft(&file) || conflist::is_meta_plugin(&file);
     (!first.ends_with(CONFLIST) && !read(&first).is_ok_and(leads_to_weft)).then_some(first)
@@ -221,7 +236,7 @@ pub(crate) fn problems(bin_dir: &Path, conf_dir: &Path) -> Option<Vec<String>> {
     let is_damaged = !conflist::uses_weft(&read(&path).ok()?);
     let damaged = is_damaged.then(|| {
         format!(
-            "{} is damaged or does not use {WEAVE_NET}: delete it",
+            "{} is damaged or does not use {WEAVE_NET}: correct or delete it",
             path.display()
         )
     });

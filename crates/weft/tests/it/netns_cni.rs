@@ -355,6 +355,7 @@ fn bad_input_gets_an_error_object_and_leaves_nothing() {
         (json!({"cniVersion": "9.9.9"}), 1, "incompatible"),
         (json!({"bridge": "other"}), 7, "bridge is weave"),
         (json!({"ipam": {"subnet": "10.99.0.0/24"}}), 7, "10.99."),
+        (json!({"ipam": {"Subnet": "10.32.1.0/24"}}), 2, "Subnet"),
         (json!({"ipam": {"type": "absent"}}), 7, "install it"),
         (json!({"ipam": {"routes": [route]}}), 100, "route"),
     ] {

@@ -136,13 +136,15 @@ fn faults_of_a_host_without_a_daemon_get_their_ids() {
     ] {
         expect(&a, (before, ""), &[wanted], code);
     }
-    let cni = "weft setup-cni --bin-dir $D/bin --conf-dir $D/net.d >&2; rm $D/bin/weave-ipam; echo {} >$D/net.d/00-other.conf";
+    let cni = "weft setup-cni --bin-dir $D/bin --conf-dir $D/net.d >&2; rm $D/bin/weave-ipam; echo {} >$D/net.d/00-other.conf
+        sed s/hairpinMode/subnet/ $D/net.d/10-weave.conflist >$D/net.d/20-second.conflist";
     expect(
         &a,
         (cni, ""),
         &[
             "[cni-misconfigured] most runtimes use only",
             "[cni-misconfigured] the plugin",
+            r#"20-second.conflist: no container starts: misplaced key "subnet""#,
         ],
         1,
     );

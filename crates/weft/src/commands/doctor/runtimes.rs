@@ -1,4 +1,4 @@
-//! The checks of Docker, CNI and what Weave Net has left.
+//! The checks of Docker and of what Weave Net has left.
 
 use std::time::Duration;
 
@@ -9,8 +9,6 @@ use report::doctor::finding;
 use report::health::Kind;
 
 use super::setup::{Setup, check, skipped};
-use crate::cli::args::DoctorArgs;
-use crate::plugin::install;
 
 const TIMEOUT: Duration = Duration::from_millis(1200);
 
@@ -44,26 +42,6 @@ pub(super) fn docker(setup: &Setup) -> Check {
         format!("the engine responds at {address}"),
         findings.into_iter().collect(),
     )
-}
-
-pub(super) fn cni(setup: &Setup, args: &DoctorArgs) -> Check {
-    let root =
-        crate::kubernetes::node_root().unwrap_or_else(|| setup.config.host.host_root.clone());
-    let [bin_dir, conf_dir] = [&args.cni_bin_dir, &args.cni_conf_dir]
-        .map(|it| root.join(it.strip_prefix("/").unwrap_or(it)));
-    match install::problems(&bin_dir, &conf_dir) {
-        None => skipped("cni", "not set up"),
-        Some(problems) => {
-            let findings = problems
-                .into_iter()
-                .map(|evidence| finding(Kind::CniMisconfigured, evidence));
-            check(
-                "cni",
-                "the plugins and their configuration are installed",
-                findings.collect(),
-            )
-        }
-    }
 }
 
 pub(super) fn weave_net() -> Check {
