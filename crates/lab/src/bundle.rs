@@ -58,6 +58,13 @@ pub const PODMAN: Bundle = Bundle {
     source: Source::CondaForge(&["podman=5", "netavark"]),
 };
 
+/// Nomad in `bin`.
+pub const NOMAD: Bundle = Bundle {
+    title: "Nomad 1.11",
+    directory: "nomad",
+    source: Source::CondaForge(&["nomad=1.11"]),
+};
+
 /// The programs of Kubernetes in `bin`.
 pub const KUBERNETES: Bundle = Bundle {
     title: "Kubernetes 1.34",

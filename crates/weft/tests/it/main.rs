@@ -100,3 +100,4 @@ mod netns_verify_encryption;
 mod netns_wait;
 mod netns_wireguard;
 mod runtime_containers;
+mod runtime_nomad;

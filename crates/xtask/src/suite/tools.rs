@@ -39,7 +39,10 @@ pub(super) fn prepare() -> Outcome<PathBuf> {
                 println!("MISSING {}: {}", programs.join(" "), error.trim());
             }
         }
-        for bundle in lab::kubernetes::BUNDLES.into_iter().chain([bundle::PODMAN]) {
+        for bundle in lab::kubernetes::BUNDLES
+            .into_iter()
+            .chain([bundle::PODMAN, bundle::NOMAD])
+        {
             let why = match bundle.ensure() {
                 Ok(Some(_)) => continue,
                 Ok(None) => "this system lacks its source of packages".to_owned(),
