@@ -29,7 +29,7 @@ use crate::cli::args::{InitArgs, Verb};
 use crate::client::Client;
 use crate::config::check::refuse_wrong_words;
 use crate::config::settings::{self, Draft};
-use crate::config::{Options, addresses};
+use crate::config::{Options, addresses, docker_host};
 
 pub(crate) use next_host::copy_passphrase;
 
@@ -50,6 +50,7 @@ pub(crate) fn init(client: &Client, args: &InitArgs, given: &Given) -> Outcome {
         return Ok(());
     }
     need_root(program)?;
+    docker_host::settle(program, "init", &args.daemon, given)?;
     refuse_wrong_words(&args.daemon, &options)?;
     let typed = launch::take_password(program, &options)?;
     let mut draft = Draft::open(&settings_path(args)?)?;
@@ -263,19 +264,29 @@ fn report(client: &Client, draft: &Draft, changes: &[String]) -> Outcome {
     )
 }
 
-/// Returns an error if the host has no peer because its passphrase is not theirs.
+/// Returns an error if the host has no peer for a reason that only the operator can remove.
 fn refusal(program: CalledAs, draft: &Draft, status: &Status) -> Option<Failure> {
-    let is_about_passphrase =
-        |id: &str| id == Kind::PassphraseWrong.id() || id == Kind::PassphraseOneSided.id();
-    let condition = status
-        .troubles
-        .iter()
-        .find(|it| is_about_passphrase(&it.id));
-    let condition = condition.filter(|_| status.peers.len() < 2)?;
-    let (peer, _) = daemon::cluster::resolve::split(draft.values(PEERS)?.first()?).ok()?;
-    let copy = copy_passphrase(program, &peer, &passphrase::file(draft).to_string_lossy());
-    let hint = hints::line(&format!("to use the passphrase of {peer}, run: {copy}"));
-    let what = &condition.what;
+    let find = |kinds: [Kind; 2]| {
+        status
+            .troubles
+            .iter()
+            .find(|it| kinds.iter().any(|kind| kind.id() == it.id))
+    };
+    let peers = draft.values(PEERS).filter(|_| status.peers.len() < 2)?;
+    let (peer, _) = daemon::cluster::resolve::split(peers.first()?).ok()?;
+    let (what, hint) = match find([Kind::PassphraseWrong, Kind::PassphraseOneSided]) {
+        Some(condition) => {
+            let copy = copy_passphrase(program, &peer, &passphrase::file(draft).to_string_lossy());
+            (
+                &condition.what,
+                format!("if {peer} has a passphrase, run: {copy}"),
+            )
+        }
+        None => {
+            find([Kind::NameClash, Kind::RangesDiffer]).map(|it| (&it.what, it.remedy.clone()))?
+        }
+    };
+    let hint = hints::line(&hint);
     Some(Failure::exit(
         1,
         format!("{program}: this host is set up, but not connected: {what}\n{hint}"),

@@ -1,6 +1,6 @@
 //! Copies flags, and the variables that stand for flags, into a settings file.
 
-use std::ffi::OsStr;
+use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
@@ -17,8 +17,11 @@ const ENCRYPTION: [&str; 2] = ["password-file", "no-encryption"];
 
 /// Copies the arguments of `init`.
 pub(super) fn apply(draft: &mut Draft, args: &DaemonArgs, given: &Given) -> anyhow::Result<()> {
-    // In an operator's shell, that variable often points to the proxy or to another host.
-    let environment = |name: &OsStr| std::env::var_os(name).filter(|_| name != docker_host::HOST);
+    // In an operator's shell, DOCKER_HOST may name another machine for the moment.
+    let is_local = |address: &OsString| address.as_encoded_bytes().starts_with(b"unix://");
+    let environment = |name: &OsStr| {
+        std::env::var_os(name).filter(|it| name != docker_host::HOST || is_local(it))
+    };
     let directory = std::env::current_dir().unwrap_or_else(|_| PathBuf::from("/"));
     copy(draft, settings(args, given, &environment), &directory)
 }

@@ -1,3 +1,5 @@
+//! Tests of the plan, and of the rounds on a model of the hosts.
+
 use lab::chance::Chance;
 
 use super::*;

@@ -44,7 +44,8 @@ impl Site {
             .expect("it is copied");
             site.boot(number);
             site.machines[number].run(
-                "install weft /usr/local/bin/; install -D -m 600 id .ssh/id_ed25519
+                "install weft /usr/local/bin/; tr -d - </proc/sys/kernel/random/uuid >/etc/machine-id
+                install -D -m 600 id .ssh/id_ed25519
                 ssh-keygen -y -f .ssh/id_ed25519 >.ssh/authorized_keys; echo \"* $(cat .ssh/authorized_keys)\" >.ssh/known_hosts
                 printf 'HostKey /root/.ssh/id_ed25519\\nStrictModes no\\n' >/etc/ssh/sshd_config; systemctl enable --now ssh",
             );
@@ -125,7 +126,7 @@ fn three_hosts_are_set_up_rekeyed_and_replaced_by_the_guides() {
         "grep 'dns-ttl = 5' /etc/weft/weft.toml; weft init --host 192.0.2.99",
     );
     assert!(
-        refused.code == 1 && refused.err.contains("192.0.2.99"),
+        refused.code == 1 && refused.err.contains("unable to listen"),
         "{refused:?}"
     );
     site.wait_connected(2, 2);
@@ -149,7 +150,7 @@ fn three_hosts_are_set_up_rekeyed_and_replaced_by_the_guides() {
     site.follow(HOSTS, "When a host dies");
     site.switch.ip(&["link", "set", "lan", "down"]);
     site.boot(1);
-    site.run(1, "systemctl disable --now weft weft-plugin.socket; rm -r /etc/weft /var/lib/weft /etc/machine-id; systemd-machine-id-setup").ok();
+    site.run(1, "systemctl disable --now weft weft-plugin.socket; rm -r /etc/weft /var/lib/weft; tr -d - </proc/sys/kernel/random/uuid >/etc/machine-id").ok();
     site.switch.ip(&["link", "set", "lan", "up"]);
     site.follow(HOSTS, "Replace a host");
 }
