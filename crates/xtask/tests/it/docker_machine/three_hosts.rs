@@ -68,7 +68,7 @@ impl Site {
             "netns", &pid,
         ]);
         machine.run(&format!(
-            "echo host{number} | tee /etc/hostname >/proc/sys/kernel/hostname || hostname host{number}
+            "echo host{number} >/etc/hostname; hostname host{number}
             ip link set eth0 address 02:00:00:00:00:0{number} up; ip address add 192.0.2.{number}/24 dev eth0"
         ));
     }
