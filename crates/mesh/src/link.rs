@@ -169,6 +169,8 @@ pub(crate) struct ReadyLink {
     pub(crate) has_tunnel: bool,
     /// Whether routes avoid the link because its tunnels lose packets.
     pub(crate) is_detoured: bool,
+    /// Whether that is because the connection is about to be replaced, and not because it loses packets.
+    pub(crate) is_draining: bool,
     /// When to check whether the link is silent on all paths, and if so dial its peer again.
     pub(crate) redial_at: Option<Instant>,
     /// Whether the last such check has found it silent.
@@ -213,6 +215,7 @@ impl ReadyLink {
             is_established: false,
             has_tunnel: false,
             is_detoured: false,
+            is_draining: false,
             redial_at: None,
             was_silent: false,
             datagram_at: None,

@@ -32,6 +32,7 @@ mod name_claim;
 mod operator;
 mod outputs;
 mod passphrase_rotation;
+mod renewal;
 mod ring;
 mod snapshot;
 mod stale_link_probe;
@@ -479,7 +480,10 @@ impl Mesh {
             TimerKind::Review => self.review(now),
             TimerKind::Targets => self.dials.request_scan(),
             TimerKind::Searches => self.links().search(now),
-            TimerKind::Rotation => self.rotation().tend(now),
+            TimerKind::Rotation => {
+                self.end_drained(now);
+                self.rotation().tend(now);
+            }
         }
     }
 

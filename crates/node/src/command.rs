@@ -96,6 +96,10 @@ pub struct Detour {
 #[derive(Debug)]
 pub struct RotateKeys;
 
+/// Starts replacing the connections that the secondary passphrase authenticated. The reply is their peers.
+#[derive(Debug)]
+pub struct RenewConnections;
+
 /// Replaces the passphrases of a node that has one. The reply is the peers whose connection has ended for that.
 #[derive(Debug)]
 pub struct SetPassphrases {
@@ -142,6 +146,8 @@ pub enum Command {
     Detour(Detour),
     /// See [`RotateKeys`].
     RotateKeys,
+    /// See [`RenewConnections`].
+    RenewConnections,
     /// See [`SetPassphrases`].
     SetPassphrases(SetPassphrases),
 }
@@ -156,7 +162,7 @@ pub enum Reply {
         /// What no direct peer was given as.
         unknown: Vec<String>,
     },
-    /// Reply to [`SetPassphrases`].
+    /// Reply to [`SetPassphrases`] and [`RenewConnections`].
     Disconnected(Vec<PeerName>),
     /// Reply to [`SendQuery`].
     Sent(bool),
@@ -337,6 +343,18 @@ impl Ask for SetPassphrases {
             return None;
         };
         Some(peers)
+    }
+}
+
+impl Ask for RenewConnections {
+    type Reply = Vec<PeerName>;
+
+    fn command(self) -> Command {
+        Command::RenewConnections
+    }
+
+    fn read(reply: Reply) -> Option<Vec<PeerName>> {
+        SetPassphrases::read(reply)
     }
 }
 

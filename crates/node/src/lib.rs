@@ -22,7 +22,8 @@ mod turn;
 
 pub use command::{
     Addresses, Ask, Command, Connect, Container, Detour, DialOnce, Forget, Readdress, Register,
-    Reply, RequestId, RotateKeys, Running, SendQuery, SetAddresses, SetPassphrases, TestTunnel,
+    RenewConnections, Reply, RequestId, RotateKeys, Running, SendQuery, SetAddresses,
+    SetPassphrases, TestTunnel,
 };
 pub use input::Input;
 pub use node::{Config, MTU_BYTES, Node, Resumed};

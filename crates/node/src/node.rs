@@ -431,6 +431,9 @@ impl Node {
                 self.tunnels.rotate_keys(now);
                 Some(Reply::Done)
             }
+            Command::RenewConnections => {
+                Some(Reply::Disconnected(self.mesh.renew_connections(now)))
+            }
             Command::SetPassphrases(it) => Some(self.set_passphrases(it, now)),
             Command::Register(add) if !self.holds(&add) => Some(Reply::Names(Ok(0))),
             Command::AddName(add) | Command::Register(add) => {

@@ -35,6 +35,7 @@ pub(super) fn routes() -> Router<Arc<Api>> {
         .route("/explain", post(explain))
         .route("/probe-ports", post(probe_ports))
         .route("/rotate-keys", post(rotate_keys))
+        .route("/renew-connections", post(renew_connections))
         .route("/verify-encryption", post(verify_encryption))
         .route("/passphrase", get(compare_passphrase))
         .route(
@@ -80,6 +81,12 @@ async fn rotate_keys(State(app): Shared) -> Answer<Rotation> {
     rotation
         .map(Json)
         .map_err(|error| Refusal::stopping(&error))
+}
+
+async fn renew_connections(State(app): Shared) -> Answer<Vec<String>> {
+    let peers = app.driver.ask(node::RenewConnections).await;
+    let peers = peers.map_err(|error| Refusal::stopping(&error))?;
+    Ok(Json(peers.iter().map(ToString::to_string).collect()))
 }
 
 async fn verify_encryption(State(app): Shared) -> Answer<Verification> {

@@ -137,6 +137,7 @@ impl Mesh {
             is_established: false,
             has_tunnel: false,
             is_detoured: false,
+            is_draining: false,
             redial_at: None,
             was_silent: false,
             datagram_at: None,

@@ -290,7 +290,7 @@ impl Mesh {
             features: Arc::clone(&ready.features),
             remote_address: link.remote,
             established: ready.is_established,
-            is_detoured: ready.is_detoured,
+            is_detoured: ready.is_detoured && !ready.is_draining,
             silence: link.silence(),
             data_encrypted: ready.encrypts_data(),
             protocol_version: ready.version,

@@ -45,6 +45,8 @@ pub(super) struct RotationState {
     /// The number of connections when they were last looked at.
     connection_count: usize,
     due: Option<Instant>,
+    /// The connections that are being [renewed](super::renewal), and when each ends.
+    pub(super) draining: BTreeMap<LinkId, Instant>,
 }
 
 #[derive(Default)]
@@ -64,11 +66,12 @@ impl RotationState {
             neighbours: BTreeMap::new(),
             connection_count: 0,
             due: has_secondary.then_some(now),
+            draining: BTreeMap::new(),
         }
     }
 
-    pub(super) const fn due(&self) -> Option<Instant> {
-        self.due
+    pub(super) fn due(&self) -> Option<Instant> {
+        self.draining.values().copied().chain(self.due).min()
     }
 
     /// Returns whether our report says that the secondary passphrase is the old one.

@@ -204,3 +204,29 @@ fn a_host_that_joins_after_the_swap_learns_which_passphrase_is_the_old_one() {
     net.run(SETTLED);
     assert_eq!(stages(&net, 0), [New, New, Swapped]);
 }
+
+#[test]
+fn renewed_connections_outlast_round_3_and_every_peer_has_a_route_meanwhile() {
+    let mut net = network(&[Old; 5]);
+    for stage in [Added, Swapped] {
+        (0..5).for_each(|n| set(&mut net, n, stage));
+    }
+    let mut renewed = Vec::new();
+    for n in [4, 4, 0, 1, 2, 3] {
+        renewed.push(net.meshes[n].renew_connections(net.now).len());
+        net.settle();
+        for _ in 0..150 {
+            net.run(Duration::from_millis(10));
+            assert!(
+                net.meshes.iter().all(|it| it.unicast_routes().len() == 5),
+                "{renewed:?}"
+            );
+        }
+    }
+    assert_eq!(renewed, [2, 2, 3, 2, 1, 0]);
+    let removals = |net: &Net| net.seen.iter().map(|it| it.removed.len()).sum::<usize>();
+    let before = removals(&net);
+    (0..5).for_each(|n| set(&mut net, n, New));
+    assert_eq!(removals(&net), before);
+    assert_full(&net, 5, "after the renewal");
+}

@@ -33,6 +33,9 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(900);
 /// How long a host waits for its connections to return before the next host is changed, and how often it looks.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const RECONNECT_POLL: Duration = Duration::from_millis(50);
+/// How often a daemon is asked to renew its connections, and the time for routes to leave a connection or to return to it.
+const RENEWAL_PASSES: usize = 2;
+const RENEWAL_PAUSE: Duration = Duration::from_millis(600);
 
 /// A passphrase that is compared by its text.
 #[derive(Clone)]
@@ -158,6 +161,10 @@ impl<'a> Agent<'a> {
                 )?;
             }
             Request::Finish { fingerprint } => {
+                // A host that is being locked out must not become a relay. A failure costs only a few packets.
+                if self.leaving.is_empty() {
+                    let _ = self.renew_connections();
+                }
                 self.change_to(
                     self.find(&fingerprint)
                         .and_then(|it| self.pair.finished(it)),
@@ -201,8 +208,28 @@ impl<'a> Agent<'a> {
         {
             return Err(anyhow!("its daemon did not read {} at the reload", self.file).into());
         }
+        self.wait_for(&neighbours)
+    }
+
+    /// Has the daemon replace its old connections without loss, before the removal of their passphrase would end them.
+    fn renew_connections(&self) -> Outcome {
+        let neighbours = self.neighbours()?;
+        for _ in 0..RENEWAL_PASSES {
+            let peers: Vec<String> = self.client.post_json("/v1/renew-connections", &json!({}))?;
+            if peers.is_empty() {
+                break;
+            }
+            std::thread::sleep(RENEWAL_PAUSE);
+            self.wait_for(&neighbours)?;
+            std::thread::sleep(RENEWAL_PAUSE);
+        }
+        Ok(())
+    }
+
+    /// Waits until these peers are connected again. The change goes on without those that do not return.
+    fn wait_for(&self, neighbours: &BTreeSet<String>) -> Outcome {
         let deadline = clock::now() + RECONNECT_TIMEOUT;
-        while !self.neighbours()?.is_superset(&neighbours) && clock::now() < deadline {
+        while !self.neighbours()?.is_superset(neighbours) && clock::now() < deadline {
             std::thread::sleep(RECONNECT_POLL);
         }
         Ok(())

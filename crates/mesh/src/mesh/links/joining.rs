@@ -217,6 +217,8 @@ impl Links<'_> {
         let conn = self.table.label(id);
         if established {
             info!(%conn, "connection fully established");
+        } else if self.table.ready(id).is_draining {
+            info!(%conn, "traffic takes a relay while the connection is replaced");
         } else if is_detoured {
             info!(%conn, "traffic takes a relay because the connection loses packets");
         } else {
