@@ -16,6 +16,9 @@
 //! A query is forwarded byte for byte, except for its message ID. Identical UDP queries are coalesced and share one
 //! response. So a query that another resolver sends back to us loops only once, and an attacker cannot make us repeat
 //! a query in order to guess its ID (a birthday attack).
+//!
+//! A resolver that returns our probes stays in use, because it may ask other servers as well. It only gets no query from
+//! the addresses from which the probes came back, which breaks the loop.
 
 mod outages;
 mod ports;
@@ -35,7 +38,7 @@ use crate::message::{
 use outages::Outage;
 pub use ports::UpstreamSocketId;
 use ports::{Ports, Purpose};
-use servers::Servers;
+use servers::{LOOP_REASON, Servers};
 pub use servers::{SERVERS_MAX, ServerHealth};
 
 /// The limit on client queries that wait for an upstream response. One client IP address may use at most half of these
@@ -128,6 +131,8 @@ struct PendingQuery<R> {
     /// The query as received, with message ID 0.
     message: Arc<[u8]>,
     transport: Transport,
+    /// The address of the first client.
+    origin: IpAddr,
     waiting: Vec<Waiting<R>>,
     /// The servers that were queried, in order. One that did not respond may appear twice.
     asked: Vec<SocketAddr>,
@@ -211,13 +216,16 @@ impl<R: Clone + PartialEq> DnsForwarder<R> {
         let Some((id, _)) = message.split_first_chunk::<2>() else {
             return;
         };
-        if let Some(server) = self.servers.take_probe(message) {
-            self.notice(server, ServerHealth::ForwardingLoop);
+        let origin = client.address;
+        if let Some((server, is_new_loop)) = self.servers.take_probe(message, origin) {
+            if is_new_loop {
+                self.notice(server, ServerHealth::ForwardingLoop);
+            }
             return self.fail(Waiting { client, id: *id }, message, "");
         }
         self.look_for_loops(now);
         let waiting = Waiting { client, id: *id };
-        if let Some(reason) = self.servers.obstacle() {
+        if let Some(reason) = self.servers.obstacle(origin) {
             return self.fail(waiting, message, reason);
         }
         let mut message: Arc<[u8]> = message.into();
@@ -226,7 +234,11 @@ impl<R: Clone + PartialEq> DnsForwarder<R> {
         }
         let is_shared = waiting.client.transport == Transport::Datagram;
         let same = self.same.get(&message).filter(|_| is_shared).copied();
-        if let Some(question) = same.and_then(|slot| self.question(slot)) {
+        if let Some(question) = same.and_then(|slot| self.questions[slot.index].1.as_ref()) {
+            // The pending query waits for the very resolver that is asking now.
+            if self.servers.is_return(&question.asked, origin) {
+                return self.fail(waiting, &message, LOOP_REASON);
+            }
             // A client that retransmits gets only one response.
             let is_again = |known: &Waiting<R>| {
                 known.id == waiting.id && known.client.reply_to == waiting.client.reply_to
@@ -235,7 +247,7 @@ impl<R: Clone + PartialEq> DnsForwarder<R> {
                 return;
             }
         }
-        if !self.hold(waiting.client.address) {
+        if !self.hold(origin) {
             let reason = "too many questions wait for other resolvers";
             return self.fail(waiting, &message, reason);
         }
@@ -246,6 +258,7 @@ impl<R: Clone + PartialEq> DnsForwarder<R> {
         let slot = self.put(PendingQuery {
             message: Arc::clone(&message),
             transport: waiting.client.transport,
+            origin,
             waiting: vec![waiting],
             asked: Vec::new(),
             open: 0,
@@ -261,7 +274,7 @@ impl<R: Clone + PartialEq> DnsForwarder<R> {
         self.ask_next(slot, now);
         let asked = self.questions[slot.index].1.as_ref();
         let asked = asked.map_or(&[][..], |question| &question.asked);
-        if let Some(silent) = self.servers.take_trial(asked, now) {
+        if let Some(silent) = self.servers.take_trial(asked, origin, now) {
             self.ask(slot, silent, now);
         }
     }
@@ -282,6 +295,7 @@ impl<R: Clone + PartialEq> DnsForwarder<R> {
             }
         }
         self.ports.release(port, id);
+        self.note_result(server, message);
         match purpose {
             Purpose::OutageProbe => self.end_outage(server),
             Purpose::Query(slot) => {
@@ -291,7 +305,7 @@ impl<R: Clone + PartialEq> DnsForwarder<R> {
             }
             Purpose::Probe => {
                 self.hear_from(server);
-                if self.servers.note_probe_answer(server) {
+                if self.servers.note_probe_response(server) {
                     self.notice(server, ServerHealth::Responsive);
                 }
             }
@@ -329,6 +343,7 @@ impl<R: Clone + PartialEq> DnsForwarder<R> {
         };
         match answer.filter(|answer| message::is_response_to(answer, &question.message)) {
             Some(answer) => {
+                self.note_result(server, answer);
                 self.hear_from(server);
                 self.servers.note_use(server);
                 self.take_answer(slot, server, answer, now);
@@ -466,9 +481,9 @@ impl<R: Clone + PartialEq> DnsForwarder<R> {
 
     /// Asks the next server, or the first again when all were asked.
     fn ask_next(&mut self, slot: QuerySlot, now: Instant) {
-        let question = self.questions[slot.index].1.as_ref();
-        let asked = question.map_or(&[][..], |question| &question.asked);
-        if let Some(server) = self.servers.choose(asked) {
+        if let Some(question) = &self.questions[slot.index].1
+            && let Some(server) = self.servers.choose(&question.asked, question.origin)
+        {
             self.ask(slot, server, now);
         }
     }
@@ -545,8 +560,8 @@ impl<R: Clone + PartialEq> DnsForwarder<R> {
         let Some(question) = self.question(slot) else {
             return;
         };
-        let (open, asked) = (question.open, question.asked.clone());
-        match self.servers.choose(&asked) {
+        let (open, asked, origin) = (question.open, question.asked.clone(), question.origin);
+        match self.servers.choose(&asked, origin) {
             Some(server) if !asked.contains(&server) => self.ask(slot, server, now),
             Some(_) | None if open == 0 => self.give_up(slot),
             Some(_) | None => {}
@@ -554,17 +569,24 @@ impl<R: Clone + PartialEq> DnsForwarder<R> {
     }
 
     fn give_up(&mut self, slot: QuerySlot) {
+        let is_loop = self.servers.are_all_looping();
         let Some(question) = self.question(slot) else {
             return;
         };
-        if let Some(answer) = question.part.take().or_else(|| question.refusal.take()) {
+        let refusal = question.refusal.take().filter(|_| !is_loop);
+        if let Some(answer) = question.part.take().or(refusal) {
             return self.reply(slot, &answer);
         }
         let Some(question) = self.take(slot) else {
             return;
         };
+        let reason = if is_loop {
+            LOOP_REASON
+        } else {
+            "no upstream resolver answered"
+        };
         for waiting in question.waiting {
-            self.fail(waiting, &question.message, "no upstream resolver answered");
+            self.fail(waiting, &question.message, reason);
         }
     }
 
@@ -600,6 +622,13 @@ impl<R: Clone + PartialEq> DnsForwarder<R> {
             .is_some_and(Outage::is_confirmed)
         {
             self.hear_from(server);
+        }
+    }
+
+    fn note_result(&mut self, server: SocketAddr, response: &[u8]) {
+        let is_answer = !matches!(message::classify(response), ResponseKind::Refusal);
+        if self.servers.note_result(server, is_answer) {
+            self.notice(server, ServerHealth::Responsive);
         }
     }
 

@@ -503,7 +503,7 @@ fn notice(server: SocketAddr, condition: ServerHealth) {
         }
         ServerHealth::ForwardingLoop => tracing::warn!(
             %server,
-            "upstream resolver forwards queries back to Weft and is not used"
+            "upstream resolver forwards queries back to Weft and answers none"
         ),
     }
 }

@@ -1,6 +1,6 @@
 //! Tracks the health of the upstream resolvers: which to query first, and which forward back to us.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
 
 use rand::RngExt;
@@ -17,10 +17,17 @@ const TRIAL_EVERY: Duration = Duration::from_secs(5);
 const MISSES_MAX: u32 = 4;
 /// How often a server in use is probed for a forwarding loop, because its configuration may have changed.
 const PROBE_EVERY: Duration = Duration::from_secs(30);
+/// A server that sends queries back is reported as a loop after it has failed this many in a row.
+const FAILURES_MAX: u32 = 4;
+/// The most addresses from which one server is known to send queries back.
+const RETURN_ADDRESSES_MAX: usize = 8;
 /// The prefix of probe names. A random hexadecimal number follows it.
 const PROBE_PREFIX: &str = "weft-loop-";
 /// The domain of probe names. It is reserved (RFC 6761, 6.2), and resolvers forward it.
 const PROBE_DOMAIN: &str = "test.";
+
+/// The reason in the SERVFAIL response to a query that only a loop could answer.
+pub(super) const LOOP_REASON: &str = "the upstream resolver forwards queries back to Weft";
 
 /// The health of an upstream resolver.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,7 +36,7 @@ pub enum ServerHealth {
     Responsive,
     /// The server has not responded recently, and is queried last.
     Unresponsive,
-    /// The server forwards our queries back to us, and is not used.
+    /// The server forwards our queries back to us, and answers none.
     ForwardingLoop,
 }
 
@@ -42,6 +49,10 @@ struct Server {
     doubted_at: Option<Instant>,
     /// Questions it left unanswered since it last answered one that somebody asked.
     misses: u32,
+    /// The queries and probes that it has failed since it last answered one. A new server has answered none.
+    failures: u32,
+    /// The addresses from which it has sent our probes back. It never gets a query that came from one of them.
+    returns_from: Vec<IpAddr>,
     is_looping: bool,
     probe: Option<Probe>,
     /// Whether it was asked for anything else since.
@@ -50,6 +61,15 @@ struct Server {
 }
 
 impl Server {
+    /// Forgets that the server sends queries back, if its last probe has not returned. Returns whether that ends a loop.
+    fn end_returns(&mut self) -> bool {
+        let has_ended = self.probe.is_some_and(|probe| !probe.came_back);
+        if has_ended {
+            self.returns_from.clear();
+        }
+        has_ended && std::mem::take(&mut self.is_looping)
+    }
+
     /// Returns a new probe: a query for a random name.
     fn probe(&mut self, now: Instant, rng: &mut StdRng) -> Vec<u8> {
         let number = rng.random();
@@ -91,6 +111,8 @@ impl Servers {
                 trial_at: None,
                 doubted_at: None,
                 misses: 0,
+                failures: FAILURES_MAX,
+                returns_from: Vec::new(),
                 is_looping: false,
                 probe: None,
                 is_used: true,
@@ -122,21 +144,33 @@ impl Servers {
         self.0.iter_mut().find(|server| server.address == address)
     }
 
-    /// Returns why no server can be queried, or `None` if one can.
-    pub(super) fn obstacle(&self) -> Option<&'static str> {
-        if self.0.iter().any(|server| !server.is_looping) {
+    /// Returns why no server can get a client's query, or `None` if one can.
+    pub(super) fn obstacle(&self, client: IpAddr) -> Option<&'static str> {
+        if self.0.iter().any(|it| !it.returns_from.contains(&client)) {
             return None;
         }
         Some(if self.0.is_empty() {
             "no upstream resolver is configured"
         } else {
-            "the upstream resolver forwards queries back to Weft"
+            LOOP_REASON
         })
     }
 
-    /// Returns the next server to query: the first of those that occur least in `asked`, preferring responsive ones.
-    pub(super) fn choose(&mut self, asked: &[SocketAddr]) -> Option<SocketAddr> {
-        let usable = self.0.iter_mut().filter(|server| !server.is_looping);
+    /// Returns whether one of the servers in `asked` sends queries back from this address.
+    pub(super) fn is_return(&self, asked: &[SocketAddr], client: IpAddr) -> bool {
+        let mut servers = self.0.iter();
+        servers.any(|it| it.returns_from.contains(&client) && asked.contains(&it.address))
+    }
+
+    /// Returns whether there are servers, and all of them loop.
+    pub(super) fn are_all_looping(&self) -> bool {
+        !self.0.is_empty() && self.0.iter().all(|server| server.is_looping)
+    }
+
+    /// Returns the next server for a client's query: the first of those that occur least in `asked`, preferring responsive ones.
+    pub(super) fn choose(&mut self, asked: &[SocketAddr], client: IpAddr) -> Option<SocketAddr> {
+        let usable = self.0.iter_mut();
+        let usable = usable.filter(|server| !server.returns_from.contains(&client));
         let rank = |server: &&mut Server| {
             let times = asked.iter().filter(|asked| **asked == server.address);
             (times.count(), server.trial_at.is_some())
@@ -147,10 +181,15 @@ impl Servers {
     }
 
     /// Returns an unresponsive server that is due for a trial query, unless it is in `asked`.
-    pub(super) fn take_trial(&mut self, asked: &[SocketAddr], now: Instant) -> Option<SocketAddr> {
+    pub(super) fn take_trial(
+        &mut self,
+        asked: &[SocketAddr],
+        client: IpAddr,
+        now: Instant,
+    ) -> Option<SocketAddr> {
         let is_due = |server: &&mut Server| {
             let is_due = server.trial_at.is_some_and(|at| at <= now);
-            is_due && !server.is_looping && !asked.contains(&server.address)
+            is_due && !server.returns_from.contains(&client) && !asked.contains(&server.address)
         };
         let server = self.0.iter_mut().find(is_due)?;
         server.trial_at = Some(now + TRIAL_EVERY);
@@ -210,6 +249,7 @@ impl Servers {
             return false;
         };
         server.misses = server.misses.saturating_add(1);
+        server.failures = server.failures.saturating_add(1);
         server.misses >= MISSES_MAX
     }
 
@@ -234,15 +274,23 @@ impl Servers {
         self.0.iter().find(is_doubted).map(|server| server.address)
     }
 
+    /// Records whether a server has answered or failed a query or a probe. Returns whether that ends a forwarding loop.
+    pub(super) fn note_result(&mut self, address: SocketAddr, is_answer: bool) -> bool {
+        let Some(server) = self.get(address) else {
+            return false;
+        };
+        if is_answer {
+            server.failures = 0;
+            return std::mem::take(&mut server.is_looping);
+        }
+        server.failures = server.failures.saturating_add(1);
+        false
+    }
+
     /// Records the response to a probe. Returns whether that ends a forwarding loop, because the probe did not come
     /// back to us.
-    pub(super) fn note_probe_answer(&mut self, address: SocketAddr) -> bool {
-        let server = self.get(address);
-        let is_well = |server: &&mut Server| {
-            server.is_looping && server.probe.is_some_and(|probe| !probe.came_back)
-        };
-        let well = server.filter(is_well);
-        well.is_some_and(|server| std::mem::take(&mut server.is_looping))
+    pub(super) fn note_probe_response(&mut self, address: SocketAddr) -> bool {
+        self.get(address).is_some_and(Server::end_returns)
     }
 
     /// Marks a server as unresponsive. Returns whether that is a change.
@@ -264,19 +312,23 @@ impl Servers {
     ) -> Option<(SocketAddr, Vec<u8>, bool)> {
         let is_due = |server: &&mut Server| match server.probe {
             None => true,
-            // A looping server is unusable, so it is probed more often.
+            // A looping server is probed more often, so that its health condition ends soon after the repair.
             Some(probe) if server.is_looping => probe.sent + TRIAL_EVERY <= now,
             Some(probe) => probe.sent + PROBE_EVERY <= now && server.is_used,
         };
         let server = self.0.iter_mut().find(is_due)?;
-        let is_well = server.is_looping && server.probe.is_some_and(|probe| !probe.came_back);
-        server.is_looping &= !is_well;
+        let is_well = server.end_returns();
         server.is_used = false;
         Some((server.address, server.probe(now, rng), is_well))
     }
 
-    /// Returns the server that was sent this query, if it is one of our probes, and marks that server as looping.
-    pub(super) fn take_probe(&mut self, question: &[u8]) -> Option<SocketAddr> {
+    /// If a client's query is one of our probes, records that its server sends queries back from that client's address.
+    /// Returns the server, and whether it has just begun to loop.
+    pub(super) fn take_probe(
+        &mut self,
+        question: &[u8],
+        client: IpAddr,
+    ) -> Option<(SocketAddr, bool)> {
         let label = question.get(message::HEADER_BYTES + 1..)?;
         let (prefix, rest) = label.split_at_checked(PROBE_PREFIX.len())?;
         if !prefix.eq_ignore_ascii_case(PROBE_PREFIX.as_bytes()) {
@@ -287,8 +339,13 @@ impl Servers {
         for server in &mut self.0 {
             if let Some(probe) = server.probe.as_mut().filter(|probe| probe.number == number) {
                 probe.came_back = true;
-                server.is_looping = true;
-                return Some(server.address);
+                if !server.returns_from.contains(&client) {
+                    server.returns_from.insert(0, client);
+                    server.returns_from.truncate(RETURN_ADDRESSES_MAX);
+                }
+                let is_new = !server.is_looping && server.failures >= FAILURES_MAX;
+                server.is_looping |= is_new;
+                return Some((server.address, is_new));
             }
         }
         None

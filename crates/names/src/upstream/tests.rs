@@ -495,43 +495,79 @@ fn ports_and_numbers_are_new_for_each_of_fifty_questions_a_second() {
     assert!(numbers.len() > 190, "{}", numbers.len());
 }
 
+/// The client as which the first server sends queries back.
+const RETURNING: u32 = 9;
+
+/// Sets the servers, and returns the probe of the first after it has come back.
+fn return_probe(scene: &mut Scene, servers: &[SocketAddr]) -> Sent {
+    scene.upstream.set_servers(servers, scene.now);
+    let probe = scene.drain_all().remove(0);
+    let client = asker(RETURNING, Transport::Datagram);
+    scene
+        .upstream
+        .handle_query(client, &probe.message, scene.now);
+    scene.drain();
+    assert_eq!(scene.replied()[0].2, Rcode::SERVFAIL);
+    probe
+}
+
 #[test]
-fn a_server_that_leads_back_is_noticed_and_left_out_until_it_does_no_more() {
+fn a_server_that_only_sends_queries_back_is_reported_until_it_stops() {
     let mut scene = Scene::new(&[]);
-    scene
-        .upstream
-        .set_servers(&[server(1), server(2)], scene.now);
-    let probes = scene.drain_all();
-    assert_eq!(probes.len(), 2);
-    // Another resolver passes it on with a number and an address of its own.
-    let asker_between = asker(9, Transport::Datagram);
-    scene
-        .upstream
-        .handle_query(asker_between, &probes[0].message, scene.now);
-    scene.drain();
+    let probe = return_probe(&mut scene, &[server(1)]);
+    scene.answer(&probe, Rcode::SERVFAIL);
     assert_eq!(scene.notices, [(server(1), ServerHealth::ForwardingLoop)]);
-    assert_eq!(scene.replied().len(), 1);
-    assert_eq!(scene.ask(1, "www.example.com.")[0].server, server(2));
-    scene.upstream.set_servers(&[server(1)], scene.now);
-    scene.drain();
-    scene.ask(2, "www.example.org.");
-    let reply = String::from_utf8_lossy(&scene.replies[0].1).into_owned();
+    let sent = scene.ask(2, "www.example.org.").remove(0);
+    assert!(scene.ask(RETURNING, "www.example.org.").is_empty());
+    scene.answer(&sent, Rcode::SERVFAIL);
+    let reply = String::from_utf8_lossy(&scene.replies[1].1).into_owned();
     assert!(reply.contains("forwards queries back"), "{reply}");
-    scene.replied();
-    // The next name does not come back, but is answered.
+    // The next probe does not come back.
     scene.now += Duration::from_secs(5);
-    scene.upstream.handle_query(
-        asker(3, Transport::Datagram),
-        &question("www.example.net.", 3),
-        scene.now,
-    );
+    let query = question("www.example.net.", 3);
+    scene
+        .upstream
+        .handle_query(asker(3, Transport::Datagram), &query, scene.now);
     let mut probes = scene.drain_all().into_iter();
     let probe = probes.rfind(|sent| is_probe(&sent.message));
-    scene.answer(&probe.expect("one is due"), Rcode::NXDOMAIN);
-    assert_eq!(
-        scene.notices.last(),
-        Some(&(server(1), ServerHealth::Responsive))
-    );
+    scene.answer(&probe.expect("one is due"), Rcode::REFUSED);
+    assert_eq!(scene.notices[1..], [(server(1), ServerHealth::Responsive)]);
+    assert_eq!(scene.ask(RETURNING, "www.example.com.").len(), 1);
+}
+
+#[test]
+fn a_server_that_sends_queries_back_and_answers_them_stays_in_use() {
+    let mut scene = Scene::new(&[server(1)]);
+    for round in 0..3 {
+        let sent = scene.ask(1, "www.example.com.").remove(0);
+        if round > 0 {
+            assert!(scene.ask(RETURNING, "www.example.com.").is_empty());
+            assert_eq!(scene.replied(), [(RETURNING, 9, Rcode::SERVFAIL)]);
+        }
+        scene.answer(&sent, Rcode::NOERROR);
+        assert_eq!(scene.replied(), [(1, 1, Rcode::NOERROR)]);
+        // systemd-resolved passes our failure on for a name that no other server knows.
+        let probe = return_probe(&mut scene, &[server(1)]);
+        scene.answer(&probe, Rcode::SERVFAIL);
+    }
+    assert_eq!(scene.notices, []);
+}
+
+#[test]
+fn a_query_from_a_server_that_sends_them_back_goes_only_to_the_others() {
+    let mut scene = Scene::new(&[]);
+    return_probe(&mut scene, &[server(1), server(2)]);
+    let sent = scene.ask(RETURNING, "own.example.com.").remove(0);
+    let later = scene.wait(PATIENCE).into_iter().map(|(_, sent)| sent);
+    assert!(later.chain([sent]).all(|sent| sent.server == server(2)));
+    scene.replied();
+    // A container's query fails at the first server at once, and goes on to the second.
+    let mut scene = Scene::new(&[]);
+    return_probe(&mut scene, &[server(1), server(2)]);
+    let first = scene.ask(1, "www.example.com.").remove(0);
+    assert!(scene.ask(RETURNING, "www.example.com.").is_empty());
+    assert_eq!(scene.replied(), [(RETURNING, 9, Rcode::SERVFAIL)]);
+    assert_eq!(scene.answer(&first, Rcode::SERVFAIL)[0].server, server(2));
 }
 
 #[test]

@@ -307,6 +307,29 @@ fn a_list_that_leads_back_is_noticed_and_named() {
 }
 
 #[test]
+fn a_resolver_that_sends_only_some_queries_back_stays_in_use() {
+    let Some(scene) = Scene::new(&["127.0.0.53"]) else {
+        return;
+    };
+    let _outside = scene.resolver("127.0.0.8", &["--host-record=www.example.com,203.0.113.8"]);
+    let to_us = format!("--server=/test/{}", scene.server);
+    let stub = scene.resolver("127.0.0.53", &["--server=127.0.0.8", &to_us]);
+    // A new list makes Weft probe at once.
+    write_list(&scene.list, &["127.0.0.53", "127.0.0.9"]);
+    wait_until("the probe to come back", || {
+        stub.log().contains(&format!(".test to {}", scene.server))
+    });
+    assert_eq!(scene.short("www.example.com"), ["203.0.113.8"]);
+    wait_until("no loop to be reported", || {
+        !scene
+            .host
+            .weft(&["status", "--json"])
+            .ok()
+            .contains("resolver-loop")
+    });
+}
+
+#[test]
 fn names_are_answered_where_containers_are_and_move_with_them() {
     let Some(lab) = Lab::plain() else { return };
     let host = lab.host("a");
