@@ -100,6 +100,8 @@ struct Shown {
     inside: Option<IpAddr>,
     /// The server's addresses in the Weft network, beginning with the preferred one.
     network: Vec<IpAddr>,
+    /// The addresses of Weft's bridge on which the server has tried to listen.
+    tried: Vec<IpAddr>,
     /// The upstream resolvers and their health.
     upstream: Vec<(SocketAddr, ServerHealth)>,
     /// Those of them that are dead.
@@ -261,12 +263,19 @@ impl Dns {
             let shown = self.shown();
             if shown.network.contains(&gateway) {
                 return Some(gateway);
-            } else if shown.trouble.is_some() || shown.network.len() > listen_address::EXPOSED_MAX {
+            } else if shown.tried.contains(&gateway)
+                || shown.tried.len() >= listen_address::EXPOSED_MAX
+            {
                 break;
             }
             tokio::time::sleep(LISTEN_POLL_PERIOD).await;
         }
         self.network_address()
+    }
+
+    /// Returns why the server cannot listen on some of its addresses.
+    pub fn listen_error(&self) -> Option<String> {
+        self.shown().trouble
     }
 
     /// Returns the upstream resolvers in use.
@@ -301,7 +310,7 @@ impl Dns {
         let loops = loops.map(|(address, _)| {
             let (server, file) = (name_of(*address), self.options.resolv_conf.display());
             format!(
-                "upstream resolver {server} in {file} forwards queries back to Weft, so it is not used"
+                "upstream resolver {server} in {file} forwards queries back to Weft and answers none"
             )
         });
         let loops = loops.map(|what| health::Condition::new(Kind::ResolverLoop, what));

@@ -12,7 +12,7 @@ mod start;
 use std::net::IpAddr;
 
 pub use commit::commit;
-pub use create::{Creation, Image, Joined};
+pub use create::{Creation, Image, Joined, add_warning};
 pub use error::RewriteError;
 pub use inspect::{Address, inspect, inspect_exec};
 pub use mount::check_shared_volumes;

@@ -165,8 +165,8 @@ impl AddressWatcher {
                 at.port() == PORT && (at.ip() == *address || at.ip().is_unspecified())
             })
         };
-        let exposed = exposed.into_iter().map(IpAddr::V4);
-        let network = Vec::from_iter(own.into_iter().chain(exposed).filter(reaches));
+        let tried = Vec::from_iter(exposed.into_iter().map(IpAddr::V4));
+        let network = Vec::from_iter(own.into_iter().chain(tried.clone()).filter(reaches));
         let trouble = (!troubles.is_empty()).then(|| troubles.join("; "));
         if let Some(trouble) = trouble.as_ref().filter(|_| trouble != self.trouble) {
             tracing::error!("{trouble}");
@@ -175,6 +175,7 @@ impl AddressWatcher {
         change_shown(&self.shown, |shown| {
             shown.inside = Some(inside);
             shown.network = network;
+            shown.tried = tried;
             // The server may still be listening on the previous address.
             shown.address = address.or(shown.address);
             shown.trouble = trouble;

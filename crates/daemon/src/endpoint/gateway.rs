@@ -17,18 +17,18 @@ use super::steps::Steps;
 const FINDER: &str = "weave:gateway";
 
 impl Steps {
-    /// Returns the routing of an endpoint, and a warning if it is incomplete. If this host is to be the gateway, it is
+    /// Returns the routing of an endpoint, and warnings if it is incomplete. If this host is to be the gateway, it is
     /// exposed in the endpoint's subnet, and stays so.
     pub(super) async fn prepare_routing(
         &self,
         record: &Record,
         addresses: &[Cidr],
-    ) -> Result<(Routing, Option<String>), AddressError> {
+    ) -> Result<(Routing, Vec<String>), AddressError> {
         let Some(own) = addresses
             .first()
             .filter(|_| record.gateway == Some(Gateway::Host))
         else {
-            return Ok((Routing::new(record, addresses, &[]), None));
+            return Ok((Routing::new(record, addresses, &[]), Vec::new()));
         };
         let exposed = self.host.call(|host| Ok(host.exposed())).await?;
         let mut routing = Routing::new(record, addresses, &exposed);
@@ -39,17 +39,17 @@ impl Steps {
                     "the container has no gateway and no DNS server, because this host cannot allocate an address in \
                      {subnet}: give it one with 'weft expose ADDRESS'"
                 );
-                return Ok((routing, Some(warning)));
+                return Ok((routing, vec![warning]));
             };
             routing = Routing::new(record, addresses, &[exposed]);
         }
-        let mut warning = None;
+        let mut warnings = Vec::new();
         if !routing.routes.is_empty() {
             match linux::sysctl::enable_forwarding() {
                 Ok(true) => tracing::info!("set net.ipv4.ip_forward=1 to route for containers"),
                 Ok(false) => {}
                 Err(error) => {
-                    warning = Some(format!(
+                    warnings.push(format!(
                         "the container cannot reach other networks: set net.ipv4.ip_forward=1 on the host ({error})"
                     ));
                 }
@@ -57,11 +57,19 @@ impl Steps {
         }
         if let Some(dns) = &self.dns
             && let Some(gateway) = routing.gateway
-            && let Some(server) = dns.address_through_gateway(gateway.into()).await
         {
-            routing.add_dns_server(server, addresses);
+            if let Some(server) = dns.address_through_gateway(gateway.into()).await {
+                routing.add_dns_server(server, addresses);
+            } else if let Some(error) = dns.listen_error() {
+                let warning = format!(
+                    "the container cannot resolve Weft's names, because {error}; free that address, and restart the container"
+                );
+                // CNI runtimes discard the warnings of a plugin.
+                tracing::warn!(address = %own, "{warning}");
+                warnings.push(warning);
+            }
         }
-        Ok((routing, warning))
+        Ok((routing, warnings))
     }
 
     /// Gives the host an address in a subnet. Returns `None` if the allocator does not manage that subnet.

@@ -44,6 +44,15 @@ pub struct Joined {
     pub warning: Option<String>,
 }
 
+/// Adds a warning, which Docker's client prints, to the response to a create request. Returns `None` if that is malformed.
+pub fn add_warning(response: &[u8], warning: String) -> Option<Vec<u8>> {
+    let mut response = Object::parse(response)?;
+    let mut warnings = response.texts("Warnings").ok()?.unwrap_or_default();
+    warnings.push(warning);
+    response.set("Warnings", &warnings);
+    Some(response.to_json())
+}
+
 impl Image {
     /// Parses Docker Engine's description of an image.
     pub fn parse(json: &[u8]) -> Result<Self, serde_json::Error> {
@@ -106,6 +115,26 @@ impl Creation {
             .collect())
     }
 
+    /// Returns whether the container gets no network from Docker Engine.
+    pub fn has_no_docker_network(&self) -> bool {
+        self.host_config
+            .text("NetworkMode")
+            .is_ok_and(|mode| mode == "none")
+    }
+
+    /// Returns the addresses that the container asks for; none is any address in the default subnet.
+    pub fn addresses(
+        &self,
+        image: &Image,
+        injection: &Injection,
+    ) -> Result<Vec<String>, RewriteError> {
+        let mode = self.host_config.text("NetworkMode")?;
+        // The first occurrence of a variable counts.
+        let variables = self.variables.iter().chain(image.env.iter().flatten());
+        membership::addresses(&mode, variables, injection.gives_unasked)
+            .map_err(RewriteError::Alone)
+    }
+
     /// Rewrites the request so that the container joins the network. `name` is empty if the request gives none.
     pub fn join(
         mut self,
@@ -113,11 +142,7 @@ impl Creation {
         image: &Image,
         injection: &Injection,
     ) -> Result<Joined, RewriteError> {
-        let mode = self.host_config.text("NetworkMode")?;
-        // The first occurrence of a variable counts.
-        let variables = self.variables.iter().chain(image.env.iter().flatten());
-        let addresses = membership::addresses(&mode, variables, injection.gives_unasked);
-        let addresses = addresses.map_err(RewriteError::Alone)?;
+        let addresses = self.addresses(image, injection)?;
         let (mut entrypoint, _) = self.own_entrypoint(image)?;
         if entrypoint.is_empty() && self.body.texts("Cmd")?.unwrap_or_default().is_empty() {
             return Err(RewriteError::NoCommand);

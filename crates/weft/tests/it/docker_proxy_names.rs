@@ -47,6 +47,7 @@ fn containers_find_each_other_by_name() {
     assert!(said.contains("(10.32.0.1)"), "{said}");
     let hosts = engine.through(&["exec", "web", "cat", "/etc/hosts"]);
     assert!(hosts.contains("10.9.9.9        db\n"), "{hosts}");
+    resolve_without_a_docker_network(&place);
     let names = || place.host.status("dns");
     assert!(names().contains("web"), "{}", names());
     engine.through(&["rm", "-f", "web"]);
@@ -72,4 +73,41 @@ fn containers_find_each_other_by_name() {
         assert_eq!(said.contains("172.21.21.1"), has_names, "{flags:?}: {said}");
         assert!(!names().contains("quiet") || has_names);
     }
+    warn_while_the_dns_port_is_taken(&place);
+}
+
+/// Such a container reaches only the host's address in its own subnet.
+fn resolve_without_a_docker_network(place: &Place) {
+    let exposed = ["10.32.8.200/24", "10.32.0.200/12"];
+    place.host.weft(&[&["expose"][..], &exposed].concat()).ok();
+    for subnet in ["net:10.32.8.0/24", ""] {
+        let options = ["--net", "none", "-e", &format!("WEAVE_CIDR={subnet}")];
+        let said = place
+            .engine
+            .run_through(&options, &["nslookup", "-type=a", "web.weave.local"]);
+        assert!(said.ends_with("10.32.0.1"), "{said}");
+    }
+    place.host.weft(&[&["hide"][..], &exposed].concat()).ok();
+}
+
+fn warn_while_the_dns_port_is_taken(place: &Place) {
+    let run = || {
+        place
+            .engine
+            .try_through(&["run", "--rm", lab::docker::IMAGE, "hostname"])
+    };
+    place.host.weft(&["stop"]).ok();
+    let taken = place
+        .host
+        .namespace
+        .within(|| std::net::UdpSocket::bind("0.0.0.0:53").unwrap());
+    place.host.launch(&[]);
+    let warned = run();
+    assert!(
+        warned.code == 0 && warned.err.contains("cannot resolve Weft's names"),
+        "{warned:?}"
+    );
+    drop(taken);
+    lab::names::server(&place.host);
+    assert!(!run().err.contains("cannot resolve"));
 }

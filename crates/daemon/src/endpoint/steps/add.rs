@@ -167,7 +167,7 @@ impl Steps {
         request: &Request,
         addresses: Vec<Cidr>,
     ) -> Performed {
-        let (routing, warning) = match &request.record {
+        let (routing, of_routing) = match &request.record {
             Some(record) => match self.prepare_routing(record, &addresses).await {
                 Ok(prepared) => prepared,
                 Err(error) => {
@@ -183,7 +183,7 @@ impl Steps {
                 let interface = veths.attach(&sandbox, &addresses, &request, routing)?;
                 let actual = interface.mtu_bytes;
                 let too_large = request.mtu_bytes.filter(|bytes| *bytes > actual);
-                warnings.extend(warning.into_iter().chain(too_large.map(|bytes| {
+                warnings.extend(of_routing.into_iter().chain(too_large.map(|bytes| {
                     format!("the MTU is {actual} instead of {bytes}: it cannot exceed that of the bridge")
                 })));
                 Ok(Performed {

@@ -56,3 +56,24 @@ fn other_machines_reach_containers_only_after_an_explicit_expose() {
     site.host.weft(&["expose"]).ok();
     wait_ping(&outside.namespace, address(&added));
 }
+
+/// Until the host is exposed, Weft's DNS server tries to listen on 127.0.0.1.
+#[test]
+fn the_first_container_gets_the_dns_server_although_a_resolver_listens_on_loopback() {
+    let Some(lab) = Lab::plain() else { return };
+    let [host] = lab.hosts(["a"]);
+    let _resolver = names::Resolver::start(&lab, &host.namespace, "127.0.0.1", &[]);
+    host.launch(&[]);
+    let plugins = Plugins::new(&host, None).unwrap();
+    let site = Site { plugins, host, lab };
+    let sandbox = site.sandbox("web");
+    // The address watcher pauses after this change, and so is late for the next.
+    site.host
+        .namespace
+        .ip(&["address", "add", "192.0.2.1/32", "dev", "lo"]);
+    let added = site.call("ADD", &sandbox, &config(&json!({})));
+    assert_eq!(
+        added["dns"]["nameservers"],
+        json!([added["ips"][0]["gateway"]])
+    );
+}

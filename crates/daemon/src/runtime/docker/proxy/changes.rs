@@ -1,5 +1,6 @@
 //! Request and response rewriting: supplies `docker::rewrite` with data from Docker Engine and the daemon.
 
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -13,8 +14,9 @@ use super::joins::Joins;
 use super::refusal::Refusal;
 use crate::base::config::ProxyOptions;
 use crate::base::task;
+use crate::cluster::driver::Handle;
 use crate::dns::Dns;
-use crate::endpoint::Endpoints;
+use crate::endpoint::{Endpoints, Wanted};
 use crate::runtime::context::Context;
 use crate::runtime::docker::client::{Docker, DockerError};
 
@@ -26,6 +28,7 @@ const RESOLV_CONF_BYTES_MAX: usize = 64 << 10;
 
 /// Rewrites requests and responses.
 pub(super) struct Changes {
+    driver: Handle,
     endpoints: Endpoints,
     dns: Option<Dns>,
     docker: Docker,
@@ -47,6 +50,7 @@ impl Changes {
         drivers: Vec<String>,
     ) -> Self {
         Self {
+            driver: context.driver.clone(),
             endpoints: context.endpoints.clone(),
             dns: context.dns.clone(),
             docker,
@@ -101,7 +105,13 @@ impl Changes {
             Err(DockerError::NoSuchImage(_)) => return Ok(None),
             described => Image::parse(&described?).map_err(Refusal::failed)?,
         };
-        let injection = self.injection().await;
+        let mut injection = self.injection().await;
+        if creation.has_no_docker_network()
+            && let Ok(addresses) = creation.addresses(&image, &injection)
+            && let Some(names) = &mut injection.names
+        {
+            names.server = self.dns_server_on_link(&addresses).await.or(names.server);
+        }
         match creation.clone().join(name, &image, &injection) {
             Ok(joined) => {
                 for source in creation.volume_sources().map_err(Refusal::failed)? {
@@ -130,6 +140,44 @@ impl Changes {
         }
     }
 
+    /// Returns the DNS server for a container that has no route beyond the subnets of the addresses that it asks for, or
+    /// `None` unless this host is exposed in one of them.
+    async fn dns_server_on_link(&self, addresses: &[String]) -> Option<IpAddr> {
+        let counts = self.driver.counts().await.ok()?;
+        let default = counts.ipam.as_ref().map(|ipam| ipam.default_subnet);
+        let mut wanted = Vec::from_iter(addresses.iter().flat_map(|it| Wanted::parse(it)));
+        wanted.extend(addresses.is_empty().then_some(Wanted::In(None)));
+        let mut subnets = wanted.into_iter().filter_map(|wanted| match wanted {
+            Wanted::Exactly(address) => Some(Cidr::from(address)),
+            Wanted::In(subnet) => subnet.or(default).map(|it| it.cidr(it.base()).into()),
+        });
+        let (_, exposed) = self.endpoints.bridge().await.ok()?;
+        let host = subnets.find_map(|subnet| {
+            let mut exposed = exposed.iter();
+            exposed.find(|it| subnet.contains(it.address()) && it.contains(subnet.address()))
+        })?;
+        self.dns
+            .as_ref()?
+            .address_through_gateway(host.address())
+            .await
+    }
+
+    /// Returns the address of the DNS server for new containers.
+    fn dns_server(&self) -> Option<IpAddr> {
+        let server = self.dns.as_ref()?.address()?.ip();
+        // With a loopback address, containers would send DNS queries to themselves.
+        Some(server).filter(|server| !server.is_loopback())
+    }
+
+    /// Returns the warning for new containers while they get no DNS server because that cannot listen.
+    fn dns_warning(&self) -> Option<String> {
+        let is_missed = self.options.names.is_some() && self.dns_server().is_none();
+        let error = self.dns.as_ref().filter(|_| is_missed)?.listen_error()?;
+        Some(format!(
+            "the container cannot resolve Weft's names, because {error}; free that address, and create the container again"
+        ))
+    }
+
     /// Returns whether one of a new container's Docker networks has a Weft driver.
     async fn is_on_weft_network(&self, creation: &Creation) -> bool {
         for network in creation.networks().unwrap_or_default() {
@@ -144,7 +192,11 @@ impl Changes {
 
     /// Returns whether the response to `call` may have to be rewritten.
     pub(super) fn describes(&self, call: &Call) -> bool {
-        self.options.rewrite_inspect && matches!(call, Call::Inspect(_) | Call::InspectExec(_))
+        match call {
+            Call::Inspect(_) | Call::InspectExec(_) => self.options.rewrite_inspect,
+            Call::Create(_) => self.dns_warning().is_some(),
+            Call::Commit(_) | Call::Start(_) | Call::Restart(_) | Call::Other => false,
+        }
     }
 
     /// Returns the settings that are currently injected into containers.
@@ -159,16 +211,12 @@ impl Changes {
             &resolv_conf.unwrap_or_default(),
         ));
         let dns = self.dns.as_ref();
-        let names = dns.zip(options.names.as_ref()).map(|(dns, naming)| {
-            let server = dns.address().map(|address| address.ip());
-            Names {
-                // With a loopback address, containers would send DNS queries to themselves.
-                server: server.filter(|server| !server.is_loopback()),
-                domain: dns.domain().to_string(),
-                host_search,
-                naming: naming.clone(),
-                maps_users,
-            }
+        let names = dns.zip(options.names.as_ref()).map(|(dns, naming)| Names {
+            server: self.dns_server(),
+            domain: dns.domain().to_string(),
+            host_search,
+            naming: naming.clone(),
+            maps_users,
         });
         Injection {
             program: directory(if options.multicast_route {
@@ -184,9 +232,12 @@ impl Changes {
         }
     }
 
-    /// Puts the container's Weft address into an inspect response. Returns `None` if the response is to stay unchanged,
-    /// as when the container has no address.
+    /// Puts the container's Weft address into an inspect response, or a warning into a create response. Returns `None` if
+    /// the response is to stay unchanged, as when the container has no address.
     pub(super) async fn describe(&self, asked: &Asked, body: &[u8]) -> Option<Vec<u8>> {
+        if matches!(asked.call, Call::Create(_)) {
+            return rewrite::add_warning(body, self.dns_warning()?);
+        }
         let told = Object::parse(body)?;
         let is_process = matches!(asked.call, Call::InspectExec(_));
         let id = told

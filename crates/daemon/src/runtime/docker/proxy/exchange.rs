@@ -284,7 +284,7 @@ impl Answer<'_> {
         Ok((response.body, Next::Request))
     }
 
-    /// Relays an inspect response, rewritten to show the container's Weft address.
+    /// Relays a response that describes a container, with Weft's changes.
     async fn describe(
         &mut self,
         head: &[u8],
