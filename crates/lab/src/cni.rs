@@ -13,6 +13,7 @@ use crate::{Outcome, netns};
 pub struct Plugins {
     namespace: String,
     run_directory: PathBuf,
+    state_directory: PathBuf,
     /// The directories in which plugins are looked for.
     path: Vec<PathBuf>,
 }
@@ -41,6 +42,7 @@ impl Plugins {
         Ok(Self {
             namespace: host.namespace.name().to_owned(),
             run_directory: host.path("run"),
+            state_directory: host.path("state"),
             path: [own].into_iter().chain(others).collect(),
         })
     }
@@ -61,6 +63,7 @@ impl Plugins {
         command.env_clear().env("PATH", search_path());
         command
             .env("WEFT_RUN_DIR", &self.run_directory)
+            .env("WEFT_STATE_DIR", &self.state_directory)
             .env("CNI_COMMAND", operation);
         command.env(
             "CNI_PATH",

@@ -5,6 +5,7 @@
 mod cni;
 mod daemon;
 mod delegate;
+mod expected;
 pub(crate) mod install;
 mod netavark;
 mod stdio;

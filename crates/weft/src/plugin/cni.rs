@@ -12,6 +12,7 @@ use plugins::cni::{
 };
 use serde_json::Value;
 
+use super::daemon::Wait;
 use super::delegate::Delegate;
 use super::{daemon, stdio};
 
@@ -89,7 +90,8 @@ fn add(role: Role, add: &Add, delegate: Option<&Delegate<'_>>) -> Result<Value, 
         return attach(None);
     };
     // `host-local` refuses a repeated ADD, and the DEL after that would release an address that is in use.
-    let existing = daemon::check(&add.id, netns.as_ref()).map_err(failed(NOT_ALLOCATED))?;
+    let existing =
+        daemon::check(&add.id, netns.as_ref(), Wait::ForStart).map_err(failed(NOT_ALLOCATED))?;
     if let Some(assignment) = Assignment::of_existing(existing) {
         return attach(Some(&assignment));
     }
@@ -116,7 +118,7 @@ fn check(role: Role, check: &Check) -> Result<(), Error> {
     let netns = (role == Role::Network)
         .then(|| open(&check.netns))
         .transpose()?;
-    let checked = daemon::check(&check.id, netns.as_ref());
+    let checked = daemon::check(&check.id, netns.as_ref(), Wait::Briefly);
     check.compare(&checked.map_err(failed("unable to check the container"))?)
 }
 

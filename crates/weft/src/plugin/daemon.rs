@@ -6,18 +6,23 @@ use std::time::Duration;
 
 use api::client::Response;
 use api::v1::endpoint::{AddRequest, Checked, Collected, Endpoint, GcRequest, Id, IdRequest};
+use daemon::base::clock;
 use linux::netns::Netns;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use wire::Cidr;
 
+use super::expected::is_daemon_expected;
 use crate::base::argv0::{self, CalledAs};
 use crate::base::error::Failure;
 use crate::client::{self, Client};
 
-/// How a request waits for a daemon that has crashed, and that its supervisor is starting again.
-const RESTART_POLLS: usize = 30;
-const RESTART_POLL_PERIOD: Duration = Duration::from_millis(100);
+/// How long any request waits for a daemon that has crashed and left its socket.
+const CRASH_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long the start of a container waits for a daemon that is expected. Podman sets up no other container's network meanwhile,
+/// and systemd gives a Quadlet unit 90 seconds.
+const START_TIMEOUT: Duration = Duration::from_secs(30);
+const POLL_PERIOD: Duration = Duration::from_millis(100);
 
 /// The daemon may hold back its response for as long as it lives.
 const CLIENT: Client = Client::new(CalledAs::Weft, argv0::ORIGINAL, false).waiting("the daemon");
@@ -37,6 +42,15 @@ pub(super) enum Error {
     Other(String),
 }
 
+/// How long a request waits while no daemon listens.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Wait {
+    /// Only after a crash, and briefly: the request works without a daemon, or the runtime repeats it.
+    Briefly,
+    /// Also for a daemon that is expected: a container starts, and its runtime may not try again.
+    ForStart,
+}
+
 /// Adds an endpoint, and prints the daemon's warnings. `netns` is the namespace that the request names.
 pub(super) fn add(request: &AddRequest, netns: Option<&Netns>) -> Result<Endpoint, Error> {
     let request = AddRequest {
@@ -44,7 +58,7 @@ pub(super) fn add(request: &AddRequest, netns: Option<&Netns>) -> Result<Endpoin
         netns_inode: netns.map(|netns| netns.identity().inode()),
         ..request.clone()
     };
-    let added: Endpoint = post("/v1/endpoints/add", &request, netns)?;
+    let added: Endpoint = post("/v1/endpoints/add", &request, netns, Wait::ForStart)?;
     for warning in &added.warnings {
         eprintln!("weft: {warning}");
     }
@@ -54,7 +68,7 @@ pub(super) fn add(request: &AddRequest, netns: Option<&Netns>) -> Result<Endpoin
 /// Deletes an endpoint.
 pub(super) fn delete(id: &Id) -> Result<(), Error> {
     let request = IdRequest { id: id.clone() };
-    post::<Endpoint>("/v1/endpoints/delete", &request, None).map(drop)
+    post::<Endpoint>("/v1/endpoints/delete", &request, None, Wait::Briefly).map(drop)
 }
 
 /// Deletes an endpoint that has an interface. Without a daemon it deletes only that, and the next daemon releases the rest.
@@ -73,17 +87,22 @@ pub(super) fn delete_with_interface(id: &Id) -> Result<(), Error> {
 }
 
 /// Returns the state of an endpoint, whose interface must be in `netns` if that is given.
-pub(super) fn check(id: &Id, netns: Option<&Netns>) -> Result<Checked, Error> {
-    post("/v1/endpoints/check", &IdRequest { id: id.clone() }, netns)
+pub(super) fn check(id: &Id, netns: Option<&Netns>, wait: Wait) -> Result<Checked, Error> {
+    post(
+        "/v1/endpoints/check",
+        &IdRequest { id: id.clone() },
+        netns,
+        wait,
+    )
 }
 
 pub(super) fn collect_garbage(request: &GcRequest) -> Result<Collected, Error> {
-    post("/v1/endpoints/gc", request, None)
+    post("/v1/endpoints/gc", request, None, Wait::Briefly)
 }
 
 /// Succeeds if the daemon serves requests.
 pub(super) fn ready() -> Result<(), Error> {
-    body_of(send(|| {
+    body_of(send(Wait::Briefly, || {
         CLIENT.exchange("GET", "/v1/endpoints/ready", None, None)
     })?)
     .map(drop)
@@ -91,7 +110,9 @@ pub(super) fn ready() -> Result<(), Error> {
 
 /// Returns the default subnet, or `None` if the daemon allocates no addresses.
 pub(super) fn default_subnet() -> Result<Option<Cidr>, Error> {
-    let response = send(|| CLIENT.exchange("GET", "/ipinfo/defaultsubnet", None, None))?;
+    let response = send(Wait::ForStart, || {
+        CLIENT.exchange("GET", "/ipinfo/defaultsubnet", None, None)
+    })?;
     if response.status == 404 {
         return Ok(None);
     }
@@ -102,31 +123,43 @@ fn post<A: DeserializeOwned>(
     path: &'static str,
     request: &impl Serialize,
     netns: Option<&Netns>,
+    wait: Wait,
 ) -> Result<A, Error> {
     let descriptor = netns.map(|netns| netns.as_fd().try_clone_to_owned().map(Arc::<OwnedFd>::new));
     let descriptor = descriptor
         .transpose()
         .map_err(|error| Error::Other(error.to_string()))?;
     let json = api::json::compact(request);
-    let body = body_of(send(|| {
+    let body = body_of(send(wait, || {
         CLIENT.post_with_descriptor(path, json.clone(), descriptor.clone())
     })?)?;
     serde_json::from_str(&body)
         .map_err(|error| Error::Other(format!("invalid response from the daemon: {error}")))
 }
 
-fn send(request: impl Fn() -> Result<Response, Failure>) -> Result<Response, Error> {
-    let mut polls = 0..RESTART_POLLS;
+fn send(wait: Wait, request: impl Fn() -> Result<Response, Failure>) -> Result<Response, Error> {
+    let (mut absent_since, mut has_told) = (None, false);
     loop {
-        return match request() {
-            Ok(response) => Ok(response),
-            Err(Failure::Absent { .. }) if client::has_socket() && polls.next().is_some() => {
-                std::thread::sleep(RESTART_POLL_PERIOD);
-                continue;
-            }
-            Err(Failure::Absent { message, .. }) => Err(Error::NotRunning(one_line(&message))),
-            Err(failure) => Err(Error::Temporary(one_line(&failure.to_string()))),
+        let why = match request() {
+            Ok(response) => return Ok(response),
+            Err(Failure::Absent { message, .. }) => one_line(&message),
+            Err(failure) => return Err(Error::Temporary(one_line(&failure.to_string()))),
         };
+        let now = clock::now();
+        let waited = now - *absent_since.get_or_insert(now);
+        let seconds = START_TIMEOUT.as_secs();
+        if waited >= CRASH_TIMEOUT || !client::has_socket() {
+            if wait == Wait::Briefly || !is_daemon_expected() {
+                return Err(Error::NotRunning(why));
+            } else if waited >= START_TIMEOUT {
+                return Err(Error::NotRunning(format!(
+                    "the daemon has not started within {seconds} s, and 'weft doctor' may say why: {why}"
+                )));
+            } else if !std::mem::replace(&mut has_told, true) {
+                eprintln!("weft: waiting up to {seconds} s for the daemon to start");
+            }
+        }
+        std::thread::sleep(POLL_PERIOD);
     }
 }
 

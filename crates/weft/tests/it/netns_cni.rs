@@ -5,6 +5,7 @@ mod clients;
 mod delegation;
 mod gateway;
 mod setup;
+mod waiting;
 
 use std::process::Command;
 use std::rc::Rc;
