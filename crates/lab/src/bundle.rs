@@ -51,11 +51,11 @@ pub const CONTAINERD: Bundle = Bundle {
 /// The directory of the reference plugins in [`CONTAINERD`].
 pub const CNI_PLUGINS: &str = "usr/lib/cni";
 
-/// Podman in `bin`, and netavark in `lib/podman`.
+/// Podman and aardvark-dns in `bin`, and netavark in `lib/podman`.
 pub const PODMAN: Bundle = Bundle {
     title: "Podman 5 with netavark",
     directory: "podman",
-    source: Source::CondaForge(&["podman=5", "netavark"]),
+    source: Source::CondaForge(&["podman=5", "netavark", "aardvark-dns"]),
 };
 
 /// Nomad in `bin`.
@@ -123,7 +123,9 @@ impl Bundle {
     fn find(&self) -> Option<PathBuf> {
         Some(self.root()).filter(|root| match self.source {
             Source::Debian(_) => root.is_dir(),
-            Source::CondaForge(_) => root.join(COMPLETE).exists(),
+            Source::CondaForge(names) => {
+                root.join(COMPLETE).exists() && names.iter().all(|name| has_package(root, name))
+            }
         })
     }
 
@@ -150,6 +152,16 @@ impl Bundle {
         output(create.arg("--prefix").arg(&root).args(names))?;
         fs::write(root.join(COMPLETE), "").map_err(|error| error.to_string())
     }
+}
+
+/// Returns whether a directory of conda-forge has a package, which may be given with a version.
+fn has_package(root: &Path, package: &str) -> bool {
+    let prefix = format!("{}-", package.split('=').next().unwrap_or(package));
+    let mut records = fs::read_dir(root.join("conda-meta"))
+        .into_iter()
+        .flatten()
+        .flatten();
+    records.any(|it| it.file_name().to_string_lossy().starts_with(&prefix))
 }
 
 /// The address from which this system gets Debian's packages.

@@ -35,7 +35,7 @@ cni.bin_dirs = ["/opt/cni/bin"]
 const PODMAN: &str = r#"[containers]
 default_ulimits = ["nofile=1024:1024", "nproc=1024:1024"]
 [engine]
-helper_binaries_dir = ["PREFIX/lib/podman"]
+helper_binaries_dir = ["PREFIX/lib/podman", "PREFIX/bin"]
 conmon_path = ["PREFIX/bin/conmon"]
 runtime = "runc"
 cgroup_manager = "cgroupfs"
@@ -191,14 +191,9 @@ impl Node {
     /// Installs Podman of a bundle.
     pub fn install_podman(&self, bundle: &Path) -> Outcome<()> {
         self.link(&[bundle.join("bin/podman")])?;
-        let settings = PODMAN.replace("PREFIX", &bundle.to_string_lossy());
-        self.write("/etc/containers/containers.conf", &settings)?;
-        let storage = "[storage]\ndriver = \"vfs\"\nrunroot = \"/run/containers/storage\"\ngraphroot = \"/var/lib/containers/storage\"\n";
-        self.write("/etc/containers/storage.conf", storage)?;
-        self.write(
-            "/etc/containers/policy.json",
-            r#"{"default": [{"type": "insecureAcceptAnything"}]}"#,
-        )
+        podman_files(bundle)
+            .iter()
+            .try_for_each(|(path, content)| self.write(path, content))
     }
 
     fn first_process(&self) -> Option<u32> {
@@ -217,6 +212,20 @@ impl Drop for Node {
             output(&mut step("remove", &self.name, &self.directory))
         });
     }
+}
+
+/// Returns the path and content of each configuration file for the Podman of a bundle.
+pub fn podman_files(bundle: &Path) -> [(&'static str, String); 3] {
+    let storage = "[storage]\ndriver = \"vfs\"\nrunroot = \"/run/containers/storage\"\ngraphroot = \"/var/lib/containers/storage\"\n";
+    let policy = r#"{"default": [{"type": "insecureAcceptAnything"}]}"#;
+    [
+        (
+            "/etc/containers/containers.conf",
+            PODMAN.replace("PREFIX", &bundle.to_string_lossy()),
+        ),
+        ("/etc/containers/storage.conf", storage.to_owned()),
+        ("/etc/containers/policy.json", policy.to_owned()),
+    ]
 }
 
 fn step(step: &str, name: &str, directory: &Path) -> Command {

@@ -17,9 +17,11 @@ use crate::addresses::{Addresses, is_on_link, parse_subnet};
 use crate::input::{INPUT_BYTES_MAX, or_default, quoted};
 
 /// The runtime name of the endpoints.
-const PODMAN: &str = "podman";
+pub const PODMAN: &str = "podman";
 /// The metric of the default route. Podman's own networks have 100, and so take precedence, which their published ports need.
 const DEFAULT_METRIC: u32 = 200;
+/// The one option that a container can set too.
+const RESOLVER: &str = "resolver";
 /// How many characters of a container's id Podman adds to its aliases.
 const SHORT_ID_CHARS: usize = 12;
 
@@ -55,13 +57,16 @@ struct NetworkRoute {
     metric: Option<u32>,
 }
 
-/// The options of `podman network create -o`.
+/// The options of `podman network create -o`, and those of one container in `--network NAME:OPTION`.
 #[derive(Debug)]
 struct Options {
     mtu_bytes: Option<u32>,
     metric: u32,
     has_default_route: bool,
     has_dns: bool,
+    /// Whether Weft's DNS server is in the container's `resolv.conf`. Podman lists the servers of several networks in random
+    /// order, and resolvers believe the first, so a container on another network with names must leave it out.
+    lists_resolver: bool,
 }
 
 /// The input of `setup` and `teardown`.
@@ -163,7 +168,11 @@ impl Setup {
         for text in &input.network_options.static_ips {
             addresses.add_fixed(text)?;
         }
-        let options = Options::parse(&input.network)?;
+        let mut options = Options::parse(&input.network)?;
+        // Podman passes on all that it does not know, also what is meant for other drivers.
+        if let Some(value) = input.network_options.options.get(RESOLVER) {
+            options.set(RESOLVER, value)?;
+        }
         Ok(Self {
             addresses,
             input,
@@ -227,6 +236,9 @@ impl Setup {
     /// Returns the status block for the daemon's response.
     pub fn result(&self, added: &Endpoint) -> Value {
         let dns = added.dns.as_ref().filter(|_| self.options.has_dns);
+        let server = dns
+            .filter(|_| self.options.lists_resolver)
+            .map(|dns| &dns.server);
         let subnet = |address: &String| {
             let gateway = added.gateway.as_ref().filter(|it| is_on_link(it, address));
             json!({"ipnet": address, "gateway": gateway})
@@ -240,7 +252,7 @@ impl Setup {
         });
         json!({
             "dns_search_domains": Vec::from_iter(dns.map(|dns| &dns.domain)),
-            "dns_server_ips": Vec::from_iter(dns.map(|dns| &dns.server)),
+            "dns_server_ips": Vec::from_iter(server),
             "interfaces": Map::from_iter(interfaces),
         })
     }
@@ -292,30 +304,36 @@ impl Options {
             metric: DEFAULT_METRIC,
             has_default_route: !network.internal,
             has_dns: true,
+            lists_resolver: true,
         };
         for (name, value) in &network.options {
-            let invalid =
-                |form: &str| format!("invalid option {name}={}: use {form}", quoted(value));
-            let number = || value.parse::<u32>().map_err(|_| invalid("a number"));
-            let switch = || match value.to_ascii_lowercase().as_str() {
-                "1" | "true" => Ok(true),
-                "0" | "false" => Ok(false),
-                _ => Err(invalid("true or false")),
-            };
-            match name.as_str() {
-                "mtu" => options.mtu_bytes = Some(number()?).filter(|bytes| *bytes > 0),
-                "metric" => options.metric = number()?,
-                "no_default_route" => options.has_default_route &= !switch()?,
-                "dns" => options.has_dns = switch()?,
-                _ => {
-                    return Err(format!(
-                        "unknown option {}: use mtu, metric, no_default_route or dns",
-                        quoted(name)
-                    ));
-                }
-            }
+            options.set(name, value)?;
         }
         Ok(options)
+    }
+
+    fn set(&mut self, name: &str, value: &str) -> Result<(), String> {
+        let invalid = |form: &str| format!("invalid option {name}={}: use {form}", quoted(value));
+        let number = || value.parse::<u32>().map_err(|_| invalid("a number"));
+        let switch = || match value.to_ascii_lowercase().as_str() {
+            "1" | "true" => Ok(true),
+            "0" | "false" => Ok(false),
+            _ => Err(invalid("true or false")),
+        };
+        match name {
+            "mtu" => self.mtu_bytes = Some(number()?).filter(|bytes| *bytes > 0),
+            "metric" => self.metric = number()?,
+            "no_default_route" => self.has_default_route &= !switch()?,
+            "dns" => self.has_dns = switch()?,
+            RESOLVER => self.lists_resolver = switch()?,
+            _ => {
+                return Err(format!(
+                    "unknown option {}: use mtu, metric, no_default_route, dns or resolver",
+                    quoted(name)
+                ));
+            }
+        }
+        Ok(())
     }
 }
 

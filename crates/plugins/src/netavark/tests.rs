@@ -57,3 +57,39 @@ fn setup_asks_for_the_name_aliases_and_static_addresses_of_the_container() {
     assert!(request.routes.is_empty() && request.mac.is_some() && setup.warning().is_none());
     assert_eq!(teardown(input.to_string().as_bytes()), Ok(Some(request.id)));
 }
+
+#[test]
+fn a_container_or_its_network_can_leave_the_resolver_out_and_keep_names_and_search_domain() {
+    let added = Endpoint {
+        dns: Some(api::v1::endpoint::Dns {
+            server: "10.32.0.2".into(),
+            domain: "weave.local".into(),
+        }),
+        ..Endpoint::default()
+    };
+    let servers = |of_network: Value, of_container: Value| {
+        let input = json!({
+            "container_id": "0123456789abcdef", "container_name": "web",
+            "network": {"name": "weave", "options": of_network},
+            "network_options": {"interface_name": "eth1", "options": of_container},
+        });
+        let setup = Setup::parse(input.to_string().as_bytes())?;
+        assert_eq!(setup.request("/run/netns/a", None)?.names, ["web"]);
+        let result = setup.result(&added);
+        assert_eq!(result["dns_search_domains"], json!(["weave.local"]));
+        Ok::<_, String>(result["dns_server_ips"].as_array().unwrap().len())
+    };
+    let resolver = |value: &str| json!({ "resolver": value });
+    assert_eq!(
+        servers(Value::Null, json!({"host_interface_name": "a"})),
+        Ok(1)
+    );
+    assert_eq!(servers(Value::Null, resolver("false")), Ok(0));
+    assert_eq!(servers(resolver("false"), Value::Null), Ok(0));
+    assert_eq!(servers(resolver("false"), resolver("true")), Ok(1));
+    assert!(
+        servers(Value::Null, resolver("of"))
+            .unwrap_err()
+            .contains("true or false")
+    );
+}

@@ -243,6 +243,12 @@ catalogue! {
     /// The CNI configuration or plugins are not usable.
     CniMisconfigured, "cni-misconfigured", Notice,
         "fix the cause, and run 'weft setup-cni'";
+    /// A Podman container has two DNS servers, each of which denies the names of the other.
+    PodmanResolversMixed, "podman-resolvers-mixed", Notice,
+        "create it with '$(weft dns-args) --network NAME:resolver=false', where NAME is Weft's network";
+    /// The DNS server of a Podman container does not know Weft's names.
+    PodmanNamesMissing, "podman-names-missing", Notice,
+        "restart it if it started while Weft's DNS server could not listen; with resolver=false, create it with '$(weft dns-args)'";
     /// Parts of Weave Net are on this host.
     WeaveLeftovers, "weave-leftovers", Notice,
         "migrate with 'weft takeover', or remove them with Weave Net's 'weave reset' or a reboot";

@@ -5,6 +5,7 @@ mod daemon_state;
 mod host;
 mod network;
 mod peer;
+mod podman;
 mod runtimes;
 mod setup;
 
@@ -82,7 +83,7 @@ pub(crate) fn doctor(client: &Client, args: &DoctorArgs) -> Outcome {
 
 /// Runs the checks that can take a while, all at once.
 fn run_checks(client: &Client, setup: &Setup, args: &DoctorArgs) -> Vec<Check> {
-    let checks: [&(dyn Fn() -> Check + Sync); 9] = [
+    let checks: [&(dyn Fn() -> Check + Sync); 10] = [
         &|| host::kernel(setup),
         &|| host::ports(setup),
         &|| host::firewall(setup),
@@ -90,6 +91,7 @@ fn run_checks(client: &Client, setup: &Setup, args: &DoctorArgs) -> Vec<Check> {
         &|| host::state(setup),
         &|| host::tables(setup),
         &|| runtimes::docker(setup),
+        &|| podman::names(setup),
         &|| cni::installation(setup, args),
         &runtimes::weave_net,
     ];

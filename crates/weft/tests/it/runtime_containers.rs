@@ -41,7 +41,66 @@ fn node(host: &Host, has_containerd: bool, has_podman: bool) -> Option<Node> {
 }
 
 fn podman_guide() -> Guide {
+    // The booted machine of `xtask` runs that section.
     Guide::new(include_str!("../../../../docs/podman.md"))
+        .only(|it| it != "Start containers at boot")
+}
+
+const OWN_NETWORKS: &str = "Add one of Podman's own networks";
+
+/// Returns the id and the container of each health condition of doctor's check `podman`.
+fn doctor(node: &Node) -> Vec<String> {
+    let diagnosis: api::doctor::Diagnosis =
+        serde_json::from_str(&node.answer("weft doctor --json").out).unwrap();
+    let check = diagnosis
+        .checks
+        .into_iter()
+        .find(|it| it.name == "podman")
+        .unwrap();
+    assert!(!check.skipped, "{}", check.note);
+    let found = check.findings.iter();
+    Vec::from_iter(found.map(|it| format!("{} {}", it.id, it.what.split(' ').nth(1).unwrap())))
+}
+
+/// Runs the guide's lines for a container on two networks with names. The container `db` must be running.
+fn resolve_names_of_two_networks(node: &Node, guide: &mut Guide) {
+    node.run(&guide.take(OWN_NETWORKS));
+    node.run("podman run -d --name cache --network local busybox");
+    // With one server, there is no order that could differ between starts.
+    assert_eq!(
+        node.run("podman exec app grep -c nameserver /etc/resolv.conf"),
+        "1\n"
+    );
+    // `nc` looks its host up before it tries the closed port.
+    let said =
+        node.run("for name in cache db; do podman exec app busybox nc $name 1 2>&1 || :; done");
+    assert_eq!(said.matches("Connection refused").count(), 2, "{said}");
+    node.run("podman exec db nslookup app.weave.local");
+    assert_eq!(doctor(node), [""; 0]);
+    node.run(
+        "podman run -d --name both --network local --network weave busybox
+        podman run -d --name half --network local --network weave:resolver=false busybox",
+    );
+    assert_eq!(
+        doctor(node),
+        ["podman-resolvers-mixed both", "podman-names-missing half"]
+    );
+    node.run("podman rm -f app cache both half");
+}
+
+/// Starts the first container while dnsmasq has port 53, and ends dnsmasq.
+fn start_while_the_dns_port_is_taken(node: &Node, host: &Host) {
+    let run = node.answer("podman run -d --name early --network weave busybox");
+    assert!(
+        run.code == 0 && run.err.contains("cannot resolve Weft's names"),
+        "{run:?}"
+    );
+    assert_eq!(doctor(node), ["podman-names-missing early"]);
+    node.run("kill $(cat /run/dnsmasq.pid)");
+    names::server(host);
+    node.run(
+        "podman restart early; podman exec early nslookup early.weave.local; podman rm -f early",
+    );
 }
 
 /// Runs the guide to CNI, which leaves the task `web`.
@@ -80,6 +139,11 @@ fn try_options(node: &Node) {
         !inside.contains("default") && inside.contains("mtu 1300") && inside.contains("10.32.9.9"),
         "{inside}"
     );
+    let taken = node.answer("podman run --rm --network weave --ip 10.32.9.9 busybox id");
+    assert!(
+        taken.code != 0 && taken.err.contains("10.32.9.9"),
+        "{taken:?}"
+    );
     let refused = node
         .answer("podman network create -d weft --subnet 10.32.6.0/24 --gateway 10.32.6.1 other");
     assert!(
@@ -107,9 +171,11 @@ fn the_guide_to_podman_works_and_leaves_nothing() {
     let Some(node) = node(&a, false, true) else {
         return;
     };
+    node.run("dnsmasq -C /dev/null --pid-file=/run/dnsmasq.pid -u root");
     node.launch(&a, &[]).unwrap();
     let mut guide = podman_guide();
     node.run(&guide.take("Create the network"));
+    start_while_the_dns_port_is_taken(&node, &a);
     assert!(
         node.run(&guide.take("Run containers"))
             .contains("1 packets received")
@@ -123,11 +189,6 @@ fn the_guide_to_podman_works_and_leaves_nothing() {
     let inspected =
         node.run("podman inspect -f '{{.NetworkSettings.Networks.weave.IPAddress}}' web");
     assert_eq!(inspected.trim(), lookup(&a, "www"));
-    let taken = node.answer("podman run --rm --network weave --ip 10.32.9.9 busybox id");
-    assert!(
-        taken.code != 0 && taken.err.contains("10.32.9.9"),
-        "{taken:?}"
-    );
 
     let several = guide.take("Several networks");
     let (connect, disconnect) = several.trim_end().rsplit_once('\n').unwrap();
@@ -141,7 +202,7 @@ fn the_guide_to_podman_works_and_leaves_nothing() {
     node.run("podman exec web nslookup db.weave.local");
     assert_eq!(lookup(&a, "web"), inspected.trim());
 
-    let published = node.answer(&guide.take("Published ports"));
+    let published = node.answer(&guide.take(OWN_NETWORKS));
     assert!(
         published.err.contains("does not publish ports"),
         "{published:?}"
@@ -153,6 +214,7 @@ fn the_guide_to_podman_works_and_leaves_nothing() {
     node.run("podman exec front nslookup db.weave.local; podman restart db");
     assert_eq!(lookup(&a, "db"), "10.32.9.9");
 
+    resolve_names_of_two_networks(&node, &mut guide);
     try_options(&node);
 
     node.run("podman rm -f web front; weft stop; podman rm -f db");

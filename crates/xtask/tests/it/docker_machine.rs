@@ -3,6 +3,7 @@
 //!
 //! They are made of the `weft` that lies beside `xtask`, unless `WEFT_PACKAGES` names a directory that has them.
 
+mod podman;
 mod three_hosts;
 
 use std::path::Path;
