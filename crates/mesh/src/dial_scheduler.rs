@@ -41,6 +41,8 @@ pub(crate) use target::DialTarget;
 const GOOD_AFTER: Duration = Duration::from_secs(60);
 /// A connection that lasted longer than this gets fast retries: its peer probably died and is restarting.
 const WORTH_AFTER: Duration = Duration::from_secs(1);
+/// How long the accepting end of a connection that lost its passphrase leaves the next dial to the other end.
+const REDIAL_GRACE: Duration = Duration::from_secs(2);
 /// How long such a peer is redialled about every `FAST_RETRY_INTERVAL`. Weave Net backs off after every failure, even
 /// if its peer is back in a second.
 const FAST_RETRY_FOR: Duration = Duration::from_secs(30);
@@ -175,9 +177,16 @@ impl DialScheduler {
             self.terminations += 1;
         }
         if !link.is_outbound() {
+            let address = SocketAddr::new(remote.ip(), self.port);
             if let CloseReason::Stale(name) = reason {
-                let address = SocketAddr::new(remote.ip(), self.port);
                 self.dial_once_at(address, ExpectedPeer::KnownOr(name), now);
+            } else if let CloseReason::PassphraseRemoved(_) = reason {
+                // The other end dials again at once. A second link could displace that one when it already carries traffic.
+                let target = self
+                    .targets
+                    .entry(address)
+                    .or_insert_with(|| DialTarget::new(now));
+                target.due = target.due.map(|it| it.max(now + REDIAL_GRACE));
             }
             return;
         }

@@ -37,8 +37,13 @@ impl Mesh {
                 .entry(link)
                 .or_insert(now + DRAIN_TIME);
             self.table.ready_mut(link).is_draining = true;
-            self.set_detour(link, true, now);
+            self.links().set_detour(link, true, now);
         }
+        // A neighbour that learnt only of its own connection would choose a relay whose connection is being replaced too.
+        for (_, link) in Vec::from_iter(self.table.listed().filter(|_| !old.is_empty())) {
+            self.gossip().send_own_entry(link);
+        }
+        self.settle(now);
         old.into_iter().map(|(peer, _)| peer).collect()
     }
 

@@ -215,12 +215,22 @@ fn renewed_connections_outlast_round_3_and_every_peer_has_a_route_meanwhile() {
     for n in [4, 4, 0, 1, 2, 3] {
         renewed.push(net.meshes[n].renew_connections(net.now).len());
         net.settle();
-        for _ in 0..150 {
+        for _ in 0..200 {
             net.run(Duration::from_millis(10));
-            assert!(
-                net.meshes.iter().all(|it| it.unicast_routes().len() == 5),
-                "{renewed:?}"
-            );
+            // A frame that needs two relays is dropped by the second, which expects it from its origin.
+            for (from, to) in (0..5)
+                .flat_map(|from| (0..5).map(move |to| (from, to)))
+                .filter(|it| it.0 != it.1)
+            {
+                let hop = |from: usize| net.meshes[from].unicast_routes().get(&name(to)).copied();
+                let relay = (0..5)
+                    .find(|it| hop(from) == Some(name(*it)))
+                    .expect("there is a route");
+                assert!(
+                    relay == to || hop(relay) == Some(name(to)),
+                    "{from} to {to}: {renewed:?}"
+                );
+            }
         }
     }
     assert_eq!(renewed, [2, 2, 3, 2, 1, 0]);

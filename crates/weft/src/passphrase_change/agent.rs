@@ -33,9 +33,11 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(900);
 /// How long a host waits for its connections to return before the next host is changed, and how often it looks.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const RECONNECT_POLL: Duration = Duration::from_millis(50);
-/// How often a daemon is asked to renew its connections, and the time for routes to leave a connection or to return to it.
+/// How often a daemon is asked to renew its connections.
 const RENEWAL_PASSES: usize = 2;
-const RENEWAL_PAUSE: Duration = Duration::from_millis(600);
+/// A little longer than a daemon takes to end those connections, and to announce the new ones so that they can serve as relays.
+const DRAIN_TIME: Duration = Duration::from_millis(600);
+const ANNOUNCE_TIME: Duration = Duration::from_millis(1300);
 
 /// A passphrase that is compared by its text.
 #[derive(Clone)]
@@ -219,9 +221,9 @@ impl<'a> Agent<'a> {
             if peers.is_empty() {
                 break;
             }
-            std::thread::sleep(RENEWAL_PAUSE);
+            std::thread::sleep(DRAIN_TIME);
             self.wait_for(&neighbours)?;
-            std::thread::sleep(RENEWAL_PAUSE);
+            std::thread::sleep(ANNOUNCE_TIME);
         }
         Ok(())
     }
