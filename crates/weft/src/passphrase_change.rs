@@ -71,10 +71,6 @@ pub(crate) fn expel(client: &Client, args: &ExpelArgs) -> Outcome {
 }
 
 fn change(client: &Client, args: &ChangeArgs, expelled: Option<&str>) -> Outcome {
-    let program = client.program;
-    let refuse = |cause: &str, hint: &str| {
-        Failure::exit(1, format!("{program}: {cause}\n{}", hints::line(hint)))
-    };
     linux::proc::disable_core_dumps().context("keeping the passphrase out of core dumps")?;
     let (new, salt) = (new_passphrase(args)?, salt()?);
     let Hosts {
@@ -89,6 +85,7 @@ fn change(client: &Client, args: &ChangeArgs, expelled: Option<&str>) -> Outcome
                 .map(|it| format!("{}: {}", it.host, it.reason)),
         );
         return Err(refuse(
+            client,
             "no host can take part",
             "name the ssh destination of each host; this host takes part if you are root and its daemon runs",
         ));
@@ -96,42 +93,22 @@ fn change(client: &Client, args: &ChangeArgs, expelled: Option<&str>) -> Outcome
     let plan = Plan::new(&members, &new.proof(&salt), expelled)?;
     add_missed(
         &mut missed,
+        &members,
         &plan.unnamed,
         "it is connected, but is none of the hosts above",
     );
-    add_missed(&mut missed, &plan.absent, "it is down or cut off");
+    add_missed(&mut missed, &members, &plan.absent, "it is down or cut off");
     eprintln!("{}", describe::plan(&members, &plan, &missed).trim_end());
-    if !plan.unnamed.is_empty() && !args.force {
-        let cause = format!(
-            "the change would lock out {} that the network reaches; nothing was changed",
-            describe::hosts(plan.unnamed.len())
-        );
-        return Err(refuse(
-            &cause,
-            "name the ssh destination of every host that stays, or use --force to go on without them",
-        ));
-    }
-    match args
-        .yes
-        .then_some(true)
-        .or_else(|| prompt::confirm("Continue?"))
-    {
-        Some(true) => {}
-        Some(false) => return Err(anyhow!("nothing was changed").into()),
-        None => {
-            return Err(refuse(
-                "nothing was changed",
-                "use --yes to apply this plan",
-            ));
-        }
-    }
+    confirm(client, args, &plan)?;
+    eprintln!("If this is interrupted, run the same command again.");
     let mut rounds = Rounds {
         members: &members,
         sessions: &mut sessions,
         plan: &plan,
+        is_forced: args.force,
     };
     rounds.change(&new, &salt).map_err(|error| {
-        refuse(&format!("{error:#}"), "the change is incomplete, but the hosts stay connected; correct the cause, and run the same command again")
+        refuse(client, &format!("{error:#}"), "the change is incomplete, but the hosts stay connected; correct the cause, and run the same command again")
     })?;
     let removed = rounds.verify().and_then(|()| {
         plan.expelled
@@ -140,6 +117,41 @@ fn change(client: &Client, args: &ChangeArgs, expelled: Option<&str>) -> Outcome
             .transpose()
     });
     report(client, &members, &plan, &missed, removed)
+}
+
+fn refuse(client: &Client, cause: &str, hint: &str) -> Failure {
+    Failure::exit(
+        1,
+        format!("{}: {cause}\n{}", client.program, hints::line(hint)),
+    )
+}
+
+/// Fails unless the operator agrees to the plan that has been shown.
+fn confirm(client: &Client, args: &ChangeArgs, plan: &Plan) -> Outcome {
+    if !plan.unnamed.is_empty() && !args.force {
+        let count = describe::hosts(plan.unnamed.len());
+        let cause = format!(
+            "the change would lock out {count} that the network reaches; nothing was changed"
+        );
+        return Err(refuse(
+            client,
+            &cause,
+            "name every host that stays and correct the problems above, or use --force to go on without them",
+        ));
+    }
+    match args
+        .yes
+        .then_some(true)
+        .or_else(|| prompt::confirm("Continue?"))
+    {
+        Some(true) => Ok(()),
+        Some(false) => Err(anyhow!("nothing was changed").into()),
+        None => Err(refuse(
+            client,
+            "nothing was changed",
+            "use --yes to apply this plan",
+        )),
+    }
 }
 
 fn new_passphrase(args: &ChangeArgs) -> Result<Password, Failure> {
@@ -184,7 +196,7 @@ fn reach(client: &Client, args: &ChangeArgs, salt: &str) -> anyhow::Result<Hosts
         let mut command =
             Command::new(std::env::current_exe().context("locating the weft binary")?);
         // The operator's own login does not carry the passphrase.
-        command.env_remove(SSH_CONNECTION);
+        command.env(SSH_CONNECTION, "none");
         hosts.add(None, command, salt);
     }
     for (at, host) in args
@@ -260,10 +272,17 @@ fn addresses_of(host: &str) -> Vec<IpAddr> {
     resolved.map(|it| it.ip().to_canonical()).collect()
 }
 
-/// Lists these peers too, except those that are already listed by their host name.
-fn add_missed(missed: &mut Vec<Missed>, peers: &[Peer], reason: &str) {
+/// Lists these peers too, except those that are already listed by their host name or address.
+fn add_missed(missed: &mut Vec<Missed>, members: &[Member], peers: &[Peer], reason: &str) {
     for peer in peers {
-        if !missed.iter().any(|it| host_part(&it.host) == peer.nickname) {
+        let seen = members.iter().flat_map(|it| &it.survey.neighbours);
+        let is_it = |host: &str| {
+            host == peer.nickname
+                || seen
+                    .clone()
+                    .any(|it| it.0 == peer.name && host.parse() == Ok(it.1))
+        };
+        if !missed.iter().any(|it| is_it(host_part(&it.host))) {
             missed.push(Missed {
                 host: format!("peer {peer}"),
                 reason: reason.to_owned(),
@@ -290,7 +309,7 @@ fn report(
             "Expelled {peer}, and took back {count} addresses. While it keeps dialling, the others report passphrase-wrong.\n"
         );
     }
-    let (remedy, words) = describe::remedy(client.program, members, missed).unzip();
+    let (remedy, words) = describe::remedy(client.program, members, plan, missed).unzip();
     text.extend(words);
     hints::warn(describe::trusted(members, plan));
     let changed = members

@@ -6,6 +6,7 @@ mod flags;
 mod next_host;
 mod passphrase;
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, anyhow};
@@ -17,17 +18,18 @@ use report::health::Kind;
 use serde_json::json;
 
 use super::launch::{self, started};
-use super::running::Running;
+use super::running::{Running, is_passphrase_of_daemon};
 use super::{handover, service, stop};
 use crate::base::argv0::CalledAs;
 use crate::base::error::{Failure, Outcome};
 use crate::base::privilege::need_root;
 use crate::base::variables::{self, USUAL_SETTINGS_FILE, run_dir, state_dir};
-use crate::base::{hints, systemd};
+use crate::base::{files, hints, systemd};
 use crate::cli::args::parse::{Given, PEERS, parse};
 use crate::cli::args::{InitArgs, Verb};
 use crate::client::Client;
 use crate::config::check::refuse_wrong_words;
+use crate::config::passphrase::read_file;
 use crate::config::settings::{self, Draft};
 use crate::config::{Options, addresses, docker_host};
 
@@ -67,7 +69,13 @@ pub(crate) fn init(client: &Client, args: &InitArgs, given: &Given) -> Outcome {
         flags::adopt(&mut draft, launched)?;
         passphrase::set_encryption(&mut draft, status.encryption)?;
     }
-    let former = draft.clone();
+    let former = Former {
+        draft: draft.clone(),
+        owner,
+        had_file: draft.path().exists(),
+        was_enabled: systemd::starts_at_boot(),
+    };
+    let was_given = typed.is_some();
     flags::apply(&mut draft, &args.daemon, given)?;
     let choice = passphrase::choose(
         program,
@@ -86,7 +94,7 @@ pub(crate) fn init(client: &Client, args: &InitArgs, given: &Given) -> Outcome {
             .then(|| format!("wrote {}", draft.path().display())),
     );
     if let Err(error) = activate(client, &draft, &config, owner, &mut changes) {
-        let undone = choice.undo().and_then(|()| go_back(&former, owner));
+        let undone = choice.undo().and_then(|()| former.restore());
         let state = undone.map_or_else(
             |also| format!("the former settings failed too: {also:#}"),
             |()| "the settings are as they were; correct the cause and run this again".to_owned(),
@@ -97,7 +105,7 @@ pub(crate) fn init(client: &Client, args: &InitArgs, given: &Given) -> Outcome {
         ));
     }
     hints::warn(launched.into_iter().flat_map(flags::dropped_variables));
-    report(client, &draft, &changes)
+    report(client, &draft, &changes, was_given)
 }
 
 /// Returns whether systemd can run the daemon, once the units are installed.
@@ -180,7 +188,7 @@ fn activate(
         Owner::Service => true,
         Owner::Launch { has_flags } => !has_flags && !uses_systemd(),
     };
-    if can_stay && !has_new_files {
+    if can_stay && !has_new_files && is_up_to_date(client) == Some(true) {
         return Ok(());
     }
     // A reload fails, and changes nothing, if a setting needs a restart.
@@ -201,24 +209,59 @@ fn activate(
     Ok(())
 }
 
-/// Returns to the former settings, and starts the daemon as it was started before.
-fn go_back(former: &Draft, owner: Owner) -> anyhow::Result<()> {
-    former.save()?;
-    // systemd would keep restarting a daemon that fails.
-    systemd::stop_service()?;
-    match owner {
-        Owner::Service => {
-            let has_drivers = former.value("plugin").is_none_or(|it| it == "true");
-            service::start(former.path(), has_drivers)
+/// Returns whether the daemon runs with the present settings and passphrase. An interrupted `init` or an editor may have left others.
+fn is_up_to_date(client: &Client) -> Option<bool> {
+    let running = Running::find(client.program).ok()??;
+    let mut wanted = running.given.redacted();
+    wanted.extend(
+        (!running.args.peers.is_empty()).then(|| (PEERS.to_owned(), running.args.peers.join(","))),
+    );
+    let mut used: BTreeMap<String, String> = client.get_json("/v1/settings").ok()?;
+    for settings in [&mut wanted, &mut used] {
+        settings.remove("config");
+    }
+    let password = running.password_file().and_then(|it| read_file(&it).ok()?);
+    Some(wanted == used && is_passphrase_of_daemon(password.as_ref()).ok()?)
+}
+
+/// What `init` returns to if the daemon fails to start.
+struct Former {
+    /// The settings, including the flags of a launched daemon.
+    draft: Draft,
+    owner: Owner,
+    had_file: bool,
+    was_enabled: bool,
+}
+
+impl Former {
+    /// Restores the settings, and starts the daemon as it was started before.
+    fn restore(&self) -> anyhow::Result<()> {
+        let (path, has_drivers) = (
+            self.draft.path(),
+            self.draft.value("plugin").is_none_or(|it| it == "true"),
+        );
+        // systemd would keep restarting a daemon that fails.
+        systemd::stop_service()?;
+        if self.had_file || self.owner != Owner::Nobody {
+            self.draft.save()?;
+        } else {
+            // With an empty file, the service could start unencrypted.
+            files::remove(path)?;
         }
-        Owner::Launch { .. } => {
-            systemd::disable_service().and_then(|()| service::launch(former.path()))
+        if self.was_enabled {
+            systemd::enable_service(has_drivers)?;
+        } else {
+            systemd::disable_service()?;
         }
-        Owner::Nobody => systemd::disable_service(),
+        match self.owner {
+            Owner::Service => systemd::start_service(has_drivers),
+            Owner::Launch { .. } => service::launch(path),
+            Owner::Nobody => Ok(()),
+        }
     }
 }
 
-fn report(client: &Client, draft: &Draft, changes: &[String]) -> Outcome {
+fn report(client: &Client, draft: &Draft, changes: &[String], was_given: bool) -> Outcome {
     let program = client.program;
     let status = started::status(&run_dir()).with_context(|| {
         format!("the daemon was started but does not answer: see '{program} doctor'")
@@ -244,7 +287,7 @@ fn report(client: &Client, draft: &Draft, changes: &[String]) -> Outcome {
         "encryption": status.encryption,
         "starts_at_boot": uses_systemd(),
     });
-    if let Some(refusal) = refusal(program, draft, &status) {
+    if let Some(refusal) = refusal(program, draft, &status, was_given) {
         return Err(Failure::Partly {
             done,
             rest: Box::new(refusal),
@@ -264,8 +307,9 @@ fn report(client: &Client, draft: &Draft, changes: &[String]) -> Outcome {
     )
 }
 
-/// Returns an error if the host has no peer for a reason that only the operator can remove.
-fn refusal(program: CalledAs, draft: &Draft, status: &Status) -> Option<Failure> {
+/// Returns an error if the host has no peer for a reason that only the operator can remove. `was_given` says whether
+/// the operator has given the passphrase.
+fn refusal(program: CalledAs, draft: &Draft, status: &Status, was_given: bool) -> Option<Failure> {
     let find = |kinds: [Kind; 2]| {
         status
             .troubles
@@ -275,11 +319,12 @@ fn refusal(program: CalledAs, draft: &Draft, status: &Status) -> Option<Failure>
     let peers = draft.values(PEERS).filter(|_| status.peers.len() < 2)?;
     let (peer, _) = daemon::cluster::resolve::split(peers.first()?).ok()?;
     let (what, hint) = match find([Kind::PassphraseWrong, Kind::PassphraseOneSided]) {
+        Some(condition) if was_given => (&condition.what, condition.remedy.clone()),
         Some(condition) => {
             let copy = copy_passphrase(program, &peer, &passphrase::file(draft).to_string_lossy());
             (
                 &condition.what,
-                format!("if {peer} has a passphrase, run: {copy}"),
+                format!("if {peer} belongs to your network and has a passphrase, run: {copy}"),
             )
         }
         None => {

@@ -36,12 +36,7 @@ impl Running {
         let Some(pid) = Lock::holder(&state_dir()) else {
             return Ok(None);
         };
-        let variables = entries(pid, "environ")?.into_iter().filter_map(|entry| {
-            let (name, value) = entry.split_at(entry.iter().position(|it| *it == b'=')?);
-            let [name, value] = [name, &value[1..]].map(|it| OsStr::from_bytes(it).to_owned());
-            Some((name, value))
-        });
-        let variables = BTreeMap::from_iter(variables);
+        let variables = variables_of(pid)?;
         let environment = |name: &OsStr| variables.get(name).cloned();
         let words = entries(pid, "cmdline")?.into_iter().skip(1);
         let words = Vec::from_iter(words.map(|it| String::from_utf8_lossy(&it).into_owned()));
@@ -86,6 +81,16 @@ impl Running {
         let named = self.args.encryption.secondary_password_file.clone();
         named.or_else(|| Some(self.password_file()? + SECONDARY_SUFFIX))
     }
+}
+
+/// Returns the environment of a process.
+pub(crate) fn variables_of(pid: u32) -> anyhow::Result<BTreeMap<OsString, OsString>> {
+    let variables = entries(pid, "environ")?.into_iter().filter_map(|entry| {
+        let (name, value) = entry.split_at(entry.iter().position(|it| *it == b'=')?);
+        let [name, value] = [name, &value[1..]].map(|it| OsStr::from_bytes(it).to_owned());
+        Some((name, value))
+    });
+    Ok(variables.collect())
 }
 
 /// Reads a file in `/proc` whose entries end with a zero byte.

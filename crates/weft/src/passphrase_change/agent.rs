@@ -3,6 +3,8 @@
 mod peers;
 
 use std::collections::BTreeSet;
+use std::ffi::OsStr;
+use std::net::IpAddr;
 use std::os::fd::AsFd;
 use std::path::Path;
 use std::time::Duration;
@@ -21,12 +23,12 @@ use crate::base::error::{Failure, Outcome};
 use crate::base::files;
 use crate::base::output::print;
 use crate::base::privilege::need_root;
-use crate::base::variables::{self, SSH_CONNECTION};
+use crate::base::variables::SSH_CONNECTION;
 use crate::client::Client;
 use crate::config::passphrase::{from_text, read_file, read_secondary, write_file};
 use crate::config::settings;
 use crate::lifecycle::handover::hand_over;
-use crate::lifecycle::running::{Running, is_passphrase_of_daemon};
+use crate::lifecycle::running::{Running, is_passphrase_of_daemon, variables_of};
 
 /// How long an agent keeps the host locked for a command that has gone silent.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(900);
@@ -38,6 +40,8 @@ const RENEWAL_PASSES: usize = 2;
 /// A little longer than a daemon takes to end those connections, and to announce the new ones so that they can serve as relays.
 const DRAIN_TIME: Duration = Duration::from_millis(600);
 const ANNOUNCE_TIME: Duration = Duration::from_millis(1300);
+/// This process, and those between it and sshd: a shell, and `sudo` with its monitor.
+const ANCESTORS_MAX: usize = 5;
 
 /// A passphrase that is compared by its text.
 #[derive(Clone)]
@@ -122,9 +126,7 @@ impl<'a> Agent<'a> {
             return Err(anyhow!("its daemon does not use the passphrase in {file}: restore that file, or run 'weft reload' there").into());
         }
         let exposed = peers::exposed(&running)?;
-        let session = variables::read(SSH_CONNECTION).unwrap_or_default();
-        let server = session.split(' ').nth(2).and_then(|it| it.parse().ok());
-        if server.is_some_and(|it| exposed.contains(&it)) {
+        if ssh_server_address().is_some_and(|it| exposed.contains(&it)) {
             return Err(anyhow!(super::THROUGH_NETWORK).into());
         }
         let fingerprints = Pair {
@@ -174,7 +176,7 @@ impl<'a> Agent<'a> {
             }
             Request::Reachable => {
                 let status: Status = self.client.get_json("/v1/status")?;
-                return Ok(status.peers.into_iter().map(|it| it.name).collect());
+                return Ok(json!(peers::by_reach(&status).0));
             }
             Request::Forget { addresses } => peers::forget(self.client, &addresses)?,
             Request::Reclaim { name } => return Ok(peers::reclaim(self.client, &name)?.into()),
@@ -202,8 +204,17 @@ impl<'a> Agent<'a> {
         let neighbours = self.neighbours()?;
         self.write(&next)?;
         self.pair = next;
-        hand_over(self.client, None)
-            .map_err(|it| anyhow!("the reload failed: {}", it.in_one_line()))?;
+        hand_over(self.client, None).map_err(|failure| {
+            // Its hint says that nothing was changed, but the files were.
+            let text = failure.to_string();
+            anyhow!(
+                "the reload failed: {}",
+                text.lines()
+                    .next()
+                    .unwrap_or_default()
+                    .trim_start_matches("weft: ")
+            )
+        })?;
         let status: Status = self.client.get_json("/v1/status")?;
         if !is_passphrase_of_daemon(Some(&self.pair.primary.0))?
             || status.secondary_passphrase.is_some() != self.pair.secondary.is_some()
@@ -249,7 +260,10 @@ impl<'a> Agent<'a> {
             None => files::remove(secondary_file)?,
         }
         if is_swap {
-            write_file(file, &next.primary.0)?;
+            write_file(file, &next.primary.0).inspect_err(|_| {
+                // Other hosts may already accept only the new passphrase.
+                let _ = write_file(secondary_file, &next.primary.0);
+            })?;
         }
         Ok(())
     }
@@ -267,6 +281,20 @@ impl<'a> Agent<'a> {
             .filter(|it| !self.leaving.contains(it))
             .collect())
     }
+}
+
+/// Returns the address at which the ssh session has reached this host. `sudo` removes the variable, so the ancestors are read too.
+fn ssh_server_address() -> Option<IpAddr> {
+    let parent = |pid: &u32| {
+        let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
+        status
+            .lines()
+            .find_map(|it| it.strip_prefix("PPid:")?.trim().parse().ok())
+    };
+    let mut processes = std::iter::successors(Some(std::process::id()), parent).take(ANCESTORS_MAX);
+    let session =
+        processes.find_map(|pid| variables_of(pid).ok()?.remove(OsStr::new(SSH_CONNECTION)))?;
+    session.to_str()?.split(' ').nth(2)?.parse().ok()
 }
 
 fn read_pair(file: &str, secondary_file: &str) -> Result<Pair<Secret>, Failure> {

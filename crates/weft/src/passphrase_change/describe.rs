@@ -9,6 +9,9 @@ use super::plan::{Member, Plan};
 use crate::base::argv0::CalledAs;
 use crate::lifecycle::init::copy_passphrase;
 
+/// How many hosts a host that returns is told to connect to.
+const PEERS_SHOWN: usize = 3;
+
 pub(super) fn hosts(count: usize) -> String {
     format!("{count} host{}", if count == 1 { "" } else { "s" })
 }
@@ -48,6 +51,7 @@ fn list(missed: &[Missed]) -> String {
 pub(super) fn remedy(
     program: CalledAs,
     members: &[Member],
+    plan: &Plan,
     missed: &[Missed],
 ) -> Option<(String, String)> {
     let source = members
@@ -58,7 +62,21 @@ pub(super) fn remedy(
         .destination
         .as_ref()
         .unwrap_or(&source.survey.peer.nickname);
-    let command = copy_passphrase(program, host, &source.survey.file);
+    // The hosts that were left out may be connected to each other, or to the expelled one.
+    let mut command = copy_passphrase(program, host, &source.survey.file) + " --force";
+    if plan.expelled.is_some() {
+        // The expelled host may be their only configured peer.
+        let seen = || members.iter().flat_map(|it| &it.survey.neighbours);
+        let addresses = members
+            .iter()
+            .filter_map(|member| seen().find(|it| it.0 == member.survey.peer.name));
+        let addresses = Vec::from_iter(addresses.take(PEERS_SHOWN).map(|it| format!(" {}", it.1)));
+        command += &if addresses.is_empty() {
+            " ADDRESS_OF_THIS_HOST".to_owned()
+        } else {
+            addresses.concat()
+        };
+    }
     let text = format!(
         "These hosts do not have it:\n{}To let one of them back in, run this on it:\n  {command}\n",
         list(missed)

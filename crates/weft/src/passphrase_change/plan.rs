@@ -105,7 +105,7 @@ fn find<'a>(known: impl Iterator<Item = &'a Peer>, text: &str) -> anyhow::Result
     match Vec::from_iter(matches.into_values())[..] {
         [peer] => Ok(peer.clone()),
         [] => bail!(
-            "no host knows a peer named {text}: see 'weft status peers' and 'weft status ipam'; if it is already gone, 'weft passphrase change' keeps it out"
+            "no peer has the name or nickname {text}: 'weft status peers' and 'weft status ipam' list them; 'weft passphrase change' keeps out one that neither lists"
         ),
         ref several => {
             let several = Vec::from_iter(several.iter().map(ToString::to_string));

@@ -28,7 +28,7 @@ pub(super) enum Request {
     Promote { fingerprint: String },
     /// Removes the secondary passphrase if the primary has this fingerprint, and reloads.
     Finish { fingerprint: String },
-    /// Returns the names of the reachable peers.
+    /// Returns the other peers that the host reaches.
     Reachable,
     /// Stops dialling these addresses.
     Forget { addresses: Vec<IpAddr> },

@@ -3,8 +3,10 @@
 use std::time::Duration;
 
 use anyhow::{Context, bail};
+use api::ping::Peer;
 use daemon::base::clock;
 use mesh::Password;
+use wire::quote::printable;
 use zeroize::Zeroize;
 
 use super::plan::{Member, Plan};
@@ -22,6 +24,8 @@ pub(super) struct Rounds<'a> {
     pub(super) members: &'a [Member],
     pub(super) sessions: &'a mut [Session],
     pub(super) plan: &'a Plan,
+    /// Whether peers that are not members may be locked out.
+    pub(super) is_forced: bool,
 }
 
 impl Rounds<'_> {
@@ -30,6 +34,7 @@ impl Rounds<'_> {
         let leaving = self.plan.expelled.iter().chain(&self.plan.unnamed);
         let leaving = leaving.map(|it| it.name.clone()).collect();
         self.ask_all(&Request::Begin { leaving }, None)?;
+        self.refuse_newcomers()?;
         if let Some(fingerprint) = self.plan.common.clone() {
             self.ask_all(
                 &Request::Promote { fingerprint },
@@ -51,19 +56,45 @@ impl Rounds<'_> {
             },
             Some("round 2 of 3, switch to it"),
         )?;
+        self.refuse_newcomers()?;
         self.ask_all(
             &Request::Finish { fingerprint },
             Some("round 3 of 3, remove the old one"),
         )
     }
 
+    /// Fails if a peer has connected since the plan was made, because it would be locked out.
+    fn refuse_newcomers(&mut self) -> anyhow::Result<()> {
+        let reachable = self.reachable()?;
+        let planned = || {
+            self.members
+                .iter()
+                .map(|it| &it.survey.peer)
+                .chain(&self.plan.expelled)
+        };
+        match reachable
+            .iter()
+            .find(|peer| !self.is_forced && !planned().any(|it| it.name == peer.name))
+        {
+            Some(peer) => bail!(
+                "the peer {} has connected meanwhile, and would be locked out: name it too",
+                printable(&peer.to_string())
+            ),
+            None => Ok(()),
+        }
+    }
+
+    /// Returns the peers that the first member reaches.
+    fn reachable(&mut self) -> anyhow::Result<Vec<Peer>> {
+        let reachable = self.sessions[0].ask(&Request::Reachable);
+        reachable.with_context(|| self.members[0].label().to_owned())
+    }
+
     /// Waits until the first member reaches all members that it reached before, and no longer the expelled peer.
     pub(super) fn verify(&mut self) -> anyhow::Result<()> {
         let (first, deadline) = (&self.members[0], clock::now() + SETTLE_TIMEOUT);
         loop {
-            let reachable: Vec<String> = self.sessions[0]
-                .ask(&Request::Reachable)
-                .context(first.label().to_owned())?;
+            let reachable = Vec::from_iter(self.reachable()?.into_iter().map(|it| it.name));
             let lost = self.members.iter().filter(|it| {
                 let name = &it.survey.peer.name;
                 first.survey.reachable.iter().any(|it| it.name == *name)

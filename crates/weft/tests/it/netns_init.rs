@@ -41,6 +41,8 @@ fn follow(host: &Host, line: &Value) -> Answer {
 fn the_printed_line_joins_the_next_host_and_a_second_run_changes_nothing() {
     let Some(lab) = Lab::plain() else { return };
     let [a, b, c] = lab.hosts(["a", "b", "c"]);
+    assert_eq!(init(&a, "--host 192.0.2.99").code, 1);
+    assert!(!a.path("state/weft.toml").exists());
     let first = json(&init(&a, "--ipalloc-range 10.77.0.0/16 --mtu 1300"));
     let mode = a
         .path("state/weft.passphrase")
@@ -168,6 +170,9 @@ fn settings_with_which_the_daemon_cannot_start_are_taken_back() {
         assert_eq!(read(&a, "weft.toml"), before);
         a.wait_established(1);
     }
+    // An earlier run was killed after it had written the file.
+    a.shell("echo 'dns-ttl = 5' >>$WEFT_STATE_DIR/weft.toml")
+        .ok();
     init(&a, "--dns-ttl 5").ok();
     assert_eq!(read(&a, "weft.toml"), before + "dns-ttl = 5\n");
     assert_eq!(json(&a.weft(&["status", "--json"]))["dns"]["ttl_secs"], 5);

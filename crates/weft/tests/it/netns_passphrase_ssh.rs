@@ -1,6 +1,6 @@
 //! `weft passphrase change` and `weft expel`, with a real `sshd` on each host.
 
-use std::io::{BufRead, BufReader};
+use std::io::{BufRead, BufReader, Write};
 use std::process::Stdio;
 use std::rc::Rc;
 
@@ -174,6 +174,21 @@ fn one_command_changes_the_passphrase_on_the_named_hosts_under_traffic() {
         through.code == 1 && through.err.contains("through the Weft network"),
         "{through:?}"
     );
+    // An alias hides the address from the command, and `env -u`, like `sudo`, hides the session from the agent.
+    let config = network
+        .lab
+        .directory()
+        .join("ssh_config")
+        .display()
+        .to_string();
+    let hidden = a.shell(&format!(
+        "weft passphrase change --yes --ssh 'ssh -F {config} -o HostName={}' --remote-weft 'timeout 60 env -u SSH_CONNECTION weft' 127.0.0.9",
+        inside.trim()
+    ));
+    assert!(
+        hidden.err.contains("through the Weft network"),
+        "{hidden:?}"
+    );
     assert_eq!(network.files(), before);
 
     let (mut said, [_, from, to]) = (String::new(), &network.containers);
@@ -245,10 +260,10 @@ fn an_interrupted_change_is_run_again_and_a_host_that_was_down_is_let_back_in() 
 
 #[test]
 fn an_expelled_host_gets_nothing_and_loses_its_connections_and_addresses() {
-    let Some(network) = Network::new(["a", "b", "c"]) else {
+    let Some(network) = Network::new(["a", "b", "c", "d"]) else {
         return;
     };
-    let (before, [a, b, c]) = (network.files(), &network.hosts);
+    let (before, [a, b, c, d]) = (network.files(), &network.hosts);
     for (verb, positions) in [
         ("expel b --yes", &[1, 2][..]),
         ("expel a --yes", &[1, 2]),
@@ -266,6 +281,9 @@ fn an_expelled_host_gets_nothing_and_loses_its_connections_and_addresses() {
         sshd_log(b).matches("Connection from").count(),
     );
 
+    d.shell(&format!("weft init {}; weft stop", b.address(0)))
+        .ok();
+    [a, c].iter().for_each(|host| host.wait_peers(3));
     let (answer, done) = network.run("expel b --yes", &[2]);
     assert_eq!(
         (answer.code, &done["expelled"]["name"]),
@@ -284,4 +302,43 @@ fn an_expelled_host_gets_nothing_and_loses_its_connections_and_addresses() {
         assert_eq!(c.status("targets").trim(), a.address(0), "{restart}");
     }
     c.wait_established(1);
+
+    // The host that was down finds only the expelled one, until it gets the printed command.
+    d.weft(&["launch"]).ok();
+    d.wait_established(1);
+    let ssh = format!("ssh -F {}/ssh_config", network.lab.directory().display());
+    d.shell(
+        &done["remedy"]
+            .as_str()
+            .expect("a command")
+            .replacen("ssh", &ssh, 1),
+    )
+    .ok();
+    network.assert_changed(&[0, 2, 3]);
+}
+
+#[test]
+fn a_host_that_joins_while_the_plan_waits_is_not_locked_out() {
+    let Some(network) = Network::new(["a", "b"]) else {
+        return;
+    };
+    let (before, [a, b]) = (network.files(), &network.hosts);
+    b.weft(&["stop"]).ok();
+    a.wait_peers(1);
+    let mut terminal = a.namespace.entered("script");
+    let line = format!("{} passphrase change", a.program().display());
+    terminal.args(["-qec", &line, "/dev/null"]).envs([
+        ("WEFT_STATE_DIR", a.path("state")),
+        ("WEFT_RUN_DIR", a.path("run")),
+    ]);
+    let mut terminal = Running::start(&mut terminal).expect("it starts");
+    let mut said = BufReader::new(terminal.0.stdout.take().expect("a pipe"));
+    said.read_until(b']', &mut Vec::new())
+        .expect("the question");
+    b.weft(&["launch"]).ok();
+    a.wait_established(1);
+    writeln!(terminal.0.stdin.as_mut().expect("a pipe"), "y").expect("it reads");
+    let said = std::io::read_to_string(said).expect("text");
+    assert!(said.contains("has connected meanwhile"), "{said}");
+    assert_eq!(network.files(), before);
 }

@@ -1,7 +1,9 @@
 //! What an agent reports about the peers of its host, and how it removes an expelled one.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
+use std::time::Duration;
 
 use anyhow::Context;
 use api::ping::Peer;
@@ -21,6 +23,8 @@ use crate::passphrase_change::protocol::{Pair, Survey};
 
 /// How many neighbours take the place of a host's last configured peer.
 const SUBSTITUTES: usize = 3;
+/// Longer than a daemon takes to notice that it has no route to a peer, and shorter than it waits before it reports that.
+const ABSENCE_DELAY: Duration = Duration::from_secs(3);
 
 /// Returns the addresses of this host inside the Weft network.
 pub(super) fn exposed(running: &Running) -> anyhow::Result<Vec<IpAddr>> {
@@ -45,7 +49,7 @@ pub(super) fn survey(
         name: name.clone(),
         nickname: nickname.clone(),
     };
-    let others = status.peers.iter().filter(|it| it.name != status.name);
+    let (reachable, gone) = by_reach(&status);
     let ring = status.ipam.iter().flat_map(|it| &it.ring);
     let owners = ring.filter(|it| !it.reachable).map(|it| it.peer.clone());
     let lost = status.lost_peers.iter();
@@ -57,10 +61,11 @@ pub(super) fn survey(
         peer: peer(&status.name, &status.nickname),
         file,
         fingerprints,
-        reachable: others.map(|it| peer(&it.name, &it.nickname)).collect(),
+        reachable,
         absent: lost
             .clone()
             .map(|it| peer(&it.name, &it.nickname))
+            .chain(gone)
             .chain(owners)
             .collect(),
         neighbours: connected
@@ -69,6 +74,22 @@ pub(super) fn survey(
         exposed,
         trusted_subnets: status.trusted_subnets.clone(),
     }
+}
+
+/// Divides the other peers into those that are connected, directly or not, and those that have only just left the topology.
+pub(super) fn by_reach(status: &Status) -> (Vec<Peer>, Vec<Peer>) {
+    let entries = BTreeMap::from_iter(status.peers.iter().map(|it| (&it.name, it)));
+    let (mut reached, mut queue) = (BTreeSet::from([&status.name]), vec![&status.name]);
+    while let Some(name) = queue.pop() {
+        let listed = entries.get(name).into_iter().flat_map(|it| &it.connections);
+        queue.extend(listed.map(|it| &it.name).filter(|it| reached.insert(*it)));
+    }
+    let others = status.peers.iter().filter(|it| it.name != status.name);
+    let others = others.map(|it| Peer {
+        name: it.name.clone(),
+        nickname: it.nickname.clone(),
+    });
+    others.partition(|it| reached.contains(&it.name))
 }
 
 fn address(connection: &Connection) -> Option<SocketAddr> {
@@ -145,9 +166,15 @@ pub(super) fn forget(client: &Client, addresses: &[IpAddr]) -> Outcome {
 /// Does what `rmpeer` does, and returns the number of addresses taken over. The peer may have had none.
 pub(super) fn reclaim(client: &Client, name: &str) -> Result<u64, Failure> {
     let path = format!("/peer/{}", api::client::encode_segment(name));
-    let said = client
-        .waiting("the other peers to agree")
-        .call("DELETE", &path, None, None)?;
+    let remove = || {
+        client
+            .waiting("the other peers to agree")
+            .call("DELETE", &path, None, None)
+    };
+    let said = remove()?;
+    // The daemon may not have recorded the peer's absence yet, and would then report it as lost.
+    std::thread::sleep(ABSENCE_DELAY);
+    remove()?;
     Ok(said
         .split(' ')
         .next()

@@ -130,6 +130,8 @@ fn three_hosts_are_set_up_rekeyed_and_replaced_by_the_guides() {
         "{refused:?}"
     );
     site.wait_connected(2, 2);
+    site.run(2, "weft stop; if weft init --host 192.0.2.99; then false; fi; systemctl is-enabled weft; systemctl start weft").ok();
+    site.wait_connected(2, 2);
     site.run(0, "weft prime").ok();
     site.follow(PASSPHRASE, "Change the passphrase");
 
