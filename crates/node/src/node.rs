@@ -393,10 +393,7 @@ impl Node {
                 self.mesh.connect(peers, replace, now);
                 Some(Reply::Done)
             }
-            Command::Forget(Forget { peers }) => {
-                let unknown = self.mesh.forget(&peers, now);
-                Some(Reply::Forgotten { unknown })
-            }
+            Command::Forget(it) => Some(self.forget(&it, now)),
             Command::Readdress(peers) => {
                 self.mesh.update_addresses(peers, now);
                 Some(Reply::Done)
@@ -431,9 +428,7 @@ impl Node {
                 self.tunnels.rotate_keys(now);
                 Some(Reply::Done)
             }
-            Command::RenewConnections => {
-                Some(Reply::Disconnected(self.mesh.renew_connections(now)))
-            }
+            Command::RenewConnections => Some(self.renew_connections(now)),
             Command::SetPassphrases(it) => Some(self.set_passphrases(it, now)),
             Command::Register(add) if !self.holds(&add) => Some(Reply::Names(Ok(0))),
             Command::AddName(add) | Command::Register(add) => {
@@ -479,6 +474,15 @@ impl Node {
             allocation.handle_running(containers, now);
         }
         Reply::Done
+    }
+
+    fn forget(&mut self, which: &Forget, now: Instant) -> Reply {
+        let unknown = self.mesh.forget(&which.peers, now);
+        Reply::Forgotten { unknown }
+    }
+
+    fn renew_connections(&mut self, now: Instant) -> Reply {
+        Reply::Disconnected(self.mesh.renew_connections(now))
     }
 
     fn set_passphrases(&mut self, to: SetPassphrases, now: Instant) -> Reply {

@@ -100,7 +100,7 @@ fn warn_while_the_dns_port_is_taken(place: &Place) {
     let taken = place
         .host
         .namespace
-        .within(|| std::net::UdpSocket::bind("0.0.0.0:53").unwrap());
+        .within(|| std::net::UdpSocket::bind("0.0.0.0:53").expect("the port is free"));
     place.host.launch(&[]);
     let warned = run();
     assert!(

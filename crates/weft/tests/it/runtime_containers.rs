@@ -51,15 +51,17 @@ const OWN_NETWORKS: &str = "Add one of Podman's own networks";
 /// Returns the id and the container of each health condition of doctor's check `podman`.
 fn doctor(node: &Node) -> Vec<String> {
     let diagnosis: api::doctor::Diagnosis =
-        serde_json::from_str(&node.answer("weft doctor --json").out).unwrap();
+        serde_json::from_str(&node.answer("weft doctor --json").out).expect("JSON");
     let check = diagnosis
         .checks
         .into_iter()
         .find(|it| it.name == "podman")
-        .unwrap();
+        .expect("doctor checks Podman");
     assert!(!check.skipped, "{}", check.note);
     let found = check.findings.iter();
-    Vec::from_iter(found.map(|it| format!("{} {}", it.id, it.what.split(' ').nth(1).unwrap())))
+    Vec::from_iter(
+        found.map(|it| format!("{} {}", it.id, it.what.split(' ').nth(1).expect("a name"))),
+    )
 }
 
 /// Runs the guide's lines for a container on two networks with names. The container `db` must be running.

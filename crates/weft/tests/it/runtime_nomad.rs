@@ -58,9 +58,11 @@ plugin "docker" {
 /// Boots a node with Nomad, which is not started.
 fn agent(host: &Host, nomad: &Path, role: &str) -> Node {
     let node = Node::boot(host).expect("it boots");
-    node.link(&[nomad.join("bin/nomad")]).unwrap();
+    node.link(&[nomad.join("bin/nomad")])
+        .expect("Nomad is linked");
     let settings = AGENT.replace("OWN", &host.address(0)) + role;
-    node.write("/etc/nomad.d/nomad.hcl", &settings).unwrap();
+    node.write("/etc/nomad.d/nomad.hcl", &settings)
+        .expect("written");
     node
 }
 
@@ -69,9 +71,9 @@ fn client(host: &Host, server: &Host, nomad: &Path, plugins: &Path) -> Node {
     let role = CLIENT.replace("SERVER", &server.address(0));
     let node = agent(host, nomad, &role.replace("PAUSE", PAUSE));
     node.start("dockerd", "dockerd --storage-driver vfs")
-        .unwrap();
+        .expect("Docker starts");
     let busybox = image::busybox(host.directory()).expect("an image is made");
-    node.wait("docker version").unwrap();
+    node.wait("docker version").expect("Docker answers");
     let pause = image::pause(host.directory()).expect("an image is made");
     node.run(&format!(
         "docker load -i {busybox:?}; docker tag {BUSYBOX} busybox:1.37; docker load -i {pause:?}
@@ -83,7 +85,7 @@ fn client(host: &Host, server: &Host, nomad: &Path, plugins: &Path) -> Node {
 
 fn start_nomad(node: &Node) {
     let agent = "sh -c 'echo $$ >/run/nomad.pid; exec nomad agent -config /etc/nomad.d'";
-    node.start("nomad", agent).unwrap();
+    node.start("nomad", agent).expect("Nomad starts");
 }
 
 fn allocations(host: &Host) -> Vec<String> {
@@ -101,7 +103,8 @@ fn lookup(host: &Host, name: &str) -> Vec<String> {
 
 /// Waits until each allocation of `web` has fetched a file from each, and has reached `db` by both of its names.
 fn assert_connected(node: &Node, web: &[String]) {
-    let listed: Value = serde_json::from_str(&node.run("nomad job allocs -json shop")).unwrap();
+    let listed: Value =
+        serde_json::from_str(&node.run("nomad job allocs -json shop")).expect("JSON");
     let listed = listed.as_array().expect("a list");
     assert_eq!(listed.len(), 3, "no allocation was replaced: {listed:#?}");
     let fetch = String::from_iter(
@@ -114,7 +117,7 @@ fn assert_connected(node: &Node, web: &[String]) {
             "nslookup shop-db.weave.local; nslookup postgres.weave.local",
         );
         node.wait(&format!("nomad alloc exec {id} sh -ec '{fetch}{names}'"))
-            .unwrap();
+            .expect("the allocations reach each other");
     }
 }
 
@@ -129,7 +132,7 @@ fn wait_released(host: &Host) {
 fn assert_doctor_reads_the_configuration(node: &Node) {
     node.run("sed -i 's/\"weave-net\"/&, \"MTU\": 1300/' /opt/cni/config/weave.conflist");
     let diagnosis: Diagnosis =
-        serde_json::from_str(&node.answer("weft doctor --json").out).unwrap();
+        serde_json::from_str(&node.answer("weft doctor --json").out).expect("JSON");
     let found = diagnosis.checks.into_iter().flat_map(|it| it.findings);
     let found = Vec::from_iter(found.filter(|it| it.id == "cni-misconfigured"));
     assert!(

@@ -30,7 +30,7 @@ fn only_add_waits_and_only_for_a_daemon_that_was_not_stopped_on_purpose() {
     wait_until("the daemon to end", || {
         site.host
             .supervisor_pid()
-            .or(site.host.daemon_pid())
+            .or_else(|| site.host.daemon_pid())
             .is_none()
     });
     let mut add = cni::start(
