@@ -72,7 +72,7 @@ pub(super) fn remedy(
             .filter_map(|member| seen().find(|it| it.0 == member.survey.peer.name));
         let addresses = Vec::from_iter(addresses.take(PEERS_SHOWN).map(|it| format!(" {}", it.1)));
         command += &if addresses.is_empty() {
-            " ADDRESS_OF_THIS_HOST".to_owned()
+            " ADDRESS_OF_A_REMAINING_HOST".to_owned()
         } else {
             addresses.concat()
         };
