@@ -15,6 +15,9 @@ const LINTS: [&str; 4] = [
     "undocumented_unsafe_blocks",
 ];
 
+/// The flags by which a build says where the standard library and the C library are.
+const LIBRARY_FLAGS: [&str; 3] = ["--sysroot=", "-Clink-arg=--sysroot=", "-Clink-arg=-B"];
+
 fn main() {
     for path in ["build.rs", "program", "src"] {
         println!("cargo::rerun-if-changed={path}");
@@ -39,8 +42,11 @@ fn main() {
         .args(["program/main.rs", "-o"])
         .arg(&program);
     if let Some(linker) = variable("RUSTC_LINKER") {
-        compiler.arg("-Clinker").arg(linker);
+        compiler.arg(format!("-Clinker={}", linker.display()));
     }
+    let flags = std::env::var("CARGO_ENCODED_RUSTFLAGS").unwrap_or_default();
+    let names_libraries = |flag: &&str| LIBRARY_FLAGS.iter().any(|it| flag.starts_with(it));
+    compiler.args(flags.split('\x1f').filter(names_libraries));
     let status = compiler
         .status()
         .expect("the compiler that cargo uses runs");
