@@ -5,13 +5,13 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use crate::apt::Apt;
 use crate::cargo::workspace_root;
-use crate::program::{command, find, output, search_path};
+use crate::program::{command, find, output};
 use crate::{Outcome, require};
 
 /// The release of Debian that the packages are taken from.
 const SUITE: &str = "forky";
-const KEYRING: &str = "/usr/share/keyrings/debian-archive-keyring.gpg";
 /// The file that says that a directory of conda-forge is complete. It cannot be renamed at the end, as the others are.
 const COMPLETE: &str = "complete";
 
@@ -28,6 +28,27 @@ enum Source {
     Debian(&'static [&'static str]),
     CondaForge(&'static [&'static str]),
 }
+
+/// The linter of GitHub's workflows in `bin`, with the one that it uses for shell lines.
+pub const ACTIONLINT: Bundle = Bundle {
+    title: "actionlint",
+    directory: "actionlint",
+    source: Source::CondaForge(&["actionlint", "shellcheck"]),
+};
+
+/// Syft in `bin`, which writes software bills of materials.
+pub const SYFT: Bundle = Bundle {
+    title: "Syft",
+    directory: "syft",
+    source: Source::CondaForge(&["syft=1"]),
+};
+
+/// The source of this toolchain's standard library, in `lib/rustlib/src/rust/library`.
+pub const RUST_SOURCE: Bundle = Bundle {
+    title: "the source of Rust's standard library",
+    directory: "rust-source",
+    source: Source::CondaForge(&[concat!("rust-src=", env!("CARGO_PKG_RUST_VERSION"))]),
+};
 
 /// Docker Engine with Compose and Buildx.
 pub const NEWER_ENGINE: Bundle = Bundle {
@@ -76,6 +97,13 @@ pub const KUBERNETES: Bundle = Bundle {
     ]),
 };
 
+/// Helm in `bin`.
+pub const HELM: Bundle = Bundle {
+    title: "Helm 4",
+    directory: "helm",
+    source: Source::CondaForge(&["kubernetes-helm=4"]),
+};
+
 /// etcd in `usr/bin`.
 pub const ETCD: Bundle = Bundle {
     title: "etcd",
@@ -100,6 +128,16 @@ impl Bundle {
                 .map_err(|error| error.trim().replace('\n', " | "))?;
         }
         Ok(self.find())
+    }
+
+    /// Like [`ensure`](Self::ensure), but a system without its source of packages is an error.
+    pub fn get(&self) -> Outcome<PathBuf> {
+        let tool = match self.source {
+            Source::Debian(_) => "Debian's apt-get",
+            Source::CondaForge(_) => "micromamba",
+        };
+        let why = || format!("cannot get {}: that needs {tool}", self.title);
+        self.ensure()?.ok_or_else(why)
     }
 
     /// Returns its directory. If it is missing, the test is skipped.
@@ -134,10 +172,8 @@ impl Bundle {
         println!("fetching {} into {}", self.title, root.display());
         let part = root.with_extension("part");
         let _ = fs::remove_dir_all(&part);
-        unpack(names, source, &part)?;
-        fs::rename(part.join("root"), &root).map_err(|error| error.to_string())?;
-        let _ = fs::remove_dir_all(part);
-        Ok(())
+        Apt::new(&root.with_extension("apt"), None, &[(source, SUITE)])?.unpack(names, &part)?;
+        fs::rename(part, &root).map_err(|error| error.to_string())
     }
 
     fn fetch_conda(&self, names: &[&str], micromamba: &Path) -> Outcome<()> {
@@ -183,49 +219,4 @@ fn debian_source() -> Option<String> {
         let _ = apt(&["-qq", "update"]);
         find()
     })
-}
-
-/// Downloads the packages and unpacks them into `root` of a directory.
-fn unpack(names: &[&str], address: &str, directory: &Path) -> Outcome<()> {
-    let make = |part: &str| {
-        let path = directory.join(part);
-        fs::create_dir_all(&path).map_err(|error| format!("{}: {error}", path.display()))?;
-        Ok::<_, String>(path)
-    };
-    let [state, cache, packages, root] = ["state", "cache", "packages", "root"].map(make);
-    let (state, cache, packages, root) = (state?, cache?, packages?, root?);
-    let sources = directory.join("sources.list");
-    let line = format!("deb [signed-by={KEYRING}] {address} {SUITE} main\n");
-    fs::write(&sources, line).map_err(|error| error.to_string())?;
-    let apt = |words: &[&str]| {
-        let mut command = Command::new("apt-get");
-        for (name, path) in [
-            ("Dir::State", &state),
-            ("Dir::Cache", &cache),
-            ("Dir::Etc::sourcelist", &sources),
-        ] {
-            command.arg("-o").arg(format!("{name}={}", path.display()));
-        }
-        command
-            .args(["-o", "Dir::Etc::sourceparts=-"])
-            .args(["-o", "Dir::State::status=/var/lib/dpkg/status"])
-            .args(["-o", "APT::Sandbox::User=root"])
-            .args(["-o", "Acquire::Languages=none", "-qq"])
-            .args(words)
-            .current_dir(&packages);
-        output(&mut command)
-    };
-    apt(&["update"])?;
-    apt(&[&["download"][..], names].concat())?;
-    for entry in fs::read_dir(&packages).map_err(|error| error.to_string())? {
-        let package = entry.map_err(|error| error.to_string())?.path();
-        output(
-            Command::new("dpkg-deb")
-                .arg("-x")
-                .arg(package)
-                .arg(&root)
-                .env("PATH", search_path()),
-        )?;
-    }
-    Ok(())
 }

@@ -61,31 +61,17 @@ pub fn build_release() -> Outcome<PathBuf> {
     build_weft("release")
 }
 
-/// Builds one that needs no library, and has no trace of where it was built; says where it is.
-pub fn build_static() -> Outcome<PathBuf> {
-    println!("building weft, static");
-    build_with(
-        "release",
-        &[
-            "-Ctarget-feature=+crt-static",
-            "-Clink-arg=-Wl,--build-id=none",
-        ],
-    )
-}
-
 /// Builds the binary, with cargo saying what it is at, and says where it is.
 pub fn build_weft(profile: &str) -> Outcome<PathBuf> {
-    build_with(profile, &[])
+    build_weft_with(cargo(&["build", "--profile", profile]))
 }
 
-/// The flags are for the last crate alone, so all others are shared.
-fn build_with(profile: &str, flags: &[&str]) -> Outcome<PathBuf> {
-    let output = cargo(&["rustc", "--bin", "weft"])
-        .args(["--profile", profile, "--package", "weft"])
+/// Builds the binary with a prepared `cargo build`, and returns its path.
+pub fn build_weft_with(mut build: Command) -> Outcome<PathBuf> {
+    let output = build
+        .args(["--package", "weft", "--bin", "weft"])
         // What is wrong is for people, on standard error.
         .arg("--message-format=json-render-diagnostics")
-        .arg("--")
-        .args(flags)
         .stderr(Stdio::inherit())
         .output()
         .map_err(|error| format!("cargo: {error}"))?;

@@ -78,7 +78,7 @@ pub fn pause(directory: &Path) -> Outcome<PathBuf> {
     )
 }
 
-/// Builds the archive of [`WEFT`]. Unlike the image of `cargo xtask package`, it takes a binary that is not static.
+/// Builds the archive of [`WEFT`]. Unlike the image of `cargo xtask package`, it is made of this machine's files, and so needs no download.
 pub fn weft(directory: &Path, program: &Path) -> Outcome<PathBuf> {
     let root = directory.join("weft-image");
     add_firewall(&root)?;

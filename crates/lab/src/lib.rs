@@ -21,6 +21,7 @@
 //! need only the standard library, because `xtask` uses them and a fresh clone waits for it to build.
 //! The feature `harness` adds `Lab` and the helpers that fail a test when something goes wrong.
 
+pub mod apt;
 pub mod bundle;
 pub mod cargo;
 pub mod chance;

@@ -9,6 +9,8 @@ use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
 use std::process::{Command, ExitStatus};
 
+use crate::Outcome;
+use crate::apt::KEYRING;
 use crate::program::{find, search_path};
 
 /// A program and the Debian package that brings it.
@@ -112,14 +114,45 @@ pub const FOR_KERNELS: &[Program] = &[
     program("qemu-system-x86_64", "qemu-system-x86"),
 ];
 
-/// What `package` drives, and puts into the image.
+/// What boots Debian with its own programs in an emulator, for either architecture.
+pub const FOR_EMULATED_SYSTEMS: &[Program] = &[
+    program("ip", "iproute2"),
+    program("busybox", "busybox-static"),
+    program("depmod", "kmod"),
+    program(KEYRING, "debian-archive-keyring"),
+    program("qemu-system-x86_64", "qemu-system-x86"),
+    program("qemu-system-aarch64", "qemu-system-arm"),
+];
+
+/// What builds for arm64 on another machine, and runs the result.
+pub const FOR_ARM64: &[Program] = &[
+    program("aarch64-linux-gnu-gcc", "gcc-aarch64-linux-gnu"),
+    program(
+        "/usr/aarch64-linux-gnu/include/stdio.h",
+        "libc6-dev-arm64-cross",
+    ),
+    program("qemu-aarch64", "qemu-user"),
+];
+
+/// What builds for x86-64 on another machine, and runs the result.
+pub const FOR_AMD64: &[Program] = &[
+    program("x86_64-linux-gnu-gcc", "gcc-x86-64-linux-gnu"),
+    program(
+        "/usr/x86_64-linux-gnu/include/stdio.h",
+        "libc6-dev-amd64-cross",
+    ),
+    program("qemu-x86_64", "qemu-user"),
+];
+
+/// What `package` drives.
 pub const FOR_PACKAGES: &[Program] = &[
     program("dpkg-deb", "dpkg"),
     program("objcopy", "binutils"),
-    program("modprobe", "kmod"),
-    program("nft", "nftables"),
-    program("iptables", "iptables"),
+    program("curl", "curl"),
 ];
+
+/// What `release` drives besides.
+pub const FOR_RELEASE: &[Program] = &[program("rpmbuild", "rpm")];
 
 /// What `package --check` drives.
 pub const FOR_PACKAGE_CHECKS: &[Program] = &[
@@ -168,6 +201,14 @@ pub fn ensure(programs: &[Program]) -> Vec<&'static str> {
         .map(|p| p.name)
         .filter(|name| find(name).is_none())
         .collect()
+}
+
+/// Installs what is missing, or fails with the names of the programs.
+pub fn require(programs: &[Program]) -> Outcome<()> {
+    match ensure(programs).as_slice() {
+        [] => Ok(()),
+        missing => Err(format!("please install: {}", missing.join(" "))),
+    }
 }
 
 /// Whether we may make namespaces.

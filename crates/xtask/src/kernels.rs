@@ -19,15 +19,16 @@ use std::process::{Command, ExitCode, Stdio};
 
 use lab::weaver::{self, Launch, Setting, VARIABLE as PEER};
 
+use crate::architecture::Architecture;
 use crate::options::{Options, exit_code};
-use guest::{Guest, Load};
+use guest::Load;
 use lab::Outcome;
 use lab::cargo::build_release;
 use lab::polling::Stopwatch;
 use lab::program::own_program;
 use lab::setup;
 
-pub(crate) use guest::MIRROR;
+pub(crate) use guest::Guest;
 
 /// What is tried, in the words of a shell.
 const SCRIPT: &str = include_str!("kernels/hosts.sh");
@@ -46,7 +47,7 @@ const NAMES: [&str; 6] = [
     "takeover",
 ];
 /// What stands in front of those with cables.
-const LINE: &str = include_str!("kernels/line.sh");
+pub(crate) const LINE: &str = include_str!("kernels/line.sh");
 const MIXED: usize = 1;
 /// No kernel may take longer, in seconds, time asleep not counted; emulation is slow.
 const TIME_MAX: u64 = 1200;
@@ -137,10 +138,7 @@ impl Plan {
         if let Some(unknown) = self.only.iter().find(|asked| !known(asked)) {
             return Err(format!("there is no kernel {unknown} to try"));
         }
-        let missing = setup::ensure(setup::FOR_KERNELS);
-        if !missing.is_empty() {
-            return Err(format!("please install: {}", missing.join(" ")));
-        }
+        setup::require(setup::FOR_KERNELS)?;
         if !setup::is_root() {
             return Err("network namespaces need root; please run it with sudo".to_owned());
         }
@@ -156,7 +154,7 @@ impl Plan {
         }
         for (version, suite) in DEBIAN.iter().filter(|(version, _)| self.wants(version)) {
             println!("\n== kernel {version} of Debian {suite}, emulated");
-            let guest = Guest::get(version, suite)?;
+            let guest = Guest::get(Architecture::Amd64, version, suite)?;
             let paths = format!("{LINE}\n{PATHS}");
             for (name, script, asleep) in [("hosts", SCRIPT, self.asleep), ("paths", &paths, 0)] {
                 if self.runs(name) {
@@ -167,9 +165,7 @@ impl Plan {
             if self.runs("snapshot") {
                 let script = format!("{LINE}\n{SNAPSHOT}");
                 let machine = guest.command(&Load::new(&script, &weft, &xtask), 0)?;
-                let mut outside = on_this_machine(&script, &weft, &xtask);
-                outside.arg("sh").arg(machine.get_program());
-                reports.push(run_script(outside.args(machine.get_args()))?);
+                reports.push(run_script(&mut outside(&script, &weft, &machine))?);
             }
         }
         if self.wants(DEBIAN[MIXED].0) {
@@ -185,7 +181,7 @@ impl Plan {
     /// The scripts that have another's program as a peer, on one kernel.
     fn run_with_peers(&self, weft: &Path, xtask: &Path) -> Outcome<Vec<Report>> {
         let (version, suite) = DEBIAN[MIXED];
-        let (guest, mut reports) = (Guest::get(version, suite)?, Vec::new());
+        let (guest, mut reports) = (Guest::get(Architecture::Amd64, version, suite)?, Vec::new());
         if self.runs("wireguard") {
             println!("\n== with the WireGuard of kernel {version}, emulated");
             reports.push(run_script(
@@ -241,6 +237,23 @@ fn on_this_machine(script: &str, weft: &Path, xtask: &Path) -> Command {
         .env("WEFT", weft)
         .env("XTASK", xtask);
     command
+}
+
+/// Returns the command for the half of a script that runs on this machine, and starts the emulated one.
+fn outside(script: &str, weft: &Path, machine: &Command) -> Command {
+    let mut command = on_this_machine(script, weft, Path::new(&own_program()));
+    command
+        .arg("sh")
+        .arg(machine.get_program())
+        .args(machine.get_args());
+    command
+}
+
+/// Runs such a script, and fails unless it passes.
+pub(crate) fn run_around(script: &str, weft: &Path, machine: &Command) -> Outcome<()> {
+    let report = run_script(&mut outside(script, weft, machine))?;
+    println!("{report}");
+    report.failure.map_or(Ok(()), Err)
 }
 
 /// A program that is ended when it takes too long, and gets an interrupt from the terminal as we do.

@@ -1,18 +1,22 @@
-//! Repository commands: `cargo xtask check|tidy|bpf|test|demo|dist|package|fuzz|bench`.
+//! Repository commands: `cargo xtask check|tidy|bpf|test|demo|dist|package|release|fuzz|bench`.
 //!
 //! Depends on next to nothing but the standard library, so that it builds in seconds on a fresh clone.
 //! Benchmarks and long trials are in the crate `bench`, which is built only when `bench` is called.
 #![expect(clippy::print_stdout, reason = "a command line tool talks to its user")]
 
+mod architecture;
 mod bench;
 mod bpf;
 mod check;
 mod demo;
 mod dist;
+mod emulated;
 mod fuzz;
 mod kernels;
 mod options;
 mod package;
+mod pins;
+mod release;
 mod suite;
 mod tidy;
 
@@ -31,6 +35,12 @@ usage: cargo xtask <command>
   package [--check] [--weft PATH] [--into DIRECTORY]
                        a package for Debian and Ubuntu and an image for Docker, of a static binary, in target/dist.
                        --check: lintian; installed, upgraded and purged in a fresh Debian 11; a second build is equal
+  release [--image REPOSITORY] [--tag vVERSION] [--check] [--amd64 PATH] [--arm64 PATH]
+                       all files of a release for amd64 and arm64, in target/dist/release. --image: the image's
+                       name in the manifests and the chart. --tag: fail unless the sources are ready for that tag.
+                       --check: install each file and send traffic. --amd64, --arm64: use these static binaries
+  release --update-pins
+                       pin Debian's current packages in packaging/packages.lock
   check                formatting, tidy and Clippy
   test [--quick] [WORD]...
                        every test there is, or those of the crates and with the names that the words select; ends
@@ -43,6 +53,9 @@ usage: cargo xtask <command>
                        Weave Net's router, the scripts also mix both in one network (on 6.1) and migrate Weave Net
                        peers. The kernel's WireGuard is also a peer of `weft wg`. --script: only
                        that one of crates/xtask/src/kernels
+  test --arm64 [--only unit|machine] [--weft PATH] [--peer PATH]
+                       builds for arm64, runs the unit tests under qemu-user, and boots an emulated arm64 machine
+                       that joins peers on this one; --weft is the static arm64 binary, --peer that of the peers
   bench NAME [OPTION]...
                        a benchmark or a long trial; without a name it lists them, and
                        `bench NAME --help` lists the options of one
@@ -60,6 +73,7 @@ fn main() -> ExitCode {
         ["demo", plan @ ..] => demo::run_demo(plan),
         ["dist", plan @ ..] => dist::run_dist(plan),
         ["package", plan @ ..] => package::run_package(plan),
+        ["release", plan @ ..] => release::run(plan),
         ["fuzz", plan @ ..] => fuzz::run_fuzz(plan),
         ["bench", rest @ ..] => bench::run(rest),
         ["check"] => check::run(),
@@ -71,6 +85,7 @@ fn main() -> ExitCode {
             ExitCode::SUCCESS
         }
         ["test", "--vm", plan @ ..] => kernels::run_kernels(plan),
+        ["test", "--arm64", plan @ ..] => emulated::run_arm64(plan),
         ["test", only @ ..] => suite::run(only),
         _ => {
             match words.first().and_then(|word| bench::new_name(word)) {

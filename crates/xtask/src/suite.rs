@@ -5,7 +5,7 @@
 
 mod report;
 mod timing;
-mod tools;
+pub(crate) mod tools;
 
 use std::fs;
 use std::path::{Path, PathBuf};

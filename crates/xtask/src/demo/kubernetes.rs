@@ -4,6 +4,7 @@ use std::path::Path;
 
 use super::Wish;
 use super::text::{confirm, say, show_command, show_output};
+use lab::bundle::Bundle;
 use lab::image::{BUSYBOX, WEFT};
 use lab::kubernetes::{BUNDLES, Cluster};
 use lab::testbed::Testbed;
@@ -11,25 +12,12 @@ use lab::{Outcome, setup};
 
 /// Installs what the cluster needs.
 pub(super) fn install() -> Outcome<()> {
-    let missing = setup::ensure(setup::FOR_KUBERNETES);
-    if !missing.is_empty() {
-        return Err(format!("please install: {}", missing.join(" ")));
-    }
-    Ok(())
+    setup::require(setup::FOR_KUBERNETES)
 }
 
 /// Plays all of it.
 pub(super) fn tell(wish: &Wish, weft: &Path) -> Outcome<()> {
-    let mut bundles = Vec::new();
-    for bundle in BUNDLES {
-        let why = || {
-            format!(
-                "cannot get {}: that needs Debian's apt-get, and micromamba for conda-forge",
-                bundle.wanted()
-            )
-        };
-        bundles.push(bundle.ensure()?.ok_or_else(why)?);
-    }
+    let bundles: Vec<_> = BUNDLES.iter().map(Bundle::get).collect::<Outcome<_>>()?;
     say(
         "A control plane and three nodes of Kubernetes start in namespaces on this machine. They have no pod network yet.",
     );

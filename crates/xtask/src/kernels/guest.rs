@@ -9,7 +9,9 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use super::limited;
+use crate::architecture::Architecture;
 use lab::Outcome;
+use lab::apt::{Apt, MIRROR};
 use lab::cargo::workspace_root;
 use lab::program::output as run;
 use lab::program::{find, libraries, search_path};
@@ -17,15 +19,12 @@ use lab::program::{find, libraries, search_path};
 /// What turns a kernel into a system.
 const INIT: &str = include_str!("init.sh");
 
-pub(crate) const MIRROR: &str = "http://deb.debian.org/debian";
-const KEYRING: &str = "/usr/share/keyrings/debian-archive-keyring.gpg";
-
 /// Of a kernel's package, what is needed.
 const PARTS: [&str; 13] = [
     "*/boot/vmlinuz-*",
     "*/modules.builtin*",
     "*/modules.order",
-    "*/kernel/arch/x86/crypto/*",
+    "*/kernel/arch/*/crypto/*",
     "*/kernel/crypto/*",
     "*/kernel/lib/*",
     "*/kernel/net/*",
@@ -95,25 +94,30 @@ impl<'a> Load<'a> {
 }
 
 /// One of Debian's kernels, ready to be started.
-pub(super) struct Guest {
+pub(crate) struct Guest {
+    architecture: Architecture,
     directory: PathBuf,
 }
 
 impl Guest {
     /// The newest patch of a kernel that a release has, or the one that was fetched earlier with the same parts.
-    pub(super) fn get(version: &str, suite: &str) -> Outcome<Self> {
-        let directory = workspace_root().join("target/vm").join(version);
+    pub(crate) fn get(architecture: Architecture, version: &str, suite: &str) -> Outcome<Self> {
+        let directory =
+            workspace_root().join(format!("target/vm/{version}-{}/files", architecture.name()));
         let parts = PARTS.join("\n");
         if !fs::read_to_string(directory.join(TAKEN)).is_ok_and(|taken| taken == parts) {
             println!("    fetching it into {}", directory.display());
             let part = directory.with_extension("part");
             let _ = fs::remove_dir_all(&part);
-            fetch(&part, version, suite)?;
+            fetch(&part, architecture, version, suite)?;
             explain(&part, fs::write(part.join(TAKEN), parts))?;
             let _ = fs::remove_dir_all(&directory);
             explain(&part, fs::rename(&part, &directory))?;
         }
-        Ok(Self { directory })
+        Ok(Self {
+            architecture,
+            directory,
+        })
     }
 
     /// Starts it; it runs the script, says the outcome on its console, and turns itself off.
@@ -123,18 +127,38 @@ impl Guest {
         let copied = fs::copy(self.directory.join(MODULES), &memory);
         explain(&memory, copied)?;
         pack_programs(&self.directory.join("programs"), &memory, load)?;
-        let mut command = limited("qemu-system-x86_64", asleep);
+        Ok(self.emulator(asleep))
+    }
+
+    /// Like [`command`](Self::command), but the machine has the files of a directory in place of this machine's programs.
+    pub(crate) fn command_with_system(&self, root: &Path, script: &str) -> Outcome<Command> {
+        let memory = self.directory.join(MEMORY);
+        explain(&memory, fs::copy(self.directory.join(MODULES), &memory))?;
+        pack_with_script(root, &memory, script)?;
+        Ok(self.emulator(0))
+    }
+
+    fn emulator(&self, asleep: u64) -> Command {
+        let (board, processor, console) = match self.architecture {
+            Architecture::Amd64 => ("pc", "max", "ttyS0"),
+            // The core of many cloud servers. `max` has pointer authentication, which is very slow to emulate.
+            Architecture::Arm64 => ("virt", "neoverse-n1", "ttyAMA0"),
+        };
+        let memory = self.directory.join(MEMORY);
+        let mut command = limited(
+            &format!("qemu-system-{}", self.architecture.machine()),
+            asleep,
+        );
         command
             .args([
                 "-accel",
                 "tcg,thread=multi",
+                "-machine",
+                board,
                 "-cpu",
-                "max",
-                "-smp",
-                "2",
-                "-m",
-                "2G",
+                processor,
             ])
+            .args(["-smp", "2", "-m", "2G"])
             .args(["-display", "none", "-monitor", "none", "-serial", "stdio"])
             .args(["-nic", "none", "-no-reboot", "-kernel"])
             .arg(self.directory.join("kernel"))
@@ -143,9 +167,9 @@ impl Guest {
             .arg("-append")
             // What the kernel does not know is the environment of its first process.
             .arg(format!(
-                "console=ttyS0 quiet loglevel=1 panic=-1 rdinit=/init ASLEEP={asleep}"
+                "console={console} quiet loglevel=1 panic=-1 rdinit=/init ASLEEP={asleep}"
             ));
-        Ok(command)
+        command
     }
 }
 
@@ -154,55 +178,29 @@ fn explain<T>(path: &Path, result: io::Result<T>) -> Outcome<T> {
 }
 
 /// Downloads a kernel and leaves `kernel` and `modules.cpio` in a directory.
-fn fetch(directory: &Path, version: &str, suite: &str) -> Outcome<()> {
-    let lists = directory.join("lists/partial");
-    explain(&lists, fs::create_dir_all(&lists))?;
-    let sources = directory.join("sources.list");
-    let line = format!("deb [signed-by={KEYRING}] {MIRROR} {suite} main\n");
-    explain(&sources, fs::write(&sources, line))?;
-    // Sources, lists and cache of its own: nothing of the system's is read or changed.
-    let apt = |program: &str, words: &[&str]| {
-        let mut command = Command::new(program);
-        for (name, part) in [
-            ("Dir::Etc::sourcelist", "sources.list"),
-            ("Dir::State::lists", "lists"),
-            ("Dir::Cache", "cache"),
-        ] {
-            let path = directory.join(part);
-            command.arg("-o").arg(format!("{name}={}", path.display()));
-        }
-        command
-            .args(["-o", "Dir::Etc::sourceparts=/dev/null"])
-            .args(["-o", "Dir::State::status=/dev/null"])
-            .args([
-                "-o",
-                "APT::Architecture=amd64",
-                "-o",
-                "APT::Sandbox::User=root",
-            ])
-            .args(["-o", "Acquire::Languages=none"])
-            .args(words)
-            .current_dir(directory);
-        run(&mut command)
-    };
-    apt("apt-get", &["update", "-qq"])?;
-    let names = apt(
+fn fetch(directory: &Path, architecture: Architecture, version: &str, suite: &str) -> Outcome<()> {
+    let apt = Apt::new(
+        &directory.join("apt"),
+        Some(architecture.name()),
+        &[(MIRROR, suite)],
+    )?;
+    let names = apt.run(
         "apt-cache",
         &["pkgnames", &format!("linux-image-{version}.")],
     )?;
-    let name = newest(&names).ok_or_else(|| format!("Debian {suite} has no kernel {version}"))?;
-    apt("apt-get", &["download", "-qq", name])?;
-    unpack(directory, name)?;
-    for part in ["lists", "cache", "root"] {
-        let _ = fs::remove_dir_all(directory.join(part));
+    let name = newest(&names, architecture)
+        .ok_or_else(|| format!("Debian {suite} has no kernel {version}"))?;
+    for package in apt.download(&[name])? {
+        unpack(directory, &package, name)?;
     }
+    let _ = fs::remove_dir_all(directory.join("root"));
     Ok(())
 }
 
 /// Of packages of kernels, one in a line, the newest that is of no flavour such as `cloud` or `rt`.
-fn newest(names: &str) -> Option<&str> {
+fn newest(names: &str, architecture: Architecture) -> Option<&str> {
     let is_plain = |name: &&str| {
-        let release = name.strip_suffix("-amd64");
+        let release = name.strip_suffix(&format!("-{}", architecture.name()));
         release.is_some_and(|release| release.ends_with(|last: char| last.is_ascii_digit()))
     };
     let numbers = |name: &&str| -> Vec<u32> {
@@ -212,14 +210,13 @@ fn newest(names: &str) -> Option<&str> {
     names.lines().filter(is_plain).max_by_key(numbers)
 }
 
-fn unpack(directory: &Path, name: &str) -> Outcome<()> {
-    let package = only_file(directory, name)?;
+fn unpack(directory: &Path, package: &Path, name: &str) -> Outcome<()> {
     let root = directory.join("root");
     explain(&root, fs::create_dir_all(&root))?;
     let mut archive = Command::new("dpkg-deb");
     archive
         .arg("--fsys-tarfile")
-        .arg(&package)
+        .arg(package)
         .stdout(Stdio::piped());
     let mut archive = archive
         .spawn()
@@ -231,7 +228,6 @@ fn unpack(directory: &Path, name: &str) -> Outcome<()> {
     let unpacked = run(tar.args(PARTS).current_dir(&root).stdin(bytes));
     let _ = archive.wait();
     unpacked?;
-    explain(&package, fs::remove_file(&package))?;
     let kernel = only_file(&root.join("boot"), "vmlinuz-")?;
     explain(&kernel, fs::rename(&kernel, directory.join("kernel")))?;
     // Some versions of kmod look here.
@@ -270,7 +266,13 @@ fn pack_programs(root: &Path, archive: &Path, load: &Load<'_>) -> Outcome<()> {
             add(&library, &library.to_string_lossy())?;
         }
     }
-    for (name, text) in [("init", INIT), ("script.sh", load.script)] {
+    pack_with_script(root, archive, load.script)?;
+    explain(root, fs::remove_dir_all(root))
+}
+
+/// Adds a directory to an archive, together with the first process and the script that it runs.
+fn pack_with_script(root: &Path, archive: &Path, script: &str) -> Outcome<()> {
+    for (name, text) in [("init", INIT), ("script.sh", script)] {
         let path = root.join(name);
         explain(&path, fs::write(&path, text))?;
         explain(
@@ -278,8 +280,7 @@ fn pack_programs(root: &Path, archive: &Path, load: &Load<'_>) -> Outcome<()> {
             fs::set_permissions(&path, Permissions::from_mode(0o755)),
         )?;
     }
-    pack(root, archive)?;
-    explain(root, fs::remove_dir_all(root))
+    pack(root, archive)
 }
 
 /// Adds all of a directory to an archive, which may hold others already.
@@ -309,6 +310,9 @@ mod tests {
             "16+deb13-amd64-dbg",
         ];
         let names = ends.map(|end| format!("linux-image-6.18.{end}"));
-        assert_eq!(newest(&names.join("\n")), Some(names[1].as_str()));
+        assert_eq!(
+            newest(&names.join("\n"), Architecture::Amd64),
+            Some(names[1].as_str())
+        );
     }
 }

@@ -1,7 +1,7 @@
 #!/bin/sh
 # The first process of an emulated machine: makes a system of it, and runs the script on its kernel. Everything
 # there is was packed into the memory that the kernel started with.
-export PATH=/bin:/sbin:/applets HOME=/
+export PATH=/bin:/sbin:/usr/bin:/usr/sbin:/applets HOME=/
 /bin/busybox mkdir -p /applets /dev /etc /proc /run /sys /tmp /var
 /bin/busybox --install -s /applets
 mount -t proc proc /proc

@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use lab::program::{command, in_front_of, output};
 
 use super::tree::{Tree, about};
-use crate::kernels::MIRROR;
 use lab::Outcome;
+use lab::apt::MIRROR;
 use lab::cargo::cargo;
 use lab::cargo::workspace_root;
 
@@ -33,7 +33,7 @@ const TRIAL: &str = r#"
     ldd --version | sed 1q
 "#;
 
-pub(super) fn lint(package: &Path) -> Outcome<()> {
+pub(crate) fn lint(package: &Path) -> Outcome<()> {
     output(
         command("lintian")
             .args(["--allow-root", "--fail-on", "error,warning"])
@@ -43,7 +43,7 @@ pub(super) fn lint(package: &Path) -> Outcome<()> {
     Ok(())
 }
 
-pub(super) fn install_in_fresh_root(package: &Path, beside: &Path) -> Outcome<()> {
+pub(crate) fn install_in_fresh_root(package: &Path, beside: &Path) -> Outcome<()> {
     let root = Tree::new(beside.join(OLDEST))?;
     let mut fill = command("debootstrap");
     fill.args(["--variant=minbase", "--include=nftables,iproute2", OLDEST])

@@ -1,132 +1,114 @@
-//! The image for Docker and Podman: one layer on nothing, as an archive that they `load`. No engine and no registry is asked.
+//! The container image: one layer of Weft and the pinned packages. Building it needs no engine, no registry and no emulator.
 
-use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
-use lab::program::{command, find, libraries, output};
+use lab::program::{command, libraries, output};
+use lab::{Outcome, apt};
 
+use super::IMAGE;
 use super::tree::{Origin, Tree, VERSION, about};
-use lab::Outcome;
+use crate::pins::{BASE, Pins, sha256};
 
-/// What the daemon calls, of this machine's packages.
-const PROGRAMS: [&str; 8] = [
-    "nft",
-    "iptables",
-    "iptables-nft",
-    "iptables-legacy",
-    "iptables-restore",
-    "iptables-nft-restore",
-    "iptables-legacy-restore",
-    "modprobe",
+/// Removes what no program of the image reads. The licences stay.
+const TRIM: &str = "
+    find usr/share/doc ! -type d ! -name copyright ! -path '*/weft/*' ! -type l -delete
+    find usr/share/doc -type d -empty -delete
+    rm -rf usr/share/man usr/share/lintian usr/share/bash-completion usr/share/initramfs-tools
+    rm -rf usr/lib/*/gconv usr/lib/*/engines-3 usr/lib/*/libssl.so.* lib/systemd etc/init.d etc/nftables.conf";
+
+/// Debian makes the first four when it installs the package.
+const LINKS: [(&str, &str); 6] = [
+    ("usr/sbin/ip6tables", "ip6tables-nft"),
+    ("usr/sbin/ip6tables-restore", "ip6tables-nft-restore"),
+    ("usr/sbin/iptables", "iptables-nft"),
+    ("usr/sbin/iptables-restore", "iptables-nft-restore"),
+    ("etc/os-release", "../usr/lib/os-release"),
+    ("var/run", "../run"),
 ];
-/// Texts that the notices of Debian's packages refer to.
-const LICENCES: &str = "/usr/share/common-licenses";
 
-/// Writes it into a directory, and says what it is called.
-pub(super) fn build(shared: &Tree, origin: &Origin, into: &Path) -> Outcome<PathBuf> {
-    let (layer, archive) = (shared.branch("layer")?, Tree::new(into.join("image"))?);
-    fill(&layer)?;
-    warn_about_nft()?;
-    pack(&layer, origin, &archive.place("layer.tar")?)?;
-    let digest = archive.shell("sha256sum layer.tar | head -c 64")?;
-    let (created, architecture) = (origin.date("+%FT%TZ")?, &origin.architecture);
-    let config = format!(
-        r#"{{"created":"{created}","os":"linux","architecture":"{architecture}",
-            "config":{{"Entrypoint":["weft"],"Cmd":["help"],"Env":["PATH=/usr/bin:/usr/sbin"]}},
-            "rootfs":{{"type":"layers","diff_ids":["sha256:{digest}"]}}}}"#
-    );
-    archive.write("config.json", config)?;
-    let manifest = format!(
-        r#"[{{"Config":"config.json","RepoTags":["weft:{VERSION}","weft:latest"],"Layers":["layer.tar"]}}]"#
-    );
-    archive.write("manifest.json", manifest)?;
-    let file = into.join("weft-image.tar");
-    pack(&archive, origin, &file).map(|()| file)
+/// The image for one architecture.
+pub(crate) struct Image<'a> {
+    pub(crate) origin: &'a Origin,
+    /// Its file system.
+    pub(crate) root: Tree,
+    /// `config.json` and `layer.tar`.
+    pub(crate) parts: Tree,
 }
 
-/// Warns if the image would crash other programs on a Kubernetes node (kubernetes/kubernetes#136786).
-fn warn_about_nft() -> Outcome<()> {
-    let version = output(command("nft").arg("--version"))?;
-    let numbers = version.split(|c: char| !c.is_ascii_digit());
-    let numbers = Vec::from_iter(numbers.filter_map(|it| it.parse::<u32>().ok()).take(3));
-    if numbers[..] >= [1, 1, 2][..] {
-        eprintln!(
-            "warning: the image has {}, whose sets crash older versions of nft; for Kubernetes, build it on Debian 12",
-            version.trim()
+impl<'a> Image<'a> {
+    pub(crate) fn new(core: &Tree, origin: &'a Origin, pins: &Pins) -> Outcome<Self> {
+        let architecture = origin.architecture.name();
+        let root = core.branch(&format!("root-{architecture}"))?;
+        let parts = Tree::new(core.0.with_file_name(format!("image-{architecture}")))?;
+        for (name, package) in pins.of_image(origin.architecture)? {
+            add_package(&root, name, &package)?;
+        }
+        root.shell(TRIM)?;
+        for (name, target) in LINKS {
+            about(&root.0, symlink(target, root.place(name)?))?;
+        }
+        about(&root.0, fs::create_dir_all(root.0.join("run")))?;
+        lab::image::add_weave_command(&root.0, "/usr/bin/weft")?;
+        // The tests package a binary that is not static, and that needs the libraries of the machine that built it.
+        for library in libraries(&root.0.join("usr/bin/weft")) {
+            root.copy(&library, &library.to_string_lossy())?;
+        }
+
+        let layer = parts.place("layer.tar")?;
+        root.pack(origin, &layer)?;
+        let (created, digest) = (origin.date("+%FT%TZ")?, sha256(&layer)?);
+        let config = format!(
+            r#"{{"created":"{created}","os":"linux","architecture":"{architecture}",
+            "config":{{"Entrypoint":["weft"],"Cmd":["help"],"Env":["PATH=/usr/bin:/usr/sbin:/bin:/sbin"],
+                "Labels":{{"org.opencontainers.image.title":"Weft","org.opencontainers.image.version":"{VERSION}"}}}},
+            "rootfs":{{"type":"layers","diff_ids":["sha256:{digest}"]}},"history":[{{"created":"{created}"}}]}}"#
         );
+        parts.write("config.json", config)?;
+        Ok(Self {
+            origin,
+            root,
+            parts,
+        })
     }
-    Ok(())
+
+    /// Writes the archive for `docker load` into a directory, and returns its path.
+    pub(crate) fn save_for_docker(&self, repository: &str, into: &Path) -> Outcome<PathBuf> {
+        let archive = self.parts.branch("docker")?;
+        let manifest = format!(
+            r#"[{{"Config":"config.json","RepoTags":["{repository}:{VERSION}","{IMAGE}:latest"],"Layers":["layer.tar"]}}]"#
+        );
+        archive.write("manifest.json", manifest)?;
+        let file = into.join(format!(
+            "weft-image-{}.tar.gz",
+            self.origin.architecture.name()
+        ));
+        archive.pack(self.origin, &file).map(|()| file)
+    }
 }
 
-fn fill(layer: &Tree) -> Outcome<()> {
-    let mut programs = Vec::new();
-    for name in PROGRAMS {
-        let program = find(name).ok_or_else(|| format!("please install {name}"))?;
-        layer.copy(&program, &format!("usr/sbin/{name}"))?;
-        programs.push(program);
+/// Unpacks a package, and records it where scanners look in images without dpkg.
+fn add_package(root: &Tree, name: &str, package: &Path) -> Outcome<()> {
+    if name == BASE {
+        let all = Tree::new(root.0.with_extension(BASE))?;
+        apt::unpack(package, &all.0)?;
+        let mut copy = command("cp");
+        copy.args([
+            "-a",
+            "--parents",
+            "usr/lib/os-release",
+            "etc/debian_version",
+        ]);
+        copy.args([
+            "usr/share/common-licenses",
+            "usr/share/doc/base-files/copyright",
+        ]);
+        output(copy.arg(&root.0).current_dir(&all.0))?;
+    } else {
+        apt::unpack(package, &root.0)?;
     }
-    // Each match and target of iptables is a library that it loads by name.
-    let listed = output(command("dpkg-query").args(["--listfiles", "iptables"]))?;
-    let parts = listed
-        .lines()
-        .filter(|path| path.contains("/xtables/libxt_") || path.contains("/xtables/libipt_"));
-    let mut files = BTreeSet::from_iter(parts.map(PathBuf::from));
-    let linked = files
-        .iter()
-        .chain(&programs)
-        .cloned()
-        .chain([layer.0.join("usr/bin/weft")]);
-    files.extend(Vec::from_iter(linked.flat_map(|file| libraries(&file))));
-    for package in packages(files.iter().chain(&programs))? {
-        files.insert(format!("/usr/share/doc/{package}/copyright").into());
-    }
-    files.extend(
-        about(Path::new(LICENCES), fs::read_dir(LICENCES))?
-            .flatten()
-            .map(|entry| entry.path()),
-    );
-    for file in files {
-        layer.copy(&file, &file.to_string_lossy())?;
-    }
-    lab::image::add_weave_command(&layer.0, "/usr/bin/weft")?;
-    about(&layer.0, fs::create_dir_all(layer.0.join("run")))?;
-    about(&layer.0, symlink("../run", layer.place("var/run")?))
-}
-
-/// Those that these files are of; it is an error if one is of none, as its terms are not known then.
-fn packages<'f>(files: impl Iterator<Item = &'f PathBuf>) -> Outcome<BTreeSet<String>> {
-    let mut patterns = BTreeSet::new();
-    for file in files {
-        // A package may know it with `/usr` in front, or without.
-        let real = about(file, file.canonicalize())?.display().to_string();
-        patterns.insert(format!("*{}", real.trim_start_matches("/usr")));
-    }
-    let owners = output(command("dpkg-query").arg("--search").args(patterns))?;
-    let owners = owners.lines().filter(|line| !line.contains("diversion "));
-    Ok(owners
-        .filter_map(|line| line.split(':').next())
-        .map(str::to_owned)
-        .collect())
-}
-
-fn pack(tree: &Tree, origin: &Origin, file: &Path) -> Outcome<()> {
-    tree.settle(origin)?;
-    let plain = [
-        "--format=gnu",
-        "--sort=name",
-        "--owner=0",
-        "--group=0",
-        "--numeric-owner",
-        "-cf",
-    ];
-    output(
-        command("tar")
-            .args(plain)
-            .arg(file)
-            .arg(".")
-            .current_dir(&tree.0),
-    )
-    .map(drop)
+    let control = output(command("dpkg-deb").arg("--field").arg(package))?;
+    root.write(&format!("var/lib/dpkg/status.d/{name}"), control)
+        .map(drop)
 }

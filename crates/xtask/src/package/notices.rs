@@ -1,4 +1,4 @@
-//! The terms of the foreign crates in the binary, which have to go with it.
+//! The foreign crates in the binary: their licences, which must be shipped with it, and their list for scanners.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -7,32 +7,58 @@ use std::path::Path;
 use lab::program::output;
 
 use lab::Outcome;
-use lab::cargo::cargo;
+use lab::cargo::{cargo, workspace_root};
+
+use super::tree::{VERSION, about};
+use crate::architecture::Architecture;
 
 /// How the files begin that have them.
 const NAMES: [&str; 4] = ["LICENSE", "LICENCE", "COPYING", "NOTICE"];
 
-/// Each crate with the name of its licence; then each text once, below the crates that have it.
-pub(super) fn of_crates() -> Outcome<String> {
-    let tree = [
-        "tree",
-        "--package",
-        "weft",
-        "--edges=normal,no-proc-macro",
+/// Returns `NAME vVERSION: LICENCE` for each foreign crate in the binary.
+fn linked(architecture: Architecture) -> Outcome<BTreeSet<String>> {
+    let mut tree = cargo(&["tree", "--package", "weft", "--edges=normal,no-proc-macro"]);
+    tree.args([
         "--prefix=none",
         "--format={p}: {l}",
-    ];
-    let listed = output(&mut cargo(&tree))?;
+        "--target",
+        &architecture.target(),
+    ]);
+    let listed = output(&mut tree)?;
+    let lines = listed.lines().map(|line| line.trim_end_matches(" (*)"));
     // Ours have a path.
-    let foreign = listed
-        .lines()
-        .map(|line| line.trim_end_matches(" (*)"))
-        .filter(|line| !line.contains(" (/"));
-    let foreign = BTreeSet::from_iter(foreign);
+    let foreign = lines.filter(|line| !line.contains(" (/"));
+    Ok(foreign.map(str::to_owned).collect())
+}
+
+/// Returns the part of `Cargo.lock` that is about `weft` and the foreign crates in it, without those of tests and build scripts.
+pub(crate) fn lock_file(architecture: Architecture) -> Outcome<String> {
+    let (linked, file) = (linked(architecture)?, workspace_root().join("Cargo.lock"));
+    let crates = linked
+        .iter()
+        .filter_map(|line| line.split_once(": ")?.0.split_once(" v"));
+    let starts = Vec::from_iter(
+        crates
+            .chain([("weft", VERSION)])
+            .map(|(name, version)| format!("name = \"{name}\"\nversion = \"{version}\"\n")),
+    );
+    let whole = about(&file, fs::read_to_string(&file))?;
+    let entries = whole.split("[[package]]\n");
+    let entries = entries.filter(|entry| starts.iter().any(|start| entry.starts_with(start)));
+    let entries = entries.filter_map(|entry| entry.split("dependencies = [").next());
+    Ok(entries.fold("version = 4\n".to_owned(), |text, entry| {
+        text + "\n[[package]]\n" + entry
+    }))
+}
+
+/// Each crate with the name of its licence; then each text once, below the crates that have it.
+pub(super) fn of_crates(architecture: Architecture) -> Outcome<String> {
+    let foreign = linked(architecture)?;
     let metadata = output(&mut cargo(&[
         "metadata",
         "--format-version=1",
-        "--filter-platform=host-tuple",
+        "--filter-platform",
+        &architecture.target(),
     ]))?;
     let manifests = metadata
         .split("\"manifest_path\":\"")
@@ -60,5 +86,31 @@ pub(super) fn of_crates() -> Outcome<String> {
     let texts = texts
         .into_iter()
         .map(|(text, crates)| format!("\n\n==== {}\n\n{text}", Vec::from_iter(crates).join(", ")));
-    Ok(Vec::from_iter(foreign).join("\n") + &texts.collect::<String>())
+    Ok(Vec::from_iter(foreign.iter().map(String::as_str)).join("\n") + &texts.collect::<String>())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_lock_file_for_scanners_has_the_linked_crates_and_no_others() {
+        let architecture = Architecture::native().unwrap();
+        let text = lock_file(architecture).unwrap();
+        let foreign = linked(architecture).unwrap().len();
+        assert_eq!(text.matches("[[package]]").count(), foreign + 1);
+        assert_eq!(text.matches("checksum = ").count(), foreign);
+        for (name, is_linked) in [
+            ("weft", true),
+            ("ring", true),
+            ("proptest", false),
+            ("syn", false),
+        ] {
+            assert_eq!(
+                text.contains(&format!("name = \"{name}\"")),
+                is_linked,
+                "{name}"
+            );
+        }
+    }
 }

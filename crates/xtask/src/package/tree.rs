@@ -9,24 +9,25 @@ use lab::program::{command, output};
 use lab::Outcome;
 use lab::cargo::workspace_root;
 
-pub(super) const VERSION: &str = env!("CARGO_PKG_VERSION");
+use crate::architecture::Architecture;
 
-/// Who made a release, and when.
-pub(super) struct Origin {
+pub(crate) const VERSION: &str = env!("CARGO_PKG_VERSION");
+
+/// Who made a package, when, and for which processor.
+pub(crate) struct Origin {
     /// `Name <address>`.
-    pub(super) maintainer: String,
+    pub(crate) maintainer: String,
     /// Since 1970.
-    pub(super) seconds: String,
-    /// As Debian and Docker call it.
-    pub(super) architecture: String,
+    pub(crate) seconds: String,
+    pub(crate) architecture: Architecture,
 }
 
 /// Files as they are to be installed, in a directory that goes with this value.
-pub(super) struct Tree(pub(super) PathBuf);
+pub(crate) struct Tree(pub(crate) PathBuf);
 
 impl Origin {
     /// That of the last commit, unless the usual variables say otherwise.
-    pub(super) fn find() -> Outcome<Self> {
+    pub(crate) fn find(architecture: Architecture) -> Outcome<Self> {
         let said = |variable: &str, format: &str| {
             std::env::var(variable).or_else(|_| {
                 let asked = output(
@@ -46,14 +47,12 @@ impl Origin {
                 said("DEBEMAIL", "--format=%ae")?
             ),
             seconds: said("SOURCE_DATE_EPOCH", "--format=%ct")?,
-            architecture: output(command("dpkg").arg("--print-architecture"))?
-                .trim()
-                .to_owned(),
+            architecture,
         })
     }
 
     /// In a format of date(1).
-    pub(super) fn date(&self, format: &str) -> Outcome<String> {
+    pub(crate) fn date(&self, format: &str) -> Outcome<String> {
         let date =
             output(command("date").args(["-u", format, "-d", &format!("@{}", self.seconds)]))?;
         Ok(date.trim().to_owned())
@@ -61,7 +60,7 @@ impl Origin {
 }
 
 impl Tree {
-    pub(super) fn new(directory: PathBuf) -> Outcome<Self> {
+    pub(crate) fn new(directory: PathBuf) -> Outcome<Self> {
         // Left by a run that was killed.
         let _ = fs::remove_dir_all(&directory);
         about(&directory, fs::create_dir_all(&directory))?;
@@ -69,22 +68,24 @@ impl Tree {
     }
 
     /// Another one with the same files.
-    pub(super) fn branch(&self, name: &str) -> Outcome<Self> {
+    pub(crate) fn branch(&self, name: &str) -> Outcome<Self> {
         let branch = Self::new(self.0.with_file_name(name))?;
         output(command("cp").arg("-aT").args([&self.0, &branch.0]))?;
         Ok(branch)
     }
 
     /// Where a file is to be, with the directories above it.
-    pub(super) fn place(&self, name: &str) -> Outcome<PathBuf> {
+    pub(crate) fn place(&self, name: &str) -> Outcome<PathBuf> {
         let path = self.0.join(name.trim_start_matches('/'));
         about(&path, fs::create_dir_all(path.with_file_name("")))?;
         Ok(path)
     }
 
-    pub(super) fn write(&self, name: &str, bytes: impl AsRef<[u8]>) -> Outcome<PathBuf> {
+    pub(crate) fn write(&self, name: &str, bytes: impl AsRef<[u8]>) -> Outcome<PathBuf> {
         let (path, bytes) = (self.place(name)?, bytes.as_ref());
         let is_program = bytes.starts_with(b"#!") || bytes.starts_with(b"\x7fELF");
+        // It may be a link, even to a file of this machine.
+        let _ = fs::remove_file(&path);
         about(&path, fs::write(&path, bytes))?;
         about(
             &path,
@@ -97,16 +98,16 @@ impl Tree {
     }
 
     /// As `name.gz`.
-    pub(super) fn write_compressed(&self, name: &str, text: &str) -> Outcome<()> {
+    pub(crate) fn write_compressed(&self, name: &str, text: &str) -> Outcome<()> {
         output(command("gzip").arg("-9n").arg(self.write(name, text)?)).map(drop)
     }
 
-    pub(super) fn copy(&self, from: &Path, name: &str) -> Outcome<()> {
+    pub(crate) fn copy(&self, from: &Path, name: &str) -> Outcome<()> {
         self.write(name, about(from, fs::read(from))?).map(drop)
     }
 
     /// Takes the traces of the builder's umask and clock out.
-    pub(super) fn settle(&self, origin: &Origin) -> Outcome<()> {
+    pub(crate) fn settle(&self, origin: &Origin) -> Outcome<()> {
         output(
             command("chmod")
                 .args(["-R", "u=rwX,go=rX,g-s"])
@@ -124,8 +125,26 @@ impl Tree {
         output(command("find").arg(&self.0).args(touch)).map(drop)
     }
 
+    /// Writes a tar archive of its entries, which is compressed if its name ends in `.gz`.
+    pub(crate) fn pack(&self, origin: &Origin, file: &Path) -> Outcome<()> {
+        self.settle(origin)?;
+        let mut tar = command("tar");
+        tar.args([
+            "--format=gnu",
+            "--sort=name",
+            "--owner=0",
+            "--group=0",
+            "--numeric-owner",
+        ]);
+        if file.extension().is_some_and(|extension| extension == "gz") {
+            tar.arg("--use-compress-program=gzip -n");
+        }
+        tar.arg("-cf").arg(file).args(self.shell("ls -A")?.lines());
+        output(tar.current_dir(&self.0)).map(drop)
+    }
+
     /// Runs a line of the shell at its top.
-    pub(super) fn shell(&self, line: &str) -> Outcome<String> {
+    pub(crate) fn shell(&self, line: &str) -> Outcome<String> {
         output(
             command("sh")
                 .args(["-ec", line])
@@ -142,6 +161,11 @@ impl Drop for Tree {
     }
 }
 
-pub(super) fn about<T>(path: &Path, outcome: std::io::Result<T>) -> Outcome<T> {
+/// Returns the version for dpkg and RPM, which sort a pre-release before its release only if a tilde marks it.
+pub(crate) fn package_version() -> String {
+    VERSION.replace('-', "~")
+}
+
+pub(crate) fn about<T>(path: &Path, outcome: std::io::Result<T>) -> Outcome<T> {
     outcome.map_err(|error| format!("{}: {error}", path.display()))
 }

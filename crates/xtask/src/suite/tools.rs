@@ -39,10 +39,11 @@ pub(super) fn prepare() -> Outcome<PathBuf> {
                 println!("MISSING {}: {}", programs.join(" "), error.trim());
             }
         }
-        for bundle in lab::kubernetes::BUNDLES
-            .into_iter()
-            .chain([bundle::PODMAN, bundle::NOMAD])
-        {
+        for bundle in lab::kubernetes::BUNDLES.into_iter().chain([
+            bundle::PODMAN,
+            bundle::NOMAD,
+            bundle::ACTIONLINT,
+        ]) {
             let why = match bundle.ensure() {
                 Ok(Some(_)) => continue,
                 Ok(None) => "this system lacks its source of packages".to_owned(),
@@ -61,13 +62,14 @@ pub(super) fn prepare() -> Outcome<PathBuf> {
 }
 
 /// Nextest, to be given a verb.
-pub(super) fn nextest(program: &Path) -> Command {
+pub(crate) fn nextest(program: &Path) -> Command {
     let mut nextest = without_package_variables(program);
     nextest.arg("nextest");
     nextest
 }
 
-fn ensure_nextest() -> Outcome<PathBuf> {
+/// Returns where nextest is, after installing it if necessary.
+pub(crate) fn ensure_nextest() -> Outcome<PathBuf> {
     // Plugins of Cargo need not be on the search path.
     let beside_cargo =
         std::env::var_os("CARGO_HOME").map(|home| Path::new(&home).join("bin/cargo-nextest"));
