@@ -75,3 +75,28 @@ fn a_range_with_services_is_refused_at_the_first_start_and_reported_later() {
     node.start("run/weft", kube).unwrap();
     wait_trouble(&host, "range-overlaps-services");
 }
+
+#[test]
+fn fixed_peers_replace_the_remembered_nodes_but_not_what_was_connected_since() {
+    let Some(lab) = Lab::plain() else { return };
+    let host = lab.host("a");
+    let node = Node::boot(&host).unwrap();
+    // With a bridge, the start does not wait long for the API server.
+    node.run("ip link add weave type bridge");
+    for (fixed, expected, connected) in [
+        ("127.0.0.1:2", "127.0.0.1:2", "--replace 127.0.0.1:3"),
+        // The daemon stores the Nodes' addresses as this command does.
+        ("", "127.0.0.1:3", "--replace 127.0.0.1:4"),
+        ("127.0.0.1:2", "127.0.0.1:2", "127.0.0.1:5"),
+        ("127.0.0.1:2", "127.0.0.1:2 127.0.0.1:5", "127.0.0.1:5"),
+    ] {
+        let kube = format!(
+            "env KUBERNETES_SERVICE_HOST=127.0.0.1 KUBERNETES_SERVICE_PORT=1 HOSTNAME=a HOST_ROOT=/ KUBE_PEERS={fixed} weft kube"
+        );
+        node.start("run/weft", &kube).unwrap();
+        let targets = node.wait("weft status targets | sort | grep .").unwrap();
+        assert_eq!(Vec::from_iter(targets.lines()).join(" "), expected);
+        node.run(&format!("weft connect {connected}; pkill -f '^weft kube'"));
+        node.wait("! pgrep -f '^weft kube'").unwrap();
+    }
+}

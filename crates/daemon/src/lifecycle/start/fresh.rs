@@ -9,7 +9,7 @@ use super::configure::{host_config, node_config};
 use super::encryption;
 use super::guards::{BridgeGuard, LeftoverGuard};
 use super::origin::{InitialPeers, Opened, Origin, ResumedState, Taken};
-use super::peers::initial_peers;
+use super::peers::{forget_nodes, initial_peers};
 use crate::base::config::Config;
 use crate::base::restart::WeaveNeighbours;
 use crate::base::store::{self, Lock, Store};
@@ -44,6 +44,9 @@ impl Fresh {
         );
         let store = Store::open(&host.state_dir)?;
         encryption::refuse_downgrade(mesh, &store)?;
+        if let Some(kubernetes) = &config.kubernetes {
+            forget_nodes(kubernetes.follows_nodes, &store)?;
+        }
         let peers = initial_peers(mesh, host, &store).await?;
         Ok(Self { store, lock, peers })
     }

@@ -71,6 +71,16 @@ fn configured(store: &Store) -> Result<Option<Vec<String>>, StoreError> {
     store.get(CONFIGURED_PEERS)
 }
 
+/// Lets fixed peers replace the Nodes' addresses, which a pod without fixed peers remembers as if `connect` had named them.
+pub(super) fn forget_nodes(follows_nodes: bool, store: &Store) -> Result<(), StoreError> {
+    if follows_nodes {
+        store.put_eventually(CONFIGURED_PEERS, &[""; 0]);
+    } else if configured(store)?.is_some_and(|former| former.is_empty()) {
+        store.put_eventually(DIRECT_PEERS, &[""; 0]);
+    }
+    Ok(())
+}
+
 /// Returns the initial peers of a daemon that does not take over from a running one.
 pub(super) async fn initial_peers(
     mesh: &MeshOptions,
