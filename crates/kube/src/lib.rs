@@ -17,6 +17,7 @@ pub mod ranges;
 pub mod reach;
 pub mod reclaim;
 pub mod registry;
+pub mod removal;
 pub mod request;
 pub mod ring;
 pub mod settings;

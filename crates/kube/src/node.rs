@@ -7,8 +7,8 @@ use serde::Deserialize;
 use serde_json::json;
 use wire::Ipv4Cidr;
 
-pub use crate::annotations::DISCARD_RING;
-use crate::annotations::NodeAnnotations;
+use crate::annotations::{BRIDGE_ADDRESS, NodeAnnotations};
+pub use crate::annotations::{DISCARD_RING, REMOVE};
 use crate::request::Request;
 use crate::watch::Resource;
 
@@ -40,9 +40,21 @@ pub struct Node {
     pub pod_range: Option<Ipv4Cidr>,
     /// Whether it has the annotation [`DISCARD_RING`].
     pub discards_ring: bool,
+    /// Whether it has the annotation [`REMOVE`].
+    pub asks_for_removal: bool,
 }
 
 impl Node {
+    /// Returns whether Weft is removed from it, so that no peer runs there.
+    pub fn has_left(&self) -> bool {
+        self.network.is_some_and(Network::has_left)
+    }
+
+    /// Returns whether pods on it may have addresses. Otherwise its peer is removed like that of a deleted Node.
+    pub fn keeps_addresses(&self) -> bool {
+        self.network != Some(Network::Removed)
+    }
+
     /// Returns whether it had an address ring when its condition was set.
     pub const fn has_had_ring(&self) -> bool {
         matches!(
@@ -52,7 +64,7 @@ impl Node {
     }
 }
 
-/// The state of a node's pod network. In every state but `Up`, Kubernetes taints the Node with `NoSchedule`.
+/// The state of a node's pod network. In every state but `Up` and `Removed`, Kubernetes taints the Node with `NoSchedule`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Network {
     /// Pods get a working network.
@@ -65,16 +77,30 @@ pub enum Network {
     Down,
     /// The node has discarded its ring, and waits until the annotation [`DISCARD_RING`] is removed.
     RingDiscarded,
+    /// Weft is removed from the node, but pods that had its addresses still exist.
+    AwaitsPods,
+    /// Weft is removed from the node, which is free for another network.
+    Removed,
 }
 
 impl Network {
-    const ALL: [Self; 5] = [
+    const ALL: [Self; 7] = [
         Self::Up,
         Self::Isolated,
         Self::OtherRing,
         Self::Down,
         Self::RingDiscarded,
+        Self::AwaitsPods,
+        Self::Removed,
     ];
+
+    const fn has_left(self) -> bool {
+        matches!(self, Self::AwaitsPods | Self::Removed)
+    }
+
+    const fn is_available(self) -> bool {
+        matches!(self, Self::Up | Self::Removed)
+    }
 
     /// Returns the reason of the condition. The first is Weave Net's.
     const fn reason(self) -> &'static str {
@@ -84,6 +110,8 @@ impl Network {
             Self::OtherRing => "WeftHasOtherRing",
             Self::Down => "WeftIsNotReady",
             Self::RingDiscarded => "WeftDiscardedRing",
+            Self::AwaitsPods => "WeftAwaitsPodDeletion",
+            Self::Removed => "WeftIsRemoved",
         }
     }
 }
@@ -170,7 +198,7 @@ impl Object {
         let is_network_up = find(CONDITION).is_some_and(|it| it.status == "False");
         let is_set = |state: &Network| {
             find(CONDITION).is_some_and(|it| it.reason == state.reason())
-                && is_network_up == (*state == Network::Up)
+                && is_network_up == state.is_available()
         };
         let annotations = self.metadata.annotations.as_ref();
         Node {
@@ -182,6 +210,7 @@ impl Object {
             is_other_os: !is_linux,
             pod_range: self.spec.pod_range.as_ref().and_then(|it| it.parse().ok()),
             discards_ring: annotations.is_some_and(NodeAnnotations::discards_ring),
+            asks_for_removal: annotations.is_some_and(NodeAnnotations::asks_for_removal),
             bridge: annotations.and_then(NodeAnnotations::bridge),
         }
     }
@@ -213,11 +242,17 @@ pub fn is_name(text: &str) -> bool {
 
 /// Returns the addresses that the node `own` connects to.
 pub fn peers(nodes: &Nodes, own: &str) -> BTreeSet<IpAddr> {
-    let mut all: BTreeSet<IpAddr> = nodes.values().filter_map(|node| node.address).collect();
+    let members = nodes.values().filter(|node| !node.has_left());
+    let mut all: BTreeSet<IpAddr> = members.filter_map(|node| node.address).collect();
     if let Some(own) = nodes.get(own).and_then(|node| node.address) {
         all.remove(&own);
     }
     all
+}
+
+/// Says that a pod's own Node does not exist.
+pub fn missing(name: &str) -> String {
+    format!("there is no Node {name:?}; HOSTNAME must be this node's name")
 }
 
 /// Returns the request that reads one Node from etcd, past every cache.
@@ -227,14 +262,17 @@ pub fn get(name: &str) -> Request {
 
 /// Returns the request that sets a Node's condition `NetworkUnavailable`. `now` is in the format of RFC 3339.
 pub fn set_network(name: &str, network: Network, message: &str, now: &str) -> Request {
-    let patch = json!({"status": {"conditions": [{
+    let mut patch = json!({"status": {"conditions": [{
         "type": CONDITION,
-        "status": if network == Network::Up { "False" } else { "True" },
+        "status": if network.is_available() { "False" } else { "True" },
         "reason": network.reason(),
         "message": message,
         "lastHeartbeatTime": now,
         "lastTransitionTime": now,
     }]}});
+    if network.has_left() {
+        patch["metadata"] = json!({"annotations": {BRIDGE_ADDRESS: null}});
+    }
     Request {
         body: Some(("application/strategic-merge-patch+json", patch.to_string())),
         ..Request::new("PATCH", format!("/api/v1/nodes/{name}/status"))

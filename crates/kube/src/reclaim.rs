@@ -3,13 +3,15 @@
 //! A removal has four steps: lock the peer in the [`Registry`], read its Node again, take over its ranges, and unlist it.
 //! A peer that starts reads its own Node and then the registry. So either the remover finds the Node and does nothing, or
 //! the peer finds the lock and discards its ring. A lock is therefore kept until its peer is unlisted or seen to run.
+//!
+//! A Node from which Weft was removed counts as deleted. Its peer has no ring left, and changes that condition before it starts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use wire::PeerName;
 
-use crate::node::Nodes;
+use crate::node::{Node, Nodes};
 use crate::registry::{Member, Registry};
 use crate::ring::{self, Size};
 
@@ -52,7 +54,7 @@ pub enum Step {
     Write(Registry),
     /// Read these Nodes past the cache. If none exists, store this registry, and then create the ring.
     Seed(Registry, Vec<String>),
-    /// Read these Nodes past the cache. If none exists and the peer is unreachable, take over its ranges, and pass its name
+    /// Read these Nodes past the cache. If none keeps addresses and the peer is unreachable, take over its ranges, and pass its name
     /// to the next call of [`decide`].
     Remove(PeerName, Vec<String>),
     /// There is work that cannot be done yet, or that another peer is doing. Look again soon.
@@ -65,6 +67,11 @@ pub enum Step {
 pub fn delay(nodes: &Nodes, own: &str) -> Duration {
     let rank = nodes.keys().take_while(|name| name.as_str() < own).count();
     STAGGER.saturating_mul(rank as u32).min(STAGGER_MAX)
+}
+
+/// Returns whether a Node exists, and pods on it may have addresses.
+pub fn keeps_addresses(nodes: &Nodes, name: &str) -> bool {
+    nodes.get(name).is_some_and(Node::keeps_addresses)
 }
 
 /// Returns the next step. `removed` is the peer whose ranges were just taken over.
@@ -155,7 +162,7 @@ impl<'a> Listed<'a> {
         let mut nodes = BTreeMap::<_, BTreeSet<_>>::new();
         let (mut existing, mut running) = (BTreeSet::new(), BTreeMap::new());
         for Member { peer, node } in registry.members() {
-            if view.nodes.contains_key(&node) {
+            if view.nodes.get(&node).is_some_and(|it| !it.has_left()) {
                 existing.insert(node.clone());
                 running.extend(view.reachable.contains(&peer).then(|| (node.clone(), peer)));
             }
@@ -170,11 +177,11 @@ impl<'a> Listed<'a> {
         }
     }
 
-    /// Returns whether a peer's Node is deleted, or runs another peer because it was re-imaged.
+    /// Returns whether a peer's Node is deleted or cleaned, or runs another peer because it was re-imaged.
     fn is_gone(&self, peer: PeerName) -> bool {
         let is_reimaged = |node| self.running.get(node).is_some_and(|other| *other != peer);
         let mut names = self.nodes.get(&peer).into_iter().flatten();
-        names.all(|node| is_reimaged(node) || !self.view.nodes.contains_key(node))
+        names.all(|node| is_reimaged(node) || !keeps_addresses(self.view.nodes, node))
     }
 
     /// Returns whether the holder of a lock will not finish its work.

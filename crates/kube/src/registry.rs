@@ -177,6 +177,17 @@ impl Registry {
         entries.retain(|entry| entry.peer_name.parse().ok() != Some(peer));
     }
 
+    /// Lists the peers of a Node as having no ring. Returns whether that is a change.
+    pub fn give_up_ring(&mut self, node: &str) -> bool {
+        let mut has_changed = false;
+        for entry in self.list.peers.iter_mut().flatten() {
+            if entry.node_name == node && !entry.no_ring {
+                (entry.no_ring, has_changed) = (true, true);
+            }
+        }
+        has_changed
+    }
+
     pub(crate) fn remove_nodes(&mut self, nodes: &[String]) {
         let nodes = BTreeSet::from_iter(nodes);
         let entries = self.list.peers.get_or_insert_default();

@@ -10,7 +10,7 @@ use crate::registry::Registry;
 /// The size of a new cluster. A node that reaches only a minority does not create the ring, because the rest would wait for it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Size {
-    /// The number of Linux Nodes.
+    /// The number of Linux Nodes, without those from which Weft was removed.
     Nodes,
     /// The number that the operator gave.
     Given(usize),
@@ -54,7 +54,10 @@ pub fn may_seed(
         return Err(Wait::Exists(holder.clone()));
     }
     let size = match size {
-        Size::Nodes => nodes.values().filter(|it| !it.is_other_os).count(),
+        Size::Nodes => nodes
+            .values()
+            .filter(|it| !it.is_other_os && !it.has_left())
+            .count(),
         Size::Given(size) => size,
     };
     if 2 * reached <= size {

@@ -8,6 +8,8 @@ pub const KUBE_PEERS: &str = "KUBE_PEERS";
 pub const IPALLOC_RANGE: &str = "IPALLOC_RANGE";
 /// The variable that turns network policy off if it is `0`.
 pub const EXPECT_NPC: &str = "EXPECT_NPC";
+/// The variable that makes the pod remove Weft from its node if it is `1`.
+pub const REMOVE: &str = "WEFT_KUBE_REMOVE";
 /// Where the pod sees the node's files, unless `HOST_ROOT` says otherwise.
 pub const HOST_ROOT: &str = "/host";
 

@@ -9,6 +9,7 @@ mod expected;
 pub(crate) mod install;
 mod netavark;
 mod stdio;
+pub(crate) mod uninstall;
 
 use std::ffi::OsString;
 use std::io::IsTerminal;

@@ -31,6 +31,7 @@ use cache::Cache;
 pub(crate) use cache::RETRY_PAUSE;
 use file::{Changes, Records};
 pub use file::{is_out_of_inodes, obstacle};
+pub(crate) use lock::LOCK_NAME;
 pub use lock::Lock;
 
 /// Name of the record that holds the schema version.

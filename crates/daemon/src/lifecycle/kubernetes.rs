@@ -4,6 +4,7 @@
 //! were killed, so the kernel keeps forwarding and the peers keep their routes. Its process then stands by.
 
 mod admission;
+mod removal;
 
 use std::collections::BTreeMap;
 use std::fs::{File, TryLockError};
@@ -25,9 +26,12 @@ use crate::base::config::{Config, HostOptions, KubernetesOptions};
 use crate::base::store::{Lock, Store, StoreError};
 use crate::base::{clock, task};
 use crate::runtime::kubernetes::{self, Client, GIVE_WAY_ROUTE, Kubernetes, PodState, Settings};
+pub use removal::{CniFiles, Removal};
 
 /// The variable that is set for a process that has given way.
 pub const STANDBY_VARIABLE: &str = "WEFT_KUBE_STANDBY";
+/// The variable that is set for a process that has seen the annotation [`kube::node::REMOVE`].
+const REMOVAL_VARIABLE: &str = "WEFT_KUBE_ANNOTATED";
 /// The file in the run directory that a pod locks while it stands by.
 const STANDBY_FILE: &str = "weft.standby";
 /// How long no daemon must have run before a process that stands by starts one.
@@ -98,8 +102,8 @@ pub fn enforce_policies(
 }
 
 /// Returns the lock of the state, or `None` if a daemon has it.
-async fn try_lock(host: &HostOptions) -> anyhow::Result<Option<Lock>> {
-    let directory = host.state_dir.clone();
+async fn try_lock(state_dir: &Path) -> anyhow::Result<Option<Lock>> {
+    let directory = state_dir.to_owned();
     match task::run_blocking(move || Lock::take(&directory)).await {
         Ok(lock) => Ok(Some(lock)),
         Err(StoreError::InUse { .. }) => Ok(None),
@@ -122,7 +126,7 @@ async fn stand_by(host: &HostOptions) -> anyhow::Result<Lock> {
     let mut last_seen = clock::now();
     loop {
         sleep(STANDBY_POLL_PERIOD).await;
-        match try_lock(host).await? {
+        match try_lock(&host.state_dir).await? {
             Some(lock) if clock::now() >= last_seen + patience => return Ok(lock),
             Some(_) => {}
             None => last_seen = clock::now(),
@@ -133,22 +137,27 @@ async fn stand_by(host: &HostOptions) -> anyhow::Result<Lock> {
 /// Returns the lock, and whether a daemon gave way for it or stands by.
 async fn take_place(host: &HostOptions, settings: &Settings) -> anyhow::Result<(Lock, bool)> {
     let targets = targets_of_daemon(host).await;
-    if (targets.is_some() || has_standby(host))
+    if (targets.is_some() || has_standby(&host.run_dir))
         && let Some(why) = settings.refuse_takeover(targets.is_none_or(|it| !it.trim().is_empty()))
     {
         PodState::wait(why);
         loop {
-            if !has_standby(host)
-                && let Some(lock) = try_lock(host).await?
+            if !has_standby(&host.run_dir)
+                && let Some(lock) = try_lock(&host.state_dir).await?
             {
                 return Ok((lock, false));
             }
             sleep(STANDBY_POLL_PERIOD).await;
         }
     }
+    ask_to_give_way(&host.state_dir, &host.run_dir).await
+}
+
+/// Ends the daemon of another pod. Returns the lock, and whether a daemon gave way for it or stands by.
+async fn ask_to_give_way(state_dir: &Path, run_dir: &Path) -> anyhow::Result<(Lock, bool)> {
     let (mut was_asked, mut attempts) = (false, 0_u64);
     loop {
-        let daemon = Endpoint::Unix(host.run_dir.join(api::SOCKET_NAME));
+        let daemon = Endpoint::Unix(run_dir.join(api::SOCKET_NAME));
         match task::run_blocking(move || daemon.request("POST", GIVE_WAY_ROUTE, None, None)).await {
             Ok(response) if response.status == 404 => {
                 bail!("a Weft daemon runs on this node outside Kubernetes: stop and disable it")
@@ -157,8 +166,8 @@ async fn take_place(host: &HostOptions, settings: &Settings) -> anyhow::Result<(
             Ok(_) | Err(RequestError::Io(_) | RequestError::Malformed(_)) => was_asked = true,
             Err(RequestError::Connect { .. }) => {}
         }
-        if let Some(lock) = try_lock(host).await? {
-            return Ok((lock, was_asked || has_standby(host)));
+        if let Some(lock) = try_lock(state_dir).await? {
+            return Ok((lock, was_asked || has_standby(run_dir)));
         }
         attempts += 1;
         if attempts == 10 {
@@ -177,35 +186,52 @@ async fn targets_of_daemon(host: &HostOptions) -> Option<String> {
 }
 
 /// Returns whether a pod whose daemon was ready stands by.
-fn has_standby(host: &HostOptions) -> bool {
-    let file = File::open(host.run_dir.join(STANDBY_FILE));
+fn has_standby(run_dir: &Path) -> bool {
+    let file = File::open(run_dir.join(STANDBY_FILE));
     file.is_ok_and(|it| matches!(it.try_lock(), Err(TryLockError::WouldBlock)))
 }
 
-/// Ends the process without stopping the kernel's forwarding. With `stands_by`, it runs its program again.
-pub(super) async fn end_for_restart(
-    state: &HandoverState<'_>,
-    stands_by: bool,
-) -> anyhow::Result<()> {
+/// What a process does after its daemon has ended.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Next {
+    Exit,
+    StandBy,
+    Remove,
+}
+
+/// Ends the daemon without stopping the kernel's forwarding.
+pub(super) async fn end_for_restart(state: &HandoverState<'_>, next: Next) -> anyhow::Result<()> {
     tracing::info!("ending for a restart; the kernel keeps forwarding");
     let _paused = state.commands.pause().await;
     let _frozen = state.driver.freeze(true).await;
     state.store.close();
     crate::base::log::write_counts();
-    if !stands_by {
-        std::process::exit(0);
+    match next {
+        Next::Exit => std::process::exit(0),
+        Next::Remove => return Err(restart(Some(REMOVAL_VARIABLE))),
+        Next::StandBy => {}
     }
     // Kubernetes deletes an old pod that is not ready and continues the update, even if the new pod fails.
     if PodState::read() == PodState::Ready {
         PodState::Standby.write().context("standing by")?;
     }
+    Err(restart(Some(STANDBY_VARIABLE)))
+}
+
+/// Runs this process's program again, with a variable that tells it why. Returns only if that fails.
+fn restart(variable: Option<&str>) -> anyhow::Error {
     let mut words = std::env::args_os();
-    let error = Command::new(std::env::current_exe().context("locating the weft binary")?)
-        .arg0(words.next().unwrap_or_default())
-        .args(words)
-        .env(STANDBY_VARIABLE, "1")
-        .exec();
-    Err(error).context("standing by")
+    let error = std::env::current_exe().map(|program| {
+        Command::new(program)
+            .arg0(words.next().unwrap_or_default())
+            .args(words)
+            .env_remove(STANDBY_VARIABLE)
+            .env_remove(REMOVAL_VARIABLE)
+            .envs(variable.map(|name| (name, "1")))
+            .exec()
+    });
+    let (Ok(error) | Err(error)) = error;
+    anyhow::Error::from(error).context("cannot run the weft binary again")
 }
 
 /// Waits for SIGTERM, which would not end the first process of a container by itself. Blocks.

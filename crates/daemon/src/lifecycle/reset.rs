@@ -18,6 +18,12 @@ pub fn has_state(state_dir: &Path) -> bool {
 
 /// Removes the bridge, interfaces, firewall rules, state and run files. Continues after errors, and returns them.
 pub fn reset(state_dir: &Path, run_dir: &Path) -> Vec<String> {
+    let _lock = has_state(state_dir).then(|| Lock::take(state_dir));
+    reset_locked(state_dir, run_dir, &[])
+}
+
+/// Like [`reset`], for a caller that has the lock of the state. The files with the `kept` names stay.
+pub(super) fn reset_locked(state_dir: &Path, run_dir: &Path, kept: &[&str]) -> Vec<String> {
     let mut failures = Vec::new();
     let bridge = remembered_bridge(state_dir);
     let own_links = [
@@ -32,9 +38,7 @@ pub fn reset(state_dir: &Path, run_dir: &Path) -> Vec<String> {
         // The socket is left only by a daemon that was killed.
         let _ = std::fs::remove_file(plane::default_socket());
     }
-    for directory in [state_dir, run_dir] {
-        remove_files(directory, &mut failures);
-    }
+    failures.extend(remove_files([state_dir, run_dir], kept));
     failures
 }
 
@@ -43,20 +47,27 @@ fn remembered_bridge(state_dir: &Path) -> String {
         if !has_state(state_dir) {
             return None;
         }
-        let _lock = Lock::take(state_dir).ok()?;
         Store::open(state_dir).ok()?.get(BRIDGE).ok()?
     };
     read().unwrap_or_else(|| linux::bridge::DEFAULT_BRIDGE.to_owned())
 }
 
-/// Removes our files except the salt of the peer name, and the directory if nothing else is in it.
-fn remove_files(directory: &Path, failures: &mut Vec<String>) {
+/// Removes our files except the `kept` ones and the salt of the peer name, and each directory that is then empty. Returns the errors.
+pub(super) fn remove_files(directories: [&Path; 2], kept: &[&str]) -> Vec<String> {
+    let mut failures = Vec::new();
+    for directory in directories {
+        clear(directory, kept, &mut failures);
+    }
+    failures
+}
+
+fn clear(directory: &Path, kept: &[&str], failures: &mut Vec<String>) {
     let Ok(entries) = std::fs::read_dir(directory) else {
         return;
     };
     for entry in entries.flatten() {
         let name = entry.file_name();
-        if !directories::is_ours(&name) || name == SALT_FILE {
+        if !directories::is_ours(&name) || name == SALT_FILE || kept.iter().any(|it| name == *it) {
             continue;
         }
         let path = entry.path();

@@ -38,7 +38,7 @@ use crate::policy::{Policies, routes::explanation};
 use crate::status::model::{RuntimeSource, RuntimeStatus};
 pub(crate) use client::{Client, random, timestamp};
 use follow::Api;
-pub(crate) use follow::list;
+pub(crate) use follow::{complete, explain, list};
 pub(crate) use nodes::{DISCARDS_RING, targets};
 pub use pod_state::PodState;
 use policy_objects::PolicyObjects;

@@ -8,7 +8,6 @@ use rand::{RngExt, SeedableRng};
 use serde_json::Value;
 
 use super::*;
-use crate::node::Node;
 use crate::request::Failure;
 
 const MACHINES: usize = 5;

@@ -140,7 +140,7 @@ pub(crate) const DNS_DOMAIN: Variable = Variable {
 };
 
 /// Those that are read where others' conventions are followed, in this crate or another.
-const FOLLOWED: [(&str, &str); 28] = [
+const FOLLOWED: [(&str, &str); 30] = [
     (
         LAUNCHED_PASSWORD_FILE,
         "internal: set for the daemon by launch --password-file",
@@ -157,6 +157,14 @@ const FOLLOWED: [(&str, &str); 28] = [
     (
         "WEAVE_METRICS_ADDR",
         "kube: same as launch --metrics-addr [default: 0.0.0.0:6782]",
+    ),
+    (
+        "WEFT_KUBE_REMOVE",
+        "kube: 1 makes the pod remove Weft from its node",
+    ),
+    (
+        "WEFT_KUBE_ANNOTATED",
+        "internal: set for a pod whose Node has the annotation weft/remove",
     ),
     (
         "WEFT_KUBE_STANDBY",

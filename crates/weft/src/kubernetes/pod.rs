@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Context, anyhow, bail, ensure};
 use api::client::{Endpoint, RequestError};
 use daemon::base::config::{Config, KubernetesOptions, PassphraseReader};
-use daemon::lifecycle::kubernetes::STANDBY_VARIABLE;
+use daemon::lifecycle::kubernetes::{Removal, STANDBY_VARIABLE};
 use daemon::lifecycle::reset::has_state;
 use daemon::runtime::kubernetes::{PodState, pod_range};
 use mesh::Password;
@@ -17,7 +17,7 @@ use super::settings::{cni_directories, parse_daemon, parse_server, root, server_
 use super::{migration, policy};
 use crate::base::argv0::CalledAs;
 use crate::base::error::Outcome;
-use crate::base::variables::{PASSWORDS, read, run_dir};
+use crate::base::variables::{PASSWORDS, read, run_dir, state_dir};
 use crate::cli::args::Verb;
 use crate::cli::args::kube::KubeArgs;
 use crate::cli::args::parse::Invocation;
@@ -26,12 +26,18 @@ use crate::config::settings;
 use crate::config::{Options, addresses};
 use crate::lifecycle::launch;
 use crate::plugin::install;
+use crate::plugin::uninstall::Directories;
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 const LIVENESS_TIMEOUT: Duration = Duration::from_secs(10);
 const ACCOUNT_DIR: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 
 pub(super) fn run(program: CalledAs, kube: &KubeArgs) -> Outcome {
+    // A removal comes before the daemon's settings, because wrong ones are a reason for it.
+    let removal = removal(kube)?;
+    if read(STANDBY_VARIABLE).is_none() {
+        removal.run_if_asked(false)?;
+    }
     let arguments = kube::settings::daemon_arguments(&read, &kube.daemon);
     let invocation = parse_daemon(arguments, &|name| std::env::var_os(name))?;
     let Invocation {
@@ -55,7 +61,7 @@ pub(super) fn run(program: CalledAs, kube: &KubeArgs) -> Outcome {
     {
         return Err(anyhow!("WEAVE_PASSWORD is empty: fill its Secret, or remove the variable to run without encryption").into());
     }
-    let mut kubernetes = kubernetes_options(kube, &config)?;
+    let mut kubernetes = kubernetes_options(&removal, &config);
     kubernetes.policy = policy::settings(&args.policy, &given, &config, &kubernetes.node)?;
     kubernetes.passphrases = password.map(|password| passphrase_reader(&options, password));
     let address = &args.policy.npc_metrics_addr;
@@ -68,12 +74,18 @@ pub(super) fn run(program: CalledAs, kube: &KubeArgs) -> Outcome {
     {
         return Err(anyhow!(Condition::new(Kind::RangeOverlapsServices, overlap)).into());
     }
-    if let Some(ipam) = &config.ipam
+    // A pod that stands by has passed this check, and its successor may be deleting the bridge.
+    if !kubernetes.is_standby
+        && let Some(ipam) = &config.ipam
         && let Some(warning) = addresses::check_routes(&args.addresses, ipam, &config.host.bridge)?
     {
         eprintln!("{warning}");
     }
     if !kubernetes.is_standby {
+        if is_first_start && kubernetes.follows_nodes {
+            // Weft may have been removed from this node, and then must not install anything after a reboot.
+            removal.run_if_asked(true)?;
+        }
         migration::take_over(&config, &kubernetes)?;
         let [bin_dir, conf_dir] = cni_directories();
         // The daemon reports what is wrong with the files.
@@ -103,10 +115,10 @@ fn passphrase_reader(options: &Options<'_>, primary: Password) -> PassphraseRead
     })
 }
 
-/// Succeeds if this pod's own daemon is ready, or was so when it gave way.
+/// Succeeds if this pod's own daemon is ready, or was so when it gave way, or if the pod has removed Weft.
 pub(super) fn check_ready() -> anyhow::Result<()> {
     let state = match PodState::read() {
-        PodState::Standby => return Ok(()),
+        PodState::Standby | PodState::Removed => return Ok(()),
         PodState::Waiting(why) => bail!("{why}"),
         state @ (PodState::Starting | PodState::Ready) => state,
     };
@@ -123,7 +135,10 @@ pub(super) fn check_ready() -> anyhow::Result<()> {
 
 /// Fails only if this pod's daemon hangs. A restart would not help one that waits for the API server or for its peers.
 pub(super) fn check_alive() -> anyhow::Result<()> {
-    if matches!(PodState::read(), PodState::Standby | PodState::Waiting(_)) {
+    if matches!(
+        PodState::read(),
+        PodState::Standby | PodState::Removed | PodState::Waiting(_)
+    ) {
         return Ok(());
     }
     match daemon().probe("/v1/pulse", LIVENESS_TIMEOUT) {
@@ -152,10 +167,17 @@ fn is_hairpin() -> bool {
     read("HAIRPIN_MODE").as_deref() != Some("false")
 }
 
-fn kubernetes_options(kube: &KubeArgs, config: &Config) -> anyhow::Result<KubernetesOptions> {
+fn removal(kube: &KubeArgs) -> anyhow::Result<Removal<Directories>> {
+    let is_final = match read(kube::settings::REMOVE).as_deref() {
+        None | Some("0" | "false") => false,
+        Some("1" | "true") => true,
+        Some(other) => bail!(
+            "{} is {other:?}: set it to 1 to remove Weft from the nodes, or to 0",
+            kube::settings::REMOVE
+        ),
+    };
     let node = read("HOSTNAME").filter(|name| kube::node::is_name(name));
-    let expose = read("WEAVE_EXPOSE_IP").unwrap_or_default();
-    Ok(KubernetesOptions {
+    Ok(Removal {
         node: node.context(
             "HOSTNAME must be the name of this node: set it from the field spec.nodeName",
         )?,
@@ -164,6 +186,19 @@ fn kubernetes_options(kube: &KubeArgs, config: &Config) -> anyhow::Result<Kubern
             .as_deref()
             .map_or_else(server_of_service, parse_server)?,
         account_dir: ACCOUNT_DIR.into(),
+        state_dir: state_dir(),
+        run_dir: run_dir(),
+        is_final,
+        cni: Directories(cni_directories()),
+    })
+}
+
+fn kubernetes_options(pod: &Removal<Directories>, config: &Config) -> KubernetesOptions {
+    let expose = read("WEAVE_EXPOSE_IP").unwrap_or_default();
+    KubernetesOptions {
+        node: pod.node.clone(),
+        server: pod.server.clone(),
+        account_dir: pod.account_dir.clone(),
         follows_nodes: config.mesh.peers.is_empty(),
         expose: expose.split_whitespace().map(str::to_owned).collect(),
         passphrases: None,
@@ -175,5 +210,5 @@ fn kubernetes_options(kube: &KubeArgs, config: &Config) -> anyhow::Result<Kubern
         api_service: read("KUBERNETES_SERVICE_HOST")
             .and_then(|it| Ipv4Cidr::new(it.parse().ok()?, 32)),
         reconcile_cni: cni_reconciler(),
-    })
+    }
 }

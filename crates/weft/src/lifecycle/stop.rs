@@ -79,7 +79,7 @@ fn leave_docker(client: &Client) -> bool {
 pub(crate) fn reset(client: &Client, args: &ResetArgs) -> Outcome {
     need_root(client.program)?;
     if PodState::read() != PodState::Starting {
-        let wrong = "a reset would end this pod before it is complete: delete the DaemonSet, and reset on the node itself";
+        let wrong = "a reset would end this pod before it is complete: follow 'Reset a node' in Weft's Kubernetes guide, which uses the annotation weft/remove=true";
         return Err(Failure::exit(1, wrong));
     }
     let running = Lock::holder(&state_dir()).is_some();

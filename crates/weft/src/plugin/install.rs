@@ -21,6 +21,8 @@ use crate::client::Client;
 
 /// The name of the configuration, as in Weave Net.
 pub(crate) const CONFLIST: &str = "10-weave.conflist";
+/// The configuration that lets the runtime delete pods after Weft was removed from a Kubernetes node.
+pub(super) const PLACEHOLDER: &str = "zz-weft-removed.conflist";
 /// The configuration of Weave Net before version 2.5. Runtimes would prefer it, because it sorts first.
 const OLD_CONF: &str = "10-weave.conf";
 /// The extensions of the files that runtimes read.
@@ -129,11 +131,12 @@ fn configure(bin_dir: &Path, conf_dir: &Path, hairpin: bool) -> anyhow::Result<b
     if read(&old).is_ok_and(|file| conflist::uses_weft(&file)) {
         fs::remove_file(&old).with_context(|| format!("cannot remove {}", old.display()))?;
     }
+    crate::base::files::remove(&conf_dir.join(PLACEHOLDER))?;
     Ok(hairpin.is_some())
 }
 
 /// Returns whether another plugin is installed. A container may be unable to follow a link to it.
-fn has_plugin(bin_dir: &Path, name: &str) -> bool {
+pub(super) fn has_plugin(bin_dir: &Path, name: &str) -> bool {
     fs::symlink_metadata(bin_dir.join(name)).is_ok()
 }
 
@@ -275,7 +278,7 @@ fn write(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
     file.sync_all()
 }
 
-fn read(path: &Path) -> io::Result<Vec<u8>> {
+pub(super) fn read(path: &Path) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     if fs::metadata(path)?.is_file() {
         File::open(path)?

@@ -11,6 +11,7 @@ use report::health::{Condition, Kind};
 use tokio::time::{sleep, timeout_at};
 use wire::PeerName;
 
+use super::{REMOVAL_VARIABLE, restart};
 use crate::base::clock;
 use crate::base::config::{Config, KubernetesOptions};
 use crate::base::store::Store;
@@ -59,10 +60,8 @@ pub(super) async fn consult(
             Ok(Verdict::Start(cluster)) => return Ok(Some(cluster)),
             Ok(Verdict::NoNode) => {
                 deadline = None;
-                PodState::wait(format!(
-                    "waiting for Kubernetes: there is no Node {:?}; HOSTNAME must be this node's name",
-                    options.node
-                ));
+                let why = node::missing(&options.node);
+                PodState::wait(format!("waiting for Kubernetes: {why}"));
                 Ok(backoff.next(None, random()))
             }
             Ok(Verdict::Discard(own)) => {
@@ -75,12 +74,9 @@ pub(super) async fn consult(
         let pause = match waited {
             Ok(pause) => pause,
             Err(error) => {
+                let why = kubernetes::explain(&error);
                 let failure = error.downcast::<Failure>()?;
-                let mut why = format!("waiting for Kubernetes: {failure}");
-                if matches!(failure, Failure::Transport(_)) {
-                    why = format!("{why}; {}", Kind::KubernetesApi.remedy());
-                }
-                PodState::wait(why);
+                PodState::wait(format!("waiting for Kubernetes: {why}"));
                 backoff.next(Some(&failure), random())
             }
         };
@@ -113,6 +109,15 @@ async fn check(
         return Ok(Verdict::NoNode);
     };
     let own = own.node();
+    if own.asks_for_removal {
+        return Err(restart(Some(REMOVAL_VARIABLE)));
+    }
+    if own.has_left() {
+        // The other nodes must stop reclaiming this peer's addresses before it gets any.
+        let now = kubernetes::timestamp();
+        let request = node::set_network(&options.node, Network::Down, "Weft is starting", &now);
+        client.call(&request).await?;
+    }
     if own.discards_ring {
         return Ok(Verdict::Discard(own));
     }

@@ -39,7 +39,7 @@ use crate::http::Api;
 use crate::lifecycle::handover::{
     self, Client, HandoverListener, HandoverState, RestartOnlySettings,
 };
-use crate::lifecycle::kubernetes::end_for_restart;
+use crate::lifecycle::kubernetes::{Next, end_for_restart};
 use crate::runtime::kubernetes::Kubernetes;
 use crate::runtime::{self, Runtimes};
 use crate::status::collector::Collector;
@@ -370,16 +370,21 @@ impl Stop {
             presence::announce_departure(peers, AbsenceCause::Stopped).await;
             return Ok(());
         };
-        let stands_by = tokio::select! {
-            stopped = stopped => stopped.map(|()| false)?,
-            () = kubernetes.asked_to_give_way() => true,
+        let next = tokio::select! {
+            stopped = stopped => stopped.map(|()| Next::Exit)?,
+            () = kubernetes.asked_to_give_way() => Next::StandBy,
+            () = kubernetes.asked(|node| node.asks_for_removal) => Next::Remove,
         };
-        if !stands_by && kubernetes.is_node_deleted() {
+        if next == Next::Exit && kubernetes.is_node_deleted() {
             presence::announce_departure(peers, AbsenceCause::Removed).await;
             return Ok(());
         }
-        presence::announce_departure(peers, AbsenceCause::Restarting).await;
-        end_for_restart(state, stands_by).await
+        let cause = match next {
+            Next::Remove => AbsenceCause::Removed,
+            Next::Exit | Next::StandBy => AbsenceCause::Restarting,
+        };
+        presence::announce_departure(peers, cause).await;
+        end_for_restart(state, next).await
     }
 }
 

@@ -129,7 +129,10 @@ impl Connection {
 
 impl Client {
     pub(crate) fn new(options: &KubernetesOptions) -> Self {
-        let ((host, port), account_dir) = (options.server.clone(), options.account_dir.clone());
+        Self::to(options.server.clone(), options.account_dir.clone())
+    }
+
+    pub(crate) fn to((host, port): (String, u16), account_dir: PathBuf) -> Self {
         Self {
             host,
             port,

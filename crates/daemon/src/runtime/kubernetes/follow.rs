@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use kube::request::Failure;
 use kube::watch::{Items, Resource, Watch};
+use report::health::Kind;
 use tokio::sync::Notify;
 use tokio::time::sleep;
 
@@ -19,6 +20,14 @@ const FORBIDDEN: &str = "give the service account the roles that 'weft kube mani
 const PAUSE_MIN: Duration = Duration::from_secs(2);
 const LIST_RETRIES_MAX: usize = 5;
 
+/// Formats an error, with the remedy if the API server was not reached.
+pub(crate) fn explain(error: &anyhow::Error) -> String {
+    match error.downcast_ref() {
+        Some(Failure::Transport(why)) => format!("{why}; {}", Kind::KubernetesApi.remedy()),
+        _ => format!("{error:#}"),
+    }
+}
+
 /// Lists the objects of one kind once.
 pub(crate) async fn list<R: Resource<Item: Send> + Send>(
     client: &Client,
@@ -27,7 +36,7 @@ pub(crate) async fn list<R: Resource<Item: Send> + Send>(
 }
 
 /// Lists the objects of a new watch once. It goes on after an expired token, and a few times after `Retry-After`.
-pub(super) async fn complete<R: Resource<Item: Send> + Send>(
+pub(crate) async fn complete<R: Resource<Item: Send> + Send>(
     client: &Client,
     mut watch: Watch<R>,
 ) -> Result<Items<R>, Failure> {

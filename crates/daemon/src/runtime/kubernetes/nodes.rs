@@ -1,10 +1,10 @@
-//! Follows the Nodes: connects to their addresses, and obeys this one's annotation.
+//! Follows the Nodes: connects to their addresses, and obeys this one's annotations.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kube::node::{self, Nodes};
+use kube::node::{self, Node, Nodes};
 use kube::watch::Watch;
 use tokio::sync::Notify;
 use tokio::time::sleep;
@@ -65,15 +65,19 @@ impl Kubernetes {
         }
     }
 
+    /// Waits until this Node's annotations ask for something.
+    pub(crate) async fn asked(&self, asks: fn(&Node) -> bool) {
+        let is_asked = |nodes: &Option<Arc<Nodes>>| {
+            let own = nodes.as_ref().and_then(|it| it.get(&self.options.node));
+            own.is_some_and(asks)
+        };
+        // The sender lives as long as `self`.
+        let _ = self.nodes.subscribe().wait_for(is_asked).await;
+    }
+
     /// Returns only to end the daemon, when the operator asks this node to discard its ring. The next start does that.
     pub(super) async fn wait_for_discard(self: Arc<Self>, store: Arc<Store>) -> anyhow::Result<()> {
-        let is_asked = |nodes: &Option<Arc<Nodes>>| {
-            let own = nodes
-                .as_ref()
-                .and_then(|nodes| nodes.get(&self.options.node));
-            own.is_some_and(|node| node.discards_ring)
-        };
-        self.nodes.subscribe().wait_for(is_asked).await.map(drop)?;
+        self.asked(|node| node.discards_ring).await;
         store.put(DISCARDS_RING, &true)?;
         anyhow::bail!(
             "this Node has the annotation {}, so the daemon restarts to discard its address ring",

@@ -5,6 +5,7 @@ use std::io;
 
 const FILE: &str = "/run/weft-pod-ready";
 const STANDBY: &str = "standby";
+const REMOVED: &str = "removed";
 const BYTES_MAX: usize = 4096;
 
 /// What the process of this pod is doing.
@@ -18,6 +19,8 @@ pub enum PodState {
     Ready,
     /// Its daemon was ready, and has given way to that of a newer pod.
     Standby,
+    /// It has removed Weft from its node, and is idle.
+    Removed,
 }
 
 impl PodState {
@@ -27,6 +30,7 @@ impl PodState {
             Err(_) => Self::Starting,
             Ok(bytes) if bytes.is_empty() => Self::Ready,
             Ok(bytes) if bytes == STANDBY.as_bytes() => Self::Standby,
+            Ok(bytes) if bytes == REMOVED.as_bytes() => Self::Removed,
             Ok(bytes) => Self::Waiting(String::from_utf8_lossy(&bytes).into_owned()),
         }
     }
@@ -34,10 +38,12 @@ impl PodState {
     /// Records the state. It renames a new file, because a probe would take an empty one for `Ready`.
     pub(crate) fn write(&self) -> io::Result<()> {
         let text = match self {
+            Self::Starting if *self == Self::read() => return Ok(()),
             Self::Starting => return std::fs::remove_file(FILE),
             Self::Waiting(why) => &why[..why.floor_char_boundary(BYTES_MAX)],
             Self::Ready => "",
             Self::Standby => STANDBY,
+            Self::Removed => REMOVED,
         };
         let fresh = format!("{FILE}.new");
         std::fs::write(&fresh, text).and_then(|()| std::fs::rename(&fresh, FILE))

@@ -111,8 +111,7 @@ impl Kubernetes {
     fn need_own_node(&self) -> anyhow::Result<()> {
         anyhow::ensure!(
             !self.is_node_deleted(),
-            "there is no Node {:?}; HOSTNAME must be this node's name",
-            self.options.node
+            kube::node::missing(&self.options.node)
         );
         Ok(())
     }

@@ -173,9 +173,9 @@ impl Reclaimer {
 
     async fn remove(&mut self, peer: PeerName, nodes: &[String]) -> anyhow::Result<()> {
         for name in nodes {
-            if optional::<Object>(self.kubernetes.api.client.call(&node::get(name)).await)?
-                .is_some()
-            {
+            let found =
+                optional::<Object>(self.kubernetes.api.client.call(&node::get(name)).await)?;
+            if found.is_some_and(|it| it.node().keeps_addresses()) {
                 sleep(self.backoff.next(None, random())).await;
                 return Ok(());
             }
@@ -193,7 +193,7 @@ impl Reclaimer {
                 return Ok(());
             }
         };
-        tracing::info!(%peer, addresses, "peer removed, because its Node was deleted or replaced");
+        tracing::info!(%peer, addresses, "peer removed, because its Node was deleted, cleaned or replaced");
         self.removed = Some(peer);
         Ok(())
     }
@@ -212,7 +212,12 @@ impl Reclaimer {
             sleep(LOOK_PERIOD).await;
             let nodes = self.kubernetes.nodes();
             let has_changed = !Arc::ptr_eq(&nodes, &known);
-            let is_any_deleted = has_changed && known.keys().any(|name| !nodes.contains_key(name));
+            let is_deleted = |name: &String| {
+                !nodes.contains_key(name)
+                    || reclaim::keeps_addresses(&known, name)
+                        && !reclaim::keeps_addresses(&nodes, name)
+            };
+            let is_any_deleted = has_changed && known.keys().any(is_deleted);
             let may_have_work = has_changed || period == PERIOD_WAITING;
             if is_any_deleted
                 || may_have_work && !matches!(self.decide(registry).await?, Step::Wait | Step::Idle)

@@ -1,0 +1,277 @@
+//! Removes Weft from a node, in place of running its daemon (docs/internals/kubernetes.md).
+//!
+//! This needs neither the daemon's settings nor its state, and every step can be repeated. The other nodes take over the
+//! addresses when the Node's condition says that the removal is complete.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use kube::node::{self, Network, Node, Object, REMOVE};
+use kube::registry::{self, Registry};
+use kube::removal::{self, Pods};
+use kube::request::{Backoff, optional};
+use linux::netlink::Netlink;
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::time::{sleep, timeout};
+
+use super::{REMOVAL_VARIABLE, STANDBY_FILE, ask_to_give_way, has_standby, restart, try_lock};
+use crate::base::store::{LOCK_NAME, Lock};
+use crate::base::{clock, log};
+use crate::lifecycle::reset;
+use crate::runtime::kubernetes::{self, Client, PodState, random};
+
+/// How long a start waits to learn of the annotation. A daemon that starts without the answer learns of it later.
+const PATIENCE: Duration = Duration::from_secs(1);
+/// How long a daemon that has given way may take to show that it stands by.
+const STANDBY_DELAY: Duration = Duration::from_secs(10);
+/// The interval between two looks at the annotation and at the remaining pods.
+const POLL_PERIOD: Duration = Duration::from_secs(2);
+/// For how many of those intervals another pod may have files on the node without running a daemon.
+const ABANDONED_POLLS: usize = 2;
+
+/// Weft's CNI files on the node. The methods block.
+pub trait CniFiles {
+    /// Returns the UIDs that were last given to [`set_disconnected`](Self::set_disconnected).
+    fn disconnected(&self) -> BTreeSet<String>;
+    /// Keeps a configuration with which the runtime can delete the pods with these UIDs, or removes it if there are none.
+    fn set_disconnected(&self, uids: &BTreeSet<String>) -> anyhow::Result<()>;
+    /// Returns whether Weft's plugin is there.
+    fn is_installed(&self) -> bool;
+    /// Removes Weft's configuration and plugins.
+    fn uninstall(&self) -> anyhow::Result<()>;
+}
+
+/// What a removal needs to know.
+pub struct Removal<F> {
+    /// The name of this node.
+    pub node: String,
+    /// The host name or address of the API server, and its port.
+    pub server: (String, u16),
+    /// The directory with the service account's `token` and `ca.crt`.
+    pub account_dir: PathBuf,
+    /// The directory of the state.
+    pub state_dir: PathBuf,
+    /// The directory of the control socket.
+    pub run_dir: PathBuf,
+    /// Whether the pod's own settings ask for the removal. The DaemonSet may then be deleted as soon as the pod is ready.
+    pub is_final: bool,
+    /// The node's CNI files.
+    pub cni: F,
+}
+
+impl<F: CniFiles> Removal<F> {
+    /// Returns `Ok` only if no removal is asked for. Otherwise the process removes Weft, and stays until it is ended or the
+    /// annotation goes. Unless it `must_know`, it waits only briefly for the API server. Blocks.
+    pub fn run_if_asked(&self, must_know: bool) -> anyhow::Result<()> {
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()?;
+        let result = runtime.block_on(async {
+            let client = Client::to(self.server.clone(), self.account_dir.clone());
+            if !must_know && !self.is_final && std::env::var_os(REMOVAL_VARIABLE).is_none() {
+                let own = timeout(PATIENCE, self.own_node(&client)).await;
+                if !own.is_ok_and(|own| own.is_ok_and(|own| own.asks_for_removal)) {
+                    return Ok(());
+                }
+            }
+            let mut terminate = signal(SignalKind::terminate())?;
+            let goes_on = tokio::select! {
+                result = self.run(&client) => result.map(|()| true),
+                _ = terminate.recv() => Ok(false),
+            };
+            if !goes_on? {
+                std::process::exit(0);
+            }
+            Ok(())
+        });
+        // A lookup of the server's name may still run.
+        runtime.shutdown_background();
+        result
+    }
+
+    async fn run(&self, client: &Client) -> anyhow::Result<()> {
+        let own = retry("waiting for Kubernetes", async || {
+            self.own_node(client).await
+        });
+        if !own.await.asks_for_removal && !self.is_final {
+            PodState::end_wait();
+            return Ok(());
+        }
+        log::init("info")?;
+        tracing::info!("removing Weft from this node");
+        let (lock, was_running) = ask_to_give_way(&self.state_dir, &self.run_dir).await?;
+        let mut guard = Guard {
+            directories: [&self.state_dir, &self.run_dir],
+            lock: Some(lock),
+        };
+        let release_at = clock::now() + STANDBY_DELAY * u32::from(was_running);
+        retry("cannot remove Weft", async || self.clean(client).await).await;
+        let mut reported = None;
+        loop {
+            if clock::now() >= release_at && !has_standby(&self.run_dir) {
+                guard.release();
+            }
+            let is_asked = retry("cannot complete the removal", async || {
+                self.report(client, &mut reported).await?;
+                Ok(self.is_final || self.own_node(client).await?.asks_for_removal)
+            });
+            if !is_asked.await {
+                break;
+            }
+            if PodState::read() != PodState::Removed {
+                PodState::Removed.write()?;
+            }
+            sleep(POLL_PERIOD).await;
+            if self.is_final && self.is_abandoned().await? {
+                tracing::info!("another pod has installed Weft again, and has ended");
+                return Err(restart(None));
+            }
+        }
+        tracing::info!("the annotation {REMOVE} is gone, so this node joins again");
+        guard.release();
+        PodState::Starting.write()?;
+        Err(restart(None))
+    }
+
+    /// Returns whether Weft's files are back, and no daemon uses them. An older pod does that if its container restarts.
+    async fn is_abandoned(&self) -> anyhow::Result<bool> {
+        for _ in 0..ABANDONED_POLLS {
+            if !self.cni.is_installed() || try_lock(&self.state_dir).await?.is_none() {
+                return Ok(false);
+            }
+            sleep(POLL_PERIOD).await;
+        }
+        Ok(try_lock(&self.state_dir).await?.is_some())
+    }
+
+    async fn own_node(&self, client: &Client) -> anyhow::Result<Node> {
+        let own = optional::<Object>(client.call(&node::get(&self.node)).await)?;
+        let own = own.with_context(|| node::missing(&self.node))?;
+        Ok(own.node())
+    }
+
+    async fn pods(&self, client: &Client) -> anyhow::Result<Pods> {
+        Ok(kubernetes::complete(client, removal::pods_on(&self.node)).await?)
+    }
+
+    /// The pods are recorded first, because only their ports show that they were Weft's.
+    async fn clean(&self, client: &Client) -> anyhow::Result<()> {
+        let pods = self.pods(client).await?;
+        let links = Netlink::open()?.links()?;
+        let ports = links.iter().filter(|it| it.label.is_some()).count();
+        let uids = removal::disconnected(&pods, ports, &self.cni.disconnected());
+        self.cni.set_disconnected(&uids)?;
+        self.cni.uninstall()?;
+        let kept = [LOCK_NAME, STANDBY_FILE];
+        let failures = reset::reset_locked(&self.state_dir, &self.run_dir, &kept);
+        ensure!(failures.is_empty(), "{}", failures.join("; "));
+        Ok(())
+    }
+
+    /// Tells the cluster how far the removal is, if that differs from the `reported` message.
+    async fn report(&self, client: &Client, reported: &mut Option<String>) -> anyhow::Result<()> {
+        let mut state = (
+            Network::Removed,
+            "Weft is removed from this node".to_owned(),
+        );
+        let earlier = self.cni.disconnected();
+        if !earlier.is_empty() {
+            let pods = self.pods(client).await?;
+            let uids = removal::disconnected(&pods, 0, &earlier);
+            if uids.is_empty() {
+                self.cni.set_disconnected(&uids)?;
+            } else {
+                let names = removal::names(&pods, &uids);
+                state.1 = format!(
+                    "{}; delete the pods that have lost their network: {names}",
+                    state.1
+                );
+                if !self.is_final {
+                    state.0 = Network::AwaitsPods;
+                }
+            }
+        }
+        let (network, message) = state;
+        if reported.is_none() {
+            self.give_up_ring(client).await?;
+        }
+        // With the variable, only the first report is safe: the pod that follows this one sets the condition too.
+        if reported
+            .as_ref()
+            .is_none_or(|it| !self.is_final && *it != message)
+        {
+            let now = kubernetes::timestamp();
+            let request = node::set_network(&self.node, network, &message, &now);
+            client.call(&request).await?;
+            tracing::info!("{message}");
+            *reported = Some(message);
+        }
+        Ok(())
+    }
+
+    /// Lists this node as having no ring, so that a later installation does not wait for it.
+    async fn give_up_ring(&self, client: &Client) -> anyhow::Result<()> {
+        loop {
+            let response = client.call(&registry::get()).await;
+            // A damaged list must not prevent a removal.
+            let Ok(mut registry) = Registry::parse(response.clone()) else {
+                return Ok(response.map(drop)?);
+            };
+            if !registry.give_up_ring(&self.node) {
+                return Ok(());
+            }
+            match client.call(&registry.put()).await {
+                Err(failure) if failure.code() == Some(409) => {
+                    sleep(Backoff::default().next(None, random())).await;
+                }
+                written => return Ok(written.map(drop)?),
+            }
+        }
+    }
+}
+
+/// Holds the lock of the state, which keeps a pod that stands by from starting its daemon.
+struct Guard<'a> {
+    directories: [&'a Path; 2],
+    lock: Option<Lock>,
+}
+
+impl Guard<'_> {
+    /// Removes the last files. A later pod needs the lock in order to start.
+    fn release(&mut self) {
+        if let Some(_lock) = self.lock.take() {
+            for failure in reset::remove_files(self.directories, &[]) {
+                tracing::warn!("cannot remove {failure}");
+            }
+        }
+    }
+}
+
+impl Drop for Guard<'_> {
+    fn drop(&mut self) {
+        self.release();
+    }
+}
+
+/// Repeats `step` until it succeeds, and shows its error in the log and to the readiness probe.
+async fn retry<T>(context: &str, mut step: impl AsyncFnMut() -> anyhow::Result<T>) -> T {
+    let (mut backoff, mut shown) = (Backoff::default(), String::new());
+    loop {
+        let error = match step().await {
+            Ok(value) => return value,
+            Err(error) => error,
+        };
+        let why = format!("{context}: {}", kubernetes::explain(&error));
+        if why != shown {
+            log::warn_line(&why);
+        }
+        if PodState::read() != PodState::Removed {
+            // Only the probe's message depends on it.
+            let _ = PodState::Waiting(why.clone()).write();
+        }
+        shown = why;
+        sleep(backoff.next(error.downcast_ref(), random())).await;
+    }
+}

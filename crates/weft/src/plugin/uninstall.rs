@@ -1,0 +1,60 @@
+//! Removes Weft's CNI files from a Kubernetes node.
+//!
+//! A runtime cannot delete a pod while it has no configuration. So while pods remain, a placeholder takes the place of Weft's.
+//! It needs none of Weft's programs, starts no pod, and sorts after the configuration of any other network.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+
+use daemon::lifecycle::kubernetes::CniFiles;
+use plugins::cni::{WEAVE_IPAM, WEAVE_NET, WEFT_CNI};
+use serde_json::{Value, json};
+
+use super::install::{CONFLIST, PLACEHOLDER, has_plugin, read};
+use crate::base::files::{remove, replace};
+
+/// The placeholder's key for the UIDs of the remaining pods.
+const PODS: &str = "weftDisconnectedPods";
+
+/// The directories of the plugins and of the configurations.
+pub(crate) struct Directories(pub(crate) [PathBuf; 2]);
+
+impl CniFiles for Directories {
+    fn disconnected(&self) -> BTreeSet<String> {
+        let file = read(&self.0[1].join(PLACEHOLDER)).unwrap_or_default();
+        let file: Value = serde_json::from_slice(&file).unwrap_or_default();
+        let uids = file[PODS].as_array().into_iter().flatten();
+        uids.filter_map(Value::as_str).map(str::to_owned).collect()
+    }
+
+    fn set_disconnected(&self, uids: &BTreeSet<String>) -> anyhow::Result<()> {
+        let [bin_dir, conf_dir] = &self.0;
+        if uids.is_empty() {
+            return remove(&conf_dir.join(PLACEHOLDER));
+        }
+        // `portmap` finds the rules of a pod's host ports by the network's name.
+        let plugin = if has_plugin(bin_dir, "portmap") {
+            json!({"type": "portmap", "capabilities": {"portMappings": true}})
+        } else {
+            json!({"type": "loopback"})
+        };
+        let file = json!({"cniVersion": "0.3.1", "name": "weave", "plugins": [plugin], PODS: uids});
+        let text = format!("{file:#}\n");
+        replace(&conf_dir.join(PLACEHOLDER), text.as_bytes(), 0o644)
+    }
+
+    fn is_installed(&self) -> bool {
+        has_plugin(&self.0[0], WEFT_CNI)
+    }
+
+    fn uninstall(&self) -> anyhow::Result<()> {
+        let [bin_dir, conf_dir] = &self.0;
+        remove(&conf_dir.join(CONFLIST))?;
+        for link in [WEAVE_NET, WEAVE_IPAM].map(|name| bin_dir.join(name)) {
+            if std::fs::read_link(&link).is_ok_and(|target| target == Path::new(WEFT_CNI)) {
+                remove(&link)?;
+            }
+        }
+        remove(&bin_dir.join(WEFT_CNI))
+    }
+}
