@@ -2,9 +2,11 @@
 //!
 //! Each test starts a cluster and runs a list of [`scenarios`] on it.
 
+mod flannel;
 mod health;
 mod migration;
 mod policy;
+mod removal;
 mod scenarios;
 mod services;
 
@@ -37,6 +39,8 @@ struct Site {
     /// The server on node n2, which outlives a workload.
     node_server: Once,
     has_weft: Cell<bool>,
+    /// What each node had before any network.
+    inventories: Vec<String>,
     cluster: Cluster,
     nodes: [Rc<Host>; 3],
     outside: Rc<Host>,
@@ -65,6 +69,7 @@ impl Site {
             workload: OnceCell::new(),
             node_server: Once::new(),
             has_weft: Cell::new(false),
+            inventories: cluster.nodes.iter().map(removal::inventory).collect(),
             cluster,
             nodes: [n1, n2, n3],
             outside,
@@ -78,6 +83,9 @@ impl Site {
             return;
         }
         if self.nodes[0].password().is_some() {
+            self.run(
+                "weft kube manifest --image $IMAGE --secret weft >weft-kubernetes-encrypted.yaml",
+            );
             self.follow_guide("Install");
         } else {
             self.run(&format!(
@@ -212,47 +220,6 @@ fn guide(headings: &[&str]) -> Guide {
     Guide::new(include_str!("../../../../docs/kubernetes.md")).only(|it| headings.contains(&it))
 }
 
-/// The control for the other scenarios: it shows that the cluster and the checks are right. It removes its network again.
-fn services_work_on_the_reference_plugins(site: &Site) {
-    for (own, node) in site.cluster.nodes.iter().enumerate() {
-        for (other, host) in site
-            .nodes
-            .iter()
-            .enumerate()
-            .filter(|(other, _)| *other != own)
-        {
-            node.run(&format!(
-                "ip route add 10.32.{other}.0/24 via {}",
-                host.address(0)
-            ));
-        }
-        node.run(&format!(
-            "echo 1 >/proc/sys/net/bridge/bridge-nf-call-iptables
-            nft 'table ip lab {{ chain out {{ type nat hook postrouting priority 105; ip saddr 10.32.{own}.0/24 ip daddr != 10.32.0.0/12 masquerade; }}; }}'"
-        ));
-        let plugins = json!([
-            {"type": "bridge", "isDefaultGateway": true, "hairpinMode": true, "ipam": {"type": "host-local", "subnet": format!("10.32.{own}.0/24")}},
-            {"type": "portmap", "capabilities": {"portMappings": true}},
-        ]);
-        let conflist = json!({"cniVersion": "1.0.0", "name": "lab", "plugins": plugins});
-        node.write("/etc/cni/net.d/10-lab.conflist", &conflist.to_string())
-            .expect("it is written");
-    }
-    let workload = Workload::start(site);
-    workload.check_both_modes(site);
-    workload.remove(site);
-    for node in &site.cluster.nodes {
-        node.wait("! ip -o link show master cni0 | grep veth")
-            .expect("the pods are detached");
-        node.run(
-            "rm /etc/cni/net.d/10-lab.conflist; ip link delete cni0; ip route flush root 10.32.0.0/12
-            nft delete table ip lab; echo 0 >/proc/sys/net/bridge/bridge-nf-call-iptables",
-        );
-    }
-    let restarted = site.cluster.set_proxy_mode("iptables");
-    restarted.expect("kube-proxy restarts");
-}
-
 fn change_the_passphrase(site: &Site) {
     const HEADING: &str = "Change the passphrase";
     let [from, to] = site.workload().pods_on_two_nodes();
@@ -350,7 +317,7 @@ fn upgrade_by_the_guide(site: &Site) {
         .cluster
         .control
         .answer("kubectl -n kube-system exec daemonset/weave-net -- weft reset");
-    assert!(refused.err.contains("delete the DaemonSet"), "{refused:?}");
+    assert!(refused.err.contains("weft/remove=true"), "{refused:?}");
     site.follow_guide("Upgrade");
     assert!(
         site.run("kubectl -n kube-system get daemonset weave-net -o yaml")
@@ -413,8 +380,9 @@ fn delete_a_node(site: &Site) {
 fn a_plain_cluster_passes_its_scenarios() {
     let scenarios: &[Scenario<Rc<Site>>] = &[
         ("reference_plugins", |site| {
-            services_work_on_the_reference_plugins(site)
+            flannel::services_work_on_the_reference_plugins(site)
         }),
+        ("from_flannel", |site| flannel::move_to_weft(site)),
         ("ring_repair", |site| {
             health::two_nodes_without_the_ring_wait_behind_a_firewall(site)
         }),
@@ -427,6 +395,15 @@ fn a_plain_cluster_passes_its_scenarios() {
         ("deleted_node", |site| delete_a_node(site)),
         ("turning_encryption_on", |site| {
             health::turn_encryption_on(site)
+        }),
+        ("removal_of_one_node", |site| {
+            removal::reset_a_damaged_node(site)
+        }),
+        ("removal_by_variable", |site| {
+            removal::remove_by_the_variable(site)
+        }),
+        ("removal_by_guide", |site| {
+            removal::remove_by_the_guide(site)
         }),
     ];
     scenarios::run(|| Lab::plain().and_then(Site::new), scenarios);

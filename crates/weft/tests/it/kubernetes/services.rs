@@ -157,7 +157,7 @@ impl Workload {
         })
     }
 
-    fn check(&self, site: &Site, mode: &str) {
+    pub(super) fn check(&self, site: &Site, mode: &str) {
         let (pod, outside) = (&self.pods["a1"].namespace, &site.outside.namespace);
         let address = |name: &str| {
             self.find(site, name)
