@@ -37,9 +37,10 @@ fn wait_condition(site: &Site, node: &str, field: &str, pattern: &str) {
     site.cluster.control.wait(&get).expect("the Node says so");
 }
 
-/// Starts the servers, unless an earlier scenario has.
+/// Makes the servers the only pods. The others have no grace period, so the API forgets them before their nodes have.
 fn need_servers(site: &Site) {
     site.install();
+    site.run("kubectl delete pods -l app!=web");
     if site
         .cluster
         .control
@@ -53,8 +54,6 @@ fn need_servers(site: &Site) {
 
 /// Follows the guide for a node whose daemon cannot start, and which has a DaemonSet's pod.
 pub(super) fn reset_a_damaged_node(site: &Site) {
-    site.install();
-    site.run("kubectl delete pods --field-selector spec.nodeName=n3");
     need_servers(site);
     let ([n1, n2, _], last) = (&site.nodes, &site.cluster.nodes[2]);
     let (old, name, mut guide) = (server(site, "n3"), site.peer_name(2), guide(&[RESET]));
