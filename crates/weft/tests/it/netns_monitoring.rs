@@ -7,8 +7,8 @@ use lab::program::{Running, command, output};
 use lab::traffic::wait_ping;
 use serde_json::Value;
 
-const FILES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../packaging/monitoring");
-const ALERTS: &str = include_str!("../../../../packaging/monitoring/alerts.yml");
+const FILES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../packaging/helm/weft/monitoring");
+const ALERTS: &str = include_str!("../../../../packaging/helm/weft/monitoring/alerts.yml");
 
 fn values_of(key: &str) -> impl Iterator<Item = &str> {
     ALERTS
@@ -18,7 +18,7 @@ fn values_of(key: &str) -> impl Iterator<Item = &str> {
 
 #[test]
 fn promtool_tests_each_alert() {
-    let tests = include_str!("../../../../packaging/monitoring/alerts-test.yml");
+    let tests = include_str!("../../../../packaging/helm/weft/monitoring/alerts-test.yml");
     assert!(
         values_of("- alert: ").all(|name| tests.contains(&format!("        alertname: {name}\n")))
     );
@@ -63,7 +63,7 @@ fn every_expression_returns_data_from_three_daemons() {
     let _prometheus = Running::start(&mut prometheus).expect("it is installed");
 
     let dashboard: Value = serde_json::from_str(include_str!(
-        "../../../../packaging/monitoring/dashboard.json"
+        "../../../../packaging/helm/weft/monitoring/dashboard.json"
     ))
     .expect("it is JSON");
     let panels = dashboard["panels"]

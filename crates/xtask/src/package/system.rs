@@ -23,11 +23,11 @@ const FILES: [(&str, &str); 8] = [
     ),
     ("firewalld.xml", "usr/lib/firewalld/services/weft.xml"),
     (
-        "monitoring/alerts.yml",
+        "helm/weft/monitoring/alerts.yml",
         "usr/share/weft/prometheus-alerts.yml",
     ),
     (
-        "monitoring/dashboard.json",
+        "helm/weft/monitoring/dashboard.json",
         "usr/share/weft/grafana-dashboard.json",
     ),
     ("ufw.profile", "etc/ufw/applications.d/weft"),
