@@ -81,7 +81,7 @@ impl Settings {
         // The previous pod could not get the node back, because encryption is never turned off unasked.
         (has_peers && stored.is_encrypted != self.is_encrypted).then(|| {
             "this pod turns encryption on or off, which would cut its node off from the others: replace all pods at once with \
-             'kubectl -n kube-system delete pods -l name=weave-net'".to_owned()
+             'kubectl delete pods -A -l name=weave-net'".to_owned()
         })
     }
 
