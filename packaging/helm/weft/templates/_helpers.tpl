@@ -1,0 +1,38 @@
+{{- define "weft.namespace" -}}
+{{ .Values.namespaceOverride | default .Release.Namespace }}
+{{- end }}
+
+{{- /* The name of the Secret with the passphrase; empty without encryption. */}}
+{{- define "weft.secret" -}}
+{{ .Values.encryption.existingSecret | default (ternary "weft" "" .Values.encryption.enabled) }}
+{{- end }}
+
+{{- define "weft.image" -}}
+{{ .Values.image.repository }}:{{ include "weft.text" (.Values.image.tag | default .Chart.AppVersion) }}
+{{- with .Values.image.digest }}@{{ . }}{{ end }}
+{{- end }}
+
+{{- /* A value as text. Helm would print the number 1000000 of a values file as 1e+06. */}}
+{{- define "weft.text" -}}
+{{ kindIs "string" . | ternary . (toJson .) }}
+{{- end }}
+
+{{- /* Objects have Weave Net's name whatever the release is called, because a cluster has only one pod network. */}}
+{{- define "weft.identity" -}}
+name: weave-net
+labels:
+  name: weave-net
+{{- end }}
+
+{{- /* The flags that the values give to the daemon, as one text. */}}
+{{- define "weft.flags" -}}
+{{ join " " .Values.extraArgs }} {{ get (.Values.env | default dict) "EXTRA_ARGS" }}
+{{- end }}
+
+{{- /* Not empty if the cluster's present DaemonSet has a passphrase. */}}
+{{- define "weft.wasEncrypted" -}}
+{{- $live := lookup "apps/v1" "DaemonSet" (include "weft.namespace" .) "weave-net" }}
+{{- range dig "spec" "template" "spec" "containers" list $live }}
+  {{- if regexMatch "--password-file|(WEAVE|WEFT)_PASSWORD" (toJson (list .args .env)) }}true{{ end }}
+{{- end }}
+{{- end }}

@@ -1,0 +1,53 @@
+{{- /* Mistakes that the schema cannot find or cannot explain. This file renders nothing. */}}
+{{- $namespace := include "weft.namespace" . }}
+{{- $flags := include "weft.flags" . }}
+
+{{- if and (eq $namespace "default") (not .Values.namespaceOverride) }}
+  {{- fail "Weft's privileged pods and its passphrase do not belong in the namespace default: add -n kube-system, or name another namespace" }}
+{{- end }}
+
+{{- with .Values.ipRange }}
+  {{- $parts := regexSplit "[./]" . -1 }}
+  {{- $length := atoi (last $parts) }}
+  {{- if or (lt $length 1) (gt $length 30) }}
+    {{- fail (printf "invalid ipRange %s: use a prefix length from 1 to 30" .) }}
+  {{- end }}
+  {{- $address := 0 }}
+  {{- range initial $parts }}
+    {{- if or (gt (atoi .) 255) (regexMatch "^0." .) }}
+      {{- fail (printf "invalid ipRange %s: use numbers from 0 to 255 without leading zeros" $.Values.ipRange) }}
+    {{- end }}
+    {{- $address = add (mul $address 256) (atoi .) }}
+  {{- end }}
+  {{- if not (hasSuffix (repeat (int (sub 32 $length)) "0") (printf "%032b" $address)) }}
+    {{- fail (printf "invalid ipRange %s: the bits after the prefix must be zero" .) }}
+  {{- end }}
+{{- end }}
+
+{{- $values := dict "IPALLOC_RANGE" "ipRange" "WEAVE_MTU" "mtu" "WEFT_KUBE_API" "apiServer" "WEFT_KUBE_REMOVE" "remove" "HOST_ROOT" "cni"
+  "WEAVE_PASSWORD" "encryption.existingSecret" "WEFT_PASSWORD" "encryption.existingSecret" }}
+{{- range $name, $_ := .Values.env }}
+  {{- with get $values $name }}
+    {{- fail (printf "env must not have %s: use the value %s" $name .) }}
+  {{- end }}
+{{- end }}
+{{- if regexMatch "(^|\\s)--?password" $flags }}
+  {{- fail "the daemon's flags must not give a passphrase: put it in a Secret, and name that in encryption.existingSecret" }}
+{{- end }}
+
+{{- /* The remaining checks need a cluster. Without one, lookup finds nothing. */}}
+{{- range dig "subjects" list (lookup "rbac.authorization.k8s.io/v1" "ClusterRoleBinding" "" "weave-net") }}
+  {{- $live := lookup "apps/v1" "DaemonSet" (.namespace | default "kube-system") "weave-net" }}
+  {{- if and $live (ne $live.metadata.namespace $namespace) }}
+    {{- fail (printf "the DaemonSet weave-net already runs in the namespace %s: use that namespace" $live.metadata.namespace) }}
+  {{- end }}
+  {{- range dig "spec" "template" "spec" "containers" list $live }}
+    {{- if and (eq .name "weave") (not (has "weft" (.command | default list))) }}
+      {{- fail "this cluster runs Weave Net: first follow 'Migrate from Weave Net' in the Kubernetes guide" }}
+    {{- end }}
+  {{- end }}
+{{- end }}
+
+{{- if and (include "weft.wasEncrypted" .) (not (include "weft.secret" .)) (not (regexMatch "--no-encryption(=true)?(\\s|$)" $flags)) }}
+  {{- fail "this cluster encrypts its traffic, but these values do not: keep the previous values with --reset-then-reuse-values, set encryption.enabled=true, or add --no-encryption to extraArgs" }}
+{{- end }}

@@ -1,0 +1,72 @@
+image:
+  repository: weft
+  # The default is the chart's appVersion.
+  tag: ""
+  # "sha256:..." pins the image, whatever its tag.
+  digest: ""
+  pullPolicy: IfNotPresent
+
+# Secrets for a private registry, such as [{name: registry}].
+imagePullSecrets: []
+
+# The namespace of the DaemonSet, if it is not that of the release (helm -n).
+namespaceOverride: ""
+
+# The pods' addresses. They must not overlap the Services, and kube-proxy's --cluster-cidr must contain them or be unset.
+# Nodes refuse a later change. The default is 10.32.0.0/12.
+ipRange: ""
+
+# The MTU of the pod network, from 576 to 65535. 0 selects the default, 1376.
+mtu: 0
+
+# The API server as HOST:PORT. The default is the Service "kubernetes", which needs kube-proxy.
+apiServer: ""
+
+encryption:
+  # Encrypts traffic between nodes with the passphrase in the Secret "weft". Helm creates that Secret if it is missing,
+  # and never changes or deletes it.
+  enabled: false
+  # The name of your own Secret with the key "passphrase", in the DaemonSet's namespace. Naming one turns encryption on.
+  # "helm template" and Argo CD need this.
+  existingSecret: ""
+
+# Where the nodes' container runtime looks for CNI plugins and their configurations.
+cni:
+  binDir: /opt/cni/bin
+  confDir: /etc/cni/net.d
+
+# Further variables of the container, such as {CONN_LIMIT: 100}. The Kubernetes guide lists them.
+env: {}
+
+# Further flags of the daemon, such as [--log-level=debug].
+extraArgs: []
+
+resources:
+  requests:
+    cpu: 50m
+    memory: 64Mi
+
+# Every node needs the pod network, so the default tolerates all taints.
+tolerations:
+  - operator: Exists
+
+# If Weft runs on only N of the Linux nodes, also set env.IPALLOC_INIT to consensus=N.
+nodeSelector:
+  kubernetes.io/os: linux
+
+# Removes the pod network and Weft's files from every node, as the step before "helm uninstall".
+remove: false
+
+# These two need the Prometheus Operator. Give them the labels that your Prometheus selects, such as {release: prometheus}.
+podMonitor:
+  enabled: false
+  labels: {}
+prometheusRule:
+  enabled: false
+  labels: {}
+
+# A ConfigMap with the dashboard, which Grafana's sidecar finds by its label.
+dashboard:
+  enabled: false
+  labels:
+    grafana_dashboard: "1"
