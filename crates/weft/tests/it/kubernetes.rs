@@ -4,6 +4,7 @@
 
 mod flannel;
 mod health;
+mod helm;
 mod migration;
 mod policy;
 mod removal;

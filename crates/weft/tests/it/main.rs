@@ -5,6 +5,7 @@
 
 mod cli;
 mod cli_generated;
+mod cli_helm;
 mod cli_kube;
 mod cli_transcript;
 mod docker_addresses;

@@ -7,7 +7,10 @@ use lab::program::{Running, command, output};
 use lab::traffic::wait_ping;
 use serde_json::Value;
 
-const FILES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../packaging/helm/weft/monitoring");
+const FILES: &str = concat!(
+    env!("CARGO_MANIFEST_DIR"),
+    "/../../packaging/helm/weft/monitoring"
+);
 const ALERTS: &str = include_str!("../../../../packaging/helm/weft/monitoring/alerts.yml");
 
 fn values_of(key: &str) -> impl Iterator<Item = &str> {

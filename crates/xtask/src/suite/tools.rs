@@ -40,6 +40,7 @@ pub(super) fn prepare() -> Outcome<PathBuf> {
             }
         }
         for bundle in lab::kubernetes::BUNDLES.into_iter().chain([
+            bundle::HELM,
             bundle::PODMAN,
             bundle::NOMAD,
             bundle::ACTIONLINT,
