@@ -124,7 +124,7 @@ pub(super) fn check_ready() -> anyhow::Result<()> {
     };
     let response = daemon()
         .probe(kube::READY_ROUTE, PROBE_TIMEOUT)
-        .context("the daemon does not answer; see this pod's log")?;
+        .map_err(|error| anyhow!("the daemon does not answer; see this pod's log: {error}"))?;
     ensure!(response.status == 200, "{}", response.body.trim());
     ensure!(
         state == PodState::Ready,
@@ -143,7 +143,7 @@ pub(super) fn check_alive() -> anyhow::Result<()> {
     }
     match daemon().probe("/v1/pulse", LIVENESS_TIMEOUT) {
         Ok(_) | Err(RequestError::Connect { .. }) => Ok(()),
-        Err(error) => Err(error).context("the daemon hangs"),
+        Err(error) => bail!("the daemon hangs: {error}"),
     }
 }
 
