@@ -145,6 +145,18 @@ pub(super) fn services_work_on_the_reference_plugins(site: &Site) {
     workload.remove(site);
 }
 
+/// Checks that traffic between two pods goes on during some work.
+fn watch(what: &str, [from, to]: [&Pod; 2], work: impl FnOnce()) {
+    let seen = steady::during(
+        &from.namespace,
+        (&to.namespace, &to.address),
+        Load::LIGHT,
+        work,
+    );
+    say(&format!("{what}: {seen:?}\n"));
+    assert!(seen.lost * 100 <= seen.sent, "{what}: {seen:?}");
+}
+
 /// Follows the guide, while pods that stay where they are exchange traffic.
 pub(super) fn move_to_weft(site: &Site) {
     const MOVE: &str = "Move the nodes";
@@ -170,21 +182,11 @@ pub(super) fn move_to_weft(site: &Site) {
         assert!(!pod.address.starts_with("10.244."), "{}", pod.address);
         pod
     };
-    let watch = |what: &str, [from, to]: [&Pod; 2], work: &mut dyn FnMut()| {
-        let seen = steady::during(
-            &from.namespace,
-            (&to.namespace, &to.address),
-            Load::LIGHT,
-            work,
-        );
-        say(&format!("{what}: {seen:?}\n"));
-        assert!(seen.lost * 100 <= seen.sent, "{what}: {seen:?}");
-    };
 
     watch(
         "Flannel's pods during the installation",
         [&old2, &old3],
-        &mut || {
+        || {
             site.cluster
                 .set_proxy_mode("iptables")
                 .expect("kube-proxy restarts");
@@ -198,10 +200,10 @@ pub(super) fn move_to_weft(site: &Site) {
     watch(
         "from Weft to Flannel while another node moves",
         [&new1, &old3],
-        &mut || moved.push(move_node("n2")),
+        || moved.push(move_node("n2")),
     );
     let new2 = moved.remove(0);
-    watch("Weft's pods during the rest", [&new1, &new2], &mut || {
+    watch("Weft's pods during the rest", [&new1, &new2], || {
         moved.push(move_node("n3"));
         site.run(&guide.take("Remove Flannel"));
     });

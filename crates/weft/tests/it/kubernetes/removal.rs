@@ -69,6 +69,10 @@ pub(super) fn reset_a_damaged_node(site: &Site) {
     );
     site.run(&format!("NODES=n3\n{before}"));
     wait_condition(site, "n3", "reason", "WeftAwaitsPodDeletion");
+    // A new pod must know what the last one waited for.
+    site.run("kubectl -n kube-system delete pods --field-selector spec.nodeName=n3");
+    last.wait("grep -r 'lost their network' /var/log/pods/kube-system_*/weave/0.log")
+        .expect("the new pod says so");
     wait_condition(site, "n3", "message", "default/web-");
     assert!(!old.namespace.run("ip", &["address"]).contains(&old.address));
     n1.wait_status("targets", |targets| targets.lines().count() == 1);
