@@ -35,6 +35,9 @@ const PACKAGES: [&str; 10] = [
     "rpm",
 ];
 const SUITE: &str = "bookworm";
+/// Removes large files that nothing uses. The emulated machine is slow to unpack them.
+const TRIM: &str = "cd usr; rm -rf share/doc share/man share/locale share/perl lib/file lib/*/perl* lib/*/gconv lib/*/libperl* \
+    lib/*/libicu* bin/perl* bin/ctr bin/dnet bin/containerd-shim bin/containerd-shim-runc-v1 sbin/ovrouter";
 /// Crates that are not part of the product.
 const TOOLS: [&str; 5] = ["xtask", "lab", "bench", "sim", "fuzzing"];
 
@@ -141,9 +144,7 @@ fn system(architecture: Architecture) -> Outcome<PathBuf> {
         )?;
         let names = apt.with_dependencies(&PACKAGES)?;
         apt.unpack(&Vec::from_iter(names.iter().map(String::as_str)), &root)?;
-        for unused in ["doc", "man", "locale"] {
-            let _ = fs::remove_dir_all(root.join("usr/share").join(unused));
-        }
+        output(command("sh").args(["-ec", TRIM]).current_dir(&root))?;
         about(&stamp, fs::write(&stamp, wanted))?;
     }
     Ok(root)

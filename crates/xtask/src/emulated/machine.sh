@@ -76,7 +76,7 @@ reset() {
 	must weft reset --force
 	! ip link | grep weave || fail "reset left interfaces"
 }
-daemons() { pgrep -f 'weft daemon'; }
+daemons() { pidof weft; }
 
 paths() {
 	launch 2 --no-encryption
@@ -175,7 +175,7 @@ echo nameserver 127.0.0.1 >/etc/resolv.conf
 head -c 2000000 /dev/urandom >"$HERE/data"
 export PATH="$PATH:/usr/local/bin"
 [ -e /release/weft ] || must tar -xf /release/weft-*-linux-*.tar.gz -C /release --strip-components=1
-must install /release/weft /usr/local/bin/
+must cp /release/weft /usr/local/bin/
 
 paths
 start_docker
