@@ -6,7 +6,8 @@
 mod podman;
 mod three_hosts;
 
-use std::path::Path;
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
 
 use lab::contained::{self, DATABASE, RANGE, Router};
 use lab::docker::IMAGE;
@@ -116,22 +117,31 @@ fn start_docker(machine: &Machine) {
 }
 
 fn bring_packages(home: &Path) {
-    let mut bring = command(env!("CARGO_BIN_EXE_xtask"));
-    bring
-        .args(["package", "--weft"])
-        .arg(lab::host::built_weft())
-        .arg("--into");
-    // The sources may have come without their history.
-    bring.envs([
-        ("DEBFULLNAME", "Weft"),
-        ("DEBEMAIL", "root@localhost"),
-        ("SOURCE_DATE_EPOCH", "1700000000"),
-    ]);
-    if let Some(directory) = std::env::var_os("WEFT_PACKAGES") {
-        bring = command("cp");
-        bring.arg("-rT").arg(directory);
+    let directory = std::env::var_os("WEFT_PACKAGES").map_or_else(build_packages, PathBuf::from);
+    output(command("cp").arg("-rT").args([&directory, home])).expect("the packages are copied");
+}
+
+/// Returns a directory with the packages. They take a minute to compress, so the tests of one run share them.
+fn build_packages() -> PathBuf {
+    let directory = Path::new(env!("CARGO_TARGET_TMPDIR")).join("packages");
+    let lock = File::create(directory.with_extension("lock")).expect("it is Cargo's directory");
+    lock.lock().expect("it is a local file");
+    let run = std::env::var("NEXTEST_RUN_ID").unwrap_or_else(|_| std::process::id().to_string());
+    let stamp = directory.with_extension("run");
+    if !fs::read_to_string(&stamp).is_ok_and(|built| built == run) {
+        let _ = fs::remove_dir_all(&directory);
+        let mut build = command(env!("CARGO_BIN_EXE_xtask"));
+        build.args(["package", "--weft"]).arg(lab::host::built_weft());
+        // The sources may have come without their history.
+        build.envs([
+            ("DEBFULLNAME", "Weft"),
+            ("DEBEMAIL", "root@localhost"),
+            ("SOURCE_DATE_EPOCH", "1700000000"),
+        ]);
+        output(build.arg("--into").arg(&directory)).expect("the packages are made");
+        fs::write(stamp, run).expect("it is Cargo's directory");
     }
-    output(bring.arg(home)).expect("the packages are made");
+    directory
 }
 
 fn assert_attached(machine: &Machine) {
@@ -293,7 +303,7 @@ fn run_otherwise(machine: &Machine, guide: &mut Guide, install: &mut Guide) {
 /// With the usual directories and the service, which the tests of `takeover` itself are without.
 fn take_over(machine: &mut Machine) {
     let mut guide = Guide::new(include_str!("../../../../docs/migrating-from-weave.md"));
-    std::fs::write(machine.home().join("recorded.db"), DATABASE).expect("written");
+    fs::write(machine.home().join("recorded.db"), DATABASE).expect("written");
     let (router, flags) = (
         Router::StandIn(Path::new("recorded.db")),
         format!("--ipalloc-range {RANGE} --proxy --plugin"),
