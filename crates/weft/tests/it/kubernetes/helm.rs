@@ -117,7 +117,6 @@ fn the_chart_is_installed_upgraded_rolled_back_and_uninstalled() {
     }
 
     drop((from, to));
-    control.run("kubectl delete pods --all");
     follow(&cluster, &mut guide, "Uninstall", "1.0.0");
     let kinds = "daemonsets,serviceaccounts,configmaps,secrets,roles,rolebindings,clusterroles,clusterrolebindings";
     let left = control.run(&format!("kubectl get {kinds} -A -o name"));
