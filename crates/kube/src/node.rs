@@ -64,7 +64,7 @@ impl Node {
     }
 }
 
-/// The state of a node's pod network. In every state but `Up` and `Removed`, Kubernetes taints the Node with `NoSchedule`.
+/// The state of a node's pod network. In every state but `Up` and the last two, Kubernetes taints the Node with `NoSchedule`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Network {
     /// Pods get a working network.
@@ -79,27 +79,33 @@ pub enum Network {
     RingDiscarded,
     /// Weft is removed from the node, but pods that had its addresses still exist.
     AwaitsPods,
+    /// The same, but the node is free for another network, because Weft's pod may be deleted before those pods are.
+    RemovedWithPods,
     /// Weft is removed from the node, which is free for another network.
     Removed,
 }
 
 impl Network {
-    const ALL: [Self; 7] = [
+    const ALL: [Self; 8] = [
         Self::Up,
         Self::Isolated,
         Self::OtherRing,
         Self::Down,
         Self::RingDiscarded,
         Self::AwaitsPods,
+        Self::RemovedWithPods,
         Self::Removed,
     ];
 
     const fn has_left(self) -> bool {
-        matches!(self, Self::AwaitsPods | Self::Removed)
+        matches!(
+            self,
+            Self::AwaitsPods | Self::RemovedWithPods | Self::Removed
+        )
     }
 
     const fn is_available(self) -> bool {
-        matches!(self, Self::Up | Self::Removed)
+        matches!(self, Self::Up | Self::RemovedWithPods | Self::Removed)
     }
 
     /// Returns the reason of the condition. The first is Weave Net's.
@@ -111,6 +117,7 @@ impl Network {
             Self::Down => "WeftIsNotReady",
             Self::RingDiscarded => "WeftDiscardedRing",
             Self::AwaitsPods => "WeftAwaitsPodDeletion",
+            Self::RemovedWithPods => "WeftIsRemovedBeforePods",
             Self::Removed => "WeftIsRemoved",
         }
     }

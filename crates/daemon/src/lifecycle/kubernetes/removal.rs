@@ -62,7 +62,7 @@ pub struct Removal<F> {
 }
 
 impl<F: CniFiles> Removal<F> {
-    /// Returns `Ok` only if no removal is asked for. Otherwise the process removes Weft, and stays until it is ended or the
+    /// Returns `Ok` only if no removal is asked for, and the pods of an earlier one are gone. Otherwise the process removes Weft, and stays until it is ended or the
     /// annotation goes. Unless it `must_know`, it waits only briefly for the API server. Blocks.
     pub fn run_if_asked(&self, must_know: bool) -> anyhow::Result<()> {
         let runtime = tokio::runtime::Builder::new_current_thread()
@@ -70,7 +70,9 @@ impl<F: CniFiles> Removal<F> {
             .build()?;
         let result = runtime.block_on(async {
             let client = Client::to(self.server.clone(), self.account_dir.clone());
-            if !must_know && !self.is_final && std::env::var_os(REMOVAL_VARIABLE).is_none() {
+            let is_begun =
+                std::env::var_os(REMOVAL_VARIABLE).is_some() || !self.cni.disconnected().is_empty();
+            if !must_know && !self.is_final && !is_begun {
                 let own = timeout(PATIENCE, self.own_node(&client)).await;
                 if !own.is_ok_and(|own| own.is_ok_and(|own| own.asks_for_removal)) {
                     return Ok(());
@@ -96,6 +98,7 @@ impl<F: CniFiles> Removal<F> {
             self.own_node(client).await
         });
         if !own.await.asks_for_removal && !self.is_final {
+            self.wait_for_disconnected_pods(client).await;
             PodState::end_wait();
             return Ok(());
         }
@@ -133,6 +136,30 @@ impl<F: CniFiles> Removal<F> {
         guard.release();
         PodState::Starting.write()?;
         Err(restart(None))
+    }
+
+    /// Keeps the node from joining again while Services and policies know pods by addresses that it would give to new ones.
+    async fn wait_for_disconnected_pods(&self, client: &Client) {
+        let mut reported = None;
+        while !self.cni.disconnected().is_empty() {
+            let earlier = reported.clone();
+            retry("waiting for Kubernetes", async || {
+                self.report(client, &mut reported).await
+            })
+            .await;
+            let why = format!(
+                "cannot join again yet: {}",
+                reported.as_deref().unwrap_or_default()
+            );
+            if self.cni.disconnected().is_empty() {
+                break;
+            }
+            if reported != earlier {
+                log::warn_line(&why);
+            }
+            PodState::wait(why);
+            sleep(POLL_PERIOD).await;
+        }
     }
 
     /// Returns whether Weft's files are back, and no daemon uses them. An older pod does that if its container restarts.
@@ -188,9 +215,11 @@ impl<F: CniFiles> Removal<F> {
                     "{}; delete the pods that have lost their network: {names}",
                     state.1
                 );
-                if !self.is_final {
-                    state.0 = Network::AwaitsPods;
-                }
+                state.0 = if self.is_final {
+                    Network::RemovedWithPods
+                } else {
+                    Network::AwaitsPods
+                };
             }
         }
         let (network, message) = state;

@@ -62,7 +62,7 @@ pub(super) fn reset_a_damaged_node(site: &Site) {
         .expect("the daemon cannot start");
 
     let commands = guide.take(RESET);
-    let (before, after) = commands.split_at(
+    let (before, _) = commands.split_at(
         commands
             .find("for node")
             .expect("the guide deletes the pods"),
@@ -75,6 +75,10 @@ pub(super) fn reset_a_damaged_node(site: &Site) {
         .expect("the new pod says so");
     wait_condition(site, "n3", "message", "default/web-");
     assert!(!old.namespace.run("ip", &["address"]).contains(&old.address));
+    // The node must not join again before that pod is gone, or a new pod could get its address.
+    site.run("kubectl annotate node n3 weft/remove-");
+    last.wait("grep -r 'cannot join again yet.*default/web-' /var/log/pods")
+        .expect("the pod waits");
     n1.wait_status("targets", |targets| targets.lines().count() == 1);
     holds_for(
         Duration::from_secs(2),
@@ -82,7 +86,7 @@ pub(super) fn reset_a_damaged_node(site: &Site) {
         || n1.status("ipam").contains(&name),
     );
 
-    site.run(&format!("NODES=n3\n{after}"));
+    site.run(&format!("NODES=n3\n{commands}"));
     wait_clean(site, 2);
     wait_until("the peer is unlisted", || site.listed().len() == 2);
     for node in [n1, n2] {
@@ -102,6 +106,7 @@ pub(super) fn remove_by_the_variable(site: &Site) {
     site.run(&format!("{SET} WEFT_KUBE_REMOVE=1; {ROLLOUT}"));
     for (number, node) in site.nodes.iter().enumerate() {
         wait_condition(site, node.name(), "status", "False");
+        wait_condition(site, node.name(), "reason", "WeftIsRemovedBeforePods");
         let left = inventory(&site.cluster.nodes[number]);
         assert!(
             !left.contains("vethwe") && !left.contains("weft-cni"),
