@@ -142,6 +142,16 @@ fn a_mistake_names_its_value_and_renders_nothing() {
             "existingSecret",
         ),
         ("net", "extraArgs: [--password=Hunter2]", "existingSecret"),
+        (
+            "net",
+            "{encryption: {existingSecret: a}, extraArgs: [--no-encryption]}",
+            "on and off",
+        ),
+        (
+            "net",
+            "{ipRange: 10.0.0.0/16, extraArgs: [--ipalloc-range=10.1.0.0/16]}",
+            "twice",
+        ),
     ] {
         let Some(Answer { code, out, err }) = template(namespace, values) else {
             return;

@@ -35,6 +35,13 @@
   {{- fail "the daemon's flags must not give a passphrase: put it in a Secret, and name that in encryption.existingSecret" }}
 {{- end }}
 
+{{- if and (include "weft.secret" .) (regexMatch "--no-encryption(=true)?(\\s|$)" $flags) }}
+  {{- fail "these values turn encryption both on and off: remove --no-encryption from the daemon's flags" }}
+{{- end }}
+{{- if and .Values.ipRange (regexMatch "--?ipalloc-range" $flags) }}
+  {{- fail "the range is given twice: remove --ipalloc-range from the daemon's flags, and keep ipRange" }}
+{{- end }}
+
 {{- /* The remaining checks need a cluster. Without one, lookup finds nothing. */}}
 {{- range dig "subjects" list (lookup "rbac.authorization.k8s.io/v1" "ClusterRoleBinding" "" "weave-net") }}
   {{- $live := lookup "apps/v1" "DaemonSet" (.namespace | default "kube-system") "weave-net" }}
