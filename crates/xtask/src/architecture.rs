@@ -79,10 +79,14 @@ impl Architecture {
         })
     }
 
-    /// Builds the static release binary, and returns its path.
-    pub(crate) fn build_weft(self, pins: &Pins) -> Outcome<PathBuf> {
+    /// Builds the static release binary, and returns its path. Its manifests name the image in `repository` by default.
+    pub(crate) fn build_weft(self, pins: &Pins, repository: &str) -> Outcome<PathBuf> {
         println!("building weft for {}", self.name());
         let mut build = cargo(&["build", "--locked", "--release"]);
+        build.env(
+            "WEFT_RELEASE_IMAGE",
+            format!("{repository}:{}", env!("CARGO_PKG_VERSION")),
+        );
         self.configure(&mut build, pins)?;
         build_weft_with(build)
     }

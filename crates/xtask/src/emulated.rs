@@ -14,6 +14,7 @@ use lab::{Outcome, setup};
 use crate::architecture::Architecture;
 use crate::kernels::{self, Guest, LINE};
 use crate::options::{Options, exit_code};
+use crate::package::IMAGE;
 use crate::package::tree::{Tree, about};
 use crate::pins::Pins;
 use crate::suite::tools;
@@ -71,8 +72,8 @@ fn arm64(arguments: &[&str]) -> Outcome<()> {
     if only == Some("unit") {
         return Ok(());
     }
-    let weft = weft.map_or_else(|| Architecture::Arm64.build_weft(&pins), Ok)?;
-    let peer = peer.map_or_else(|| Architecture::native()?.build_weft(&pins), Ok)?;
+    let weft = weft.map_or_else(|| Architecture::Arm64.build_weft(&pins, IMAGE), Ok)?;
+    let peer = peer.map_or_else(|| Architecture::native()?.build_weft(&pins, IMAGE), Ok)?;
     boot(
         Architecture::Arm64,
         &[(weft, "release/weft".to_owned())],

@@ -49,7 +49,7 @@ fn package(arguments: &[&str]) -> Outcome<()> {
     }
     let origin = Origin::find(Architecture::native()?)?;
     let pins = available_pins(origin.architecture)?;
-    let build = || origin.architecture.build_weft(&pins);
+    let build = || origin.architecture.build_weft(&pins, IMAGE);
     let core = core(&given.clone().map_or_else(build, Ok)?, &origin, &into)?;
     let files = [
         deb::build(&system::files(&core, &origin)?, &origin, &into)?,

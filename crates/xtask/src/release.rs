@@ -126,7 +126,7 @@ impl Plan {
 
     fn binary(&self, architecture: Architecture, pins: &Pins) -> Outcome<PathBuf> {
         let Some((_, given)) = self.given.iter().find(|(it, _)| *it == architecture) else {
-            return architecture.build_weft(pins);
+            return architecture.build_weft(pins, &self.repository);
         };
         let version = output(architecture.command(given).args(["version", "--json"]));
         if libraries(given).is_empty()

@@ -9,8 +9,11 @@ use crate::{LIVENESS, NAME, NAMESPACE};
 
 /// The name of the main container, as in Weave Net.
 pub(super) const CONTAINER: &str = "weave";
-/// The image that `cargo xtask package` builds.
-pub(super) const DEFAULT_IMAGE: &str = concat!("weft:", env!("CARGO_PKG_VERSION"));
+/// The image that the release of this binary publishes, or else the one that `cargo xtask package` builds.
+pub(super) const DEFAULT_IMAGE: &str = match option_env!("WEFT_RELEASE_IMAGE") {
+    Some(image) => image,
+    None => concat!("weft:", env!("CARGO_PKG_VERSION")),
+};
 const RBAC: &str = "rbac.authorization.k8s.io";
 const SECRET_DIRECTORY: &str = "/etc/weft-secret";
 const CNI_BIN_DIR: &str = "/opt/cni/bin";

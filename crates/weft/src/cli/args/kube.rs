@@ -34,7 +34,7 @@ pub(crate) enum KubeAction {
 
 #[derive(Args, Default, PartialEq, Eq)]
 pub(crate) struct ManifestFlags {
-    /// Container image of Weft [default: that of the live DaemonSet, or weft:VERSION].
+    /// Container image of Weft [default: that of the live DaemonSet, or that of this release].
     #[arg(long)]
     pub(crate) image: Option<String>,
     /// Encrypt traffic with the key `passphrase` of this Secret in kube-system [default: no encryption].
