@@ -28,7 +28,7 @@ jobs:
     container:
       image: rust:bookworm
       options: --privileged --init
-      volumes: [/tmp]
+      volumes: [/tmp, "/lib/modules:/lib/modules:ro"]
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
@@ -41,6 +41,8 @@ jobs:
         run: |
           git config --global --add safe.directory "$GITHUB_WORKSPACE"
           rustup toolchain install
+          apt-get update -q && apt-get install -q -y kmod
+          modprobe --all bridge br_netfilter nf_tables overlay tun veth vxlan
       - name: Run the gate
         if: matrix.job == 'gate'
         run: bash .ci/run
