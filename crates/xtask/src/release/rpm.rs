@@ -20,6 +20,8 @@ pub(super) fn build(system: &Tree, origin: &Origin, into: &Path) -> Outcome<Path
         &workspace_root().join("LICENSE"),
         "usr/share/licenses/weft/LICENSE",
     )?;
+    // An installation may leave out the documentation, but not these.
+    tree.shell("cp usr/share/doc/weft/copyright usr/share/doc/weft/third-party.gz usr/share/licenses/weft/")?;
     tree.settle(origin)?;
     let machine = origin.architecture.machine();
     let name = format!("weft-{VERSION}-1.{machine}.rpm");

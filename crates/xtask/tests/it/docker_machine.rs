@@ -131,7 +131,9 @@ fn build_packages() -> PathBuf {
     if !fs::read_to_string(&stamp).is_ok_and(|built| built == run) {
         let _ = fs::remove_dir_all(&directory);
         let mut build = command(env!("CARGO_BIN_EXE_xtask"));
-        build.args(["package", "--weft"]).arg(lab::host::built_weft());
+        build
+            .args(["package", "--weft"])
+            .arg(lab::host::built_weft());
         // The sources may have come without their history.
         build.envs([
             ("DEBFULLNAME", "Weft"),
