@@ -16,7 +16,8 @@ const TRIM: &str = "
     find usr/share/doc ! -type d ! -name copyright ! -path '*/weft/*' ! -type l -delete
     find usr/share/doc -type d -empty -delete
     rm -rf usr/share/man usr/share/lintian usr/share/bash-completion usr/share/initramfs-tools
-    rm -rf usr/lib/*/gconv usr/lib/*/engines-3 usr/lib/*/libssl.so.* lib/systemd etc/init.d etc/nftables.conf";
+    rm -rf lib/systemd etc/init.d etc/nftables.conf lib/*/libmvec.so.* lib/*/libnsl.so.*
+    rm -rf usr/lib/*/gconv usr/lib/*/engines-3 usr/lib/*/ossl-modules usr/lib/*/libssl.so.* usr/lib/*/libtic.so.*";
 
 /// Debian makes the first four when it installs the package.
 const LINKS: [(&str, &str); 6] = [
