@@ -187,6 +187,10 @@ fn change_in_place(machine: &Machine, guide: &mut Guide) {
         !said.contains("lost its") && !said.contains("not permitted"),
         "{said}"
     );
+    assert_eq!(
+        machine.run("systemctl stop weft; systemctl show --value --property Result weft; systemctl start weft"),
+        "success\n"
+    );
     machine.run(&format!("kill -9 $({DAEMON})"));
     assert_attached(machine);
     let attached = machine.wait("weft ps");
