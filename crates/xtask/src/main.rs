@@ -17,6 +17,7 @@ mod options;
 mod package;
 mod pins;
 mod release;
+mod static_build;
 mod suite;
 mod tidy;
 
