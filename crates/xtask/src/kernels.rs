@@ -50,7 +50,7 @@ const NAMES: [&str; 6] = [
 pub(crate) const LINE: &str = include_str!("kernels/line.sh");
 const MIXED: usize = 1;
 /// No kernel may take longer, in seconds, time asleep not counted; emulation is slow.
-const TIME_MAX: u64 = 1200;
+const TIME_MAX: u64 = 3600;
 /// How long an emulated machine sleeps if nothing else was asked for, in seconds.
 const ASLEEP: u64 = 30;
 /// How long the script gets to clean up after that.

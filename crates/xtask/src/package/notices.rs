@@ -27,7 +27,7 @@ fn linked(architecture: Architecture) -> Outcome<BTreeSet<String>> {
     let listed = output(&mut tree)?;
     let lines = listed.lines().map(|line| line.trim_end_matches(" (*)"));
     // Ours have a path.
-    let foreign = lines.filter(|line| !line.contains(" (/"));
+    let foreign = lines.filter(|line| !line.is_empty() && !line.contains(" (/"));
     Ok(foreign.map(str::to_owned).collect())
 }
 

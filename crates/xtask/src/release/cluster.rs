@@ -26,7 +26,8 @@ pub(super) fn install(files: &Path, weft: &Path, helm: &Path) -> Outcome<()> {
     let testbed = Testbed::new(TESTBED, weft)?;
     testbed.clear()?;
     let tried = on_testbed(&testbed, &bundles, files, helm);
-    tried.and(sweep(TESTBED, None))
+    let removed = sweep(TESTBED, None);
+    tried.and(removed)
 }
 
 fn on_testbed(testbed: &Testbed, bundles: &[PathBuf], files: &Path, helm: &Path) -> Outcome<()> {
