@@ -226,11 +226,16 @@ impl<F: CniFiles> Removal<F> {
         if reported.is_none() {
             self.give_up_ring(client).await?;
         }
-        // With the variable, only the first report is safe: the pod that follows this one sets the condition too.
-        if reported
-            .as_ref()
-            .is_none_or(|it| !self.is_final && *it != message)
-        {
+        // With the variable, the pod that follows this one may already have set the condition.
+        let is_superseded = async || {
+            let own = self.own_node(client).await?;
+            anyhow::Ok(own.network != Some(Network::RemovedWithPods))
+        };
+        if reported.as_ref() != Some(&message) {
+            if self.is_final && reported.is_some() && is_superseded().await? {
+                *reported = Some(message);
+                return Ok(());
+            }
             let now = kubernetes::timestamp();
             let request = node::set_network(&self.node, network, &message, &now);
             client.call(&request).await?;
