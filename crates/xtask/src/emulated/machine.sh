@@ -115,7 +115,10 @@ start_docker() {
 	must mount -t cgroup2 none /sys/fs/cgroup
 	ln -s iptables-nft /usr/sbin/iptables
 	DOCKER_RAMDISK=1 dockerd --storage-driver vfs >"$HERE/dockerd" 2>&1 &
-	try "Docker starts" docker version
+	engine=$!
+	has_started() { docker version || ! kill -0 $engine; }
+	try "Docker starts" has_started
+	must docker version
 	tar -cf "$HERE/busybox.tar" -C / bin/busybox
 	must docker import "$HERE/busybox.tar" busybox
 }
@@ -155,7 +158,7 @@ image() {
 	attach encrypted
 	transfer
 	must weft expose
-	must docker exec weft nft list table ip weft
+	must sh -c "docker exec weft nft list tables | grep weft"
 	must docker exec weft iptables -C FORWARD -j DOCKER-USER
 	must docker exec weft modprobe dummy
 	! weft status | grep 'Trouble.*firewall' || fail "the image cannot set the firewall up"
@@ -178,14 +181,14 @@ export PATH="$PATH:/usr/local/bin"
 must cp /release/weft /usr/local/bin/
 
 paths
-start_docker
-wait_program
 if [ -e /release/LICENSE ]; then
 	# The machine's programs are only unpacked, so neither database knows of them.
 	dpkg="dpkg --force-bad-path --ignore-depends=nftables" rpm="rpm --nodeps"
 	hash -r
 	package "the Debian package" "$dpkg -i /release/*.deb" "$dpkg -i /release/*.deb" "$dpkg --purge weft"
 	package "the RPM package" "$rpm -i /release/*.rpm" "$rpm -U --replacepkgs /release/*.rpm" "$rpm -e weft"
-	image
 fi
+start_docker
+wait_program
+[ ! -e /release/LICENSE ] || image
 echo PASS
