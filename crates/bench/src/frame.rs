@@ -55,10 +55,7 @@ impl<B: Benchmark> Invocation<B> {
 
 /// Installs the programs that are missing, or says which could not be installed.
 pub(crate) fn install(programs: &[Program]) -> Outcome<()> {
-    match setup::ensure(programs).as_slice() {
-        [] => Ok(()),
-        missing => Err(format!("please install: {}", missing.join(" "))),
-    }
+    setup::require(programs)
 }
 
 /// The program that an environment variable names. If it is not set, says that `what` is skipped.
