@@ -19,7 +19,8 @@ use wire::PeerName;
 use wire::ethernet::MacAddr;
 use wire::handover::{Reader, Writer};
 
-use super::{Config, Parts, Plane, StartError, Work, setup};
+use super::devices::setup;
+use super::{Config, Parts, Plane, StartError, Work};
 use crate::bridge_port::{FALLBACK_TAP_NAME, TAP_NAME};
 use crate::events::{Events, lock};
 use crate::kernel::KernelDatapath;

@@ -1,0 +1,165 @@
+//! Creates the devices of a data plane, and adopts or removes those that a killed daemon left.
+
+use std::io;
+use std::sync::Arc;
+
+use linux::fastdp::{BpfEvents, Fastdp, FastdpError, FastdpSetup, prepare_tap, remove_leftover};
+use linux::ipsec::{self, Ipsec};
+use linux::tap::{Layer, Tap, TapError};
+use overlay::kind::Kind;
+use wg::engine::InputReceiver;
+use wire::Cidr;
+
+use super::{Config, FastdpConfig, StartError};
+use crate::bridge_port::{FALLBACK_TAP_NAME, SLEEVE_TAP_NAME, TAP_NAME};
+use crate::frame_metadata::METADATA_BYTES;
+use crate::kernel::KernelDatapath;
+use crate::wireguard::{AdoptedInterface, Wireguard};
+
+/// Removes the in-kernel forwarding that a killed daemon left in the calling thread's network namespace.
+pub fn remove_leftovers() -> Result<(), StartError> {
+    [TAP_NAME, FALLBACK_TAP_NAME]
+        .into_iter()
+        .try_for_each(remove_leftover)
+        .map_err(FastdpError::from)?;
+    ipsec::remove_all().map_err(FastdpError::from)?;
+    Ok(linux::wireguard::remove_all()?)
+}
+
+/// Adopts a killed daemon's kernel WireGuard if it matches our settings. Otherwise, if either daemon has a passphrase,
+/// all its forwarding is removed.
+pub(super) fn adopt_wireguard(config: &Config) -> Result<Option<AdoptedInterface>, StartError> {
+    if config.wireguard.is_none() && !linux::wireguard::exists() {
+        return Ok(None);
+    }
+    let wanted = config.wireguard.as_ref();
+    let wanted = wanted.filter(|wanted| wanted.prefers_kernel && config.fastdp.is_some());
+    let adopted = wanted.and_then(|wanted| AdoptedInterface::find(wanted, config.port));
+    if adopted.is_none() {
+        remove_leftovers()?;
+    }
+    Ok(adopted)
+}
+
+/// WireGuard, if it is wanted and can be had, and what its thread is to take. Without it there is sleeve.
+pub(super) fn start_wireguard(
+    config: &Config,
+    (kernel, adopted): (Option<&KernelDatapath>, Option<AdoptedInterface>),
+    queues: usize,
+    troubles: &mut Vec<String>,
+) -> Option<(Arc<Wireguard>, Option<InputReceiver>)> {
+    let mut wanted = config.wireguard.clone()?;
+    wanted.prefers_kernel &= kernel.is_some();
+    // Without programs it is gone by now.
+    let adopted = adopted.filter(|_| kernel.is_some());
+    let place = (config.listen, config.port);
+    let (started, trouble) = match Wireguard::start(&wanted, place, queues, adopted) {
+        Ok((mut wireguard, inbox)) => {
+            if let Some(kernel) = kernel.filter(|_| wireguard.interface.is_kernel) {
+                kernel.set_tunnel_range(wanted.range.cidr());
+            }
+            let trouble = wireguard.fallback_reason.take();
+            (Some((Arc::new(wireguard), inbox)), trouble)
+        }
+        Err(why) => (None, Some(format!("WireGuard is not available: {why}"))),
+    };
+    troubles.extend(trouble.inspect(|trouble| tracing::warn!("{trouble}")));
+    started
+}
+
+/// The eBPF programs if they are wanted, or why there are none.
+type Behind = Result<Option<(KernelDatapath, BpfEvents)>, String>;
+
+/// Makes the TAP: behind the eBPF programs if it can be. Of what a killed daemon forwarded, only what is for `adopted`
+/// tunnel addresses goes on, if there are any.
+pub(super) fn open(
+    port: &str,
+    config: &Config,
+    adopted: Option<Cidr>,
+) -> Result<(Vec<Tap>, Behind), TapError> {
+    let Some(wanted) = &config.fastdp else {
+        return Ok((open_as_port(port, config)?, Ok(None)));
+    };
+    let behind = match open_behind_kernel(port, config, wanted, adopted) {
+        Ok((taps, kernel)) => return Ok((taps, Ok(Some(kernel)))),
+        Err(why) if wanted.can_tunnel => Err(complain(&why)),
+        Err(why) => {
+            tracing::info!("bridge bypass is off: {why}");
+            Ok(None)
+        }
+    };
+    Ok((open_as_port(port, config)?, behind))
+}
+
+/// Makes a TAP that is itself the port of the bridge.
+fn open_as_port(port: &str, config: &Config) -> Result<Vec<Tap>, TapError> {
+    if let Err(error) = remove_leftovers() {
+        tracing::warn!(port, %error, "cannot remove bridge port");
+    }
+    Tap::create_queues(port, Layer::Frames, config.queues)
+}
+
+/// Makes a TAP behind the eBPF programs.
+fn open_behind_kernel(
+    port: &str,
+    config: &Config,
+    wanted: &FastdpConfig,
+    adopted: Option<Cidr>,
+) -> Result<(Vec<Tap>, (KernelDatapath, BpfEvents)), StartError> {
+    let layer = Layer::PrefixedFrames(METADATA_BYTES as u8);
+    let taps = Tap::create_queues(SLEEVE_TAP_NAME, layer, config.queues)?;
+    silence_ipv6(SLEEVE_TAP_NAME);
+    let mtu_bytes = u32::try_from(config.bridge_mtu_bytes).unwrap_or(u32::MAX);
+    prepare_tap(SLEEVE_TAP_NAME, mtu_bytes, wanted.gso_max_bytes).map_err(FastdpError::from)?;
+    let setup = setup(port, config, wanted, adopted);
+    // The name may have been another one.
+    let names = [TAP_NAME, FALLBACK_TAP_NAME].into_iter();
+    for other in names.filter(|name| *name != port) {
+        remove_leftover(other).map_err(FastdpError::from)?;
+    }
+    let (kernel, bpf_events) = KernelDatapath::new(Fastdp::start(&setup)?);
+    // No programs rely on the seals of a killed daemon any more.
+    if adopted.is_some() {
+        ipsec::remove_all().map_err(FastdpError::from)?;
+    }
+    if let Some(trusted) = &wanted.ipsec_exempt {
+        kernel
+            .set_ipsec(Ipsec::block_plaintext(setup.udp_port, trusted).map_err(FastdpError::from)?);
+    }
+    Ok((taps, (kernel, bpf_events)))
+}
+
+pub(super) fn setup<'p>(
+    port: &'p str,
+    config: &Config,
+    wanted: &FastdpConfig,
+    goes_on_within: Option<Cidr>,
+) -> FastdpSetup<'p> {
+    FastdpSetup {
+        port,
+        tap: SLEEVE_TAP_NAME,
+        udp_port: Kind::Fastdp.port(config.port),
+        local_peer: config.name,
+        has_proxy_arp: wanted.has_proxy_arp,
+        mac_table_size: wanted.mac_table_size,
+        keep_only_range: goes_on_within,
+    }
+}
+
+/// Logs why the kernel does not forward, and returns the first line of that: its verifier says thousands.
+fn complain(why: &StartError) -> String {
+    tracing::warn!(%why, "the fast datapath is not available, so all traffic uses sleeve");
+    let why = why.to_string();
+    let why = why.lines().next().unwrap_or_default();
+    format!("the fast datapath is not available, so all traffic uses sleeve: {why}")
+}
+
+/// Keeps the kernel from announcing addresses of the TAP itself into the overlay.
+pub(super) fn silence_ipv6(interface: &str) {
+    let path = format!("/proc/sys/net/ipv6/conf/{interface}/disable_ipv6");
+    if let Err(error) = std::fs::write(&path, "1")
+        && error.kind() != io::ErrorKind::NotFound
+    {
+        tracing::debug!(path, %error, "cannot disable IPv6 on the TAP");
+    }
+}
