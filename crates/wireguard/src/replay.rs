@@ -2,10 +2,11 @@
 
 use crate::limits::REJECT_AFTER_MESSAGES;
 
-/// The size of the replay window: how far a message counter may lag behind the highest one received.
-pub const WINDOW_SIZE: u64 = 8192;
-/// Words of 64 numbers, twice what the window needs: a power of two, and room to clear ahead.
-const WORDS: usize = 256;
+/// The size of the replay window: how far a message counter may lag behind the highest one received. It is eight times
+/// the usual size, because a Weft peer's flows wait in separate queues and overtake each other.
+pub const WINDOW_SIZE: u64 = 65_472;
+/// Words of 64 numbers, one more than the window needs.
+const WORDS: usize = 1024;
 
 const _: () = assert!(WORDS as u64 * 64 >= WINDOW_SIZE + 64);
 
@@ -32,6 +33,24 @@ impl ReplayWindow {
         let mut words = [u64::MAX; WORDS];
         words[(next / 64) as usize % WORDS] = (1 << (next % 64)) - 1;
         Self { next, words }
+    }
+
+    /// Returns which of the latest counters have been received: a bit map that ends with the word of the highest, and
+    /// before which all counters are rejected.
+    pub fn recent(&self) -> Vec<u64> {
+        let end = self.next.div_ceil(64);
+        let words = end.saturating_sub(WINDOW_SIZE / 64)..end;
+        let words = words.map(|index| self.words[index as usize % WORDS]);
+        words.skip_while(|word| *word == u64::MAX).collect()
+    }
+
+    /// Makes a window that [starts](Self::starting_at) where another ended accept the [recent](Self::recent) counters
+    /// that the other had not received.
+    pub fn restore(&mut self, recent: &[u64]) {
+        let indices = (0..self.next.div_ceil(64)).rev().take(WORDS - 1);
+        for (index, word) in indices.zip(recent.iter().rev()) {
+            self.words[index as usize % WORDS] = *word;
+        }
     }
 
     /// Returns the highest counter received, plus one.
@@ -71,17 +90,17 @@ mod tests {
 
     /// The numbers are written out: who makes the window smaller is to hear of it. F44.
     #[test]
-    fn a_message_may_be_8192_behind_the_next_and_no_more() {
+    fn a_message_may_be_65_472_behind_the_next_and_no_more() {
         let mut window = ReplayWindow::default();
         assert!(window.accept(0) && !window.accept(0));
-        assert!(window.accept(8192) && !window.accept(0));
+        assert!(window.accept(65_472) && !window.accept(0));
         assert!(window.accept(1), "the last one within");
-        assert!(window.accept(8194) && !window.accept(2), "just beyond");
+        assert!(window.accept(65_474) && !window.accept(2), "just beyond");
         assert!(window.accept(3));
         assert!(!window.accept(REJECT_AFTER_MESSAGES) && !window.accept(u64::MAX));
         assert!(window.accept(REJECT_AFTER_MESSAGES - 1));
-        assert!(window.accept(REJECT_AFTER_MESSAGES - 8192));
-        assert!(!window.accept(REJECT_AFTER_MESSAGES - 8194));
+        assert!(window.accept(REJECT_AFTER_MESSAGES - 65_472));
+        assert!(!window.accept(REJECT_AFTER_MESSAGES - 65_474));
     }
 
     #[test]
@@ -96,18 +115,35 @@ mod tests {
     }
 
     proptest! {
+        #[test]
+        fn a_restored_window_accepts_exactly_the_missing_counters(
+            first in prop::sample::select(vec![0, 65_500, 1 << 40]),
+            offsets in prop::collection::btree_set(0_u64..300, 0..300),
+        ) {
+            let mut old = ReplayWindow::starting_at(first);
+            for offset in &offsets {
+                prop_assert!(old.accept(first + offset));
+            }
+            let mut new = ReplayWindow::starting_at(old.next_counter());
+            new.restore(&old.recent());
+            prop_assert!((first.saturating_sub(200)..first).all(|number| !new.accept(number)));
+            for offset in 0..400 {
+                prop_assert_eq!(new.accept(first + offset), !offsets.contains(&offset));
+            }
+        }
+
         /// The answers are those of a set that forgets nothing.
         #[test]
         fn a_window_equals_a_set(
-            steps in prop::collection::vec((any::<bool>(), 0_u64..20_000), 1..400),
+            steps in prop::collection::vec((any::<bool>(), 0_u64..160_000), 1..400),
             start in 0_u64..1 << 50,
         ) {
             let mut window = ReplayWindow::default();
             let (mut seen, mut next, mut base) = (BTreeSet::new(), 0, start);
             for (is_far, offset) in steps {
                 base += if is_far { offset } else { 0 };
-                let number = base + offset % 9000;
-                let expected = number + 8192 >= next && seen.insert(number);
+                let number = base + offset % 72_000;
+                let expected = number + 65_472 >= next && seen.insert(number);
                 next = next.max(number + 1);
                 prop_assert_eq!(window.accept(number), expected, "{}", number);
             }

@@ -112,6 +112,18 @@ impl Session {
         }
     }
 
+    /// Returns which of the latest messages have been received, to complete a [snapshot](Self::snapshot).
+    pub fn recently_received(&self) -> Vec<u64> {
+        let replay = self.replay.lock().unwrap_or_else(PoisonError::into_inner);
+        replay.recent()
+    }
+
+    /// Accepts the messages again that the previous process had not received. Call it before any message is opened.
+    pub fn restore_received(&self, recent: &[u64]) {
+        let mut replay = self.replay.lock().unwrap_or_else(PoisonError::into_inner);
+        replay.restore(recent);
+    }
+
     /// Recreates a session that another process handed over.
     pub fn from_snapshot(snapshot: &SessionSnapshot<'_>) -> Self {
         let [send, receive] = snapshot.keys.map(|key| Secret::new(*key));
