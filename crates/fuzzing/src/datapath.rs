@@ -82,6 +82,10 @@ fn neighbour(n: usize, flags: u8) -> Neighbour {
         remote: PEERS[n],
         tunnels: NeighbourTunnels::from_iter([TunnelParams::Sleeve(lane(n, n == 1, flags))]),
         chosen: (flags & 2 == 0 || n < 2).then_some(Kind::Sleeve),
+        accepts: overlay::table::AcceptedMarks {
+            lanes: true,
+            ecn: true,
+        },
     }
 }
 
@@ -179,6 +183,7 @@ impl World {
             table: &self.plan,
             macs: Some(&self.macs),
             now_millis: 1000,
+            traffic_class: (neighbour + 1) as u8,
             counters: &self.counters,
         };
         let opening = &mut SleeveDecoder::new(&self.plan, address(neighbour as u8 + 1));

@@ -7,9 +7,9 @@ use libc::{c_int, c_uint};
 
 /// The socket option that sets the segment size of UDP GSO.
 pub(crate) const UDP_SEGMENT: c_int = 103;
-/// The size of a control message buffer, in bytes: room for a source address, a traffic class or hop limit, and a GSO
+/// The size of a control message buffer, in bytes: room for a source address, a traffic class, a hop limit and a GSO
 /// segment size.
-pub(crate) const CONTROL_BYTES: usize = 96;
+pub(crate) const CONTROL_BYTES: usize = 112;
 
 /// A buffer for control messages, aligned as the kernel requires.
 #[repr(C, align(8))]

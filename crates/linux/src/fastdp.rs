@@ -78,6 +78,8 @@ pub struct FastdpSetup<'a> {
     /// Whether ARP requests and neighbour solicitations for known addresses are answered on this host instead of
     /// flooded.
     pub has_proxy_arp: bool,
+    /// Whether the DSCP of a frame is copied to the outer header.
+    pub copies_dscp: bool,
     /// The number of MAC addresses to remember, within [`MAC_TABLE_SIZES`]; `None` for the default.
     pub mac_table_size: Option<u32>,
     /// If set, the forwarding state that is inherited from the previous daemon is kept only for neighbours whose VXLAN
@@ -419,6 +421,7 @@ fn settings(setup: &FastdpSetup<'_>, tap: &Link) -> Settings {
         tap: tap.index,
         short_id: NO_SHORT_ID,
         answers: setup.has_proxy_arp.into(),
+        copies_dscp: setup.copies_dscp.into(),
         udp_port: setup.udp_port.into(),
         namespace: namespace(),
     }

@@ -144,7 +144,7 @@ impl FrameSockets {
 /// Tunes a TCP connection for tunnelling frames: limits unsent data (`TCP_NOTSENT_LOWAT`), and sets keepalives and
 /// `TCP_USER_TIMEOUT` so that it fails after 6 s without an acknowledgement.
 pub fn configure_tcp_tunnel(stream: &std::net::TcpStream) -> io::Result<()> {
-    const UNSENT_BYTES_MAX: u32 = 256 << 10;
+    const UNSENT_BYTES_MAX: u32 = 16 << 10;
     let socket = socket2::SockRef::from(stream);
     let keepalive = socket2::TcpKeepalive::new()
         .with_time(Duration::from_secs(2))

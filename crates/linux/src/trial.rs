@@ -79,6 +79,7 @@ fn try_fastdp() -> Option<String> {
         udp_port: 6784,
         local_peer: PeerName::from_u64(1),
         has_proxy_arp: true,
+        copies_dscp: false,
         mac_table_size: None,
         keep_only_range: None,
     };

@@ -5,16 +5,18 @@
 //! coalesce, for paths that drop long packets.
 //!
 //! All sockets of a [`UdpSocketGroup`] are bound to the same address with `SO_REUSEPORT`. A classic BPF program steers
-//! everything received to the first sockets, one for each receiving thread, and always the same for one sender. GRO
+//! what is received to the sockets of the receiving threads, by its sender and its lane. GRO
 //! runs before that program, and follows the setting of a socket that the kernel picks by a hash of both addresses, so
 //! every socket enables it.
 
+mod distributor;
 mod handover;
+mod lanes;
 
 use std::io;
 use std::mem::{MaybeUninit, size_of, size_of_val};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV4, SocketAddrV6};
-use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
+use std::os::fd::{AsRawFd, BorrowedFd};
 use std::sync::atomic::{AtomicU8, Ordering::Relaxed};
 use std::time::Duration;
 
@@ -22,6 +24,7 @@ use libc::{c_int, c_void, cmsghdr, msghdr, sockaddr_storage, socklen_t};
 use socket2::{Domain, Protocol, SockAddr, Socket, Type};
 
 use crate::cmsg::{CONTROL_BYTES, CmsgBuffer, UDP_SEGMENT, UdpPeer, put_cmsg, write_control};
+pub use distributor::LaneScheme;
 
 /// The most bytes that one receive call can return, which is a full GRO batch.
 pub const RECEIVE_BYTES: usize = 65_536;
@@ -37,11 +40,17 @@ const IPV6_DONTFRAG: c_int = 62;
 /// The fragment size for IPv6, in bytes. IPv6 routers do not fragment, so it is the MTU that every path has.
 const IPV6_PIECE_BYTES: c_int = 1280;
 /// The hop limits that are cycled through to defeat GRO on IPv6. GRO coalesces up to 64 packets with equal headers.
+/// They are below those of lanes, so they do not spread a flow over threads.
 const HOP_LIMITS: std::ops::Range<u8> = 64..128;
 
-/// Room for one control message with an int or shorter, aligned as the kernel wants it.
-#[repr(C, align(8))]
-struct ControlBuffer([u8; 32]);
+/// The fields of the IP header that a sender chooses for its datagrams.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct IpFields {
+    /// The traffic class, or type of service.
+    pub traffic_class: u8,
+    /// The TTL or hop limit, if not the host's default.
+    pub ttl: Option<u8>,
+}
 
 /// The datagrams that one receive call returned (a GRO batch).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -52,6 +61,10 @@ pub struct Received {
     pub datagram_bytes: usize,
     /// The sender of all the datagrams.
     pub from: SocketAddr,
+    /// Their traffic class, or type of service.
+    pub traffic_class: u8,
+    /// The Unix time at which they arrived, if the socket has [lanes](UdpSocketGroup::steer).
+    pub arrived: Option<Duration>,
 }
 
 /// Why a UDP socket could not be bound.
@@ -95,6 +108,8 @@ impl Fragmentation {
 pub struct UdpSocketGroup {
     /// One for each thread that receives.
     df: Vec<Socket>,
+    /// The bulk sockets of each of those threads, if there are any.
+    lanes: Vec<Socket>,
     /// Sends in place of the first of them; see [`unwatched`].
     unwatched: Option<Socket>,
     non_df: Socket,
@@ -117,7 +132,7 @@ impl UdpSocketGroup {
         // Sockets with `SO_REUSEPORT` do not conflict with those of another process of the same user; a plain one does.
         drop(bind_udp(address, false)?);
         let first = bind_udp(address, true)?;
-        attach_distributor(&first, address.is_ipv4(), threads)?;
+        distributor::attach(&first, address.is_ipv4(), threads, None)?;
         let takes_batches = set_option(&first, libc::SOL_UDP, UDP_SEGMENT, 0).is_ok();
         let local = first
             .local_addr()?
@@ -149,11 +164,12 @@ impl UdpSocketGroup {
             set_option(&unmerged, libc::SOL_SOCKET, libc::SO_NO_CHECK, 1)?;
         }
         for socket in &df {
-            set_buffer_size(socket, libc::SO_RCVBUFFORCE, libc::SO_RCVBUF)?;
+            prepare_receiver(socket, address.is_ipv4())?;
         }
         Ok(Self {
             unwatched: unwatched(&df[0], local),
             df,
+            lanes: Vec::new(),
             non_df,
             probing,
             unmerged,
@@ -186,11 +202,6 @@ impl UdpSocketGroup {
         self.local
     }
 
-    /// Returns the receiving socket of the thread with this index.
-    pub fn receiver(&self, thread: usize) -> Option<BorrowedFd<'_>> {
-        self.df.get(thread).map(AsFd::as_fd)
-    }
-
     /// Sends `bytes` as datagrams of `datagram_bytes` each (the last may be shorter) with one UDP GSO call. The limits
     /// are 64 datagrams and 65507 bytes in all. `EMSGSIZE` or `EINVAL` means that they exceed the path MTU.
     pub fn send(
@@ -200,19 +211,41 @@ impl UdpSocketGroup {
         bytes: &[u8],
         datagram_bytes: usize,
     ) -> io::Result<()> {
-        let sent = self.send_from(peer.local, fragmentation, peer, bytes, datagram_bytes);
+        self.send_with(
+            IpFields::default(),
+            fragmentation,
+            peer,
+            bytes,
+            datagram_bytes,
+        )
+    }
+
+    /// Like [`Self::send`], with these fields in the IP header.
+    pub fn send_with(
+        &self,
+        fields: IpFields,
+        fragmentation: Fragmentation,
+        peer: UdpPeer,
+        bytes: &[u8],
+        datagram_bytes: usize,
+    ) -> io::Result<()> {
+        let sent = self.send_from(fields, fragmentation, peer, bytes, datagram_bytes);
         match sent {
             // The host may have lost that source address, or have no route from it.
-            Err(error) if peer.local.is_some() && is_unroutable(&error) => {
-                self.send_from(None, fragmentation, peer, bytes, datagram_bytes)
-            }
+            Err(error) if peer.local.is_some() && is_unroutable(&error) => self.send_from(
+                fields,
+                fragmentation,
+                peer.address.into(),
+                bytes,
+                datagram_bytes,
+            ),
             sent => sent,
         }
     }
 
     fn send_from(
         &self,
-        local: Option<IpAddr>,
+        mut fields: IpFields,
         fragmentation: Fragmentation,
         peer: UdpPeer,
         bytes: &[u8],
@@ -226,8 +259,11 @@ impl UdpSocketGroup {
             Fragmentation::DontFragmentNoGro => &self.unmerged,
         };
         let is_batch = bytes.len() > datagram_bytes;
-        let is_unlike = fragmentation == Fragmentation::DontFragmentNoGro && peer.address.is_ipv6();
-        if !is_batch && local.is_none() && !is_unlike {
+        if fragmentation == Fragmentation::DontFragmentNoGro && peer.address.is_ipv6() {
+            let count = self.unmerged_sent.fetch_add(1, Relaxed);
+            fields.ttl = Some(HOP_LIMITS.start + count % (HOP_LIMITS.end - HOP_LIMITS.start));
+        }
+        if !is_batch && peer.local.is_none() && fields == IpFields::default() {
             // The short way into the kernel: no lists and no control messages to copy.
             return socket
                 .send_to_with_flags(bytes, &to, libc::MSG_NOSIGNAL)
@@ -246,12 +282,22 @@ impl UdpSocketGroup {
         let cut = is_batch.then(|| u16::try_from(datagram_bytes)).transpose();
         let cut = cut.map_err(|_| io::ErrorKind::InvalidInput)?;
         let mut control = CmsgBuffer([0; CONTROL_BYTES]);
-        let mut end = write_control(local, cut, &mut control);
-        if is_unlike {
-            let count = self.unmerged_sent.fetch_add(1, Relaxed);
-            let limit = HOP_LIMITS.start + count % (HOP_LIMITS.end - HOP_LIMITS.start);
-            let (level, kind) = (libc::IPPROTO_IPV6, libc::IPV6_HOPLIMIT);
-            end = put_cmsg(&mut control, end, level, kind, c_int::from(limit));
+        let mut end = write_control(peer.local, cut, &mut control);
+        let (level, class, ttl) = match peer.address {
+            SocketAddr::V4(_) => (libc::IPPROTO_IP, libc::IP_TOS, libc::IP_TTL),
+            SocketAddr::V6(_) => (libc::IPPROTO_IPV6, libc::IPV6_TCLASS, libc::IPV6_HOPLIMIT),
+        };
+        if fields.traffic_class != 0 {
+            end = put_cmsg(
+                &mut control,
+                end,
+                level,
+                class,
+                c_int::from(fields.traffic_class),
+            );
+        }
+        if let Some(limit) = fields.ttl {
+            end = put_cmsg(&mut control, end, level, ttl, c_int::from(limit));
         }
         message.msg_controllen = end as _;
         message.msg_control = (&raw mut control).cast();
@@ -305,7 +351,7 @@ impl UdpSocketGroup {
 /// nothing about the socket.
 pub fn receive(socket: BorrowedFd<'_>, buffer: &mut [u8]) -> io::Result<Received> {
     let mut from = MaybeUninit::<sockaddr_storage>::zeroed();
-    let mut control = ControlBuffer([0; 32]);
+    let mut control = CmsgBuffer([0; CONTROL_BYTES]);
     let mut part = libc::iovec {
         iov_base: buffer.as_mut_ptr().cast(),
         iov_len: buffer.len(),
@@ -321,14 +367,16 @@ pub fn receive(socket: BorrowedFd<'_>, buffer: &mut [u8]) -> io::Result<Received
     // SAFETY: zeroed memory is a valid `sockaddr_storage`, and the kernel wrote a valid one.
     let from = unsafe { from.assume_init() };
     let from = to_socket_addr(&from).ok_or(io::ErrorKind::InvalidData)?;
-    // SAFETY: `message` is as the kernel left it.
-    let segment = unsafe { gro_segment(&message) };
-    let datagram_bytes = segment.filter(|&segment| segment > 0).unwrap_or(bytes);
-    Ok(Received {
+    let mut batch = Received {
         bytes,
-        datagram_bytes,
+        datagram_bytes: bytes,
         from,
-    })
+        traffic_class: 0,
+        arrived: None,
+    };
+    // SAFETY: `message` is as the kernel left it, and its control buffer is alive.
+    unsafe { read_control(&message, &mut batch) };
+    Ok(batch)
 }
 
 /// Whether an error of a send can mean that nothing leaves from the address that was asked for.
@@ -371,6 +419,15 @@ fn unwatched(first: &Socket, local: SocketAddr) -> Option<Socket> {
     Some(socket)
 }
 
+fn prepare_receiver(socket: &Socket, is_ipv4: bool) -> io::Result<()> {
+    set_buffer_size(socket, libc::SO_RCVBUFFORCE, libc::SO_RCVBUF)?;
+    if is_ipv4 {
+        set_option(socket, libc::IPPROTO_IP, libc::IP_RECVTOS, 1)
+    } else {
+        set_option(socket, libc::IPPROTO_IPV6, libc::IPV6_RECVTCLASS, 1)
+    }
+}
+
 fn prepare_sender(socket: &Socket, is_ipv4: bool, how: Fragmentation) -> io::Result<()> {
     set_fragmentation(socket, is_ipv4, how)?;
     set_buffer_size(socket, libc::SO_SNDBUFFORCE, libc::SO_SNDBUF)?;
@@ -411,58 +468,6 @@ pub(crate) fn bind_udp(address: SocketAddr, is_shared: bool) -> io::Result<Socke
     }
     socket.bind(&address.into())?;
     Ok(socket)
-}
-
-/// Attaches the program that steers each sender's datagrams to one of the first `threads` sockets of the group.
-fn attach_distributor(socket: &Socket, is_ipv4: bool, threads: usize) -> io::Result<()> {
-    let mut code = distributor(is_ipv4, threads);
-    let program = libc::sock_fprog {
-        len: u16::try_from(code.len()).unwrap_or_default(),
-        filter: code.as_mut_ptr(),
-    };
-    set_raw(
-        socket,
-        libc::SOL_SOCKET,
-        libc::SO_ATTACH_REUSEPORT_CBPF,
-        &program,
-    )
-}
-
-/// Returns the classic BPF program that picks a socket by the sender's address and port. It ignores IPv4 options, which
-/// would only move the port.
-fn distributor(is_ipv4: bool, threads: usize) -> Vec<libc::sock_filter> {
-    let act = |code: u32, value: u32| libc::sock_filter {
-        code: code as u16,
-        jt: 0,
-        jf: 0,
-        k: value,
-    };
-    let threads = u32::try_from(threads).unwrap_or(1);
-    if threads < 2 {
-        return vec![act(libc::BPF_RET | libc::BPF_K, 0)];
-    }
-    // The sender's address, and where its port is: in the header behind.
-    let (address, port) = if is_ipv4 { (12..16, 20) } else { (8..24, 40) };
-    let header = libc::SKF_NET_OFF.cast_unsigned();
-    let mut code = vec![act(
-        libc::BPF_LD | libc::BPF_H | libc::BPF_ABS,
-        header + port,
-    )];
-    for at in address.step_by(4) {
-        code.extend([
-            act(libc::BPF_MISC | libc::BPF_TAX, 0),
-            act(libc::BPF_LD | libc::BPF_W | libc::BPF_ABS, header + at),
-            act(libc::BPF_ALU | libc::BPF_XOR | libc::BPF_X, 0),
-        ]);
-    }
-    // Spread over all bits by 2^32 divided by the golden ratio.
-    code.extend([
-        act(libc::BPF_ALU | libc::BPF_MUL | libc::BPF_K, 0x9e37_79b1),
-        act(libc::BPF_ALU | libc::BPF_RSH | libc::BPF_K, 16),
-        act(libc::BPF_ALU | libc::BPF_MOD | libc::BPF_K, threads),
-        act(libc::BPF_RET | libc::BPF_A, 0),
-    ]);
-    code
 }
 
 /// Enlarges a socket's send or receive buffer. It tries the privileged option `force`, such as `SO_RCVBUFFORCE`, and
@@ -509,25 +514,40 @@ pub(crate) fn new_msghdr(part: &mut libc::iovec) -> msghdr {
     message
 }
 
-/// The datagram size the kernel reported, if it merged any.
+/// Completes a batch from its control messages.
 ///
 /// # Safety
 /// `message` must be as `recvmsg` left it, its control buffer alive.
-unsafe fn gro_segment(message: &msghdr) -> Option<usize> {
+unsafe fn read_control(message: &msghdr, batch: &mut Received) {
     // SAFETY: the caller's promise; the macros stay within `msg_controllen`.
     let mut header: *const cmsghdr = unsafe { libc::CMSG_FIRSTHDR(message) };
     while !header.is_null() {
-        // SAFETY: `header` points to a complete header inside the control buffer.
-        let (level, kind) = unsafe { ((*header).cmsg_level, (*header).cmsg_type) };
-        if level == libc::SOL_UDP && kind == UDP_GRO {
-            // SAFETY: the kernel put an int behind a header of this type.
-            let segment = unsafe { libc::CMSG_DATA(header).cast::<c_int>().read_unaligned() };
-            return usize::try_from(segment).ok();
+        // SAFETY: `header` points to a complete header inside the control buffer, and behind one of each of these types
+        // the kernel put the value that is read.
+        unsafe {
+            let data = libc::CMSG_DATA(header);
+            match ((*header).cmsg_level, (*header).cmsg_type) {
+                (libc::SOL_UDP, UDP_GRO) => {
+                    let size = usize::try_from(data.cast::<c_int>().read_unaligned());
+                    batch.datagram_bytes =
+                        size.ok().filter(|size| *size > 0).unwrap_or(batch.bytes);
+                }
+                (libc::IPPROTO_IP, libc::IP_TOS) => batch.traffic_class = data.read(),
+                (libc::IPPROTO_IPV6, libc::IPV6_TCLASS) => {
+                    batch.traffic_class = data.cast::<c_int>().read_unaligned().to_le_bytes()[0];
+                }
+                (libc::SOL_SOCKET, libc::SCM_TIMESTAMPNS) => {
+                    let time = data.cast::<libc::timespec>().read_unaligned();
+                    let parts = u64::try_from(time.tv_sec)
+                        .ok()
+                        .zip(u32::try_from(time.tv_nsec).ok());
+                    batch.arrived = parts.map(|(seconds, nanos)| Duration::new(seconds, nanos));
+                }
+                _ => {}
+            }
+            header = libc::CMSG_NXTHDR(message, header);
         }
-        // SAFETY: as for the first header.
-        header = unsafe { libc::CMSG_NXTHDR(message, header) };
     }
-    None
 }
 
 /// Converts a socket address from the kernel. Returns `None` unless it is IPv4 or IPv6.

@@ -143,7 +143,7 @@ impl Node {
             .password
             .is_some()
             .then_some(Capability::Renewal);
-        let always = [Capability::Quiet];
+        let always = [Capability::Quiet, Capability::Ecn];
         let capabilities = capabilities.union(&renews.into_iter().chain(always).collect());
         mesh_config.overlays = Overlay::feature_value(&kinds);
         mesh_config.weft_capabilities = capabilities.words();

@@ -19,16 +19,19 @@ pub enum Capability {
     Quiet,
     /// Frames travel over TCP where UDP is blocked (docs/protocol/extensions.md).
     TcpTunnel,
+    /// Sleeve and WireGuard carry congestion marks in the outer header (docs/protocol/extensions.md).
+    Ecn,
 }
 
 impl Capability {
     /// Every capability that this version knows.
-    pub const ALL: [Self; 5] = [
+    pub const ALL: [Self; 6] = [
         Self::Renewal,
         Self::AesGcm,
         Self::Fastdp,
         Self::Quiet,
         Self::TcpTunnel,
+        Self::Ecn,
     ];
 
     /// Returns the word that announces the capability in the handshake.
@@ -39,6 +42,7 @@ impl Capability {
             Self::Fastdp => "fastdp",
             Self::Quiet => "quiet",
             Self::TcpTunnel => "tcp-tunnel",
+            Self::Ecn => "ecn",
         }
     }
 }

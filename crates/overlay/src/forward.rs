@@ -11,7 +11,10 @@ use wire::{LinkId, PeerName};
 
 use crate::frame::compiled::{ActivityFlags, CompiledTable, Hop, UdpPath};
 use crate::frame::counters::{DropReason, LinkCounters};
+use crate::frame::ecn::{DSCP_BITS, ECN_BITS};
 use crate::frame::fib::Fib;
+use crate::frame::marks::{Marking, Marks, Queueing};
+use crate::frame::replay::RecentNumbers;
 use crate::frame::send_mode::TunnelLimits;
 use crate::kind::{Kind, TunnelParams};
 use crate::routes::Routes;
@@ -67,6 +70,45 @@ pub fn build_fib(table: &ForwardingTable) -> Fib {
 /// The compiled forwarding table that the data-plane threads use, for all kinds of tunnel.
 pub type ThreadTable = CompiledTable<Framings>;
 
+/// This host's settings for the outer headers of the tunnels that the threads carry.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct MarkSettings {
+    /// Whether flows are assigned to [lanes](crate::frame::lanes).
+    pub has_lanes: bool,
+    /// Whether the DSCP of a frame is copied to the outer header.
+    pub copies_dscp: bool,
+    /// The secret seed of the [flow hash](crate::frame::flow::hash).
+    pub seed: u64,
+}
+
+impl MarkSettings {
+    /// Returns how the datagrams of a neighbour's tunnel are marked.
+    fn of(self, neighbour: &Neighbour, tunnel: &Tunnel) -> Marking {
+        let queueing = match tunnel {
+            Tunnel::Tcp(_) => Queueing::Flows,
+            // The kernel writes the outer header.
+            Tunnel::Wireguard(WireguardTunnel {
+                encryptor: Encryptor::Kernel,
+                ..
+            }) => Queueing::None,
+            Tunnel::Sleeve(_) | Tunnel::Wireguard(_)
+                if self.has_lanes && neighbour.accepts.lanes =>
+            {
+                Queueing::Lanes
+            }
+            Tunnel::Sleeve(_) | Tunnel::Wireguard(_) => Queueing::None,
+        };
+        let has_header = queueing != Queueing::Flows;
+        let bits = |is_copied, bits| if is_copied && has_header { bits } else { 0 };
+        Marking {
+            queueing,
+            copied_class_bits: bits(neighbour.accepts.ecn, ECN_BITS)
+                | bits(self.copies_dscp, DSCP_BITS),
+            seed: self.seed,
+        }
+    }
+}
+
 /// Compiles forwarding tables for the data-plane threads, and carries each tunnel's sequence numbers and counters over
 /// from one table to the next.
 #[derive(Default)]
@@ -78,6 +120,7 @@ pub struct TableCompiler {
     newest: u64,
     /// The FIB of the newest table, reused while the routes and the set of neighbours are unchanged.
     fib: Option<CachedFib>,
+    marks: MarkSettings,
 }
 
 /// The state of a link that survives from one compiled table to the next.
@@ -95,6 +138,30 @@ impl TableCompiler {
     /// Creates a compiler that has seen no table.
     pub fn new() -> Self {
         Self::default()
+    }
+
+    /// Sets how the tunnels of the following tables are marked.
+    #[must_use]
+    pub const fn with_marks(mut self, marks: MarkSettings) -> Self {
+        self.marks = marks;
+        self
+    }
+
+    /// Returns which recent datagrams each tunnel has received, for a handover.
+    pub fn replay_states(&self) -> Vec<(LinkId, RecentNumbers)> {
+        let tunnels = self.tunnels.iter();
+        tunnels
+            .filter_map(|(link, tunnel)| Some((*link, tunnel.as_ref()?.0.recently_received())))
+            .collect()
+    }
+
+    /// Lets the [resumed](Self::resume) tunnels accept the datagrams that the previous process had not yet read.
+    pub fn resume_replay_states(&self, states: &[(LinkId, RecentNumbers)]) {
+        for (link, recent) in states {
+            if let Some(Some((tunnel, _))) = self.tunnels.get(link) {
+                tunnel.restore_received(recent);
+            }
+        }
     }
 
     /// Returns each tunnel's sequence numbers for a handover. No tunnel may encrypt anything afterwards.
@@ -175,7 +242,11 @@ impl TableCompiler {
                         &tunnel.1,
                     )
                 });
-                hops.extend(chosen_first([Some(first), second, third]));
+                let mut all = [Some(first), second, third];
+                for hop in all.iter_mut().flatten() {
+                    hop.marking = self.marks.of(neighbour, &hop.tunnel);
+                }
+                hops.extend(chosen_first(all));
             }
             self.tunnels.insert(neighbour.link, tunnel);
         }
@@ -218,6 +289,7 @@ fn hop(
         max_payload_bytes: params.max_payload_bytes,
         exceeds_kernel_mtu: params.exceeds_kernel_mtu,
         allows_gso: params.allows_gso,
+        marks: Marks::default(),
     });
     Hop {
         link: neighbour.link,
@@ -229,6 +301,7 @@ fn hop(
             may_be_fragmented: params.fragments_arrive,
             routers_fragment: path.is_some_and(|path| path.to.is_ipv4()),
         },
+        marking: Marking::default(),
         path,
         activity: ActivityFlags::default(),
         counters: Arc::clone(link_counters),

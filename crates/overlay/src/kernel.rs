@@ -261,6 +261,7 @@ mod tests {
             remote: peer(n),
             tunnels: [fastdp, sleeve].into_iter().collect(),
             chosen: Some(chosen),
+            accepts: crate::table::AcceptedMarks::default(),
         };
         (peer(n), Arc::new(neighbour))
     }

@@ -24,6 +24,7 @@ pub mod machine;
 pub mod offer;
 pub mod overlay;
 pub mod protection;
+pub mod queue;
 pub mod renewal;
 pub mod routes;
 pub mod selector;

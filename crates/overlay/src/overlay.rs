@@ -22,7 +22,7 @@ use crate::protection::{Cipher, Protection};
 use crate::renewal::{KeyStatus, Renewal, RenewalConfig, RenewalOutput};
 use crate::selector::{KEYS_INDEX, PathSelector, SelectionReason, SelectorError, SelectorOutput};
 use crate::starvation::Starvation;
-use crate::table::Neighbour;
+use crate::table::{AcceptedMarks, Neighbour};
 use crate::ticks::Ticks;
 use crate::tunnel::{LocalConfig, StreamRequest, TunnelConfig};
 
@@ -169,6 +169,7 @@ struct Connection {
     /// The key, if there is one that is not renewed.
     key: Option<Arc<SessionKey>>,
     paths: Option<NegotiatedPaths>,
+    accepts: AcceptedMarks,
     /// When the connection last had an input or a timer.
     active_at: Instant,
     /// What was published last.
@@ -341,6 +342,12 @@ impl Overlay {
         let has_tcp = common.contains(Capability::TcpTunnel)
             && theirs.is_some()
             && params.punched_port.is_none();
+        let accepts = AcceptedMarks {
+            // Every Weft release since 0.2.0 announces this. One that knows no lanes ignores them, and a link that was
+            // made before an upgrade need not end to get them.
+            lanes: common.contains(Capability::Quiet),
+            ecn: common.contains(Capability::Ecn),
+        };
         let config = TunnelConfig {
             punched_port: params.punched_port,
             tcp_seed: has_tcp.then(|| *self.keying.entropy.draw()),
@@ -363,6 +370,7 @@ impl Overlay {
             renewal,
             key,
             paths,
+            accepts,
             active_at: now,
             published: None,
             due: None,
@@ -639,6 +647,7 @@ impl Connection {
             remote: self.remote,
             tunnels: self.selector.tunnels(),
             chosen: self.selector.active_kind(),
+            accepts: self.accepts,
         };
         let published = self.published.take().filter(|last| **last == neighbour);
         let published = published.unwrap_or_else(|| Arc::new(neighbour));

@@ -47,6 +47,17 @@ pub struct Neighbour {
     pub tunnels: NeighbourTunnels,
     /// The kind of tunnel that is selected to carry traffic. Heartbeats and MTU probes are sent on the others too.
     pub chosen: Option<Kind>,
+    /// The marks that datagrams to the peer may have.
+    pub accepts: AcceptedMarks,
+}
+
+/// The marks in the outer header that a neighbour accepts. Weave Net gets none.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct AcceptedMarks {
+    /// Whether the TTL may name a [lane](crate::frame::lanes).
+    pub lanes: bool,
+    /// Whether the neighbour passes congestion marks on to the frames.
+    pub ecn: bool,
 }
 
 impl Neighbour {

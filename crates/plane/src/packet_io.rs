@@ -11,13 +11,14 @@ use std::time::{Duration, Instant};
 use linux::cmsg::UdpPeer;
 use linux::tap::Tap;
 use linux::udp::{
-    Fragmentation, UdpSocketGroup, is_batch_refused, is_batching_unavailable, is_too_big,
+    Fragmentation, IpFields, UdpSocketGroup, is_batch_refused, is_batching_unavailable, is_too_big,
 };
 use overlay::forward::{Framings, HandshakeHandler as _, Tunnel};
 use overlay::frame::compiled::{Hop, UdpPath};
 use overlay::frame::counters::{Counters, DropReason};
 use overlay::frame::egress::{InjectMetadata, PacketSink};
 use overlay::frame::gro::PARTS_MAX;
+use overlay::frame::marks::Queue;
 use overlay::frame::segment::VnetHeader;
 use overlay::kind::{Kind, TunnelEvent, TunnelEventKind};
 use overlay::mac::MacSighting;
@@ -149,10 +150,12 @@ impl PacketIo {
         let count = bytes.len().div_ceil(size.max(1)) as u64;
         let of = (path.link, tunnel.kind());
         if of.1 == Kind::Tcp {
-            return match self.streams.send(path.link, bytes, size) {
-                Ok(()) => self.counters.count_sent(count, bytes.len()),
-                Err(reason) => self.counters.count_drops(reason, count),
+            let flow = match path.marks.queue {
+                Queue::Flow(hash) => hash,
+                Queue::Default | Queue::Lane(_) => 0,
             };
+            let sent = self.streams.send((path.link, flow), bytes, size);
+            return sent.unwrap_or_else(|reason| self.counters.count_drops(reason, count));
         }
         let Some((sockets, path)) = &self.resolve_egress(tunnel, path, bytes.len()) else {
             return self
@@ -173,7 +176,7 @@ impl PacketIo {
         let is_refusable = fragmentation != Fragmentation::Allowed;
         let is_batch = bytes.len() > size && fits && path.allows_gso;
         if is_batch || bytes.len() <= size {
-            match pair.send(fragmentation, peer(path), bytes, size) {
+            match pair.send_with(fields(path), fragmentation, peer(path), bytes, size) {
                 Ok(()) => return self.counters.count_sent(count, bytes.len()),
                 Err(error) if is_refusable && is_too_big(&error) => {
                     if self.report_too_big(of, path, pair, size, count) {
@@ -190,7 +193,13 @@ impl PacketIo {
         }
         // One by one: what is not a matter of batching fails again.
         for datagram in bytes.chunks(size) {
-            match pair.send(fragmentation, peer(path), datagram, datagram.len()) {
+            match pair.send_with(
+                fields(path),
+                fragmentation,
+                peer(path),
+                datagram,
+                datagram.len(),
+            ) {
                 Ok(()) => self.counters.count_sent(1, datagram.len()),
                 Err(error) => self.send_failed(&error, 1),
             }
@@ -410,6 +419,17 @@ const fn peer(path: &UdpPath) -> UdpPeer {
     UdpPeer {
         address: path.to,
         local: path.from,
+    }
+}
+
+/// Returns the fields of the outer header that carry a datagram's marks.
+const fn fields(path: &UdpPath) -> IpFields {
+    IpFields {
+        traffic_class: path.marks.traffic_class,
+        ttl: match path.marks.queue {
+            Queue::Lane(lane) => Some(lane.ttl()),
+            Queue::Default | Queue::Flow(_) => None,
+        },
     }
 }
 

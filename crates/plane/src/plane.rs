@@ -1,9 +1,8 @@
 //! A running data plane: a multi-queue TAP, UDP sockets, and two threads for each queue of the TAP (or one,
-//! `weft-data`, for both directions if the process has only one core). The frames of a flow, and the datagrams of a
-//! peer, always stay on the same thread.
+//! `weft-data`, for both directions if the process has only one core). The frames of a flow stay on the same thread.
 //!
 //! ```text
-//!  bridge ── TAP ──► weft-tx: segment, encrypt, batch ──► UDP (GSO)
+//!  bridge ── TAP ──► weft-tx: queue, segment, encrypt ──► UDP (GSO)
 //!         ◄──────── weft-rx: decrypt, coalesce, relay ◄── UDP (GRO)
 //! ```
 //!
@@ -31,7 +30,7 @@ use linux::tap::{Tap, TapError};
 use linux::udp::UdpError;
 use linux::wireguard::WireguardError;
 use overlay::fastdp::FastdpProbe;
-use overlay::forward::{Framings, TableCompiler};
+use overlay::forward::{Framings, MarkSettings, TableCompiler};
 use overlay::frame::compiled::Hop;
 use overlay::frame::counters::{Counters, DropReason};
 use overlay::frame::segment::VnetHeader;
@@ -80,6 +79,10 @@ pub struct Config {
     pub name: PeerName,
     /// The number of TAP queues, at least one.
     pub queues: usize,
+    /// Whether flows are assigned to lanes, and arriving datagrams are sorted by them.
+    pub has_lanes: bool,
+    /// Whether the DSCP of a frame is copied to the outer header.
+    pub copies_dscp: bool,
     /// The settings of the eBPF programs, or `None` to forward only in userspace.
     pub fastdp: Option<FastdpConfig>,
     /// Why IPsec is unavailable, if it is wanted but missing.
@@ -218,23 +221,17 @@ impl Plane {
 
     /// Assembles a data plane without starting its threads.
     fn of(config: Config, parts: Parts) -> io::Result<(Self, Events, Work)> {
-        let Parts {
-            port_name,
-            taps,
-            sockets,
-            kernel,
-            wireguard,
-            troubles,
-        } = parts;
-        let ((kernel, bpf_events), (wireguard, inbox)) = (kernel.unzip(), wireguard.unzip());
-        let taps = Vec::from_iter(taps.into_iter().map(Arc::new));
-        let sockets = Arc::new(sockets);
+        let (kernel, bpf_events) = parts.kernel.unzip();
+        let (wireguard, inbox) = parts.wireguard.unzip();
+        let taps = Vec::from_iter(parts.taps.into_iter().map(Arc::new));
+        let sockets = Arc::new(parts.sockets);
         let (sender, events) = events::queue(EVENTS_MAX);
         let table = ForwardingTable {
             us: config.name,
             ..ForwardingTable::default()
         };
-        let mut compiler = TableCompiler::new();
+        let marks = mark_settings(&config)?;
+        let mut compiler = TableCompiler::new().with_marks(marks);
         let shared = Arc::new(Shared {
             table: ArcSwap::from_pointee(compiler.compile(&table)),
             kernel,
@@ -246,6 +243,7 @@ impl Plane {
                 .collect::<io::Result<_>>()?,
             started: clock::now(),
             bridge_mtu_bytes: config.bridge_mtu_bytes,
+            marks,
             events: sender.clone(),
         });
         let streams = Arc::new(Streams::new(sender.clone())?);
@@ -259,6 +257,7 @@ impl Plane {
         let (probe_port, probe_counters) = port(&taps[0]);
         let ends = taps.iter().flat_map(|tap| [port(tap), port(tap)]);
         let (ports, mut thread_counters): (Vec<_>, Vec<_>) = ends.unzip();
+        thread_counters.push(Arc::clone(&streams.counters));
         let mut another = || {
             let (port, counters) = port(&taps[0]);
             thread_counters.push(counters);
@@ -271,9 +270,9 @@ impl Plane {
             inbox: inbox.flatten(),
         };
         let plane = Self {
-            port_name,
-            hairpin: HairpinWatch::new(port_name),
-            troubles,
+            port_name: parts.port_name,
+            hairpin: HairpinWatch::new(parts.port_name),
+            troubles: parts.troubles,
             no_ipsec: config.ipsec_error,
             has_secretbox: AtomicBool::new(false),
             shared,
@@ -298,6 +297,7 @@ impl Plane {
             news: bpf_events,
             inbox,
         } = work;
+        self.steer(self.shared.marks.has_lanes)?;
         let (mut threads, next_waker) = (lock(&self.threads), ports.len());
         *threads = threads::spawn_all(&self.shared, ports)?;
         threads.push(threads::spawn_streams(
@@ -312,6 +312,16 @@ impl Plane {
             threads.push(threads::spawn_handshakes(&self.shared, inbox)?);
         }
         Ok(())
+    }
+
+    /// Iterates over the sockets that the threads read: sleeve's, and then those of userspace WireGuard.
+    fn read_sockets(&self) -> impl Iterator<Item = &Sockets> {
+        std::iter::once(&*self.sockets).chain(self.shared.wireguard_sockets())
+    }
+
+    fn steer(&self, by_lane: bool) -> io::Result<()> {
+        self.read_sockets()
+            .try_for_each(|sockets| sockets.steer(by_lane))
     }
 
     /// Returns the ports that the caller must attach to the bridge.
@@ -520,6 +530,7 @@ impl Plane {
                 ("receive_buffers", &counters.receive_buffers),
                 ("datagrams_unmerged", &counters.datagrams_unmerged),
                 ("stray_heartbeats", &counters.stray_heartbeats),
+                ("congestion_marks", &counters.congestion_marks),
                 ("datagrams_out", &counters.datagrams_out),
                 ("bytes_in", &counters.bytes_in),
                 ("bytes_out", &counters.bytes_out),
@@ -641,6 +652,16 @@ impl Drop for Plane {
         self.shutdown();
         self.shared.end_forwarding();
     }
+}
+
+/// Returns the settings for outer headers, with a new seed for the flow hash.
+fn mark_settings(config: &Config) -> io::Result<MarkSettings> {
+    let random = wg::engine::entropy()?;
+    Ok(MarkSettings {
+        has_lanes: config.has_lanes,
+        copies_dscp: config.copies_dscp,
+        seed: u64::from_ne_bytes(std::array::from_fn(|at| random[at])),
+    })
 }
 
 /// Creates the eventfd that wakes a thread.

@@ -23,8 +23,8 @@ pub(crate) enum Source {
     Sweep,
 }
 
-/// The maximum number of sockets per thread.
-pub(crate) const SOCKETS: usize = 4;
+/// The maximum number of sockets per thread: a sparse one and all bulk lanes, for two ports and both IP versions.
+const SOCKETS: usize = 4 * (1 + overlay::frame::lanes::BULK_LANES as usize);
 /// The epoll tokens of the descriptors that are not sockets.
 const TAP: u64 = SOCKETS as u64;
 const SWEEP: u64 = TAP + 1;

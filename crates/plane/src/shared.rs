@@ -6,12 +6,13 @@ use std::sync::{Arc, RwLock};
 use std::time::Instant;
 
 use arc_swap::ArcSwap;
-use overlay::forward::ThreadTable;
+use overlay::forward::{MarkSettings, ThreadTable};
 use overlay::mac::MacTable;
 use rustix::fd::OwnedFd;
 
 use crate::events::{Sender, StopReason};
 use crate::kernel::KernelDatapath;
+use crate::sockets::Sockets;
 use crate::wireguard::Wireguard;
 
 /// The state that the threads and the control plane share.
@@ -32,6 +33,8 @@ pub(crate) struct Shared {
     pub(crate) started: Instant,
     /// Largest IP packet our bridge takes.
     pub(crate) bridge_mtu_bytes: usize,
+    /// The settings for outer headers.
+    pub(crate) marks: MarkSettings,
     /// The event queue to the control plane.
     pub(crate) events: Sender,
 }
@@ -45,6 +48,12 @@ impl Shared {
     /// Converts an instant to the MAC table's clock.
     pub(crate) fn millis(&self, now: Instant) -> u64 {
         u64::try_from((now - self.started).as_millis()).unwrap_or(u64::MAX)
+    }
+
+    /// Returns the sockets of userspace WireGuard, if it is in use.
+    pub(crate) fn wireguard_sockets(&self) -> Option<&Sockets> {
+        let wireguard = self.wireguard.as_deref()?;
+        wireguard.userspace().map(|_| &*wireguard.sockets)
     }
 
     /// Stops all threads. The first reason given is the one reported.

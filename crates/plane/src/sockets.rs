@@ -1,10 +1,18 @@
 //! The IPv4 and IPv6 sockets of one UDP port.
 
+use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::os::fd::BorrowedFd;
 
 use linux::fd_message::{FdMessage, FdMessageReader};
-use linux::udp::{UdpError, UdpSocketGroup, has_ipv6};
+use linux::udp::{LaneScheme, UdpError, UdpSocketGroup, has_ipv6};
+use overlay::frame::lanes;
+
+const LANES: LaneScheme = LaneScheme {
+    sparse_ttl_min: lanes::SPARSE_TTL_MIN,
+    bulk_ttl_min: lanes::BULK_TTL_MIN,
+    groups: lanes::GROUPS,
+    bulk_lanes: lanes::BULK_LANES,
+};
 
 /// The UDP sockets of one port, for each IP version that is in use.
 pub(crate) struct Sockets {
@@ -21,7 +29,14 @@ impl Sockets {
         port: u16,
         threads: usize,
     ) -> Result<Self, UdpError> {
-        let at = |ip| UdpSocketGroup::bind(SocketAddr::new(ip, port), threads);
+        let at = |ip| {
+            let address = SocketAddr::new(ip, port);
+            let mut group = UdpSocketGroup::bind(address, threads)?;
+            let opened = group.open_lanes(LANES);
+            opened
+                .map(|()| group)
+                .map_err(|source| UdpError { address, source })
+        };
         Ok(match listen {
             Some(ip @ IpAddr::V4(_)) => Self {
                 v4: Some(at(ip)?),
@@ -48,10 +63,7 @@ impl Sockets {
     /// Adds the sockets to a handover message.
     pub(crate) fn hand_over<'d>(&'d self, parcel: &mut FdMessage<'d>) {
         parcel.record.put(&(self.v4.is_some(), self.v6.is_some()));
-        self.v4
-            .iter()
-            .chain(&self.v6)
-            .for_each(|pair| pair.save_state(parcel));
+        self.groups().for_each(|pair| pair.save_state(parcel));
     }
 
     /// Takes the sockets from a handover message.
@@ -70,9 +82,26 @@ impl Sockets {
         })
     }
 
-    /// Returns the receiving sockets of a queue's thread: IPv4, then IPv6.
-    pub(crate) fn receivers(&self, queue: usize) -> [Option<BorrowedFd<'_>>; 2] {
-        [&self.v4, &self.v6].map(|pair| pair.as_ref()?.receiver(queue))
+    /// Adds the sockets of the bulk lanes to a handover message.
+    pub(crate) fn hand_over_lanes<'d>(&'d self, parcel: &mut FdMessage<'d>) {
+        self.groups().for_each(|group| group.save_lanes(parcel));
+    }
+
+    /// Takes the sockets of the bulk lanes from a handover message, or opens them if it has none.
+    pub(crate) fn resume_lanes(&mut self, contents: &mut FdMessageReader<'_>) -> io::Result<()> {
+        let mut groups = self.v4.iter_mut().chain(&mut self.v6);
+        groups.try_for_each(|group| group.resume_lanes(LANES, contents))
+    }
+
+    /// Steers arriving datagrams by their lane, or only by their sender.
+    pub(crate) fn steer(&self, by_lane: bool) -> io::Result<()> {
+        self.groups()
+            .try_for_each(|group| group.steer(by_lane.then_some(LANES)))
+    }
+
+    /// Iterates over the sockets of each IP version that is in use.
+    pub(crate) fn groups(&self) -> impl Iterator<Item = &UdpSocketGroup> {
+        self.v4.iter().chain(&self.v6)
     }
 
     /// Returns the sockets of this address's family.

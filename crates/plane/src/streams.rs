@@ -4,17 +4,19 @@
 //! record   length (2) | datagram length (2) | sleeve datagrams, each that long but the last
 //! ```
 //!
-//! The kernel's send buffer is the queue. A record that finds it full is dropped, as a router would drop it.
+//! The kernel holds little unsent data. Records that it does not take wait in an [`Outbox`], which has a queue for each flow.
+
+mod outbox;
 
 use std::collections::BTreeMap;
-use std::io::{self, ErrorKind, IoSlice, Read as _, Write as _};
+use std::io::{self, ErrorKind, Read as _};
 use std::net::{SocketAddr, TcpStream};
 use std::ops::Range;
 use std::os::fd::OwnedFd;
 use std::sync::{Arc, Mutex};
 
 use arc_swap::ArcSwap;
-use overlay::frame::counters::DropReason;
+use overlay::frame::counters::{Counters, DropReason};
 use overlay::frame::gso::RUN_DATAGRAMS_MAX;
 use overlay::kind::TunnelEventKind;
 use overlay::tcp::TcpEvent;
@@ -23,8 +25,8 @@ use rustix::io::Errno;
 use wire::LinkId;
 
 use crate::events::{Sender, lock};
+use outbox::{HEAD_BYTES, Outbox};
 
-const HEAD_BYTES: usize = 4;
 /// The most that is read from one connection before the next has its turn.
 const ARENA_BYTES: usize = 256 << 10;
 /// The epoll token of the waker. Connections are numbered from 1.
@@ -38,8 +40,7 @@ pub(crate) struct Stream {
     pub(crate) remote: SocketAddr,
     token: u64,
     socket: TcpStream,
-    /// The rest of a record that the kernel took in part.
-    unsent: Mutex<Vec<u8>>,
+    outbox: Mutex<Outbox>,
     /// The start of a record that has arrived in part.
     unread: Mutex<Vec<u8>>,
 }
@@ -51,6 +52,8 @@ pub(crate) struct Streams {
     changes: Mutex<u64>,
     epoll: OwnedFd,
     events: Sender,
+    /// What has been sent and dropped. A queued record leaves on whichever thread comes next.
+    pub(crate) counters: Arc<Counters>,
 }
 
 impl Streams {
@@ -61,6 +64,7 @@ impl Streams {
             changes: Mutex::new(WAKER),
             epoll: epoll::create(epoll::CreateFlags::CLOEXEC)?,
             events,
+            counters: Arc::default(),
         })
     }
 
@@ -74,7 +78,7 @@ impl Streams {
             remote: wire::canonical(socket.peer_addr()?),
             token: *token,
             socket,
-            unsent: Mutex::default(),
+            outbox: Mutex::default(),
             unread: Mutex::default(),
         });
         let flags = epoll::EventFlags::IN | epoll::EventFlags::OUT | epoll::EventFlags::ET;
@@ -102,37 +106,23 @@ impl Streams {
         }
     }
 
-    /// Sends a run of datagrams as one record.
+    /// Sends or queues a run of datagrams as one record. They hold frames of the flow with this hash.
     pub(crate) fn send(
         &self,
-        link: LinkId,
+        (link, flow): (LinkId, u16),
         bytes: &[u8],
         datagram_bytes: usize,
     ) -> Result<(), DropReason> {
         let all = self.by_link.load();
         let stream = all.get(&link).ok_or(DropReason::NoTunnel)?;
         let lengths = [bytes.len(), datagram_bytes].map(u16::try_from);
-        let [Ok(length), Ok(each)] = lengths.map(|length| length.map(u16::to_be_bytes)) else {
+        let [Ok([a, b]), Ok([c, d])] = lengths.map(|length| length.map(u16::to_be_bytes)) else {
             return Err(DropReason::TooBigDatagram);
         };
-        let parts = [&length[..], &each, bytes];
-        let mut unsent = lock(&stream.unsent);
-        let written = stream
-            .flush(&mut unsent)
-            .and_then(|()| (&stream.socket).write_vectored(&parts.map(IoSlice::new)));
-        match written {
-            Ok(mut written) => {
-                for part in parts {
-                    let taken = written.min(part.len());
-                    unsent.extend_from_slice(&part[taken..]);
-                    written -= taken;
-                }
-                Ok(())
-            }
-            Err(error) if error.kind() == ErrorKind::WouldBlock => Err(DropReason::TcpQueueFull),
-            // The reader sees the end too.
-            Err(_) => Err(DropReason::SendFailed),
-        }
+        let sent =
+            lock(&stream.outbox).send(&stream.socket, flow, ([a, b, c, d], bytes), &self.counters);
+        // The reader sees the end too.
+        sent.map_err(|_| DropReason::SendFailed)
     }
 
     /// Ends a connection that has failed, unless it was replaced already.
@@ -190,7 +180,7 @@ impl Streams {
             }
             ready.retain(|stream| {
                 // If it fails for good, so does the read.
-                let _ = stream.flush(&mut lock(&stream.unsent));
+                let _ = lock(&stream.outbox).write(&stream.socket, &self.counters);
                 let read = stream.read(&mut arena, &mut records);
                 match &read {
                     Ok(()) => take(stream, &mut arena, &records),
@@ -205,14 +195,6 @@ impl Streams {
 }
 
 impl Stream {
-    fn flush(&self, unsent: &mut Vec<u8>) -> io::Result<()> {
-        while !unsent.is_empty() {
-            let written = (&self.socket).write(unsent)?;
-            unsent.drain(..written);
-        }
-        Ok(())
-    }
-
     /// Reads once, and lists the records that are whole.
     fn read(&self, arena: &mut [u8], records: &mut Vec<(Range<usize>, usize)>) -> io::Result<()> {
         let mut unread = lock(&self.unread);
@@ -250,8 +232,6 @@ fn split_records(bytes: &[u8], records: &mut Vec<(Range<usize>, usize)>) -> io::
 
 #[cfg(test)]
 mod tests {
-    use std::net::TcpListener;
-
     use super::*;
 
     #[test]
@@ -268,32 +248,34 @@ mod tests {
     }
 
     #[test]
-    fn a_full_queue_drops_whole_records() -> io::Result<()> {
-        let listener = TcpListener::bind("127.0.0.1:0")?;
+    fn a_blocked_tunnel_drops_whole_records_of_the_largest_flow_and_lets_others_pass()
+    -> io::Result<()> {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0")?;
         let near = TcpStream::connect(listener.local_addr()?)?;
         let (mut far, link) = (listener.accept()?.0, LinkId::outbound(1));
         near.set_nonblocking(true)?;
         let streams = Streams::new(crate::events::queue(1).0)?;
+        let counters = &streams.counters;
         streams.add(link, near)?;
-        let taken = (0..1000)
-            .take_while(|_| streams.send(link, &[1; 60_001], 1400).is_ok())
-            .count();
-        assert!(taken * 60_001 < 2 << 20, "{taken} records are queued");
-        assert_eq!(
-            streams.send(link, &[1; 10], 10),
-            Err(DropReason::TcpQueueFull)
-        );
-
-        let (mut bytes, mut records) = (vec![0; (taken - 1) * 60_005], Vec::new());
-        far.read_exact(&mut bytes)?;
-        while streams.send(link, &[2; 10], 10).is_err() {
-            std::thread::yield_now();
+        for _ in 0..200 {
+            assert_eq!(streams.send((link, 1), &[1; 60_000], 60_000), Ok(()));
         }
-        let mut rest = vec![0; 60_005 + 14];
-        streams.by_link.load()[&link].flush(&mut lock(&streams.by_link.load()[&link].unsent))?;
-        far.read_exact(&mut rest)?;
-        assert_eq!(split_records(&rest, &mut records)?, rest.len());
-        assert_eq!(records, [(4..60_005, 1400), (60_009..60_019, 10)]);
+        assert_eq!(streams.send((link, 2), &[2; 10], 10), Ok(()));
+        let taken = 200 - counters.dropped(DropReason::TcpQueueFull) as usize;
+        assert!(taken * 60_000 < 3 << 20, "{taken} records are queued");
+
+        let (stream, mut bytes) = (&streams.by_link.load()[&link], Vec::new());
+        far.set_nonblocking(true)?;
+        while bytes.len()
+            < (200 - counters.dropped(DropReason::TcpQueueFull) as usize) * 60_004 + 14
+        {
+            lock(&stream.outbox).write(&stream.socket, counters)?;
+            assert!(far.read_to_end(&mut bytes).is_err());
+        }
+        let mut records = Vec::new();
+        assert_eq!(split_records(&bytes, &mut records)?, bytes.len());
+        let overtaken = records.iter().rev().position(|(_, each)| *each == 10);
+        assert!(overtaken > Some(8), "{overtaken:?}");
         Ok(())
     }
 }

@@ -111,6 +111,8 @@ impl Lab {
                 port: PORT,
                 name: name(n),
                 queues: 1,
+                has_lanes: true,
+                copies_dscp: false,
                 fastdp: None,
                 ipsec_error: None,
                 wireguard: None,
@@ -222,6 +224,7 @@ impl Lab {
                 remote: name(m),
                 tunnels: NeighbourTunnels::from_iter([TunnelParams::Sleeve(lane)]),
                 chosen: Some(Kind::Sleeve),
+                accepts: overlay::table::AcceptedMarks::default(),
             };
             table.neighbours.insert(name(m), Arc::new(neighbour));
         }
@@ -686,6 +689,8 @@ fn second_data_plane_on_the_same_port_is_refused() {
         port: PORT,
         name: name(9),
         queues: 1,
+        has_lanes: true,
+        copies_dscp: false,
         fastdp: None,
         ipsec_error: None,
         wireguard: None,

@@ -207,6 +207,8 @@ impl<'a> Options<'a> {
             discovery: !flags.no_discovery,
             full_mesh: flags.full_mesh,
             tcp_fallback: !flags.no_tcp_fallback,
+            flow_lanes: !flags.no_flow_lanes,
+            copy_dscp: flags.copy_dscp,
             conn_limit: flags.conn_limit as usize,
             resume: flags.resume,
             peers: self.args.peers.clone(),

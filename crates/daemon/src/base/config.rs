@@ -137,6 +137,10 @@ pub struct MeshOptions {
     pub full_mesh: bool,
     /// Whether frames travel over TCP where UDP is blocked.
     pub tcp_fallback: bool,
+    /// Whether flows to and from Weft peers are kept apart in lanes.
+    pub flow_lanes: bool,
+    /// Whether the DSCP of container packets is copied to the outer header.
+    pub copy_dscp: bool,
     /// The maximum number of connections; 0 means no limit.
     pub conn_limit: usize,
     /// Whether to use only the stored peers.

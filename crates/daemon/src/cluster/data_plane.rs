@@ -66,6 +66,8 @@ fn config(
         port: mesh.port,
         name,
         queues: host.queues,
+        has_lanes: mesh.flow_lanes,
+        copies_dscp: mesh.copy_dscp,
         fastdp,
         ipsec_error: no_ipsec,
         wireguard,

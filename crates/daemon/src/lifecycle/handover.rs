@@ -155,7 +155,8 @@ impl<'d> HandoverState<'d> {
         self.settings
             .propose(self.name, self.offer, self.lock, &served, &mut first);
         self.plane.hand_over(&mut first);
-        successor.exchange(&first, PREPARING_MAX).await?;
+        let mut reply = successor.exchange(&first, PREPARING_MAX).await?;
+        let keeps_lanes = reply.reader().record.take().unwrap_or(false);
 
         *paused = Some(self.commands.pause().await);
         let frozen = frozen.insert(self.freeze().await?);
@@ -178,7 +179,8 @@ impl<'d> HandoverState<'d> {
         let (mut last, log) = (FdMessage::default(), io::stderr());
         last.push_fd(&log);
         last.push_fd(&client.0);
-        last.record.part(Some(&self.plane.stop_for_handover()));
+        last.record
+            .part(Some(&self.plane.stop_for_handover(keeps_lanes)));
         // Exit without running destructors: the resources belong to the successor now.
         std::process::exit(successor.send(&last).is_err().into())
     }

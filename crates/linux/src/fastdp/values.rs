@@ -149,7 +149,8 @@ pub(super) struct Settings {
     pub(super) port: u32,
     pub(super) tap: u32,
     pub(super) short_id: u16,
-    pub(super) answers: u16,
+    pub(super) answers: u8,
+    pub(super) copies_dscp: u8,
     /// The UDP port of the VXLAN device.
     pub(super) udp_port: u32,
     /// The inode of the network namespace.

@@ -32,6 +32,7 @@ impl UdpSocketGroup {
             // It receives nothing, so each process opens its own.
             unwatched: unwatched(&df[0], local),
             df,
+            lanes: Vec::new(),
             non_df: reader.pop_fd()?,
             probing: reader.pop_fd()?,
             unmerged: reader.pop_fd()?,

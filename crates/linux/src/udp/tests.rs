@@ -1,6 +1,7 @@
 //! Pairs of sockets on loopback.
 
 use std::net::Shutdown;
+use std::os::fd::AsFd;
 use std::os::unix::net::UnixStream;
 
 use super::*;
@@ -195,4 +196,104 @@ fn refused_connections_do_not_disturb_a_pair() {
         .unwrap();
     }
     assert_eq!(receive(&a.df[0]), None);
+}
+
+const SCHEME: LaneScheme = LaneScheme {
+    sparse_ttl_min: 128,
+    bulk_ttl_min: 192,
+    groups: 4,
+    bulk_lanes: 16,
+};
+
+/// Sends a datagram with this TTL, and returns the thread and the index of the socket that got it.
+fn arrives_at(from: &UdpSocketGroup, to: &UdpSocketGroup, ttl: u8) -> (usize, usize) {
+    let fields = IpFields {
+        traffic_class: 0xb9,
+        ttl: Some(ttl),
+    };
+    let loopback = if to.local.is_ipv4() {
+        "127.0.0.1"
+    } else {
+        "::1"
+    };
+    let address = SocketAddr::new(loopback.parse().unwrap(), to.local.port());
+    from.send_with(
+        fields,
+        Fragmentation::DontFragment,
+        address.into(),
+        &[7; 200],
+        100,
+    )
+    .unwrap();
+    let mut buffer = vec![0; RECEIVE_BYTES];
+    for thread in 0..to.df.len() {
+        for (index, socket) in to.receivers(thread).enumerate() {
+            if let Ok(got) = super::receive(socket, &mut buffer) {
+                assert_eq!(
+                    (got.bytes, got.datagram_bytes, got.traffic_class),
+                    (200, 100, 0xb9)
+                );
+                assert!(index == 0 || got.arrived.is_some());
+                return (thread, index);
+            }
+        }
+    }
+    panic!("no thread got the datagram with TTL {ttl}");
+}
+
+/// Asserts that each bulk lane has its own socket, on the thread of its group's sparse lane.
+fn assert_lanes(from: &UdpSocketGroup, to: &UdpSocketGroup) {
+    for hops in [0, 7] {
+        let bulk = Vec::from_iter((240..=255).map(|ttl| arrives_at(from, to, ttl - hops)));
+        assert_eq!(std::collections::BTreeSet::from_iter(&bulk).len(), 16);
+        for (lane, (thread, socket)) in (0..).zip(bulk) {
+            assert_ne!(socket, 0);
+            assert_eq!(arrives_at(from, to, 188 + lane % 4 - hops), (thread, 0));
+        }
+    }
+    let plain = arrives_at(from, to, 64);
+    assert!(plain.1 == 0 && (65..128).all(|ttl| arrives_at(from, to, ttl) == plain));
+}
+
+#[test]
+fn the_ttl_chooses_the_thread_and_the_socket_of_a_lane() {
+    for address in ["127.0.0.1:0", "[::1]:0"] {
+        if address.starts_with('[') && !has_ipv6() {
+            continue;
+        }
+        for threads in [1, 2, 4, 7] {
+            let from = pairs(address).0;
+            let mut to = UdpSocketGroup::bind(address.parse().unwrap(), threads).unwrap();
+            to.open_lanes(SCHEME).unwrap();
+            let plain = arrives_at(&from, &to, 255);
+            to.steer(Some(SCHEME)).unwrap();
+            assert_lanes(&from, &to);
+            to.steer(None).unwrap();
+            assert!((240..=255).all(|ttl| arrives_at(&from, &to, ttl) == plain));
+        }
+    }
+}
+
+#[test]
+fn lanes_keep_their_sockets_through_handovers_and_after_a_release_without_them() {
+    let from = pairs("127.0.0.1:0").0;
+    let mut group = UdpSocketGroup::bind("0.0.0.0:0".parse().unwrap(), 2).unwrap();
+    for has_lanes in [true, true, true, false, true] {
+        let (old, new) = UnixStream::pair().unwrap();
+        let mut message = FdMessage::default();
+        group.save_state(&mut message);
+        group.save_lanes(&mut message);
+        message.send(&old).unwrap();
+        let mut received = ReceivedFdMessage::receive(&new).unwrap();
+        let mut reader = received.reader();
+        let mut next = UdpSocketGroup::from_handover(&mut reader).unwrap();
+        if has_lanes {
+            next.resume_lanes(SCHEME, &mut reader).unwrap();
+        }
+        next.steer(has_lanes.then_some(SCHEME)).unwrap();
+        drop((received, std::mem::replace(&mut group, next)));
+        if has_lanes {
+            assert_lanes(&from, &group);
+        }
+    }
 }

@@ -57,7 +57,7 @@ fn most_merged(pair: &UdpSocketGroup, bytes: usize) -> usize {
     let mut buffer = vec![0; RECEIVE_BYTES];
     let (mut missing, mut most) = (bytes, 0);
     while missing > 0 {
-        let socket = pair.receiver(0).unwrap();
+        let socket = pair.receivers(0).next().unwrap();
         let mut fds = [PollFd::new(&socket, PollFlags::IN)];
         assert_eq!(poll(&mut fds, Some(&PATIENCE)), Ok(1), "{missing} missing");
         while let Ok(got) = receive(socket, &mut buffer) {

@@ -29,7 +29,7 @@ use crate::{Connection, MeshConfig};
 
 /// Capabilities that a link can lose without the peer knowing. They are recorded apart from the others, so that a
 /// successor without them, such as release 0.1.0, still takes the link over.
-const OPTIONAL: [&str; 3] = ["quiet", wire::reach::CAPABILITY, "tcp-tunnel"];
+const OPTIONAL: [&str; 4] = ["quiet", wire::reach::CAPABILITY, "tcp-tunnel", "ecn"];
 
 impl Mesh {
     /// Returns the links of our connections.

@@ -42,6 +42,7 @@ fn neighbour(remote: u64) -> Neighbour {
         remote: name(remote),
         tunnels: NeighbourTunnels::from_iter([TunnelParams::Sleeve(lane())]),
         chosen: Some(Kind::Sleeve),
+        accepts: crate::table::AcceptedMarks::default(),
     }
 }
 

@@ -10,6 +10,7 @@ use crate::frame::counters::{Counters, DropReason};
 use crate::frame::egress::{Egress, InjectMetadata, OutgoingFrame, PacketSink, inject_whole};
 use crate::frame::fib::{CaptureVerdict, Envelope, NextHop, decide_captured};
 use crate::frame::framing::Framing;
+use crate::frame::lanes::LaneTable;
 use crate::frame::mss;
 use crate::frame::segment::{BadGsoFrame, GsoLayout, VnetHeader, complete_checksum};
 use crate::mac::{Learned, MacTable, is_announcement};
@@ -177,6 +178,11 @@ impl<F: Framing> CapturePath<F> {
             };
             self.send(table, envelope, way, outgoing, counters, sink);
         }
+    }
+
+    /// Returns the table of lanes, which must be told when each batch begins and when it has been sent.
+    pub const fn lanes(&mut self) -> &mut LaneTable {
+        &mut self.egress.lanes
     }
 
     /// Ends a batch and sends everything that is buffered.

@@ -10,6 +10,7 @@ use wire::{LinkId, PeerName};
 use crate::frame::counters::{DropReason, LinkCounters};
 use crate::frame::fib::{Fib, NextHop};
 use crate::frame::framing::Framing;
+use crate::frame::marks::{Marking, Marks};
 use crate::frame::send_mode::TunnelLimits;
 
 /// The underlay addresses and size limits of one tunnel.
@@ -28,6 +29,8 @@ pub struct UdpPath {
     pub exceeds_kernel_mtu: bool,
     /// Whether probes showed that datagrams sent in UDP GSO batches get through.
     pub allows_gso: bool,
+    /// The marks of the datagrams. They are set for each frame, and are the default in a table.
+    pub marks: Marks,
 }
 
 /// One tunnel to a neighbour, with its path, limits and counters.
@@ -40,6 +43,8 @@ pub struct Hop<F: Framing> {
     pub tunnel: Arc<F::Tunnel>,
     /// The tunnel's size limits.
     pub limits: TunnelLimits,
+    /// How the tunnel's datagrams are marked.
+    pub marking: Marking,
     /// The tunnel's underlay path, once the peer's address is known.
     pub path: Option<UdpPath>,
     /// Whether this tunnel is selected to carry traffic. Heartbeats and MTU probes are sent regardless.

@@ -2,6 +2,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
+use crate::frame::lanes::LaneUsage;
 use crate::frame::streak::FailureStreak;
 
 /// Why a frame or datagram was not passed on. Each has a counter.
@@ -58,15 +59,23 @@ pub enum DropReason {
     CounterExhausted,
     /// An event for the control plane found its queue full.
     EventQueueFull,
-    /// The send queue of a TCP tunnel is full.
+    /// The send queue of a TCP tunnel is full, or a flow has had a standing queue in it.
     TcpQueueFull,
     /// The frame failed the reverse-path check: it came from a neighbour that is not on the path from its origin.
     ReversePath,
+    /// The queue of frames to send is full, and the frame's flow has the largest part of it.
+    QueueFull,
+    /// The frame's flow has had a standing queue on this host, and does not understand congestion marks.
+    QueueDelay,
+    /// The datagram's lane has had a standing queue on this host.
+    ReceiveDelay,
+    /// A router has marked the outer header, and the frame's transport does not understand congestion marks.
+    CongestionMark,
 }
 
 impl DropReason {
     /// All reasons, in the order of their numbers.
-    pub const ALL: [Self; 26] = [
+    pub const ALL: [Self; 30] = [
         Self::MalformedFrame,
         Self::SpanningTree,
         Self::LocalDestination,
@@ -93,6 +102,10 @@ impl DropReason {
         Self::EventQueueFull,
         Self::TcpQueueFull,
         Self::ReversePath,
+        Self::QueueFull,
+        Self::QueueDelay,
+        Self::ReceiveDelay,
+        Self::CongestionMark,
     ];
 
     /// Returns the name of this reason's counter in metrics and reports.
@@ -129,6 +142,10 @@ impl DropReason {
             Self::EventQueueFull => "event-queue-full",
             Self::TcpQueueFull => "tcp-queue-full",
             Self::ReversePath => "reverse-path",
+            Self::QueueFull => "queue-full",
+            Self::QueueDelay => "queue-delay",
+            Self::ReceiveDelay => "receive-delay",
+            Self::CongestionMark => "congestion-mark",
         }
     }
 }
@@ -149,6 +166,8 @@ pub struct Counters {
     pub datagrams_unmerged: AtomicU64,
     /// Heartbeats from a sender without a tunnel. They are normal: one end sets up its tunnel before the other.
     pub stray_heartbeats: AtomicU64,
+    /// How often CoDel has set a congestion mark instead of dropping.
+    pub congestion_marks: AtomicU64,
     /// Datagrams sent.
     pub datagrams_out: AtomicU64,
     /// UDP payload bytes received.
@@ -197,6 +216,8 @@ pub struct LinkCounters {
     received: Volume,
     /// Tracks for how long this link's datagrams have been failing to decrypt.
     pub(crate) undecryptable: FailureStreak,
+    /// When each lane to the neighbour last carried a bulk flow.
+    pub(crate) lanes: LaneUsage,
 }
 
 /// The counters of one direction. Each direction has its own threads, and therefore its own cache line.

@@ -14,13 +14,15 @@ use crate::frame::fib::Envelope;
 use crate::frame::fragment::Fragmenter;
 use crate::frame::framing::Framing;
 use crate::frame::gso::{FrameTooBig, GsoBatch};
-use crate::frame::icmp;
+use crate::frame::lanes::LaneTable;
+use crate::frame::marks::{Marks, Queue, Queueing};
 use crate::frame::segment::{GsoLayout, VnetHeader};
 use crate::frame::send_mode::{IpClass, SendMode, choose_send_mode};
+use crate::frame::{ecn, flow, icmp};
 use crate::mac::MacSighting;
 
 /// The number of GSO batches that can be open at once. With more, some are flushed early.
-const BATCHES_MAX: usize = 8;
+const BATCHES_MAX: usize = 16;
 /// A batch with more datagrams than this makes it worth testing whether the path carries batches.
 const WORTH_BATCHING: usize = 3;
 
@@ -141,7 +143,7 @@ impl IcmpError {
     }
 }
 
-/// Buffers outgoing frames in one GSO batch for each tunnel and DF setting.
+/// Buffers outgoing frames in one GSO batch for each tunnel, DF setting and queue.
 pub struct Egress<F: Framing> {
     batches: Vec<GsoBatch<F>>,
     /// The number of batches in use, which come first in the list.
@@ -150,6 +152,8 @@ pub struct Egress<F: Framing> {
     victim: usize,
     /// Room for one segment that must be cut again or quoted.
     scratch: Box<[u8]>,
+    /// The lanes of the flows that this thread sends.
+    pub(crate) lanes: LaneTable,
 }
 
 impl<F: Framing> Default for Egress<F> {
@@ -167,6 +171,7 @@ impl<F: Framing> Egress<F> {
             taken: 0,
             victim: 0,
             scratch: vec![0; 65_536 + 14].into_boxed_slice(),
+            lanes: LaneTable::default(),
         }
     }
 
@@ -186,7 +191,7 @@ impl<F: Framing> Egress<F> {
             gso_layout,
             is_copy,
         } = outgoing;
-        let Some((hop, path)) = hop_for_envelope(framing, way, envelope) else {
+        let Some((hop, mut path)) = hop_for_envelope(framing, way, envelope) else {
             way.0.counters.count_drop(DropReason::NoTunnel, counters);
             return None;
         };
@@ -199,6 +204,7 @@ impl<F: Framing> Egress<F> {
             hop.counters
                 .count_sent(gso_layout.map_or(1, GsoLayout::count), frame.len());
         }
+        path.marks = self.mark(hop, frame, counters, sink);
         let mut batch = SendContext {
             framing,
             hop,
@@ -225,6 +231,35 @@ impl<F: Framing> Egress<F> {
             }
         }
         None
+    }
+
+    /// Returns the marks of the datagrams that carry a frame.
+    #[inline]
+    fn mark(
+        &mut self,
+        hop: &Hop<F>,
+        frame: &[u8],
+        counters: &Counters,
+        sink: &mut impl PacketSink<F>,
+    ) -> Marks {
+        // The copies of a flooded frame are a flow for each neighbour.
+        let hash = || flow::hash(frame, hop.marking.seed ^ hop.remote.to_u64());
+        let queue = match hop.marking.queueing {
+            Queueing::None => Queue::Default,
+            Queueing::Flows => Queue::Flow(hash() as u16),
+            Queueing::Lanes => {
+                let (lane, has_moved) = self.lanes.assign(hash(), frame.len(), &hop.counters.lanes);
+                if has_moved {
+                    // The flow's earlier frames must leave first.
+                    self.flush(counters, sink);
+                }
+                Queue::Lane(lane)
+            }
+        };
+        Marks {
+            traffic_class: ecn::traffic_class(frame).unwrap_or(0) & hop.marking.copied_class_bits,
+            queue,
+        }
     }
 
     /// Sends all buffered datagrams.
@@ -298,7 +333,8 @@ impl<F: Framing> Egress<F> {
         }
     }
 
-    /// Appends a frame to the batch for this tunnel and DF setting, flushing first if there is no room.
+    /// Appends a frame to the batch for its tunnel, DF setting and queue. That is flushed first if it has no room or another
+    /// traffic class, which can change within a flow.
     fn append<O: PacketSink<F>>(
         &mut self,
         batch: &mut SendContext<'_, F, O>,
@@ -307,7 +343,11 @@ impl<F: Framing> Egress<F> {
         write: impl FnOnce(&mut [u8]),
     ) -> &mut GsoBatch<F> {
         let (tunnel, mut taken) = (&batch.hop.tunnel, self.batches[..self.taken].iter());
-        let index = match taken.position(|gso| gso.is_assigned_to(tunnel, is_df)) {
+        let Marks {
+            traffic_class,
+            queue,
+        } = batch.path.marks;
+        let index = match taken.position(|gso| gso.is_assigned_to(tunnel, is_df, queue)) {
             Some(index) => index,
             None if self.taken < BATCHES_MAX => {
                 self.taken += 1;
@@ -319,7 +359,10 @@ impl<F: Framing> Egress<F> {
             }
         };
         let gso = &mut self.batches[index];
-        if !gso.is_assigned_to(tunnel, is_df) || !gso.has_room(frame_bytes) {
+        if !gso.is_assigned_to(tunnel, is_df, queue)
+            || gso.traffic_class() != Some(traffic_class)
+            || !gso.has_room(frame_bytes)
+        {
             flush_batch(gso, batch.counters, batch.sink);
             gso.begin(batch.framing, tunnel, batch.path, is_df);
         }

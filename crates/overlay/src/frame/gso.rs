@@ -1,6 +1,6 @@
 //! Batches the datagrams of one tunnel for UDP generic segmentation offload (GSO).
 //!
-//! A [`GsoBatch`] holds the datagrams for one tunnel and DF setting in one contiguous buffer. Each is encrypted in
+//! A [`GsoBatch`] holds the datagrams for one tunnel, DF setting and queue in one contiguous buffer. Each is encrypted in
 //! place as soon as it is complete, while it is still in the CPU cache. Flushing hands them out in runs that one UDP
 //! GSO call can send.
 
@@ -12,6 +12,7 @@ use wire::sleeve::UDP_PAYLOAD_MAX_BYTES;
 use crate::frame::compiled::UdpPath;
 use crate::frame::fib::Envelope;
 use crate::frame::framing::{Framing, Layout, WrittenFrame};
+use crate::frame::marks::Queue;
 use crate::frame::segment::GsoLayout;
 
 /// The maximum number of datagrams in one GSO call (the limit of older kernels).
@@ -26,7 +27,7 @@ pub struct FrameTooBig {
     pub limit_bytes: usize,
 }
 
-/// The pending datagrams for one tunnel and DF setting, stored back to back in one buffer.
+/// The pending datagrams for one tunnel, DF setting and queue, stored back to back in one buffer.
 pub struct GsoBatch<F: Framing> {
     buffer: Box<[u8]>,
     /// Where each finished datagram ends.
@@ -79,11 +80,17 @@ impl<F: Framing> GsoBatch<F> {
         }
     }
 
-    /// Returns whether the batch is assigned to this tunnel and DF setting.
-    pub fn is_assigned_to(&self, tunnel: &Arc<F::Tunnel>, is_df: bool) -> bool {
-        self.task
-            .as_ref()
-            .is_some_and(|task| task.is_df == is_df && Arc::ptr_eq(&task.tunnel, tunnel))
+    /// Returns whether the batch is assigned to this tunnel, DF setting and queue.
+    pub fn is_assigned_to(&self, tunnel: &Arc<F::Tunnel>, is_df: bool, queue: Queue) -> bool {
+        self.task.as_ref().is_some_and(|task| {
+            (task.is_df, task.path.marks.queue) == (is_df, queue)
+                && Arc::ptr_eq(&task.tunnel, tunnel)
+        })
+    }
+
+    /// Returns the traffic class of the batch's datagrams, if it is assigned.
+    pub fn traffic_class(&self) -> Option<u8> {
+        Some(self.task.as_ref()?.path.marks.traffic_class)
     }
 
     /// Returns the link and tunnel that the batch is assigned to, if any.

@@ -18,8 +18,9 @@ use crate::frame::fib::{Envelope, FrameKind, NextHop, ReceiveVerdict, decide_rec
 use crate::frame::fragment::Fragmenter;
 use crate::frame::framing::Framing;
 use crate::frame::gro::{BRIDGED_BYTES_MAX, GroCoalescer};
-use crate::frame::mss;
+use crate::frame::lanes::LaneTable;
 use crate::frame::send_mode::IpClass;
+use crate::frame::{ecn, mss};
 use crate::mac::{Learned, MacSighting, MacTable, is_announcement};
 
 /// The forwarding state used to process one received batch.
@@ -30,6 +31,8 @@ pub struct ReceiveContext<'a, F: Framing> {
     pub macs: Option<&'a RwLock<MacTable>>,
     /// Coarse monotonic time, in milliseconds.
     pub now_millis: u64,
+    /// The traffic class of the datagrams' outer header.
+    pub traffic_class: u8,
     /// The thread's counters.
     pub counters: &'a Counters,
 }
@@ -111,6 +114,11 @@ impl<F: Framing> ReceivePath<F> {
         }
     }
 
+    /// Returns the table of lanes for relayed frames, which must be told when each batch begins and when it has been sent.
+    pub const fn lanes(&mut self) -> &mut LaneTable {
+        &mut self.egress.lanes
+    }
+
     /// Ends a batch and sends everything that is buffered.
     pub fn flush(
         &mut self,
@@ -171,6 +179,13 @@ impl<F: Framing> ReceivePath<F> {
             };
             let frame = start + part.frame.start..start + part.frame.end;
             start += part.next;
+            if ctx.traffic_class & ecn::ECN_BITS != 0
+                && !ecn::decapsulate(&mut arena[frame.clone()], ctx.traffic_class)
+            {
+                hop.counters
+                    .count_drop(DropReason::CongestionMark, counters);
+                continue;
+            }
             // Replies usually take the same tunnel.
             mss::clamp(&mut arena[frame.clone()], via.hop.limits.mtu_bytes);
             self.handle_frame(ctx, via, part.envelope, arena, frame, sink);

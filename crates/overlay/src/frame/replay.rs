@@ -12,6 +12,13 @@ const PIECE_NUMBERS: usize = 1 << 14;
 const PIECES: usize = HALF_WINDOW as usize / PIECE_NUMBERS;
 const PIECE_WORDS: usize = PIECE_NUMBERS / 64;
 
+/// The words of 64 numbers that a handover keeps. Lanes delay a datagram by far fewer numbers.
+const RECENT_WORDS: u64 = 1024;
+
+/// Which of the latest numbers have been received, in the non-DF and the DF space: bit maps that end with the word of the
+/// highest number, and before which all numbers count as received.
+pub type RecentNumbers = (Vec<u64>, Vec<u64>);
+
 type Piece = Box<[u64; PIECE_WORDS]>;
 
 /// A set of offsets within one half-window.
@@ -40,6 +47,15 @@ impl Seen {
         let fresh = *word & bit == 0;
         *word |= bit;
         fresh
+    }
+
+    /// Returns the bits of the 64 offsets from this one on, which is a multiple of 64.
+    fn word(&self, offset: usize) -> u64 {
+        let piece = self
+            .pieces
+            .get(offset / PIECE_NUMBERS)
+            .and_then(Option::as_ref);
+        piece.map_or(0, |piece| piece[offset % PIECE_NUMBERS / 64])
     }
 
     /// Returns the highest offset in the set.
@@ -77,6 +93,41 @@ impl Space {
             .last()
             .map(|last| self.window * HALF_WINDOW + last as u64);
         last.map_or(self.floor, |last| last + 1)
+    }
+
+    fn recent(&self) -> Vec<u64> {
+        let word = |index: u64| {
+            let (first, offset) = (index * 64, (index * 64 % HALF_WINDOW) as usize);
+            let is_current = first / HALF_WINDOW == self.window;
+            let below_floor = match self.floor.saturating_sub(first) {
+                count @ ..64 => (1 << count) - 1,
+                64.. => u64::MAX,
+            };
+            below_floor
+                | if is_current {
+                    &self.current
+                } else {
+                    &self.lower
+                }
+                .word(offset)
+        };
+        let end = self.next().div_ceil(64);
+        let words = (end.saturating_sub(RECENT_WORDS)..end).map(word);
+        words.skip_while(|word| *word == u64::MAX).collect()
+    }
+
+    /// Lowers the floor of a space that has seen nothing else, and records the numbers above the new one.
+    fn restore(&mut self, words: &[u64], spare: &mut Vec<Piece>) {
+        let first = self.floor.div_ceil(64).checked_sub(words.len() as u64);
+        let Some(first) = first.filter(|_| !words.is_empty()) else {
+            return;
+        };
+        self.floor = first * 64;
+        for (index, word) in (first..).zip(words) {
+            for bit in (0..64).filter(|bit| word >> bit & 1 == 1) {
+                self.accept(index * 64 + bit, spare);
+            }
+        }
     }
 
     fn accept(&mut self, number: u64, spare: &mut Vec<Piece>) -> bool {
@@ -130,6 +181,17 @@ impl ReplayWindow {
         window
     }
 
+    /// Returns which of the latest numbers have been received.
+    pub fn recent(&self) -> RecentNumbers {
+        (self.non_df.recent(), self.df.recent())
+    }
+
+    /// Makes a [resumed](Self::resume) window accept the recent numbers that its predecessor had not received.
+    pub fn restore(&mut self, (non_df, df): &RecentNumbers) {
+        self.non_df.restore(non_df, &mut self.spare);
+        self.df.restore(df, &mut self.spare);
+    }
+
     /// Records the counter field of an *authenticated* datagram (bit 63 selects the DF space). Returns false if the
     /// number was seen before or is too old; the caller then drops the datagram silently.
     pub fn accept(&mut self, counter_field: u64) -> bool {
@@ -149,6 +211,28 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+
+    proptest! {
+        #[test]
+        fn a_window_that_is_handed_over_twice_accepts_exactly_the_missing_numbers(
+            first in prop::sample::select(vec![0, HALF_WINDOW - 100, 5 * HALF_WINDOW - 37]),
+            offsets in prop::collection::btree_set(0_u64..300, 0..300),
+        ) {
+            let mut window = ReplayWindow::resume((first, 0));
+            for offset in &offsets {
+                prop_assert!(window.accept(first + offset));
+            }
+            for _ in 0..2 {
+                let recent = window.recent();
+                window = ReplayWindow::resume(window.high_water_marks());
+                window.restore(&recent);
+            }
+            prop_assert!((first.saturating_sub(200)..first).all(|number| !window.accept(number)));
+            for offset in 0..400 {
+                prop_assert_eq!(window.accept(first + offset), !offsets.contains(&offset));
+            }
+        }
+    }
 
     #[test]
     fn a_window_that_goes_on_from_another_takes_only_what_is_newer() {

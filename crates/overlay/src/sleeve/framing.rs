@@ -2,7 +2,7 @@
 //! datagram, and heartbeats and probes (`wire::sleeve`, docs/protocol/sleeve.md 2, 3 and 5).
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use nacl::{DirectionKey, GcmKey, OpenError, SessionKey};
 use wire::PeerName;
@@ -15,7 +15,7 @@ use wire::sleeve::{
 
 use crate::frame::fib::{Envelope, FrameKind};
 use crate::frame::framing::{Framing, Layout, ParsedFrame, WrittenFrame};
-use crate::frame::replay::ReplayWindow;
+use crate::frame::replay::{RecentNumbers, ReplayWindow};
 use crate::protection::{Cipher, KeyWithId, Protection};
 use crate::sleeve::params::{SleeveParams, SpecialKind};
 
@@ -55,7 +55,7 @@ pub struct SleeveTunnel {
 struct Numbers {
     /// Without DF, and with.
     next: [AtomicU64; 2],
-    /// Used by the receiving thread only; the lock is never contended.
+    /// Shared by the receiving threads, so that no number is accepted twice.
     replay: Mutex<ReplayWindow>,
 }
 
@@ -156,14 +156,11 @@ impl SleeveTunnel {
 
     /// Returns the sequence numbers for a handover. The tunnel must not encrypt anything afterwards.
     pub fn sequence_state(&self) -> SequenceState {
-        let Numbers { next, replay } = &*self.numbers;
+        let next = &self.numbers.next;
         SequenceState {
             next: next.each_ref().map(|next| next.load(Relaxed)).into(),
             ends: self.ends.into(),
-            received: replay
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner)
-                .high_water_marks(),
+            received: self.replay_window().high_water_marks(),
         }
     }
 
@@ -177,6 +174,22 @@ impl SleeveTunnel {
             ends: count.ends.into(),
             ..Self::with_numbers(numbers, &params.protection, params.outbound)
         }
+    }
+
+    /// Returns which of the latest numbers have been received, for a handover.
+    pub(crate) fn recently_received(&self) -> RecentNumbers {
+        self.replay_window().recent()
+    }
+
+    /// Accepts the numbers again that the previous process had not received. Call it before any datagram is opened.
+    pub(crate) fn restore_received(&self, recent: &RecentNumbers) {
+        self.replay_window().restore(recent);
+    }
+
+    #[inline]
+    fn replay_window(&self) -> MutexGuard<'_, ReplayWindow> {
+        let replay = self.numbers.replay.lock();
+        replay.unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Like [`Self::new`], from only the keys and the connection's direction.
@@ -281,12 +294,7 @@ impl SleeveTunnel {
         let key = self.opener(field & keys.id_bits);
         key.and_then(|key| key.open_in_place(field, sealed).ok())
             .ok_or(DatagramError::Undecryptable)?;
-        let mut window = self
-            .numbers
-            .replay
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
-        Ok(window.accept(field & !keys.id_bits))
+        Ok(self.replay_window().accept(field & !keys.id_bits))
     }
 
     #[inline]

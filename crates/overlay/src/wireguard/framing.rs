@@ -17,6 +17,7 @@ use ::wireguard::shared_peer::SharedPeer;
 use wire::PeerName;
 use wire::ethernet::{ETHERNET_HEADER_BYTES, fold, protocol};
 
+use crate::frame::ecn;
 use crate::frame::fib::{Envelope, FrameKind};
 use crate::frame::framing::{Framing, Layout, ParsedFrame, WrittenFrame};
 use crate::frame::segment::to_u16;
@@ -251,8 +252,10 @@ fn write_ip_and_udp(
     let udp_bytes = u32::from(to_u16(UDP_BYTES + VXLAN_BYTES + frame.bytes.len()));
     let ip_bytes = u32::from(to_u16(HEADS_BYTES + frame.bytes.len()));
     let (udp, port) = (u32::from(protocol::UDP), u32::from(tunnel.remote.port()));
+    // The kernel's WireGuard passes a congestion mark on only to a header that is ECN-capable.
+    let ecn = u32::from(ecn::traffic_class(frame.bytes).unwrap_or(0) & ecn::ECN_BITS);
     let mut words = [
-        u32::from(PLAIN_IPV4) << 24 | ip_bytes,
+        u32::from(PLAIN_IPV4) << 24 | ecn << 16 | ip_bytes,
         DONT_FRAGMENT,
         HOPS << 24 | udp << 16,
         tunnel.local_ip.to_bits(),

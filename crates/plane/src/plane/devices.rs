@@ -141,6 +141,7 @@ pub(super) fn setup<'p>(
         udp_port: Kind::Fastdp.port(config.port),
         local_peer: config.name,
         has_proxy_arp: wanted.has_proxy_arp,
+        copies_dscp: config.copies_dscp,
         mac_table_size: wanted.mac_table_size,
         keep_only_range: goes_on_within,
     }

@@ -8,6 +8,7 @@
 //! ```
 
 use std::sync::{Arc, PoisonError};
+use std::time::Duration;
 
 use linux::fastdp::{Fastdp, FastdpError};
 use linux::fd_message::{FdMessage, FdMessageReader};
@@ -46,11 +47,27 @@ impl Plane {
         self.taps.iter().for_each(|tap| tap.save_state(parcel));
         self.sockets.hand_over(parcel);
         wireguard.into_iter().for_each(|of| of.hand_over(parcel));
+        self.read_sockets()
+            .for_each(|sockets| sockets.hand_over_lanes(parcel));
+    }
+
+    /// Steers all datagrams to the sockets that a successor without lanes reads, and gives the threads time to empty the
+    /// others.
+    fn leave_lanes(&self) {
+        const DRAIN: Duration = Duration::from_millis(50);
+        if let Err(error) = self.steer(false) {
+            tracing::error!(%error, "cannot turn lanes off for the new daemon");
+        }
+        std::thread::sleep(DRAIN);
     }
 
     /// Stops the threads, and returns the sequence numbers, WireGuard sessions and MAC table. Nothing may be published
-    /// or sent afterwards, and the process must exit without dropping the data plane.
-    pub fn stop_for_handover(&self) -> Writer {
+    /// or sent afterwards, and the process must exit without dropping the data plane. `keeps_lanes` says whether
+    /// the successor reads the sockets of the bulk lanes.
+    pub fn stop_for_handover(&self, keeps_lanes: bool) -> Writer {
+        if !keeps_lanes {
+            self.leave_lanes();
+        }
         let wireguard = self.shared.wireguard.as_deref();
         // The handshake thread has the lowest priority, so it is stopped first and frames do not wait for it.
         if let Some(wireguard) = wireguard.filter(|of| of.userspace().is_some()) {
@@ -64,12 +81,13 @@ impl Plane {
             .unwrap_or_else(PoisonError::into_inner)
             .entries();
         self.shutdown();
-        let mut out = Writer::default();
-        out.put(&lock(&self.compiler).sequence_states())
+        let (mut out, compiler) = (Writer::default(), lock(&self.compiler));
+        out.put(&compiler.sequence_states())
             .part(wireguard.and_then(Wireguard::hand_over_sessions).as_ref())
             .put(&Vec::from_iter(
                 macs.iter().map(|entry| (entry.mac.0, entry.peer)),
-            ));
+            ))
+            .put(&compiler.replay_states());
         out
     }
 }
@@ -116,7 +134,9 @@ impl Successor {
         let compiler = from
             .take()
             .and_then(|counts| TableCompiler::resume(table, counts));
-        *lock(&plane.compiler) = compiler.ok_or(StartError::Incompatible)?;
+        *lock(&plane.compiler) = compiler
+            .ok_or(StartError::Incompatible)?
+            .with_marks(plane.shared.marks);
         plane.program_threads(table);
         if let (Some(Some(sessions)), Some(wireguard)) = (from.part(), &plane.shared.wireguard) {
             wireguard.resume_sessions(sessions);
@@ -130,6 +150,7 @@ impl Successor {
             macs.learn(MacAddr(mac), peer, 0);
         }
         drop(macs);
+        lock(&plane.compiler).resume_replay_states(&from.take::<Vec<_>>().unwrap_or_default());
         Ok(plane.run(self.work.take().ok_or(StartError::Incompatible)?)?)
     }
 
@@ -146,25 +167,36 @@ impl Successor {
 fn unpack(config: &Config, contents: &mut FdMessageReader<'_>) -> Option<(Parts, bool)> {
     let ((is_usual, queues), (has_fastdp, has_wireguard)): ((bool, usize), _) =
         contents.record.take()?;
+    let troubles = contents.record.take()?;
+    let taps = (0..queues.max(1)).map(|_| Tap::from_handover(contents));
+    let taps = taps.collect::<Option<_>>()?;
+    let mut sockets = Sockets::resume(contents)?;
+    let mut wireguard = if has_wireguard {
+        Some(Wireguard::resume(
+            config.wireguard.as_ref()?,
+            config.port,
+            contents,
+        )?)
+    } else {
+        None
+    };
+    sockets.resume_lanes(contents).ok()?;
+    if let Some((wireguard, Some(_))) = &mut wireguard {
+        Arc::get_mut(&mut wireguard.sockets)?
+            .resume_lanes(contents)
+            .ok()?;
+    }
     let parts = Parts {
         port_name: if is_usual {
             TAP_NAME
         } else {
             FALLBACK_TAP_NAME
         },
-        troubles: contents.record.take()?,
-        taps: (0..queues.max(1))
-            .map(|_| Tap::from_handover(contents))
-            .collect::<Option<_>>()?,
-        sockets: Sockets::resume(contents)?,
+        troubles,
+        taps,
+        sockets,
         kernel: None,
-        wireguard: if has_wireguard {
-            let (wireguard, inbox) =
-                Wireguard::resume(config.wireguard.as_ref()?, config.port, contents)?;
-            Some((Arc::new(wireguard), inbox))
-        } else {
-            None
-        },
+        wireguard: wireguard.map(|(wireguard, inbox)| (Arc::new(wireguard), inbox)),
     };
     Some((parts, has_fastdp))
 }

@@ -61,7 +61,7 @@ impl Wireguard {
             Writer::default(),
         );
         out.put(&all.len());
-        for (key, conversation) in all {
+        for (key, conversation) in &all {
             let endpoint = conversation.endpoint.map(|at| (at.address, at.local));
             out.put(&(key.0, endpoint))
                 .put(&(conversation.last_timestamp, conversation.last_handshake));
@@ -80,12 +80,17 @@ impl Wireguard {
                     .put(&(born, numbers));
             }
         }
+        let sessions = all.iter().flat_map(|(_, peer)| &peer.sessions);
+        out.put(&Vec::from_iter(
+            sessions.map(|session| session.recently_received()),
+        ));
         Some(out)
     }
 
     /// Restores the sessions, once the peers are configured. A missing session is replaced by a new handshake.
     pub(crate) fn resume_sessions(&self, mut from: Reader<'_>) -> Option<()> {
         let (mut device, now) = (self.userspace()?.device(), clock::now());
+        let mut all = Vec::new();
         for _ in 0..from.take::<usize>()? {
             let (key, endpoint): (_, Option<_>) = from.take()?;
             let endpoint = endpoint.map(|(address, local)| Endpoint { address, local });
@@ -105,6 +110,7 @@ impl Wireguard {
                     Arc::new(Session::from_snapshot(&handed))
                 }));
             }
+            all.extend(sessions.iter().cloned());
             device.restore_peer(
                 PublicKey(key),
                 PeerSnapshot {
@@ -115,6 +121,10 @@ impl Wireguard {
                 },
                 now,
             );
+        }
+        // A release without lanes reads a peer's messages in order, and does not write this.
+        for (session, recent) in all.iter().zip(from.take::<Vec<Vec<u64>>>()?) {
+            session.restore_received(&recent);
         }
         Some(())
     }

@@ -81,6 +81,7 @@ mod netns_peer_name;
 mod netns_ping;
 mod netns_policy;
 mod netns_ports;
+mod netns_queueing;
 mod netns_reach;
 mod netns_real_hosts;
 mod netns_recovery_log;

@@ -107,6 +107,8 @@ fn of_mesh(mesh: &MeshOptions) -> Fixed {
         discovery,
         full_mesh,
         tcp_fallback,
+        flow_lanes,
+        copy_dscp,
         conn_limit,
         resume,
         peers,
@@ -120,6 +122,8 @@ fn of_mesh(mesh: &MeshOptions) -> Fixed {
         discovery,
         full_mesh,
         tcp_fallback,
+        flow_lanes,
+        copy_dscp,
         conn_limit,
         resume,
         peers

@@ -69,7 +69,7 @@ impl Successor {
         &mut self,
         parcel: &FdMessage<'_>,
         patience: Duration,
-    ) -> anyhow::Result<()> {
+    ) -> anyhow::Result<ReceivedFdMessage> {
         let channel = self.channel.try_clone()?;
         channel.set_read_timeout(Some(patience))?;
         channel.set_write_timeout(Some(patience))?;
@@ -78,7 +78,7 @@ impl Successor {
             Err(error) => Err(error),
         };
         match heard {
-            Ok(_) => Ok(()),
+            Ok(reply) => Ok(reply),
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => Err(anyhow!(
                 "the new daemon was not ready within {} s",
                 patience.as_secs()

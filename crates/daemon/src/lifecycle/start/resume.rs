@@ -170,9 +170,12 @@ fn take_unsaved(contents: &mut FdMessageReader<'_>, store: &Store) {
     }
 }
 
-/// Asks the old daemon for the next handover message, and waits for it.
+/// Asks the old daemon for the next handover message, and waits for it. The request says that this daemon reads the
+/// sockets of the bulk lanes; that of an earlier release is empty.
 fn ask(channel: &UnixStream) -> anyhow::Result<ReceivedFdMessage> {
-    let next = FdMessage::default()
+    let mut request = FdMessage::default();
+    request.record.put(&true);
+    let next = request
         .send(channel)
         .and_then(|()| ReceivedFdMessage::receive(channel));
     next.context("receiving state from the running daemon")

@@ -31,6 +31,8 @@ fn mesh(peers: &[&str], resume: bool) -> MeshOptions {
         trusted_subnets: Vec::new(),
         discovery: true,
         tcp_fallback: true,
+        flow_lanes: true,
+        copy_dscp: false,
         conn_limit: 0,
         full_mesh: false,
         resume,

@@ -23,7 +23,7 @@ enum Members {
 /// A metric family: its name, members and help text.
 type Family = (&'static str, Members, &'static str);
 
-const OF_HOST: [Family; 15] = [
+const OF_HOST: [Family; 16] = [
     (
         "weft_fastdp_frames_total",
         Members::Ways("kernel_frames_in", "kernel_frames_out"),
@@ -73,6 +73,11 @@ const OF_HOST: [Family; 15] = [
         "weft_sleeve_unmerged_datagrams_total",
         Members::One("datagrams_unmerged"),
         "Datagrams that were sent in a batch but not merged by GRO.",
+    ),
+    (
+        "weft_congestion_marks_total",
+        Members::One("congestion_marks"),
+        "Times the daemon marked traffic with ECN because its queue did not drain.",
     ),
     (
         "weft_dropped_frames_total",
@@ -139,9 +144,10 @@ const OF_PEER: [Family; 5] = [
 /// The only drop counter that counts neither frames nor datagrams.
 const DROPPED_EVENTS: &str = "dropped_event_queue_full";
 /// The causes for which whole datagrams are dropped. All other causes count frames.
-const OF_DATAGRAMS: [&str; 8] = [
+const OF_DATAGRAMS: [&str; 9] = [
     "counter_exhausted",
     "malformed_datagram",
+    "receive_delay",
     "replayed",
     "send_failed",
     "send_too_big",

@@ -30,6 +30,7 @@ pub const SETUP: FastdpSetup<'_> = FastdpSetup {
     udp_port: 6784,
     local_peer: US,
     has_proxy_arp: false,
+    copies_dscp: false,
     mac_table_size: None,
     keep_only_range: None,
 };

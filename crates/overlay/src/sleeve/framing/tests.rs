@@ -59,6 +59,7 @@ fn path(params: &SleeveParams) -> UdpPath {
         max_payload_bytes: params.max_payload_bytes,
         exceeds_kernel_mtu: params.exceeds_kernel_mtu,
         allows_gso: true,
+        marks: crate::frame::marks::Marks::default(),
     }
 }
 

@@ -240,6 +240,7 @@ impl Host {
                 remote: name(other),
                 tunnels: NeighbourTunnels::from_iter([TunnelParams::Sleeve(params)]),
                 chosen: Some(Kind::Sleeve),
+                accepts: overlay::table::AcceptedMarks::default(),
             };
             (name(other), Arc::new(neighbour))
         };
@@ -284,6 +285,7 @@ impl Host {
             table,
             macs: (!self.has_programs).then_some(macs),
             now_millis,
+            traffic_class: 0,
             counters,
         };
         for run in input.runs.drain(..) {

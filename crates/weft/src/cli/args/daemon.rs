@@ -101,6 +101,12 @@ pub(crate) struct MeshFlags {
     /// Do not carry container traffic over TCP where UDP is blocked; a third host then relays it, if one can.
     #[arg(long)]
     pub(crate) no_tcp_fallback: bool,
+    /// Do not sort flows into lanes by the outer TTL; the receiver then has one queue and one thread for each peer.
+    #[arg(long)]
+    pub(crate) no_flow_lanes: bool,
+    /// Copy the DSCP of container packets to the outer header, where it is visible even if they are encrypted.
+    #[arg(long)]
+    pub(crate) copy_dscp: bool,
     /// Maximum number of peer connections; 0 for no limit.
     #[arg(long, value_name = "N", default_value_t = 200)]
     pub(crate) conn_limit: u32,

@@ -1,0 +1,79 @@
+//! Identifies the flow that a frame belongs to, for flow queueing and for the choice of a lane.
+
+use wire::digest::mix;
+use wire::ethernet::{EthernetView, protocol};
+
+/// Returns a hash that is equal for all frames of a flow. `seed` keeps a container from choosing collisions.
+///
+/// A TCP flow is its addresses and ports. Other IP traffic between two addresses is one flow, apart from ICMP: only the
+/// first fragment of a UDP datagram has ports, and fragments must keep their place among whole datagrams. Other frames
+/// are hashed by their MAC addresses. The TAP's steering program never divides one of these flows.
+#[inline]
+pub fn hash(frame: &[u8], seed: u64) -> u64 {
+    let Some(ethernet) = EthernetView::new(frame) else {
+        return seed;
+    };
+    let (addresses, protocol, payload) = if let Some(ip) = ethernet.ipv4() {
+        let payload = if ip.is_fragment() { &[] } else { ip.payload() };
+        (&ethernet.payload()[12..20], ip.protocol(), payload)
+    } else if let Some(ip) = ethernet.ipv6() {
+        (&ethernet.payload()[8..40], ip.next_header(), ip.payload())
+    } else {
+        let (destination, source) = (&frame[..8], &frame[4..12]);
+        return add(add(seed, destination), source);
+    };
+    let transport = match (protocol, payload.first_chunk()) {
+        (protocol::TCP, Some(ports)) => 2 << 32 | u64::from(u32::from_ne_bytes(*ports)),
+        (protocol::ICMP | protocol::ICMPV6, _) => 1,
+        _ => 0,
+    };
+    mix(add(seed, addresses) ^ transport)
+}
+
+#[inline]
+fn add(sum: u64, bytes: &[u8]) -> u64 {
+    let words = bytes.as_chunks().0.iter();
+    words.fold(sum, |sum, word| mix(sum ^ u64::from_ne_bytes(*word)))
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn frame(protocol: u8, port: u8, fragment: [u8; 2]) -> Vec<u8> {
+        let mut frame = vec![
+            2, 0, 0, 0, 0, 1, 2, 0, 0, 0, 0, 2, 8, 0, 0x45, 0, 0, 40, 0, 0,
+        ];
+        frame.extend(fragment);
+        frame.extend([64, protocol, 0, 0, 10, 0, 0, 1, 10, 0, 0, 2, 0, port, 0, 80]);
+        frame.resize(54, 0);
+        frame
+    }
+
+    #[test]
+    fn tcp_connections_udp_and_icmp_between_two_addresses_are_separate_flows() {
+        let flows = [(6, 1), (6, 2), (17, 1), (1, 1)];
+        let hashes = flows.map(|(protocol, port)| hash(&frame(protocol, port, [0x40, 0]), 7));
+        assert_eq!(std::collections::BTreeSet::from(hashes).len(), 4);
+    }
+
+    #[test]
+    fn the_fragments_of_a_datagram_are_in_the_flow_of_whole_datagrams() {
+        let whole = hash(&frame(17, 1, [0x40, 0]), 7);
+        assert_eq!(hash(&frame(17, 1, [0x20, 0]), 7), whole);
+        assert_eq!(hash(&frame(17, 99, [0, 9]), 7), whole);
+    }
+
+    proptest! {
+        #[test]
+        fn any_frame_has_a_hash_that_depends_on_the_seed(
+            kind in prop::sample::select(vec![[8, 0, 0x45], [8, 0, 0x4f], [0x86, 0xdd, 0x60], [8, 6, 0]]),
+            rest in prop::collection::vec(any::<u8>(), 0..70),
+        ) {
+            let frame = [&[2; 12][..], &kind, &rest].concat();
+            prop_assert_ne!(hash(&frame, 1), hash(&frame, 2));
+        }
+    }
+}

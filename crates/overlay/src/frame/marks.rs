@@ -1,0 +1,47 @@
+//! What a frame passes on to the datagram that carries it: its traffic class, and the queue to take.
+
+use crate::frame::lanes::Lane;
+
+/// How the flows of a tunnel are kept apart.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Queueing {
+    /// All flows share one queue.
+    #[default]
+    None,
+    /// Flows are assigned to [lanes](crate::frame::lanes).
+    Lanes,
+    /// Each flow has its own datagrams, which the tunnel queues itself.
+    Flows,
+}
+
+/// How the datagrams of a tunnel are marked.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Marking {
+    /// How flows are kept apart.
+    pub queueing: Queueing,
+    /// The bits of a frame's traffic class that are copied to the outer header.
+    pub copied_class_bits: u8,
+    /// The seed of the [flow hash](crate::frame::flow::hash).
+    pub seed: u64,
+}
+
+/// The queue that a datagram takes. Frames for different queues never share a datagram or a batch.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Queue {
+    /// That of heartbeats and probes, and of all frames if flows are not kept apart.
+    #[default]
+    Default,
+    /// A lane.
+    Lane(Lane),
+    /// That of the flow with this hash.
+    Flow(u16),
+}
+
+/// The marks of a datagram.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Marks {
+    /// The traffic class of the outer header.
+    pub traffic_class: u8,
+    /// The queue to take.
+    pub queue: Queue,
+}
