@@ -79,6 +79,10 @@ impl Plan {
         if self.is_checked && !setup::is_root() {
             return Err("--check needs root; please run it with sudo".to_owned());
         }
+        if self.is_checked {
+            setup::require(setup::FOR_PACKAGE_CHECKS)?;
+            setup::require(setup::FOR_EMULATED_SYSTEMS)?;
+        }
         let (helm, syft, pins) = (tool("helm", &HELM)?, tool("syft", &SYFT)?, Pins::locked()?);
         let origins: Vec<_> = Architecture::ALL
             .into_iter()
@@ -259,7 +263,6 @@ fn bill_of_materials(syft: &Path, image: &Image<'_>, into: &Path) -> Outcome<()>
 
 /// Installs each file as a user would, from a copy outside the repository, and sends traffic.
 fn try_files(release: &Path, helm: &Path) -> Outcome<()> {
-    setup::require(setup::FOR_PACKAGE_CHECKS)?;
     let copy =
         Tree::new(std::env::temp_dir().join(format!("weft-release-{}", std::process::id())))?;
     output(command("cp").arg("-rT").args([release, &copy.0]))?;
