@@ -226,6 +226,7 @@ fn floods(bench: &Bench<'_>, lanes: &[Lane<'_>], part: Part) -> Outcome<Vec<Floo
         | Part::Many
         | Part::Relay
         | Part::Latency
+        | Part::Load
         | Part::Fastdp
         | Part::Wireguard
         | Part::Paths
@@ -273,6 +274,7 @@ fn sample(
                 got.counted,
             ]
         }
+        Part::Load => under_load(bench, lane)?,
         Part::Overhead => overhead::sample(bench, lane)?,
         Part::Mixed => {
             let (a, c) = lane.from.split_at(1);
@@ -303,6 +305,19 @@ fn sample(
             ]
         }
     })
+}
+
+/// Round trips when idle, and then beside four streams.
+fn under_load(bench: &Bench<'_>, lane: &Lane<'_>) -> Outcome<Vec<f64>> {
+    let idle = bench.round_trips(lane)?;
+    let (streams, loaded) = bench.round_trips_under_load(lane)?;
+    Ok(vec![
+        streams.gbits_per_second,
+        streams.cpu_seconds_per_gbit,
+        idle.median_micros,
+        loaded.median_micros,
+        loaded.slow_micros,
+    ])
 }
 
 /// One stream, four, and round trips.

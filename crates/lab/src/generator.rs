@@ -6,7 +6,7 @@
 //! | programs | purpose |
 //! |---|---|
 //! | `send`, `receive` | a TCP transfer with a checksum at both ends |
-//! | `pingpong`, `echo` | TCP latency |
+//! | `pingpong`, `requests`, `echo` | TCP latency, back to back or with pauses of 1 ms |
 //! | `datagrams`, `count` | many UDP flows at a given rate |
 //! | `pace`, `pour`, `sink`, `spin` | TCP streams in short turns, and the CPU time that they cost |
 //! | `allocations`, `attachments` | clients of a daemon's HTTP API |
@@ -85,9 +85,10 @@ fn run(arguments: &[&str]) -> Outcome<String> {
             send(address, megabytes).map_err(|e| format!("send to {address}: {e}"))
         }
         ["echo", address] => echo(address).map_err(|e| format!("echo: {e}")),
-        ["pingpong", address, seconds] => {
+        [program @ ("pingpong" | "requests"), address, seconds] => {
+            let pause = Duration::from_millis((program == "requests").into());
             let time = Duration::from_secs(number(seconds)?);
-            pingpong(address, time).map_err(|e| format!("pingpong with {address}: {e}"))
+            pingpong(address, time, pause).map_err(|e| format!("{program} with {address}: {e}"))
         }
         ["count", address] => {
             datagrams::count(address, PATIENCE).map_err(|e| format!("count: {e}"))
@@ -183,8 +184,8 @@ fn echo(address: &str) -> std::io::Result<String> {
     Ok(count.to_string())
 }
 
-/// Round trips one after the other; median, 99th percentile in microseconds, and their number.
-fn pingpong(address: &str, time: Duration) -> std::io::Result<String> {
+/// Round trips with a pause after each; median, 99th percentile in microseconds, and their number.
+fn pingpong(address: &str, time: Duration, pause: Duration) -> std::io::Result<String> {
     let mut stream = TcpStream::connect((address, ECHO_PORT))?;
     stream.set_nodelay(true)?;
     stream.set_read_timeout(Some(PATIENCE))?;
@@ -196,6 +197,7 @@ fn pingpong(address: &str, time: Duration) -> std::io::Result<String> {
         stream.write_all(&ping)?;
         stream.read_exact(&mut ping)?;
         trips.push(trip.elapsed());
+        std::thread::sleep(pause);
     }
     Ok(format!("{} {}", percentiles(&mut trips), trips.len()))
 }

@@ -200,6 +200,28 @@ impl Bench<'_> {
 
     /// Round trips one after the other.
     pub(super) fn round_trips(&self, lane: &Lane<'_>) -> Outcome<RoundTrips> {
+        self.ping_pong(lane, &["pingpong", &lane.to.address, TRIP_SECONDS])
+    }
+
+    /// Four TCP streams, and round trips beside them. These leave out the streams' first and last second.
+    pub(super) fn round_trips_under_load(
+        &self,
+        lane: &Lane<'_>,
+    ) -> Outcome<(Throughput, RoundTrips)> {
+        let seconds = self.seconds.checked_sub(2).filter(|seconds| *seconds > 0);
+        let seconds = seconds
+            .ok_or("round trips under load need --seconds 3 or more")?
+            .to_string();
+        thread::scope(|scope| {
+            let streams = scope.spawn(|| self.tcp(lane, 4));
+            thread::sleep(Duration::from_secs(1));
+            let trips = self.ping_pong(lane, &["requests", &lane.to.address, &seconds]);
+            Ok((streams.join().expect("the streams do not panic")?, trips?))
+        })
+    }
+
+    /// Runs an echo server, and the traffic program with these arguments as its client.
+    fn ping_pong(&self, lane: &Lane<'_>, client: &[&str]) -> Outcome<RoundTrips> {
         let own = own_program();
         let address = lane.to.address.as_str();
         let echo = [own.as_str(), "traffic", "echo", address];
@@ -207,7 +229,7 @@ impl Bench<'_> {
         let mut before = self.meter.now(lane.name);
         let said = try_for("a ping-pong", LIMIT, || {
             before = self.meter.now(lane.name);
-            let words = [own.as_str(), "traffic", "pingpong", address, TRIP_SECONDS];
+            let words = [&[own.as_str(), "traffic"], client].concat();
             output(&mut self.counted(lane, &lane.from[0], &words))
         });
         let used = self.meter.now(lane.name).since(before);

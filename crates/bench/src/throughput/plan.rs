@@ -19,6 +19,7 @@ pub(super) enum Part {
     Many,
     Relay,
     Latency,
+    Load,
     Wireguard,
     Paths,
     Mixed,
@@ -87,7 +88,7 @@ pub(crate) struct Options {
     /// CPU weight relative to other programs, for a machine that is not idle
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = between(1, WEIGHT_MAX))]
     pub(super) weight: u64,
-    /// Measure a second Weft binary in the same rounds (parts tcp, flows, packets, many, relay, latency and paths)
+    /// Measure a second Weft binary in the same rounds (parts tcp, flows, packets, many, relay, latency, load and paths)
     #[arg(long, value_name = "PATH", value_parser = binary)]
     pub(super) before: Option<PathBuf>,
 }
@@ -117,13 +118,14 @@ impl ValueEnum for Part {
 }
 
 impl Part {
-    pub(super) const ALL: [Self; 11] = [
+    pub(super) const ALL: [Self; 12] = [
         Self::Tcp,
         Self::Flows,
         Self::Packets,
         Self::Many,
         Self::Relay,
         Self::Latency,
+        Self::Load,
         Self::Wireguard,
         Self::Paths,
         Self::Mixed,
@@ -140,6 +142,7 @@ impl Part {
             Self::Many => "many",
             Self::Relay => "relay",
             Self::Latency => "latency",
+            Self::Load => "load",
             Self::Wireguard => "wireguard",
             Self::Paths => "paths",
             Self::Mixed => "mixed",
@@ -156,6 +159,7 @@ impl Part {
             Self::Many => "Many to one: eight peers send to a ninth",
             Self::Relay => "A relay in the middle",
             Self::Latency => "Round trips",
+            Self::Load => "Round trips under load",
             Self::Wireguard => "WireGuard in user space",
             Self::Paths => "The encrypted paths between Weft peers",
             Self::Mixed => "To a Weft peer and a Weave Net peer at once",
@@ -170,6 +174,7 @@ impl Part {
             | Self::Flows
             | Self::Packets
             | Self::Latency
+            | Self::Load
             | Self::Wireguard
             | Self::Paths
             | Self::Overhead
@@ -246,6 +251,13 @@ impl Part {
                 Variant::WeftByWireguard,
                 Variant::WeaveEncrypted,
             ],
+            Self::Load => &[
+                Variant::Vxlan,
+                Variant::WeftByDefault,
+                Variant::WeftByWireguard,
+                Variant::BeforeByDefault,
+                Variant::WireguardGo,
+            ],
             Self::Fastdp => &[Variant::Raw, Variant::Vxlan, Variant::WeftFastdp],
             Self::Overhead => &[
                 Variant::WeftEncrypted,
@@ -290,6 +302,7 @@ impl Part {
             Self::Many => &[EIGHT_STREAMS, CPU_PER_GBIT, COUNTED],
             Self::Relay => &[ONE_STREAM, CPU_PER_GBIT, TRIP, COUNTED],
             Self::Latency => &[TRIP, SLOW_TRIP, CPU_PER_TRIP, COUNTED],
+            Self::Load => OF_LOAD,
             Self::Overhead => &[PACKET_RATE, CIPHER, REST, COUNTED],
         }
     }
@@ -327,6 +340,9 @@ impl Part {
                  two seconds in each round. Each end, its daemon and its interrupts have a core: the two \
                  ends wait for each other, so what counts is how often a core falls asleep and a program \
                  has to be woken, not how much work there is."
+            }
+            Self::Load => {
+                "64 bytes over TCP and back, with a pause of 1 ms after each, beside four TCP streams between the same two ends."
             }
             Self::Wireguard => {
                 "One TCP stream, then four at once, and round trips, from one host to another through WireGuard \
@@ -532,7 +548,7 @@ const fn compare(words: &'static str, weft: Variant, other: Variant) -> Comparis
 }
 
 /// The ratios that are printed under a table that has both rows.
-pub(super) const COMPARISONS: [Comparison; 18] = [
+pub(super) const COMPARISONS: [Comparison; 19] = [
     compare(
         "Weft's sleeve to Weave Net's, plain",
         Variant::WeftPlain,
@@ -614,6 +630,11 @@ pub(super) const COMPARISONS: [Comparison; 18] = [
         Variant::WeaveEncrypted,
     ),
     compare(
+        "The default path to wireguard-go",
+        Variant::WeftByDefault,
+        Variant::WireguardGo,
+    ),
+    compare(
         "The default path to sleeve",
         Variant::WeftByDefault,
         Variant::WeftBySleeve,
@@ -666,6 +687,19 @@ pub(super) const REST: Column = Column::new("all else, CPU ns per packet", 0)
 const IN_TURNS: Column = Column::new("1 stream in turns, Gbit/s", 2);
 const OF_ALONE: Column =
     Column::new("of `weft wg`'s in that round", 3).ratio(Ratio::Times("the throughput in turns"));
+
+/// Of `load` alone.
+const LOADED_STREAMS: Column =
+    Column::new("4 streams, Gbit/s", 2).ratio(Ratio::Times("the throughput"));
+const LOADED_TRIP: Column =
+    Column::new("Round trip under load, µs", 0).ratio(Ratio::Of("the round trip under load"));
+const OF_LOAD: &[Column] = &[
+    LOADED_STREAMS,
+    Column::new("CPU seconds per gigabit", 2).ratio(Ratio::Of("the CPU time per gigabit")),
+    Column::new("Round trip when idle, µs", 0),
+    LOADED_TRIP,
+    Column::new("99th percentile under load, µs", 0),
+];
 
 /// Of `mixed` alone.
 const TO_A: Column = Column::new("to A, Gbit/s", 2).ratio(Ratio::Times("the throughput to A"));

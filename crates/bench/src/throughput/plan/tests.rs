@@ -19,7 +19,7 @@ fn weave_nets_cipher_has_a_row_beside_the_encrypted_weft_where_streams_are_measu
             Part::Tcp | Part::Many | Part::Relay => {
                 at(Variant::WeftEncrypted).map(|encrypted| encrypted + 1)
             }
-            Part::Flows | Part::Packets | Part::Latency => None,
+            Part::Flows | Part::Packets | Part::Latency | Part::Load => None,
             Part::Wireguard | Part::Paths | Part::Mixed | Part::Overhead | Part::Fastdp => {
                 continue;
             }
@@ -31,12 +31,13 @@ fn weave_nets_cipher_has_a_row_beside_the_encrypted_weft_where_streams_are_measu
 #[test]
 fn only_parts_with_the_same_rows_share_a_stage() {
     let stages: Vec<&[Part]> = Part::ALL.chunk_by(|a, b| a.shares_hosts_with(*b)).collect();
-    let expected: [&[Part]; 10] = [
+    let expected: [&[Part]; 11] = [
         &[Part::Tcp],
         &[Part::Flows, Part::Packets],
         &[Part::Many],
         &[Part::Relay],
         &[Part::Latency],
+        &[Part::Load],
         &[Part::Wireguard],
         &[Part::Paths],
         &[Part::Mixed],
