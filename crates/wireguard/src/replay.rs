@@ -61,7 +61,7 @@ impl ReplayWindow {
     /// Records the counter of an *authenticated* message. Returns `false` if it is a duplicate or too old.
     #[inline]
     pub fn accept(&mut self, number: u64) -> bool {
-        if number >= REJECT_AFTER_MESSAGES || number + WINDOW_SIZE < self.next {
+        if number >= REJECT_AFTER_MESSAGES || number < self.next.saturating_sub(WINDOW_SIZE) {
             return false;
         }
         let word = number / 64;
