@@ -253,9 +253,9 @@ impl Part {
             ],
             Self::Load => &[
                 Variant::Vxlan,
+                Variant::BeforeByDefault,
                 Variant::WeftByDefault,
                 Variant::WeftByWireguard,
-                Variant::BeforeByDefault,
                 Variant::WireguardGo,
             ],
             Self::Fastdp => &[Variant::Raw, Variant::Vxlan, Variant::WeftFastdp],

@@ -83,7 +83,12 @@ fn a_binary_from_before_stands_right_above_the_row_it_is_compared_with() {
         }
         let is_old = !matches!(
             part,
-            Part::Wireguard | Part::Overhead | Part::Fastdp | Part::Paths | Part::Mixed
+            Part::Wireguard
+                | Part::Overhead
+                | Part::Fastdp
+                | Part::Paths
+                | Part::Mixed
+                | Part::Load
         );
         assert_eq!(at(Variant::BeforeEncrypted).is_some(), is_old, "{part:?}");
     }
