@@ -114,7 +114,10 @@ paths() {
 start_docker() {
 	must mount -t cgroup2 none /sys/fs/cgroup
 	ln -s iptables-nft /usr/sbin/iptables
-	DOCKER_RAMDISK=1 dockerd --storage-driver vfs >"$HERE/dockerd" 2>&1 &
+	# A containerd that dockerd starts has a time limit, which an emulated machine on a busy host exceeds.
+	containerd >"$HERE/dockerd" 2>&1 &
+	try "containerd starts" grep -q 'successfully booted' "$HERE/dockerd"
+	DOCKER_RAMDISK=1 dockerd --storage-driver vfs --containerd /run/containerd/containerd.sock >>"$HERE/dockerd" 2>&1 &
 	engine=$!
 	has_started() { docker version || ! kill -0 $engine; }
 	try "Docker starts" has_started
