@@ -251,13 +251,7 @@ impl Part {
                 Variant::WeftByWireguard,
                 Variant::WeaveEncrypted,
             ],
-            Self::Load => &[
-                Variant::Vxlan,
-                Variant::BeforeByDefault,
-                Variant::WeftByDefault,
-                Variant::WeftByWireguard,
-                Variant::WireguardGo,
-            ],
+            Self::Load => UNDER_LOAD,
             Self::Fastdp => &[Variant::Raw, Variant::Vxlan, Variant::WeftFastdp],
             Self::Overhead => &[
                 Variant::WeftEncrypted,
@@ -687,6 +681,15 @@ pub(super) const REST: Column = Column::new("all else, CPU ns per packet", 0)
 const IN_TURNS: Column = Column::new("1 stream in turns, Gbit/s", 2);
 const OF_ALONE: Column =
     Column::new("of `weft wg`'s in that round", 3).ratio(Ratio::Times("the throughput in turns"));
+
+/// The rows of `load`.
+const UNDER_LOAD: &[Variant] = &[
+    Variant::Vxlan,
+    Variant::BeforeByDefault,
+    Variant::WeftByDefault,
+    Variant::WeftByWireguard,
+    Variant::WireguardGo,
+];
 
 /// Of `load` alone.
 const LOADED_STREAMS: Column =
