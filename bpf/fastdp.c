@@ -13,6 +13,8 @@
 #include "flows.h"
 #include "kernel.h"
 #include "reverse_path.h"
+#include "settings.h"
+#include "tunnel_key.h"
 #include "values.h"
 
 /* Short ids have 12 bits. */
@@ -46,19 +48,6 @@
 #define PORT_LIFE 60000
 /* A frame from a remote MAC crosses the bridge this often. Otherwise its FDB entry expires and the bridge floods. */
 #define FDB_REFRESH 10000
-
-/* This host's identity and devices. */
-struct settings {
-	u64 us;
-	u32 port; /* the VXLAN device, which is a port of the bridge */
-	u32 tap;
-	u16 short_id;
-	u8 answers; /* whether proxy ARP and ND are on */
-	u8 copies_dscp; /* whether the outer header gets the DSCP of the frame */
-	/* These let the next daemon recognise the programs as its own. */
-	u32 udp_port;
-	u64 namespace;
-};
 
 enum { BY_DAEMON = 1, BY_VXLAN = 2 };
 enum { NO_SHORT_ID = 0xffff };
@@ -326,35 +315,6 @@ INLINE int is_looped(struct __sk_buff *skb, const struct ethernet *ethernet, u64
 		return 1;
 	*last = now;
 	return 0;
-}
-
-/* Returns the DSCP bits for the outer header. The VXLAN device adds the ECN field. */
-INLINE u8 outer_dscp(const struct __sk_buff *skb)
-{
-	u32 zero = 0;
-	struct settings *our = lookup(&settings, &zero);
-	u8 start[4]; /* the EtherType, and the first two bytes of the packet */
-	if (!our || !our->copies_dscp || load_bytes(skb, 12, start, sizeof(start)))
-		return 0;
-	if (start[0] == 0x08 && start[1] == 0x00)
-		return start[3] & 0xfc;
-	if (start[0] == 0x86 && start[1] == 0xdd)
-		return (start[2] << 4 | start[3] >> 4) & 0xfc;
-	return 0;
-}
-
-/* Sets the tunnel key, so that the VXLAN device sends the frame to this address. */
-INLINE int set_tunnel(struct __sk_buff *skb, u32 id, u32 how, const u32 *to, const u32 *from)
-{
-	struct tunnel_key key = {
-		.id = id,
-		.address = { to[0], to[1], to[2], to[3] },
-		.tos = outer_dscp(skb),
-		.ttl = 64,
-		.local = { from[0], from[1], from[2], from[3] },
-	};
-	int failed = set_tunnel_key(skb, &key, sizeof(key), how);
-	return failed ? set_tunnel_key(skb, &key, OLD_KEY_BYTES, how) : 0;
 }
 
 INLINE void count_traffic(struct traffic_stats *volume, const struct __sk_buff *skb)
