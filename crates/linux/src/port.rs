@@ -6,17 +6,16 @@
 //! Several threads can receive, each on its own sockets (`SO_REUSEPORT`). All datagrams of one sender reach one thread.
 
 use std::io;
-use std::mem::{MaybeUninit, size_of, size_of_val};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
 
-use libc::{c_int, sockaddr_storage, socklen_t};
+use libc::c_int;
 use socket2::{SockAddr, Socket};
 
 use crate::cmsg::{CONTROL_BYTES, CmsgBuffer, UdpPeer, put_cmsg, write_control};
 use crate::udp::{
     SEND_TIMEOUT, UDP_GRO, UdpError, bind_udp, is_batch_refused, new_msghdr, set_buffer_size,
-    set_option, to_socket_addr,
+    set_option,
 };
 
 /// How often another port is tried if the chosen one is free only in IPv4.
@@ -31,19 +30,6 @@ pub struct UdpPort {
     number: u16,
     /// The size of a socket's send buffer, as the kernel accounts it.
     room_bytes: usize,
-}
-
-/// The datagrams that one receive call returned (a GRO batch).
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct ReceivedBatch {
-    /// The total length of the datagrams in the buffer, in bytes.
-    pub bytes: usize,
-    /// The length of each datagram in bytes, except that the last may be shorter.
-    pub datagram_bytes: usize,
-    /// Their sender, and the local address that they were sent to.
-    pub from: UdpPeer,
-    /// Their ECN field: the two lowest bits of the traffic class.
-    pub ecn: u8,
 }
 
 impl UdpPort {
@@ -232,83 +218,12 @@ fn transmit(
     }
 }
 
-/// Receives a batch of datagrams of one sender. `WouldBlock`: none is waiting. Errors that earlier sends caused are
-/// reported here too and say nothing about the socket.
-pub fn receive(socket: BorrowedFd<'_>, buffer: &mut [u8]) -> io::Result<ReceivedBatch> {
-    let mut from = MaybeUninit::<sockaddr_storage>::zeroed();
-    let mut control = CmsgBuffer([0; CONTROL_BYTES]);
-    let mut part = libc::iovec {
-        iov_base: buffer.as_mut_ptr().cast(),
-        iov_len: buffer.len(),
-    };
-    let mut message = new_msghdr(&mut part);
-    message.msg_name = from.as_mut_ptr().cast();
-    message.msg_namelen = size_of::<sockaddr_storage>() as socklen_t;
-    message.msg_control = (&raw mut control).cast();
-    message.msg_controllen = size_of_val(&control) as _;
-    // SAFETY: all pointers in `message` point to live memory of the stated lengths.
-    let bytes = unsafe { libc::recvmsg(socket.as_raw_fd(), &raw mut message, libc::MSG_DONTWAIT) };
-    let bytes = usize::try_from(bytes).map_err(|_| io::Error::last_os_error())?;
-    // SAFETY: zeroed memory is a valid `sockaddr_storage`, and the kernel wrote a valid one.
-    let from = unsafe { from.assume_init() };
-    let address = to_socket_addr(&from).ok_or(io::ErrorKind::InvalidData)?;
-    let mut batch = ReceivedBatch {
-        bytes,
-        datagram_bytes: bytes,
-        from: UdpPeer {
-            address,
-            local: None,
-        },
-        ecn: 0,
-    };
-    // SAFETY: `message` is as the kernel left it, and its control buffer is alive.
-    unsafe { read_control(&message, &mut batch) };
-    Ok(batch)
-}
-
-/// What the kernel told beside the bytes.
-///
-/// # Safety
-/// `message` must be as `recvmsg` left it, its control buffer alive.
-unsafe fn read_control(message: &libc::msghdr, batch: &mut ReceivedBatch) {
-    // SAFETY: the caller's promise; the macros stay within `msg_controllen`.
-    let mut header: *const libc::cmsghdr = unsafe { libc::CMSG_FIRSTHDR(message) };
-    while !header.is_null() {
-        // SAFETY: `header` points to a complete header inside the control buffer, and behind one of each of these types
-        // the kernel put the value that is read.
-        unsafe {
-            let data = libc::CMSG_DATA(header);
-            match ((*header).cmsg_level, (*header).cmsg_type) {
-                (libc::SOL_UDP, UDP_GRO) => {
-                    let size = data.cast::<c_int>().read_unaligned();
-                    let size = usize::try_from(size).ok().filter(|size| *size > 0);
-                    batch.datagram_bytes = size.unwrap_or(batch.bytes);
-                }
-                (libc::IPPROTO_IP, libc::IP_PKTINFO) => {
-                    let info = data.cast::<libc::in_pktinfo>().read_unaligned();
-                    let ip = Ipv4Addr::from(info.ipi_addr.s_addr.to_ne_bytes());
-                    batch.from.local = Some(IpAddr::from(ip));
-                }
-                (libc::IPPROTO_IPV6, libc::IPV6_PKTINFO) => {
-                    let info = data.cast::<libc::in6_pktinfo>().read_unaligned();
-                    batch.from.local = Some(Ipv6Addr::from(info.ipi6_addr.s6_addr).into());
-                }
-                (libc::IPPROTO_IP, libc::IP_TOS) => batch.ecn = data.read() & 3,
-                (libc::IPPROTO_IPV6, libc::IPV6_TCLASS) => {
-                    batch.ecn = (data.cast::<c_int>().read_unaligned() & 3) as u8;
-                }
-                _ => {}
-            }
-            header = libc::CMSG_NXTHDR(message, header);
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::udp::{Received, receive};
 
-    fn take(port: &UdpPort) -> Option<(Vec<u8>, ReceivedBatch)> {
+    fn take(port: &UdpPort) -> Option<(Vec<u8>, Received)> {
         let mut buffer = vec![0; 65_536];
         port.sockets(0).find_map(|socket| {
             let batch = receive(socket, &mut buffer).ok()?;
@@ -320,7 +235,7 @@ mod tests {
     fn batches_arrive_with_the_address_they_came_to_and_what_the_way_said() {
         let [one, other] = [(); 2].map(|()| UdpPort::bind(0, 1).expect("a free port"));
         for (ip, ecn) in [("127.0.0.5", 2), ("::1", 1), ("127.0.0.1", 0)] {
-            let ip: IpAddr = ip.parse().expect("an address");
+            let ip: std::net::IpAddr = ip.parse().expect("an address");
             if ip.is_ipv6() && !crate::udp::has_ipv6() {
                 continue;
             }
@@ -333,7 +248,8 @@ mod tests {
             let mut got = Vec::new();
             while let Some((piece, batch)) = take(&other) {
                 assert!(batch.datagram_bytes == 1000 || piece.len() <= 1000);
-                assert_eq!((batch.from, batch.ecn), (to(&one), ecn));
+                assert_eq!((batch.from, batch.to), (to(&one).address, Some(ip)));
+                assert_eq!(batch.traffic_class, ecn);
                 got.extend(piece);
             }
             assert_eq!(got, bytes);

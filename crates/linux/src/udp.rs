@@ -61,6 +61,8 @@ pub struct Received {
     pub datagram_bytes: usize,
     /// The sender of all the datagrams.
     pub from: SocketAddr,
+    /// The local address that they were sent to, if the socket reports it.
+    pub to: Option<IpAddr>,
     /// Their traffic class, or type of service.
     pub traffic_class: u8,
     /// The Unix time at which they arrived, if the socket has [lanes](UdpSocketGroup::steer).
@@ -371,6 +373,7 @@ pub fn receive(socket: BorrowedFd<'_>, buffer: &mut [u8]) -> io::Result<Received
         bytes,
         datagram_bytes: bytes,
         from,
+        to: None,
         traffic_class: 0,
         arrived: None,
     };
@@ -531,6 +534,14 @@ unsafe fn read_control(message: &msghdr, batch: &mut Received) {
                     let size = usize::try_from(data.cast::<c_int>().read_unaligned());
                     batch.datagram_bytes =
                         size.ok().filter(|size| *size > 0).unwrap_or(batch.bytes);
+                }
+                (libc::IPPROTO_IP, libc::IP_PKTINFO) => {
+                    let info = data.cast::<libc::in_pktinfo>().read_unaligned();
+                    batch.to = Some(info.ipi_addr.s_addr.to_ne_bytes().into());
+                }
+                (libc::IPPROTO_IPV6, libc::IPV6_PKTINFO) => {
+                    let info = data.cast::<libc::in6_pktinfo>().read_unaligned();
+                    batch.to = Some(info.ipi6_addr.s6_addr.into());
                 }
                 (libc::IPPROTO_IP, libc::IP_TOS) => batch.traffic_class = data.read(),
                 (libc::IPPROTO_IPV6, libc::IPV6_TCLASS) => {

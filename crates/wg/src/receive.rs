@@ -7,9 +7,8 @@ use std::io::IoSlice;
 use std::ops::Range;
 use std::time::Duration;
 
-use linux::port::{ReceivedBatch, receive};
 use linux::tap::Tap;
-use linux::udp::RECEIVE_BYTES;
+use linux::udp::{RECEIVE_BYTES, Received, receive};
 use overlay::forward::HandshakeHandler as _;
 use overlay::frame::gro::{GroCoalescer, PARTS_MAX};
 use overlay::frame::segment::{NEEDS_CHECKSUM, VnetHeader};
@@ -98,11 +97,11 @@ impl<'s> Receiver<'s> {
         is_drained && self.batches_without_data >= FLOOD_FROM
     }
 
-    fn take(&mut self, arrival: &ReceivedBatch, range: Range<usize>, now: Duration) {
+    fn take(&mut self, arrival: &Received, range: Range<usize>, now: Duration) {
         let (shared, tun) = (self.shared, self.tun);
         let from = Endpoint {
-            address: arrival.from.address,
-            local: arrival.from.local,
+            address: arrival.from,
+            local: arrival.to,
         };
         let datagram = &mut self.arena[range.clone()];
         match message_type(datagram) {
@@ -127,7 +126,7 @@ impl<'s> Receiver<'s> {
                 return tracing::trace!(from = %from.address, %refused, "message dropped");
             }
         };
-        decapsulate_ecn(&mut datagram[packet.clone()], arrival.ecn);
+        decapsulate_ecn(&mut datagram[packet.clone()], arrival.traffic_class);
         let is_v4 = datagram[packet.start] >> 4 == 4;
         let kind = if is_v4 {
             ethertype::IPV4
