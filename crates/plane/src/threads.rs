@@ -191,7 +191,7 @@ fn work(
             }
         }
         if let Some(capture) = capture.as_mut().filter(|capture| capture.has_work()) {
-            capture.run_turn()?;
+            capture.run_turn(receive.as_ref().is_some_and(Receive::has_work))?;
         }
         let has_work = capture.as_ref().is_some_and(Capture::has_work)
             || receive.as_ref().is_some_and(Receive::has_work);

@@ -30,6 +30,21 @@ pub fn hash(frame: &[u8], seed: u64) -> u64 {
     mix(add(seed, addresses) ^ transport)
 }
 
+/// Returns whether a frame is a TCP segment that only acknowledges data: it has no payload, and no flag but ACK.
+#[inline]
+pub fn is_pure_ack(frame: &[u8]) -> bool {
+    const ACK: u8 = 0x10;
+    let Some(ethernet) = EthernetView::new(frame) else {
+        return false;
+    };
+    let tcp = match (ethernet.ipv4(), ethernet.ipv6()) {
+        (Some(ip), _) if ip.protocol() == protocol::TCP && !ip.is_fragment() => ip.payload(),
+        (_, Some(ip)) if ip.next_header() == protocol::TCP => ip.payload(),
+        _ => return false,
+    };
+    matches!(tcp.get(12..14), Some(&[offset, ACK]) if usize::from(offset >> 4) * 4 == tcp.len())
+}
+
 #[inline]
 fn add(sum: u64, bytes: &[u8]) -> u64 {
     let words = bytes.as_chunks().0.iter();
@@ -64,6 +79,26 @@ mod tests {
         let whole = hash(&frame(17, 1, [0x40, 0]), 7);
         assert_eq!(hash(&frame(17, 1, [0x20, 0]), 7), whole);
         assert_eq!(hash(&frame(17, 99, [0, 9]), 7), whole);
+    }
+
+    #[test]
+    fn only_a_tcp_segment_without_data_or_other_flags_is_a_pure_ack() {
+        let segment = |protocol, flags, data_bytes: u8| {
+            let mut frame = frame(protocol, 1, [0x40, 0]);
+            (frame[17], frame[46], frame[47]) = (40 + data_bytes, 0x50, flags);
+            // Ethernet's padding is no data.
+            frame.resize(60, 0);
+            is_pure_ack(&frame)
+        };
+        assert!(segment(6, 0x10, 0));
+        for (protocol, flags, data_bytes) in
+            [(6, 0x10, 1), (6, 0x12, 0), (6, 0x11, 0), (17, 0x10, 0)]
+        {
+            assert!(
+                !segment(protocol, flags, data_bytes),
+                "{protocol} {flags} {data_bytes}"
+            );
+        }
     }
 
     proptest! {

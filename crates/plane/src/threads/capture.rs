@@ -6,7 +6,7 @@
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use overlay::forward::Framings;
 use overlay::frame::capture::{CapturePath, PuntedWork};
@@ -25,8 +25,11 @@ const CAPACITY: Capacity = [1024, 128, 64];
 /// A turn sends this many frames or bytes.
 const TURN_FRAMES: usize = 64;
 const TURN_BYTES: usize = 48 << 10;
-/// A turn reads up to so many times as much, so that a flood overflows its own queue and not the TAP's.
-const READ_FACTOR: usize = 8;
+/// A turn reads much more, so that a flood overflows its own queue and not the TAP's.
+const READ_FRAMES: usize = 8 * TURN_FRAMES;
+const READ_BYTES: usize = 64 * TURN_BYTES;
+/// How long TCP acknowledgements may wait for others while the thread has more to receive.
+const ACK_DELAY_MAX: Duration = Duration::from_micros(700);
 
 /// What is queued with a frame: its offloads, and the work that the eBPF programs left, if they run.
 type Tag = (VnetHeader, Option<PuntedWork>);
@@ -59,6 +62,8 @@ pub(super) struct Capture<'s> {
     queue: FlowQueue<Tag>,
     /// Whether the TAP may hold frames.
     is_readable: bool,
+    /// Since when the queue has been filled, if it holds nothing but TCP acknowledgements.
+    acks_since: Option<Instant>,
 }
 
 impl<'s> Capture<'s> {
@@ -71,6 +76,7 @@ impl<'s> Capture<'s> {
             path: CapturePath::new(),
             queue: FlowQueue::new(CAPACITY),
             is_readable: true,
+            acks_since: None,
         }
     }
 
@@ -84,11 +90,19 @@ impl<'s> Capture<'s> {
         self.is_readable || !self.queue.is_empty()
     }
 
-    /// Reads the waiting frames, and sends some.
-    pub(super) fn run_turn(&mut self) -> io::Result<()> {
+    /// Reads the waiting frames, and sends some. `is_receiving` says that the thread has datagrams to receive next, which
+    /// will cause more acknowledgements. Sending them together is cheaper for both hosts.
+    pub(super) fn run_turn(&mut self, is_receiving: bool) -> io::Result<()> {
         let now = clock::now();
+        if self.queue.is_empty() {
+            self.acks_since = Some(now);
+        }
         self.read(now)?;
-        self.send(now);
+        let may_wait = |since: &Instant| is_receiving && now - *since < ACK_DELAY_MAX;
+        self.acks_since = self.acks_since.filter(may_wait);
+        if self.acks_since.is_none() {
+            self.send(now);
+        }
         Ok(())
     }
 
@@ -102,7 +116,7 @@ impl<'s> Capture<'s> {
     fn read(&mut self, now: Instant) -> io::Result<()> {
         let (mut frames, mut bytes) = (0, 0);
         self.is_readable = true;
-        while frames < READ_FACTOR * TURN_FRAMES && bytes < READ_FACTOR * TURN_BYTES {
+        while frames < READ_FRAMES && bytes < READ_BYTES {
             match self.port.tap.read(self.queue.spare()) {
                 Ok(length) => {
                     (frames, bytes) = (frames + 1, bytes + length);
@@ -139,6 +153,7 @@ impl<'s> Capture<'s> {
             }
             None => ((header, None), frame),
         };
+        self.acks_since = self.acks_since.filter(|_| flow::is_pure_ack(frame));
         let (hash, range) = (
             flow::hash(frame, self.shared.marks.seed),
             length - frame.len()..length,

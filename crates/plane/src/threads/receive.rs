@@ -40,6 +40,8 @@ pub(super) struct Receive<'s> {
     path: ReceivePath<Framings>,
     gro_monitor: GroMonitor,
     inbound: Inbound,
+    /// Whether any inbox has work. Asking them all for each turn would cost too much.
+    has_work: bool,
 }
 
 impl<'s> Receive<'s> {
@@ -83,6 +85,7 @@ impl<'s> Receive<'s> {
             path: path.with_bridge_mtu(shared.bridge_mtu_bytes),
             gro_monitor: GroMonitor::new(),
             inbound: Inbound::default(),
+            has_work: true,
         })
     }
 
@@ -90,20 +93,21 @@ impl<'s> Receive<'s> {
     pub(super) fn set_readable(&mut self, source: usize) {
         let (listener, socket) = self.sources[source];
         self.listeners[listener].inbox.set_readable(socket);
+        self.has_work = true;
     }
 
     /// Returns whether a turn may find something to do.
-    pub(super) fn has_work(&self) -> bool {
-        self.listeners
-            .iter()
-            .any(|listener| listener.inbox.has_work())
+    pub(super) const fn has_work(&self) -> bool {
+        self.has_work
     }
 
     /// Gives each listener that has work a turn, so that a flood on one port does not starve the others.
     pub(super) fn run_turn(&mut self) {
+        self.has_work = false;
         for index in 0..self.listeners.len() {
             if self.listeners[index].inbox.has_work() {
                 self.serve(index);
+                self.has_work |= self.listeners[index].inbox.has_work();
             }
         }
     }
