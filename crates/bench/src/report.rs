@@ -6,7 +6,7 @@
 mod chart;
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use clap::Args;
 use lab::Outcome;
@@ -14,10 +14,11 @@ use lab::program::output;
 use lab::setup::{self, Program};
 use lab::testbed::Testbed;
 
-use crate::frame::{self, Benchmark, between};
+use crate::frame::{self, Benchmark, between, binary};
 use crate::meter::Meter;
-use crate::table::Comparison;
+use crate::table::{Comparison, Table};
 use crate::throughput::typical::{self, CPU, Measured, THROUGHPUT};
+use crate::throughput::under_load;
 use crate::{attach, dns, idle_cost, ipam, machine};
 
 const TEMPLATE: &str = include_str!("report/page.md.in");
@@ -42,9 +43,12 @@ type Values = Vec<(&'static str, String)>;
 
 #[derive(Args)]
 pub(crate) struct Options {
-    /// Rounds of the main table; the other tables have at most 3
+    /// Rounds of the tables of throughput and latency; the other tables have at most 3
     #[arg(long, value_name = "N", default_value_t = 5, value_parser = between(1, 100))]
     rounds: u64,
+    /// The binary of the previous release, for the table of latency under load
+    #[arg(long, value_name = "PATH", value_parser = binary)]
+    before: PathBuf,
     /// Replace docs/performance.md and docs/images/throughput.svg
     #[arg(long)]
     write: bool,
@@ -56,10 +60,19 @@ impl Benchmark for Options {
 
     fn measure(&self, testbed: &Testbed) -> Outcome<()> {
         let weaver = frame::weaver().ok_or("the report needs Weave Net")?;
-        let mut values = describe_programs(testbed, &weaver)?;
+        let wireguard_go = frame::peer_program("wireguard-go", "WEFT_PEER_WIREGUARD_GO");
+        let wireguard_go = wireguard_go.ok_or("the report needs wireguard-go")?;
+        let mut values = describe_programs(testbed, &weaver, [&self.before, &wireguard_go])?;
         let meter = Meter::new(Self::TESTBED, 1);
         let measured = typical::measure(testbed, &meter, self.rounds, SECONDS)?;
         values.extend(describe_throughput(&measured));
+        testbed.clear()?;
+        values.extend(describe_load(&under_load::for_report(
+            testbed,
+            &meter,
+            self.rounds,
+            &self.before,
+        )?));
         let rounds = self.rounds.min(SHORT_ROUNDS_MAX);
         values.extend(measure_services(testbed, &meter, rounds)?);
         let numbers = [
@@ -82,12 +95,20 @@ impl Benchmark for Options {
 }
 
 /// The machine, and the versions of the measured programs.
-fn describe_programs(testbed: &Testbed, weaver: &Path) -> Outcome<Values> {
+fn describe_programs(
+    testbed: &Testbed,
+    weaver: &Path,
+    [previous, wireguard_go]: [&Path; 2],
+) -> Outcome<Values> {
     let namespace = testbed.namespace("versions")?;
     let version = |program: &Path| -> Outcome<String> {
         let mut command = namespace.command(program);
         let text = output(command.arg("--version").env("CHECKPOINT_DISABLE", "1"))?;
-        let version = text.split_whitespace().last().map(str::to_owned);
+        let version = text
+            .lines()
+            .next()
+            .and_then(|line| line.split_whitespace().last());
+        let version = version.map(|word| word.trim_start_matches('v').to_owned());
         version.ok_or_else(|| format!("{} prints no version", program.display()))
     };
     let has_dummy = namespace
@@ -98,6 +119,8 @@ fn describe_programs(testbed: &Testbed, weaver: &Path) -> Outcome<Values> {
         ("machine", machine::describe()),
         ("weft_version", version(testbed.weft())?),
         ("weaver_version", version(weaver)?),
+        ("previous_version", version(previous)?),
+        ("wireguard_go_version", version(wireguard_go)?),
         ("weaver_patch", patch.to_owned()),
     ])
 }
@@ -123,7 +146,36 @@ fn describe_throughput(measured: &Measured) -> Values {
     ]
 }
 
-/// The tables other than the main one. Each is measured while no other's daemons run.
+fn describe_load(table: &Table) -> Values {
+    let ratio = |other, column| {
+        let comparison = Comparison {
+            words: "",
+            weft: under_load::WEFT,
+            other,
+        };
+        table
+            .ratio(&comparison, column)
+            .expect("both were measured")
+    };
+    let (go, previous) = (under_load::WIREGUARD_GO, under_load::PREVIOUS);
+    vec![
+        ("under_load", table.render("Network", &[])),
+        (
+            "load_percent",
+            format!("{:.0}", ratio(go, &under_load::LOADED) * 100.0),
+        ),
+        (
+            "go_ratio",
+            format!("{:.1}", ratio(go, &under_load::THROUGHPUT)),
+        ),
+        (
+            "previous_percent",
+            format!("{:.0}", ratio(previous, &under_load::THROUGHPUT) * 100.0),
+        ),
+    ]
+}
+
+/// The tables of the services. Each is measured while no other's daemons run.
 fn measure_services(testbed: &Testbed, meter: &Meter, rounds: u64) -> Outcome<Values> {
     testbed.clear()?;
     let dns = dns::for_report(testbed, meter, rounds, (SECONDS, DNS_NAMES))?;

@@ -21,6 +21,7 @@ mod rates;
 mod samples;
 mod turns;
 pub(crate) mod typical;
+pub(crate) mod under_load;
 mod variants;
 
 use lab::Outcome;
@@ -274,7 +275,7 @@ fn sample(
                 got.counted,
             ]
         }
-        Part::Load => under_load(bench, lane)?,
+        Part::Load => under_load::sample(bench, lane)?,
         Part::Overhead => overhead::sample(bench, lane)?,
         Part::Mixed => {
             let (a, c) = lane.from.split_at(1);
@@ -305,19 +306,6 @@ fn sample(
             ]
         }
     })
-}
-
-/// Round trips when idle, and then beside four streams.
-fn under_load(bench: &Bench<'_>, lane: &Lane<'_>) -> Outcome<Vec<f64>> {
-    let idle = bench.round_trips(lane)?;
-    let (streams, loaded) = bench.round_trips_under_load(lane)?;
-    Ok(vec![
-        streams.gbits_per_second,
-        streams.cpu_seconds_per_gbit,
-        idle.median_micros,
-        loaded.median_micros,
-        loaded.slow_micros,
-    ])
 }
 
 /// One stream, four, and round trips.

@@ -692,9 +692,9 @@ const UNDER_LOAD: &[Variant] = &[
 ];
 
 /// Of `load` alone.
-const LOADED_STREAMS: Column =
+pub(crate) const LOADED_STREAMS: Column =
     Column::new("4 streams, Gbit/s", 2).ratio(Ratio::Times("the throughput"));
-const LOADED_TRIP: Column =
+pub(crate) const LOADED_TRIP: Column =
     Column::new("Round trip under load, µs", 0).ratio(Ratio::Of("the round trip under load"));
 const OF_LOAD: &[Column] = &[
     LOADED_STREAMS,
