@@ -73,6 +73,16 @@ impl Cidr {
         }
     }
 
+    /// Returns whether the address is an IPv6 one.
+    pub const fn is_ipv6(&self) -> bool {
+        self.address.is_ipv6()
+    }
+
+    /// Returns whether the address is an IPv6 link-local one.
+    pub const fn is_link_local(&self) -> bool {
+        matches!(self.address, IpAddr::V6(address) if address.is_unicast_link_local())
+    }
+
     /// The IPv4 prefix that an IPv4-mapped one of at least 96 bits means; any other as it is.
     pub fn to_canonical(self) -> Self {
         let address = self.address.to_canonical();

@@ -84,6 +84,30 @@ impl MacAddr {
         Self(bytes)
     }
 
+    /// Returns the IPv6 link-local address that Linux derives from this address (RFC 4291, appendix A).
+    pub const fn link_local(self) -> Ipv6Addr {
+        let Self([a, b, c, d, e, f]) = self;
+        let bytes = [
+            0xfe,
+            0x80,
+            0,
+            0,
+            0,
+            0,
+            0,
+            0,
+            a ^ 2,
+            b,
+            c,
+            0xff,
+            0xfe,
+            d,
+            e,
+            f,
+        ];
+        Ipv6Addr::from_bits(u128::from_be_bytes(bytes))
+    }
+
     /// Whether this is the broadcast address.
     #[inline]
     pub fn is_broadcast(self) -> bool {
@@ -542,6 +566,29 @@ pub const fn fold(sum: u64) -> u16 {
 #[inline]
 pub fn checksum(bytes: &[u8]) -> u16 {
     fold(sum(bytes))
+}
+
+/// Builds the frame of a neighbour discovery message (RFC 4861), whose checksum field must be zero.
+pub fn neighbour_discovery_frame(
+    (from_mac, from): (MacAddr, Ipv6Addr),
+    (to_mac, to): (MacAddr, Ipv6Addr),
+    message: &[u8],
+) -> Vec<u8> {
+    let [high, low] = (message.len() as u16).to_be_bytes();
+    let start = [0x86, 0xdd, 0x60, 0, 0, 0, high, low, protocol::ICMPV6, 255];
+    let mut frame = [
+        &to_mac.0[..],
+        &from_mac.0,
+        &start,
+        &from.octets(),
+        &to.octets(),
+        message,
+    ]
+    .concat();
+    let at = ETHERNET_HEADER_BYTES + IPV6_HEADER_BYTES;
+    let total = sum(&frame[at - 32..]) + message.len() as u64 + u64::from(protocol::ICMPV6);
+    frame[at + 2..at + 4].copy_from_slice(&fold(total).to_be_bytes());
+    frame
 }
 
 #[inline]

@@ -24,6 +24,7 @@ pub mod handover;
 pub mod handshake;
 pub mod identity;
 pub mod ipam;
+mod ipv6_prefix;
 mod link;
 pub mod message;
 pub mod name;
@@ -41,6 +42,9 @@ pub use address::canonical;
 pub use cidr::{Cidr, Ipv4Cidr};
 pub use compact::CompactError;
 pub use duplicate_peer::{DuplicateEvidence, DuplicatePeer};
+pub use ipv6_prefix::{
+    IPV6_MTU_MIN_BYTES, IpFamilies, Ipv6Prefix, ParsePrefixError, embedded_ipv4, in_family,
+};
 pub use link::LinkId;
 pub use name::PeerName;
 pub use range::Range;
