@@ -130,6 +130,7 @@ impl Cluster {
 
     fn compiler(&self) -> Outcome<Compiler> {
         let mut compiler = Compiler::new(Settings {
+            families: Default::default(),
             node: "own".to_owned(),
             bridge: "weave".to_owned(),
             range: "10.32.0.0/12".parse().map_err(|_| "an invalid range")?,

@@ -26,6 +26,7 @@ use names::upstream::ServerHealth;
 use names::{Hostname, ZoneChange};
 use report::health::{self, Kind};
 use tokio::sync::mpsc;
+use wire::Ipv6Prefix;
 
 use crate::base::config::{DnsOptions, HostOptions};
 use crate::base::random;
@@ -34,7 +35,7 @@ use crate::cluster::driver::NamesReader;
 use feed::Feed;
 
 /// The capacity of the queue of listener changes for the TCP task.
-const PLACES_MAX: usize = listen_address::EXPOSED_MAX + 8;
+const PLACES_MAX: usize = 2 * listen_address::EXPOSED_MAX + 8;
 /// How a container's attachment waits for the server to listen on a new address.
 const LISTEN_POLLS: u32 = 500;
 const LISTEN_POLL_PERIOD: Duration = Duration::from_millis(10);
@@ -150,6 +151,7 @@ fn change_shown(shown: &Shared, change: impl FnOnce(&mut Shown)) {
 #[derive(Debug, Clone)]
 pub struct Dns {
     options: Arc<DnsOptions>,
+    ipv6_prefix: Option<Ipv6Prefix>,
     feed: Arc<Feed>,
     shown: Shared,
     tally: Arc<Tally>,
@@ -170,7 +172,13 @@ pub fn start(
     };
     // Containers can reach the addresses of both bridges.
     let bridges = [host.docker_bridge.clone(), host.bridge.clone()];
-    let dns = Dns::start(options, sockets, known, bridges, tasks)?;
+    let dns = Dns::start(
+        options,
+        sockets,
+        known,
+        (bridges, host.families.prefix()),
+        tasks,
+    )?;
     let feed = Arc::clone(&dns.feed);
     Ok((Some(dns), Box::new(move |changes| feed.tell(changes))))
 }
@@ -180,7 +188,7 @@ impl Dns {
         options: DnsOptions,
         sockets: Option<Sockets>,
         known: Vec<ZoneChange>,
-        bridges: [String; 2],
+        (bridges, ipv6_prefix): ([String; 2], Option<Ipv6Prefix>),
         tasks: &Tasks,
     ) -> anyhow::Result<Self> {
         let feed = Arc::new(Feed::new().context("starting the DNS server")?);
@@ -199,6 +207,7 @@ impl Dns {
         };
         let dns = Self {
             options,
+            ipv6_prefix,
             feed,
             shown,
             tally: Arc::default(),
@@ -212,6 +221,11 @@ impl Dns {
     /// Returns the DNS domain of containers.
     pub fn domain(&self) -> &Hostname {
         &self.options.domain
+    }
+
+    /// Returns whether the names of this host's containers get AAAA records.
+    pub fn has_aaaa(&self) -> bool {
+        self.options.has_aaaa
     }
 
     /// Returns the state of the server for the status.

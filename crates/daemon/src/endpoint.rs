@@ -19,6 +19,7 @@ mod expiry;
 mod gateway;
 mod gc;
 mod gc_handle;
+mod ipv6_names;
 mod managed;
 mod names;
 mod operation;

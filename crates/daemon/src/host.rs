@@ -6,6 +6,7 @@
 //! a dedicated thread.
 
 mod checks;
+mod ipv6;
 mod surroundings;
 mod watch;
 
@@ -25,12 +26,13 @@ use linux::sandbox_reconcile::Containers;
 use report::health::{Condition, Kind};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, oneshot, watch as news};
-use wire::Cidr;
+use wire::{Cidr, IpFamilies, Ipv6Prefix};
 
 use crate::base::clock;
 use crate::base::store::{Store, StoreError};
 use crate::base::task::Tasks;
 
+pub(crate) use ipv6::Families;
 pub(crate) use surroundings::{BridgeSource, HostBridges, follow};
 use watch::Heard;
 pub use watch::watch;
@@ -58,6 +60,8 @@ const INSIDE_PAUSE: Duration = Duration::from_secs(10);
 pub struct HostConfig {
     /// The bridge.
     pub bridge: host::Bridge,
+    /// The address families that containers get.
+    pub families: IpFamilies,
     /// The ports that the firewall protects.
     pub ports: FirewallConfig,
     /// What other programs' firewalls must pass.
@@ -102,6 +106,16 @@ pub enum HostError {
     /// A netlink operation on an interface failed.
     #[error(transparent)]
     Link(#[from] LinkError),
+    /// The IPv6 prefix overlaps a route of this host.
+    #[error(
+        "--ipv6-prefix {prefix} overlaps the route to {route}: use another on all hosts, such as one from 'weft ipv6-prefix'"
+    )]
+    PrefixOverlaps {
+        /// The prefix.
+        prefix: Ipv6Prefix,
+        /// The route.
+        route: linux::overlap::Overlap,
+    },
     /// The store failed.
     #[error(transparent)]
     Store(#[from] StoreError),
@@ -143,11 +157,13 @@ impl HostError {
                     | A::Died(_)
                     | A::Moved(_)
                     | A::OwnedByOther(_)
+                    | A::Ipv6Off(_)
                     | A::LinkNotFound
             ),
             Self::Bridge(_)
             | Self::SetUp { .. }
             | Self::Link(_)
+            | Self::PrefixOverlaps { .. }
             | Self::Store(_)
             | Self::Stopped => false,
         }
@@ -198,6 +214,9 @@ fn condition_of(
 #[derive(Debug)]
 pub struct Host {
     store: Arc<Store>,
+    /// The exposed addresses, each with whether it is masqueraded. `desired` has the derived ones too.
+    exposed: BTreeMap<Cidr, bool>,
+    families: Families,
     desired: Desired,
     kernel: Kernel,
     reconciler: Reconciler,
@@ -223,6 +242,7 @@ impl Host {
     pub fn new(config: HostConfig, store: Arc<Store>) -> Result<Self, HostError> {
         let HostConfig {
             bridge,
+            families,
             ports,
             services,
         } = config;
@@ -248,10 +268,12 @@ impl Host {
         kernel.gateway_only_addresses.extend(gateways);
         let mut host = Self {
             store,
+            exposed,
+            families: Families::new(families),
             desired: Desired {
                 bridge,
                 ports: Vec::new(),
-                exposed,
+                exposed: BTreeMap::new(),
                 containers: BTreeMap::new(),
             },
             kernel,
@@ -266,6 +288,7 @@ impl Host {
             inside: (clock::now(), false),
             plugged: news::Sender::default(),
         };
+        host.check_prefix()?;
         if !linux::inherited::is_handover_pending() {
             host.set_up()?;
         }
@@ -289,6 +312,7 @@ impl Host {
             .collect();
         self.reconciler = Reconciler::new(clock::now());
         self.set_up()?;
+        self.adopt_prefix()?;
         self.kernel.reconcile_firewall(true);
         self.tell();
         Ok(())
@@ -316,6 +340,7 @@ impl Host {
     /// Runs one reconcile pass and applies the repairs that are due. Returns each repaired resource with its result.
     fn mend(&mut self, firewall: bool) -> Result<Vec<Mended>, LinkError> {
         self.desired.containers = self.containers.desired();
+        self.derive_addresses();
         let observed = self.kernel.observe(&self.desired, firewall)?;
         self.tell_plugged(&observed);
         self.note_bridges(&observed);
@@ -452,8 +477,9 @@ impl Host {
             .map(|what| Condition::new(Kind::FirewallBlocks, what));
         let full = (self.port_count >= PORTS_MAX)
             .then(|| Condition::new(Kind::BridgeFull, LinkError::BridgeFull));
+        let all = blind.chain(wrong).chain(blocked).chain(full);
         self.troubles
-            .set(blind.chain(wrong).chain(blocked).chain(full).collect());
+            .set(all.chain(self.ipv6_condition()).collect());
     }
 
     /// Returns a shared view of the health conditions.
@@ -472,7 +498,7 @@ impl Host {
 
     /// Gives the host an address through which containers reach other networks. It admits no connection from those.
     pub fn expose_as_gateway(&mut self, cidr: Cidr) -> Result<(), HostError> {
-        let exposed = &self.desired.exposed;
+        let exposed = &self.exposed;
         self.kernel
             .gateway_only_addresses
             .retain(|it| exposed.keys().any(|cidr| cidr.address() == *it));
@@ -484,17 +510,18 @@ impl Host {
 
     fn add_exposed(&mut self, cidr: Cidr, masquerade: bool) -> Result<(), HostError> {
         // The address may be there already, with another prefix length.
-        let mut known = self.desired.exposed.keys();
+        let mut known = self.exposed.keys();
         let known = known.find(|known| known.address() == cidr.address());
         let key = *known.unwrap_or(&cidr);
-        let mut exposed = self.desired.exposed.clone();
+        let mut exposed = self.exposed.clone();
         exposed.insert(key, masquerade);
         self.store.put(EXPOSED, &exposed_records(&exposed))?;
         if let Err(error) = linux::expose::expose(&self.desired.bridge.name, cidr) {
             self.save_exposed();
             return Err(error.into());
         }
-        self.desired.exposed = exposed;
+        self.exposed = exposed;
+        self.add_derived_addresses();
         self.update_firewall();
         Ok(())
     }
@@ -514,9 +541,14 @@ impl Host {
             Ok(_) | Err(BridgeError::NoBridge(_)) => {}
             Err(error) => return Err(error.into()),
         }
-        let exposed = &mut self.desired.exposed;
-        exposed.retain(|known, _| known.address() != cidr.address());
+        self.exposed
+            .retain(|known, _| known.address() != cidr.address());
         self.save_exposed();
+        self.add_derived_addresses();
+        match self.remove_stale_addresses(self.families.configured.prefix()) {
+            Ok(()) | Err(HostError::Bridge(BridgeError::NoBridge(_))) => {}
+            Err(error) => return Err(error),
+        }
         self.update_firewall();
         Ok(())
     }
@@ -558,12 +590,19 @@ impl Host {
 
     /// Returns the host's exposed addresses.
     pub fn exposed(&self) -> Vec<Cidr> {
-        self.desired.exposed.keys().copied().collect()
+        self.exposed.keys().copied().collect()
+    }
+
+    /// Returns the same with the IPv6 addresses that are derived from them.
+    pub fn addresses(&self) -> Vec<Cidr> {
+        let all = self.desired.exposed.keys().copied();
+        all.filter(|it| !it.is_link_local() || self.exposed.contains_key(it))
+            .collect()
     }
 
     fn save_exposed(&self) {
         self.store
-            .put_eventually(EXPOSED, &exposed_records(&self.desired.exposed));
+            .put_eventually(EXPOSED, &exposed_records(&self.exposed));
     }
 
     /// Returns the MAC address of the bridge.
@@ -583,6 +622,7 @@ pub struct HostHandle {
     /// The results of the periodic [`checks`].
     checked: Troubles,
     bridge: String,
+    pub(crate) families: Families,
     containers: Containers,
     plugged: news::Receiver<BTreeSet<EndpointId>>,
 }
@@ -596,6 +636,7 @@ impl HostHandle {
             troubles: host.troubles(),
             checked: Troubles::default(),
             bridge: host.desired.bridge.name.clone(),
+            families: host.families.clone(),
             containers: host.containers.clone(),
             plugged: host.plugged.subscribe(),
         };
@@ -615,6 +656,7 @@ impl HostHandle {
             troubles: Troubles::default(),
             checked: Troubles::default(),
             bridge: "no-such-bridge".to_owned(),
+            families: Families::default(),
             containers: Containers::default(),
             plugged: news::channel(BTreeSet::new()).1,
         }

@@ -30,7 +30,7 @@ async fn entries(endpoints: &Endpoints) -> Vec<Entry> {
 }
 
 fn exactly(cidr: &str) -> Wanted {
-    Wanted::parse(cidr).expect("an address")
+    Wanted::parse(cidr, None).expect("an address")
 }
 
 /// Runs one random operation on one of the guests or on the host. `number` is new for each call.

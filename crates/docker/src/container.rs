@@ -38,6 +38,8 @@ pub struct Container {
     pub endpoints: Vec<Endpoint>,
     /// Whether its health check passes; `None` if it has none.
     pub is_healthy: Option<bool>,
+    /// Whether its user has turned IPv6 off with `--sysctl`.
+    pub disables_ipv6: bool,
     labels: BTreeMap<String, String>,
     network_mode: String,
     variables: Vec<String>,
@@ -115,6 +117,7 @@ struct HostConfig {
     network_mode: String,
     extra_hosts: Option<Vec<String>>,
     links: Option<Vec<String>>,
+    sysctls: Option<BTreeMap<String, String>>,
 }
 
 impl Container {
@@ -123,7 +126,11 @@ impl Container {
         let told: Described = serde_json::from_slice(json)?;
         let entrypoint = told.config.entrypoint.unwrap_or_default();
         let networks = told.network_settings.and_then(|settings| settings.networks);
+        let mut sysctls = told.host_config.sysctls.iter().flatten();
+        let disables_ipv6 =
+            sysctls.any(|(name, value)| name.ends_with("disable_ipv6") && value != "0");
         Ok(Self {
+            disables_ipv6,
             id: told.id,
             name: told.name.trim_start_matches('/').to_owned(),
             pid: Some(told.state.pid).filter(|pid| told.state.running && *pid != 0),

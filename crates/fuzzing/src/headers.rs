@@ -166,6 +166,13 @@ fn fragment(frame: &[u8], mtu: usize) {
             .expect("one more was announced");
         assert_eq!(length, expected);
         assert!(length <= mtu + 14);
+        if frame[14] >> 4 == 6 {
+            let declared = u16::from_be_bytes([out[18], out[19]]);
+            assert_eq!(usize::from(declared), length - 54);
+            let again = Fragmenter::new(&out[..length], mtu).and_then(|it| it.next_len());
+            assert!(again.is_none_or(|again| again <= mtu + 14));
+            continue;
+        }
         let ip = Ipv4View::new(&out[14..length]).expect("a fragment is IPv4");
         assert_eq!(checksum(ip.header()), 0);
         assert_eq!(usize::from(ip.total_bytes()), length - 14);

@@ -36,6 +36,13 @@ fn read_addresses(text: &str) {
         assert!(cidr.contains(cidr.address()) && cidr.network().contains(cidr.address()));
         assert!(cidr.overlaps(&cidr.network()) && cidr.network().overlaps(&cidr));
     }
+    if let Ok(prefix) = text.parse::<wire::Ipv6Prefix>() {
+        assert_eq!(prefix.to_string().parse(), Ok(prefix));
+        assert!(
+            text.parse::<Cidr>()
+                .is_ok_and(|it| it.address() == prefix.network().address())
+        );
+    }
     if let Ok(mac) = text.parse::<MacAddr>() {
         assert_eq!(mac.to_string().parse(), Ok(mac));
     }

@@ -103,6 +103,8 @@ pub enum Property {
     NoSnooping,
     /// `nf_call_iptables` on: bridged packets pass netfilter, which translates the replies of Kubernetes Services back.
     CallsIptables,
+    /// `nf_call_ip6tables` on: the same for IPv6.
+    CallsIp6tables,
     /// No autoconfigured IPv6 address, now or later.
     NoOwnAddress,
     /// Administratively up.

@@ -22,7 +22,7 @@ pub struct Desired {
     /// The data plane's interfaces that belong in the bridge. The data plane creates them.
     pub ports: Vec<String>,
     /// Addresses of the host in the network, and whether traffic between their subnet and elsewhere
-    /// is masqueraded.
+    /// is masqueraded. They include the derived IPv6 addresses and a link-local one.
     pub exposed: BTreeMap<Cidr, bool>,
     /// The desired state of each container, by the index of its host end.
     pub containers: BTreeMap<u32, DesiredInterface>,
@@ -52,4 +52,6 @@ pub struct Bridge {
     pub gso_max_bytes: u32,
     /// Whether bridged packets must pass netfilter, whatever `bridge-nf-call-iptables` says.
     pub calls_iptables: bool,
+    /// The same for IPv6.
+    pub calls_ip6tables: bool,
 }

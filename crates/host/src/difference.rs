@@ -141,6 +141,11 @@ fn bridge_repair(desired: &Desired, observed: &Observed, bridge: &Link) -> Optio
         Property::CallsIptables,
         "bypassed netfilter",
     );
+    lacks.add(
+        want.calls_ip6tables && bridge.calls_ip6tables == Some(false),
+        Property::CallsIp6tables,
+        "let IPv6 bypass netfilter",
+    );
     // Containers could use that address to reach a host that is not exposed.
     lacks.add(
         observed.is_self_addressed,
@@ -236,7 +241,10 @@ fn inside_repair(desired: &Desired, observed: &Observed, port: &Link) -> Option<
         let mut present = inside.addresses.iter();
         present.any(|present| present.address() == cidr.address())
     };
-    let addresses: Vec<Cidr> = given.iter().filter(|cidr| !has(cidr)).copied().collect();
+    let possible = given
+        .iter()
+        .filter(|cidr| !(cidr.is_ipv6() && inside.is_ipv6_off));
+    let addresses: Vec<Cidr> = possible.filter(|cidr| !has(cidr)).copied().collect();
     let guard = inside.guard == Rules::Missing;
     let lost = match &addresses[..] {
         [] => None,

@@ -14,7 +14,7 @@ pub struct Entry {
     /// The owner.
     pub id: EndpointId,
     /// The addresses that Weft gave it, oldest first, without those that are only allocated so far. A container can put
-    /// others on its interface; see [`VethPeer::addresses`].
+    /// others on its interface; see [`VethPeer::addresses`]. Each stands for its derived IPv6 address too.
     pub addresses: Vec<Assignment>,
     /// Its bridge ports by interface index. A restarted container has two until the kernel has removed the old one.
     pub ports: BTreeMap<u32, Port>,
@@ -152,6 +152,14 @@ impl Entry {
     /// Returns whether an address is assigned to it.
     pub fn has_address(&self, address: IpAddr) -> bool {
         self.addresses.iter().any(|it| it.cidr.address() == address)
+    }
+
+    /// Returns whether the kernel has an address on one of its interfaces.
+    pub fn has_on_interface(&self, address: IpAddr) -> bool {
+        let peers = self.ports.values().filter_map(|port| port.peer.as_ref());
+        peers
+            .flat_map(|peer| &peer.addresses)
+            .any(|it| it.address() == address)
     }
 
     pub(crate) fn assign(&mut self, cidr: Cidr, placement: Placement) {

@@ -126,7 +126,7 @@ impl EndpointTable {
         });
         // The allocator may be off, and it does not hold addresses outside its range.
         let in_use = in_use.into_iter().map(|(id, mut cidrs)| {
-            // Weft assigns only IPv4 addresses.
+            // An IPv6 address has no entry of its own.
             cidrs.retain(|cidr| cidr.address().is_ipv4());
             cidrs.truncate(RESTORED_ADDRESSES_MAX);
             TableEvent::Assigned(id, cidrs, Placement::Interface)

@@ -63,6 +63,7 @@ impl Host {
                 mtu_bytes: 1376,
                 gso_max_bytes: 59_500,
                 calls_iptables: true,
+                calls_ip6tables: true,
             },
             ports: vec!["vethwe-bridge".to_owned()],
             exposed: BTreeMap::from([(exposed, true)]),
@@ -269,6 +270,7 @@ fn set(link: &mut Link, property: &Property) {
         Property::Mtu(bytes) => link.mtu_bytes = bytes,
         Property::GsoMax(bytes) => link.gso_max_bytes = Some(bytes),
         Property::CallsIptables => link.calls_iptables = Some(true),
+        Property::CallsIp6tables => link.calls_ip6tables = Some(true),
         Property::NoSnooping => link.multicast_snooping = Some(false),
         Property::Up => link.up = true,
         // That is no matter of the link.
@@ -294,5 +296,6 @@ fn link(index: u32, name: &str, kind: LinkKind) -> Link {
         gso_max_bytes: Some(65_536),
         multicast_snooping: None,
         calls_iptables: None,
+        calls_ip6tables: None,
     }
 }

@@ -12,7 +12,7 @@ use crate::IfaliasTag;
 pub struct Observed {
     /// All links of the host's namespace.
     pub links: Vec<Link>,
-    /// The bridge's addresses, excluding IPv6 link-local ones.
+    /// The bridge's addresses.
     pub exposed: Vec<Cidr>,
     /// Whether the bridge has an autoconfigured IPv6 address.
     pub is_self_addressed: bool,
@@ -38,6 +38,8 @@ pub struct Inside {
     pub is_adopted: bool,
     /// Whether the interface is up but lacks the multicast route that it was given.
     pub lacks_route: bool,
+    /// Whether the container has turned IPv6 off on the interface, which it may do.
+    pub is_ipv6_off: bool,
 }
 
 /// The observed state of a set of firewall rules.
@@ -89,6 +91,8 @@ pub struct Link {
     pub multicast_snooping: Option<bool>,
     /// `nf_call_iptables`, for bridges.
     pub calls_iptables: Option<bool>,
+    /// `nf_call_ip6tables`, for bridges.
+    pub calls_ip6tables: Option<bool>,
 }
 
 impl Link {

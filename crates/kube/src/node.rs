@@ -1,7 +1,7 @@
 //! What Weft reads of a Node, and the condition that it sets there.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use serde::Deserialize;
 use serde_json::json;
@@ -26,6 +26,8 @@ pub struct Node {
     pub uid: String,
     /// The address of its peer; `None` if it has none, or runs another operating system.
     pub address: Option<IpAddr>,
+    /// Its IPv6 address, for network policy.
+    pub ipv6_address: Option<Ipv6Addr>,
     /// Whether its condition says that the network is up.
     pub is_network_up: bool,
     /// Its address in the pod network, if its daemon has published that.
@@ -208,9 +210,18 @@ impl Object {
                 && is_network_up == state.is_available()
         };
         let annotations = self.metadata.annotations.as_ref();
+        let ipv6_address = match self.address(true) {
+            Some(IpAddr::V6(address)) if is_linux => Some(address),
+            Some(_) | None => None,
+        };
         Node {
             uid: self.metadata.uid.chars().take(NAME_BYTES_MAX).collect(),
-            address: self.address().filter(|_| is_linux),
+            // IPv4 is preferred, because Weave Net knows nothing else.
+            address: self
+                .address(false)
+                .or_else(|| ipv6_address.map(IpAddr::V6))
+                .filter(|_| is_linux),
+            ipv6_address,
             is_network_up,
             network: Network::ALL.into_iter().find(is_set),
             is_ready: find("Ready").is_some_and(|it| it.status == "True"),
@@ -222,8 +233,8 @@ impl Object {
         }
     }
 
-    /// Prefers IPv4, as Weave Net knows nothing else, and then internal addresses.
-    fn address(&self) -> Option<IpAddr> {
+    /// Returns its address of one family. It prefers an internal one.
+    fn address(&self, is_ipv6: bool) -> Option<IpAddr> {
         let usable = self.status.addresses.iter().flatten().filter_map(|entry| {
             let rank = ["InternalIP", "ExternalIP"]
                 .iter()
@@ -231,9 +242,9 @@ impl Object {
             let address = entry.address.parse::<IpAddr>().ok()?.to_canonical();
             let is_remote =
                 !(address.is_loopback() || address.is_unspecified() || address.is_multicast());
-            is_remote.then_some((address, rank))
+            (is_remote && address.is_ipv6() == is_ipv6).then_some((address, rank))
         });
-        let best = usable.min_by_key(|(address, rank)| (address.is_ipv6(), *rank));
+        let best = usable.min_by_key(|(_, rank)| *rank);
         best.map(|(address, _)| address)
     }
 }

@@ -30,8 +30,15 @@ pub fn node_addresses(nodes: &Nodes) -> BTreeMap<String, NodeAddresses> {
             Some(IpAddr::V4(address)) => Some(address),
             Some(IpAddr::V6(_)) | None => None,
         };
-        let bridge = node.bridge;
-        (name.clone(), NodeAddresses { address, bridge })
+        let (ipv6_address, bridge) = (node.ipv6_address, node.bridge);
+        (
+            name.clone(),
+            NodeAddresses {
+                address,
+                ipv6_address,
+                bridge,
+            },
+        )
     });
     entries.collect()
 }
@@ -49,7 +56,7 @@ pub fn pods_elsewhere(node: &str) -> Watch<PodObject> {
 }
 
 /// Returns the request that finds the pod at one end of an explanation in the server's cache, if the end can be one.
-pub fn find_pod(end: &str, is_in_range: impl Fn(Ipv4Addr) -> bool) -> Option<Request> {
+pub fn find_pod(end: &str, is_in_range: impl Fn(IpAddr) -> bool) -> Option<Request> {
     let (path, fields) = match (end.parse(), policy::explain::pod_name(end)) {
         (Ok(address), _) if is_in_range(address) => (
             PodObject::PATH.to_owned(),

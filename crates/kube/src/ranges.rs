@@ -20,7 +20,7 @@ pub fn list_services() -> Request {
 }
 
 /// Parses the response to [`list_services`]. A server that lacks or forbids that resource has none.
-pub fn parse_services(response: Result<Vec<u8>, Failure>) -> Result<Vec<Ipv4Cidr>, Failure> {
+pub fn parse_services(response: Result<Vec<u8>, Failure>) -> Result<Vec<Cidr>, Failure> {
     #[derive(Default, Deserialize)]
     #[serde(default)]
     struct List {
@@ -48,15 +48,13 @@ pub fn parse_services(response: Result<Vec<u8>, Failure>) -> Result<Vec<Ipv4Cidr
     Ok(texts.filter_map(|it| it.parse().ok()).collect())
 }
 
-/// Describes the first of these ranges or single addresses of Services that overlaps the pods' range.
-pub fn services_overlap(
-    pods: Ipv4Cidr,
-    services: impl IntoIterator<Item = Ipv4Cidr>,
-) -> Option<String> {
+/// Describes the first of these ranges or single addresses of Services that overlaps one of the pods' ranges.
+pub fn services_overlap(pods: &[Cidr], services: impl IntoIterator<Item = Cidr>) -> Option<String> {
     let mut services = services.into_iter();
-    let found = services.find(|it| Cidr::from(*it).overlaps(&pods.into()))?;
-    let which = match found.prefix_len() {
-        32 => format!(", which contains {}", found.address()),
+    let (found, pods) =
+        services.find_map(|it| Some((it, pods.iter().find(|pods| pods.overlaps(&it))?)))?;
+    let which = match (found.is_ipv6(), found.prefix_len()) {
+        (false, 32) | (true, 128) => format!(", which contains {}", found.address()),
         _ => format!(" {found}"),
     };
     Some(format!(
@@ -69,7 +67,7 @@ pub fn services_overlap(
 pub struct ProxySettings {
     masquerades_all: bool,
     detect_mode: String,
-    cluster_range: Option<Ipv4Cidr>,
+    cluster_ranges: Vec<Cidr>,
     bridge: String,
     interface_prefix: String,
 }
@@ -98,7 +96,7 @@ impl ProxySettings {
         };
         let listed = at(&["detectLocal", "clusterCIDRs"]).and_then(Value::as_array);
         let joined = text(&["clusterCIDR"]);
-        let mut ranges = listed
+        let ranges = listed
             .into_iter()
             .flatten()
             .filter_map(Value::as_str)
@@ -108,19 +106,22 @@ impl ProxySettings {
                 .iter()
                 .any(|it| at(&[it, "masqueradeAll"]) == Some(&Value::Bool(true))),
             detect_mode: text(&["detectLocalMode"]),
-            cluster_range: ranges.find_map(|it| it.trim().parse().ok()),
+            cluster_ranges: ranges.filter_map(|it| it.trim().parse().ok()).collect(),
             bridge: text(&["detectLocal", "bridgeInterface"]),
             interface_prefix: text(&["detectLocal", "interfaceNamePrefix"]),
         })
     }
 
     /// Says why kube-proxy masquerades pods of this range and bridge, if it does.
-    pub fn hides_clients(&self, pods: Ipv4Cidr, bridge: &str) -> Option<String> {
+    pub fn hides_clients(&self, pods: Cidr, bridge: &str) -> Option<String> {
         let setting = match self.detect_mode.as_str() {
             _ if self.masquerades_all => "--masquerade-all".to_owned(),
             "" | "ClusterCIDR" => format!(
                 "--cluster-cidr {}",
-                self.cluster_range.filter(|it| !covers(*it, pods))?
+                self.cluster_ranges
+                    .iter()
+                    .find(|it| it.is_ipv6() == pods.is_ipv6())
+                    .filter(|it| !covers(**it, pods))?
             ),
             "BridgeInterface" if self.bridge == bridge => return None,
             "InterfaceNamePrefix" if bridge.starts_with(&self.interface_prefix) => return None,
@@ -137,14 +138,16 @@ impl ProxySettings {
 
 /// Says what a Node suggests about kube-proxy, for use when that does not show its settings.
 pub fn proxy_suspicion(node: &Node, pods: Ipv4Cidr) -> Option<String> {
-    let assigned = node.pod_range.filter(|it| !covers(pods, *it))?;
+    let assigned = node
+        .pod_range
+        .filter(|it| !covers(pods.into(), (*it).into()))?;
     Some(format!(
         "this Node's podCIDR {assigned} is outside the pods' range {pods}, so kube-proxy's --cluster-cidr probably differs too; it does not answer on port {PROXY_PORT}"
     ))
 }
 
-fn covers(outer: Ipv4Cidr, inner: Ipv4Cidr) -> bool {
-    outer.prefix_len() <= inner.prefix_len() && Cidr::from(outer).contains(inner.address().into())
+fn covers(outer: Cidr, inner: Cidr) -> bool {
+    outer.prefix_len() <= inner.prefix_len() && outer.contains(inner.address())
 }
 
 #[cfg(test)]
@@ -160,7 +163,7 @@ mod tests {
     }
 
     fn verdict(body: &[u8]) -> Option<String> {
-        ProxySettings::parse(body)?.hides_clients(range("10.32.0.0/12"), "weave")
+        ProxySettings::parse(body)?.hides_clients(range("10.32.0.0/12").into(), "weave")
     }
 
     #[test]
@@ -224,10 +227,18 @@ mod tests {
     fn services_overlap_whichever_range_is_larger() {
         let list = json!({"items": [{"spec": {"cidrs": ["fd00::/108", "10.96.0.0/12"]}}]});
         let services = parse_services(Ok(list.to_string().into_bytes())).unwrap();
-        let overlaps = |pods| services_overlap(range(pods), services.clone()).is_some();
+        let overlaps =
+            |pods: &str| services_overlap(&[pods.parse().unwrap()], services.clone()).is_some();
         assert_eq!(
-            ["10.100.0.0/16", "10.0.0.0/8", "10.32.0.0/12"].map(overlaps),
-            [true, true, false]
+            [
+                "10.100.0.0/16",
+                "10.0.0.0/8",
+                "10.32.0.0/12",
+                "fd00::/96",
+                "fd01::/96"
+            ]
+            .map(overlaps),
+            [true, true, false, true, false]
         );
         for (code, is_known) in [(403, true), (404, true), (500, false)] {
             assert_eq!(

@@ -6,6 +6,10 @@ pub const EXTRA_ARGS: &str = "EXTRA_ARGS";
 pub const KUBE_PEERS: &str = "KUBE_PEERS";
 /// The variable with the pods' address range.
 pub const IPALLOC_RANGE: &str = "IPALLOC_RANGE";
+/// The variable with the prefix of the pods' IPv6 addresses.
+pub const IPV6_PREFIX: &str = "WEFT_IPV6_PREFIX";
+/// The variable that leaves pods without IPv4 addresses if it is `true`.
+pub const IPV6_ONLY: &str = "WEFT_IPV6_ONLY";
 /// The variable that turns network policy off if it is `0`.
 pub const EXPECT_NPC: &str = "EXPECT_NPC";
 /// The variable that makes the pod remove Weft from its node if it is `1`.
@@ -21,8 +25,10 @@ const DEFAULTS: [&str; 4] = [
     "--status-addr=",
 ];
 /// The variables that stand for one flag. The daemon reads those that `weft launch` knows by itself.
-const FLAGS: [(&str, &str); 7] = [
+const FLAGS: [(&str, &str); 9] = [
     (IPALLOC_RANGE, "ipalloc-range"),
+    (IPV6_PREFIX, "ipv6-prefix"),
+    (IPV6_ONLY, "ipv6-only"),
     ("IPALLOC_INIT", "ipalloc-init"),
     ("CONN_LIMIT", "conn-limit"),
     ("HOST_ROOT", "host-root"),

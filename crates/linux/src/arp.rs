@@ -1,12 +1,13 @@
 //! ARP: reads the kernel's table, and announces the MAC address that an IP address now has (RFC 5227 section 3, RFC 826).
+//! An IPv6 address is announced with an unsolicited neighbour advertisement (RFC 4861 section 7.2.6).
 
 use std::collections::BTreeMap;
 use std::io;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::time::Duration;
 
 use socket2::Socket;
-use wire::ethernet::MacAddr;
+use wire::ethernet::{MacAddr, neighbour_discovery_frame};
 
 use crate::netlink::Link;
 
@@ -37,14 +38,17 @@ pub fn read_table() -> BTreeMap<Ipv4Addr, ArpEntry> {
     table
 }
 
-/// Broadcasts a gratuitous ARP request for each address, from a link in the calling thread's namespace.
+/// Broadcasts a gratuitous ARP request or a neighbour advertisement for each address, from a link in the calling thread's namespace.
 ///
 /// Best effort: neighbours with an old entry find out by themselves a few seconds later.
-pub(crate) fn announce(link: &Link, addresses: impl IntoIterator<Item = Ipv4Addr>) {
+pub(crate) fn announce(link: &Link, addresses: impl IntoIterator<Item = IpAddr>) {
     let Some(mac) = link.mac else { return };
     let frames: Vec<_> = addresses
         .into_iter()
-        .map(|a| announcement(mac, a))
+        .map(|address| match address {
+            IpAddr::V4(address) => (libc::ETH_P_ARP, announcement(mac, address).to_vec()),
+            IpAddr::V6(address) => (libc::ETH_P_IPV6, advertisement(mac, address)),
+        })
         .collect();
     if frames.is_empty() {
         return;
@@ -55,11 +59,10 @@ pub(crate) fn announce(link: &Link, addresses: impl IntoIterator<Item = Ipv4Addr
     }
 }
 
-fn send(index: u32, frames: &[[u8; FRAME_LEN]]) -> io::Result<()> {
+fn send(index: u32, frames: &[(libc::c_int, Vec<u8>)]) -> io::Result<()> {
     let socket = Socket::new(libc::AF_PACKET.into(), libc::SOCK_RAW.into(), None)?;
-    let to = packet_socket_address(index, libc::ETH_P_ARP)?;
-    for frame in frames {
-        socket.send_to(frame, &to)?;
+    for (protocol, frame) in frames {
+        socket.send_to(frame, &packet_socket_address(index, *protocol)?)?;
     }
     // Closing a packet socket waits for an RCU grace period, which takes up to 20 ms.
     let thread = std::thread::Builder::new().name("close".to_owned());
@@ -102,6 +105,22 @@ fn announcement(mac: MacAddr, address: Ipv4Addr) -> [u8; FRAME_LEN] {
     frame[32..38].copy_from_slice(&[0xff; 6]);
     frame[38..42].copy_from_slice(&address.octets());
     frame
+}
+
+/// A neighbour advertisement to all nodes, with the flag "override" and the target's MAC address.
+fn advertisement(mac: MacAddr, address: Ipv6Addr) -> Vec<u8> {
+    let all_nodes = (
+        MacAddr([0x33, 0x33, 0, 0, 0, 1]),
+        Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1),
+    );
+    let message = [
+        &[136, 0, 0, 0, 0x20, 0, 0, 0][..],
+        &address.octets(),
+        &[2, 1],
+        &mac.0,
+    ]
+    .concat();
+    neighbour_discovery_frame((mac, address), all_nodes, &message)
 }
 
 const FRAME_LEN: usize = 42;

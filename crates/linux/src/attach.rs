@@ -5,10 +5,10 @@
 //! has no address counts as not yet created. All calls run in the host's namespace and are idempotent. Calls for
 //! different containers may run concurrently.
 
+mod configure;
 mod pair;
 
 use std::os::fd::AsFd;
-use std::time::Duration;
 
 use host::{IfaliasTag, NamespaceId};
 use wire::Cidr;
@@ -20,7 +20,8 @@ use crate::namespace_id::{is_initial_netns, namespace_id, netns_cookie};
 use crate::netlink::{Link, LinkError, LinkProperty, Netlink, VethConfig};
 use crate::netns::{Netns, NetnsError, run_in};
 use crate::sandbox_reconcile::{self, Container, Containers, MissingReason};
-use crate::{arp, sysctl};
+use crate::sysctl;
+use configure::Ends;
 use pair::VethPair;
 
 pub use crate::attach_config::AttachConfig;
@@ -33,6 +34,8 @@ pub struct Attached {
     pub created: bool,
     /// Addresses that were added.
     pub added: Vec<Cidr>,
+    /// Those of the requested addresses that the interface has now.
+    pub addresses: Vec<Cidr>,
     /// Hardware address of the container interface.
     pub mac: MacAddr,
     /// The name of the container interface.
@@ -50,7 +53,7 @@ pub struct Attached {
 pub struct Detached {
     /// Addresses that were removed.
     pub removed: Vec<Cidr>,
-    /// Whether the interface was deleted with its last IPv4 address.
+    /// Whether the interface was deleted with its last address.
     pub deleted: bool,
 }
 
@@ -105,6 +108,11 @@ pub enum AttachError {
          detach or delete it there first"
     )]
     Moved(String),
+    /// Only IPv6 addresses were requested, and the interface of this name cannot have any.
+    #[error(
+        "{0} cannot have an IPv6 address: leave the container's sysctl disable_ipv6 at 0, and its MTU at 1280 or more"
+    )]
+    Ipv6Off(String),
     /// There is no such interface in the container.
     #[error("Link not found")]
     LinkNotFound,
@@ -189,7 +197,7 @@ impl Sandbox {
         let done = self.complete(&mut host, &bridge, &pair, config, created);
         match &done {
             Ok(attached) => {
-                desired.add_addresses(&config.addresses);
+                desired.add_addresses(&attached.addresses);
                 desired.update_options(config);
                 if config.tag.as_ref().is_some_and(IfaliasTag::is_managed) {
                     desired.pin_port_and_mac(&attached.port, attached.mac);
@@ -382,7 +390,7 @@ impl Sandbox {
         look().err().unwrap_or(AttachError::LinkNotFound)
     }
 
-    /// Removes addresses from the container interface, and the interface with the last IPv4 one.
+    /// Removes addresses and those derived from them. The interface goes once it has no IPv4 address and none of Weft's.
     pub fn detach(
         &mut self,
         containers: &Containers,
@@ -407,7 +415,7 @@ impl Sandbox {
         let mut present = self.inner.addresses(&link)?;
         let is_meant = |cidr: &&Cidr| {
             let mut meant = addresses.iter();
-            meant.any(|meant| meant.address() == cidr.address())
+            meant.any(|meant| cidr.stands_for(meant.address()))
         };
         let mut removed = Vec::new();
         for cidr in present.iter().filter(is_meant) {
@@ -416,7 +424,10 @@ impl Sandbox {
             }
         }
         present.retain(|cidr| !removed.contains(cidr));
-        let deleted = !present.iter().any(|p| p.address().is_ipv4());
+        let remaining = desired.as_ref().map_or(&[][..], |it| it.addresses());
+        let deleted = present
+            .iter()
+            .all(|it| it.is_ipv6() && !remaining.contains(it));
         if deleted {
             let unguard = || {
                 sandbox_reconcile::remove_multicast_filter(&link.name);
@@ -437,10 +448,7 @@ impl Sandbox {
             })?;
         } else if !removed.is_empty() {
             run_in(&self.netns, || {
-                let desired = desired
-                    .as_ref()
-                    .map_or(&[][..], |desired| desired.addresses());
-                sandbox_reconcile::filter_multicast(&link, desired, &present);
+                sandbox_reconcile::filter_multicast(&link, remaining, &present);
             })?;
         }
         Ok(Detached { removed, deleted })
@@ -543,117 +551,6 @@ fn plug_port(
     Ok(())
 }
 
-/// Both ends of a veth pair, each with a netlink socket in its own namespace, for code that runs inside the container.
-struct Ends<'a> {
-    inner: &'a mut Netlink,
-    link: &'a Link,
-    host: &'a mut Netlink,
-    port: &'a Link,
-    bridge_is_up: bool,
-}
-
-impl Ends<'_> {
-    /// Configures the container's end from inside its namespace. Rolls back its changes on error.
-    fn configure(&mut self, config: &AttachConfig, created: bool) -> Result<Attached, AttachError> {
-        let name = &self.link.name;
-        if let Some(mac) = config.mac.filter(|mac| Some(*mac) != self.link.mac) {
-            if !created {
-                return Err(AttachError::MacMismatch(name.clone()));
-            }
-            self.inner.change(self.link, &[LinkProperty::Mac(mac)])?;
-        }
-        let mac = config.mac.or(self.link.mac);
-        let mac = mac.ok_or_else(|| AttachError::Foreign(name.clone()))?;
-        let mut mtu_bytes = self.link.mtu_bytes;
-        if let Some(lower) = config.mtu_bytes.filter(|bytes| *bytes < mtu_bytes) {
-            self.inner.change(self.link, &[LinkProperty::Mtu(lower)])?;
-            mtu_bytes = lower;
-        }
-        if created {
-            sysctl::ignore_router_advertisements(name);
-            sysctl::shorten_arp_cache(name);
-        }
-        let before = self.inner.addresses(self.link)?;
-        let mut added = Vec::new();
-        let Err(error) = self.bring_up(config, &before, &mut added) else {
-            return Ok(Attached {
-                created,
-                added,
-                mac,
-                interface: name.clone(),
-                port: self.port.name.clone(),
-                port_mac: self.port.mac,
-                mtu_bytes,
-            });
-        };
-        if created {
-            sandbox_reconcile::remove_multicast_filter(name);
-            return Err(error.into());
-        }
-        for cidr in &added {
-            if let Err(error) = self.inner.delete_address(self.link, *cidr) {
-                tracing::warn!(interface = name, %error, "cannot remove address");
-            }
-        }
-        sandbox_reconcile::filter_multicast(self.link, &[], &before);
-        Err(error.into())
-    }
-
-    fn bring_up(
-        &mut self,
-        config: &AttachConfig,
-        before: &[Cidr],
-        added: &mut Vec<Cidr>,
-    ) -> Result<(), LinkError> {
-        let mut present: Vec<Cidr> = before.to_vec();
-        for cidr in &config.addresses {
-            let is_new = !present.iter().any(|p| p.address() == cidr.address());
-            if is_new && self.inner.add_address(self.link, *cidr)? {
-                present.push(*cidr);
-                added.push(*cidr);
-            }
-        }
-        sandbox_reconcile::filter_multicast(self.link, &config.addresses, &present);
-        if !self.link.up {
-            self.inner.change(self.link, &[LinkProperty::Up(true)])?;
-        }
-        self.wait_until_forwarding()?;
-        let added_v4 = added.iter().copied().filter_map(Cidr::ipv4);
-        let link = Link {
-            mac: config.mac.or(self.link.mac),
-            ..self.link.clone()
-        };
-        arp::announce(&link, added_v4.map(|cidr| cidr.address()));
-        self.inner
-            .add_static_routes(self.link, &present, &config.routes)?;
-        if config.multicast_route {
-            self.inner.add_route(self.link, Cidr::MULTICAST_V4, None)?;
-        }
-        Ok(())
-    }
-
-    /// Waits until the bridge port forwards. The kernel detects a new pair's carrier with a delay, and until then the
-    /// port drops everything: the gratuitous ARP, and the first packets of a program that was waiting to start.
-    fn wait_until_forwarding(&mut self) -> Result<(), LinkError> {
-        if !self.bridge_is_up {
-            return Ok(());
-        }
-        for _ in 0..FORWARDING_ATTEMPTS {
-            let port = self.host.link_by_index(self.port.index)?;
-            match port {
-                Some(port) if port.forwarding == Some(true) => return Ok(()),
-                Some(_) => std::thread::sleep(FORWARDING_PAUSE),
-                None => return Err(LinkError::NotFound(self.port.name.clone())),
-            }
-        }
-        tracing::warn!(port = %self.port.name, "bridge port is not forwarding yet");
-        Ok(())
-    }
-}
-
-/// One or two pauses usually suffice; the kernel batches carrier changes for at most a second.
-const FORWARDING_PAUSE: Duration = Duration::from_millis(2);
-const FORWARDING_ATTEMPTS: u32 = 1000;
 /// Interface names have 15 bytes; the prefix takes 8 of them.
 const ID_CHARS: usize = 7;
 /// The name prefix shared by all veth pairs of Weft and Weave Net.

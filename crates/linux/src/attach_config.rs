@@ -27,8 +27,11 @@ pub struct AttachConfig {
     pub mac: Option<MacAddr>,
     /// The MTU in the container, in bytes. It is the bridge's if absent or larger.
     pub mtu_bytes: Option<u32>,
-    /// The addresses that the interface should have. Any others are kept.
+    /// The addresses that the interface should have. Any others are kept. Those of IPv6 are left out if the container
+    /// has turned IPv6 off.
     pub addresses: Vec<Cidr>,
+    /// Whether IPv6 is turned on for such addresses. Docker turns it off wherever it has assigned none itself.
+    pub enables_ipv6: bool,
     /// Whether to route multicast through this interface. The program that delays a container's entry point until the
     /// network is ready waits for this route.
     pub multicast_route: bool,

@@ -80,9 +80,15 @@ impl Attachment {
         })
     }
 
-    /// Lists the IPv4 routes in the container, of all interfaces and tables.
+    /// Lists the routes in the container, of all interfaces and tables. Those of IPv6 count only if this interface has an
+    /// IPv6 address.
     pub fn routes(&self) -> Result<Vec<Route>, AttachError> {
-        Ok(run_in(&self.netns, Netlink::open)??.routes_of_all_tables()?)
+        let mut netlink = run_in(&self.netns, Netlink::open)??;
+        let mut routes = netlink.routes_of_all_tables(false)?;
+        if self.addresses.iter().any(Cidr::is_ipv6) {
+            routes.extend(netlink.routes_of_all_tables(true)?);
+        }
+        Ok(routes)
     }
 }
 

@@ -3,15 +3,13 @@
 //! `docs/protocol/docker.md` C4. Only addresses are handled here; the caller remembers which subnets are
 //! exposed, and with or without masquerading, and gives all of them to [`crate::nft::apply`].
 
-use std::net::IpAddr;
-
 use wire::Cidr;
 
-use crate::arp;
 use crate::bridge::{BridgeError, require_bridge};
 use crate::netlink::Netlink;
+use crate::{arp, sysctl};
 
-/// Gives the host an address on the bridge, and sends gratuitous ARP for an IPv4 one. Returns `false` if the bridge
+/// Gives the host an address on the bridge, and announces it to the neighbours. Returns `false` if the bridge
 /// already had the address, with any prefix length.
 pub fn expose(bridge: &str, cidr: Cidr) -> Result<bool, BridgeError> {
     let mut netlink = Netlink::open()?;
@@ -19,9 +17,10 @@ pub fn expose(bridge: &str, cidr: Cidr) -> Result<bool, BridgeError> {
     let present = netlink.addresses(&link)?;
     let is_new = !present.iter().any(|p| p.address() == cidr.address());
     let added = is_new && netlink.add_address(&link, cidr)?;
-    if let IpAddr::V4(addr) = cidr.address() {
-        arp::announce(&link, [addr]);
+    if cidr.is_ipv6() {
+        sysctl::shorten_neighbour_cache(bridge);
     }
+    arp::announce(&link, [cidr.address()]);
     Ok(added)
 }
 
@@ -30,11 +29,25 @@ pub fn expose(bridge: &str, cidr: Cidr) -> Result<bool, BridgeError> {
 pub fn hide(bridge: &str, cidr: Cidr) -> Result<bool, BridgeError> {
     let mut netlink = Netlink::open()?;
     let link = require_bridge(&mut netlink, bridge)?;
-    let present = netlink.addresses(&link)?;
-    let Some(present) = present.into_iter().find(|p| p.address() == cidr.address()) else {
+    let mut present = netlink
+        .addresses_at(link.index)?
+        .into_iter()
+        .map(|(_, cidr)| cidr);
+    let Some(present) = present.find(|p| p.address() == cidr.address()) else {
         return Ok(false);
     };
     Ok(netlink.delete_address(&link, present)?)
+}
+
+/// Returns the host's IPv6 addresses on the bridge, including link-local ones.
+pub fn ipv6_addresses(bridge: &str) -> Result<Vec<Cidr>, BridgeError> {
+    let mut netlink = Netlink::open()?;
+    let link = require_bridge(&mut netlink, bridge)?;
+    let all = netlink
+        .addresses_at(link.index)?
+        .into_iter()
+        .map(|(_, cidr)| cidr);
+    Ok(all.filter(Cidr::is_ipv6).collect())
 }
 
 /// Returns the host's addresses on the bridge, except IPv6 link-local ones.

@@ -7,12 +7,12 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use host::{Change, Desired, Link, LinkKind, Observed, Property, Rules};
 use rustix::rand::GetRandomFlags;
-use wire::Cidr;
+use wire::Ipv6Prefix;
 
 use crate::attach::{self, AttachError};
 use crate::bridge::{self, BridgeConfig, BridgeError, require_bridge};
 use crate::firewall::{Firewall, RequiredTraffic, TrafficSettings};
-use crate::netlink::{Fingerprint, LinkError, LinkProperty, Netlink, check_name, eui64_link_local};
+use crate::netlink::{Fingerprint, LinkError, LinkProperty, Netlink, check_name};
 use crate::nft::{self, BlockedPorts, Exposed, HostRules, NftError};
 use crate::sandbox_reconcile::{Containers, RepairError};
 use crate::{expose, sysctl};
@@ -51,10 +51,12 @@ pub struct FirewallInputs {
 /// Reads and changes the host's bridge, ports and firewall, in the network namespace of the calling thread.
 #[derive(Debug)]
 pub struct Kernel {
-    /// The host's addresses on the bridge that exist only as containers' gateways. New IPv4 connections that are routed
+    /// The host's addresses on the bridge that exist only as containers' gateways. New connections that are routed
     /// from other interfaces into their subnets are dropped, unless they go to a published port (DNAT) or to a subnet
     /// that is also exposed in the ordinary way.
     pub gateway_only_addresses: BTreeSet<IpAddr>,
+    /// The prefix of the containers' IPv6 addresses, if they get any.
+    pub ipv6_prefix: Option<Ipv6Prefix>,
     ports: FirewallConfig,
     inputs: FirewallInputs,
     /// Whether the previous daemon's firewall is still in place. It is kept until the [`FirewallInputs`] are known.
@@ -109,9 +111,11 @@ impl Kernel {
             attached_bridge_subnets: BTreeSet::new(),
             preserves_client_ip: ports.preserves_client_ip,
             allocation_subnet: services.subnet,
+            ipv6_prefix: None,
         };
         Self {
             gateway_only_addresses: BTreeSet::new(),
+            ipv6_prefix: None,
             ports,
             inputs: FirewallInputs::default(),
             is_inherited: crate::inherited::is_handover_pending(),
@@ -222,6 +226,7 @@ impl Kernel {
             exposed: exposed(desired, &self.gateway_only_addresses),
             preserves_client_ip: self.ports.preserves_client_ip,
             allocation_subnet: self.services.subnet,
+            ipv6_prefix: self.ipv6_prefix,
             attached_bridge_subnets: crate::bridge_link::subnets(&links, &addresses),
         };
         let is_news = self.rules != rules;
@@ -230,11 +235,12 @@ impl Kernel {
             self.table = self.observe_table();
         }
         let link = links.iter().find(|link| link.name == *bridge);
-        let own = addresses.iter().filter(|(index, cidr)| {
-            link.is_some_and(|link| link.index == *index) && !is_link_local(cidr)
-        });
+        let own = addresses
+            .iter()
+            .filter(|(index, _)| link.is_some_and(|link| link.index == *index));
         let exposed = own.map(|(_, cidr)| *cidr).collect();
-        let generated = link.and_then(|link| Some((link.index, eui64_link_local(link.mac?))));
+        let generated =
+            link.and_then(|link| Some((link.index, IpAddr::V6(link.mac?.link_local()))));
         let is_self_addressed = addresses
             .iter()
             .any(|(index, cidr)| Some((*index, cidr.address())) == generated);
@@ -252,8 +258,12 @@ impl Kernel {
             self.ports.docker_bridge.as_deref(),
             &self.rules.blocked_ports.source_interfaces,
         );
-        self.traffic =
-            RequiredTraffic::new((desired, &observed), self.services, bridges, &addresses);
+        self.traffic = RequiredTraffic::new(
+            (desired, &observed),
+            (self.services, self.ipv6_prefix),
+            bridges,
+            &addresses,
+        );
         Ok(observed)
     }
 
@@ -344,6 +354,7 @@ fn make_bridge(desired: &Desired) -> Result<(), BridgeError> {
         mtu_bytes,
         gso_max_bytes,
         calls_iptables,
+        calls_ip6tables,
     } = &desired.bridge;
     bridge::ensure_bridge(&BridgeConfig {
         name: name.clone(),
@@ -354,6 +365,9 @@ fn make_bridge(desired: &Desired) -> Result<(), BridgeError> {
     let bridge = require_bridge(&mut netlink, name)?;
     if *calls_iptables {
         netlink.set_calls_iptables(&bridge)?;
+    }
+    if *calls_ip6tables {
+        netlink.set_calls_ip6tables(&bridge)?;
     }
     Ok(netlink.change(&bridge, &[LinkProperty::GsoMax(*gso_max_bytes)])?)
 }
@@ -372,6 +386,7 @@ fn set_link(link: &Link, properties: &[Property]) -> Result<(), LinkError> {
             Property::Hairpin
             | Property::NoSnooping
             | Property::CallsIptables
+            | Property::CallsIp6tables
             | Property::NoOwnAddress => return None,
         })
     });
@@ -387,6 +402,9 @@ fn set_link(link: &Link, properties: &[Property]) -> Result<(), LinkError> {
     }
     if properties.contains(&Property::CallsIptables) {
         netlink.set_calls_iptables(link)?;
+    }
+    if properties.contains(&Property::CallsIp6tables) {
+        netlink.set_calls_ip6tables(link)?;
     }
     if properties.contains(&Property::NoSnooping) {
         netlink.set_multicast_snooping(link, false)?;
@@ -407,16 +425,15 @@ fn is_engine_name(name: &str) -> bool {
 }
 
 fn exposed(desired: &Desired, gateways: &BTreeSet<IpAddr>) -> Vec<Exposed> {
-    let exposed = desired.exposed.iter();
+    let exposed = desired
+        .exposed
+        .iter()
+        .filter(|(cidr, _)| !cidr.is_link_local());
     exposed
         .map(|(&cidr, &masquerade)| Exposed {
             cidr,
             masquerade,
-            is_gateway_only: gateways.contains(&cidr.address()),
+            is_gateway_only: gateways.iter().any(|it| cidr.stands_for(*it)),
         })
         .collect()
-}
-
-fn is_link_local(cidr: &Cidr) -> bool {
-    matches!(cidr.address(), IpAddr::V6(address) if address.is_unicast_link_local())
 }

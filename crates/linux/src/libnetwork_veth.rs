@@ -2,8 +2,8 @@
 //! its addresses (docs/protocol/docker.md D2).
 
 use host::IfaliasTag;
-use wire::Cidr;
 use wire::ethernet::MacAddr;
+use wire::{Cidr, IpFamilies};
 
 use crate::attach::AttachError;
 use crate::bridge::require_bridge;
@@ -140,7 +140,7 @@ impl LibnetworkVeth {
 
 /// Shortens the ARP cache timeout of a container that Docker Engine attached and sends gratuitous ARP, so that it and
 /// its neighbours quickly notice moved addresses.
-pub fn announce_addresses(netns: &Netns) -> Result<(), AttachError> {
+pub fn announce_addresses(netns: &Netns, families: IpFamilies) -> Result<(), AttachError> {
     run_in(netns, || {
         let mut netlink = Netlink::open()?;
         for link in netlink.links()? {
@@ -148,9 +148,12 @@ pub fn announce_addresses(netns: &Netns) -> Result<(), AttachError> {
                 continue;
             }
             sysctl::shorten_arp_cache(&link.name);
-            let addresses = netlink.addresses(&link)?.into_iter();
-            let addresses = addresses.filter_map(Cidr::ipv4);
-            arp::announce(&link, addresses.map(|cidr| cidr.address()));
+            let mut addresses = netlink.addresses(&link)?;
+            addresses.retain(|cidr| families.allocation_of(cidr.address()).is_some());
+            if addresses.iter().any(Cidr::is_ipv6) {
+                sysctl::shorten_neighbour_cache(&link.name);
+            }
+            arp::announce(&link, addresses.iter().map(Cidr::address));
         }
         Ok(())
     })?

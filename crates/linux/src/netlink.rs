@@ -34,5 +34,4 @@ pub use socket::{LinkError, Netlink, PORTS_MAX, check_name};
 pub use static_route::StaticRoute;
 pub use watch::{Notifications, Watch};
 
-pub(crate) use address::eui64_link_local;
 pub(crate) use nftables::{rule_count, tables};

@@ -3,6 +3,8 @@
 //! Everything that Weft filters or translates is in tables of its own, each replaced by one transaction of `nft -f -`.
 //! Rendering is pure and tested by its text; `nft(8)` describes the language.
 
+mod multicast;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::io;
@@ -11,11 +13,14 @@ use std::os::unix::process::ExitStatusExt as _;
 use std::process::Output;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use wire::Cidr;
+use wire::{Cidr, Ipv6Prefix};
 
+use crate::netlink::Fingerprint;
 use crate::netlink::nftables::{Nftables, Transaction};
-use crate::netlink::{Fingerprint, rule_count};
 use crate::program;
+pub(crate) use multicast::{
+    delete_multicast_filter, has_multicast_filter, render_filter_removal, render_multicast_filter,
+};
 
 /// The content of Weft's nftables table on the host, `inet weft`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -38,6 +43,8 @@ pub struct HostRules {
     /// that are allocated on this host: a container elsewhere would reply through its own host, which cannot undo the
     /// translation.
     pub allocation_subnet: Option<Cidr>,
+    /// The prefix of the containers' IPv6 addresses, if they have any.
+    pub ipv6_prefix: Option<Ipv6Prefix>,
 }
 
 /// Weft's ports, on this host and on its peers, that are blocked for containers.
@@ -76,7 +83,7 @@ pub struct Exposed {
     pub cidr: Cidr,
     /// Whether traffic between the subnet and other networks is masqueraded.
     pub masquerade: bool,
-    /// Whether the address exists only as the containers' gateway, so that other networks reach its IPv4 subnet only
+    /// Whether the address exists only as the containers' gateway, so that other networks reach its subnet only
     /// through published ports.
     pub is_gateway_only: bool,
 }
@@ -103,6 +110,9 @@ impl HostRules {
             // With `type` instead of `typeof`, nft 1.1.2 and later would create a set that crashes older versions.
             writeln!(text, "\tset {ALLOCATED} {{ typeof ip daddr; }}")
                 .expect("writing to a string cannot fail");
+            if self.ipv6_prefix.is_some() {
+                text += &format!("\tset {ALLOCATED_IPV6} {{ typeof ip6 daddr; }}\n");
+            }
         }
         self.render_input(&mut text);
         self.render_forward(&mut text);
@@ -143,6 +153,14 @@ impl HostRules {
                 rule(text, format_args!("{from} {protocol} dport {ports} drop"));
             }
         }
+        if self.ipv6_prefix.is_some() {
+            // The link-local address serves neighbour discovery alone, because every subnet can reach it.
+            let bridge = &self.bridge;
+            rule(
+                text,
+                format_args!("iifname \"{bridge}\" ip6 daddr fe80::/10 meta l4proto != 58 drop"),
+            );
+        }
         close_chain(text);
     }
 
@@ -159,16 +177,15 @@ impl HostRules {
                 format_args!("iifname \"{from}\" oifname \"{to}\" drop"),
             );
         }
-        self.render_gateways(text);
+        self.render_gateways(text, "ip");
+        self.render_gateways(text, "ip6");
         let peers = &self.blocked_ports.peers;
         for (family, is_of) in [
             ("ip", SocketAddr::is_ipv4 as fn(&SocketAddr) -> bool),
             ("ip6", SocketAddr::is_ipv6),
         ] {
             let peers = peers.iter().filter(|peer| is_of(peer));
-            // Datagrams go to the next two ports, too.
-            let ports = |peer: &SocketAddr| [0, 1, 2].map(|more| peer.port().saturating_add(more));
-            let pairs = peers.flat_map(|peer| ports(peer).map(|port| (peer.ip(), port)));
+            let pairs = peers.flat_map(|peer| peer_ports(peer).map(|port| (peer.ip(), port)));
             let pairs: BTreeSet<String> =
                 pairs.map(|(ip, port)| format!("{ip} . {port}")).collect();
             for from in self.blocked_ports.sources().filter(|_| !pairs.is_empty()) {
@@ -180,22 +197,39 @@ impl HostRules {
                 );
             }
         }
+        let ports = BTreeSet::from_iter(peers.iter().flat_map(peer_ports));
+        if self.ipv6_prefix.is_some() && !ports.is_empty() {
+            // A peer that is known by its IPv4 address listens on IPv6 too, at addresses that nobody has told us.
+            let (bridge, ports) = (&self.bridge, set(&ports));
+            let leaving = format!("meta nfproto ipv6 iifname \"{bridge}\" oifname != \"{bridge}\"");
+            rule(
+                text,
+                format_args!("{leaving} meta l4proto {{ tcp, udp }} th dport {ports} drop"),
+            );
+        }
         close_chain(text);
     }
 
-    fn render_gateways(&self, text: &mut String) {
+    fn render_gateways(&self, text: &mut String, family: &str) {
         let subnets = |is_gateway_only: bool| {
-            let exposed = self.exposed.iter().filter(|it| it.cidr.address().is_ipv4());
+            let exposed = self
+                .exposed
+                .iter()
+                .filter(|it| it.cidr.is_ipv6() == (family == "ip6"));
             let exposed = exposed.filter(|it| it.is_gateway_only == is_gateway_only);
             BTreeSet::from_iter(exposed.map(|it| it.cidr.network()))
         };
-        let open = String::from_iter(subnets(false).iter().map(|it| format!("ip daddr != {it} ")));
+        let open = String::from_iter(
+            subnets(false)
+                .iter()
+                .map(|it| format!("{family} daddr != {it} ")),
+        );
         let bridge = &self.bridge;
         for subnet in subnets(true) {
             rule(
                 text,
                 format_args!(
-                    "iifname != \"{bridge}\" oifname \"{bridge}\" ip daddr {subnet} {open}\
+                    "iifname != \"{bridge}\" oifname \"{bridge}\" {family} daddr {subnet} {open}\
                      ct state new ct status & dnat == 0 drop"
                 ),
             );
@@ -271,18 +305,37 @@ impl HostRules {
     fn render_kept_clients(&self, text: &mut String, family: &str, subnet: Cidr) {
         let published =
             format!("{family} daddr {subnet} ct status & dnat != 0 fib saddr type != local");
-        match self.allocation_subnet.filter(|it| it.overlaps(&subnet)) {
+        let (range, allocated) = if subnet.is_ipv6() {
+            let both = self
+                .ipv6_prefix
+                .zip(self.allocation_subnet.and_then(Cidr::ipv4));
+            (
+                both.map(|(prefix, range)| prefix.cidr(range)),
+                ALLOCATED_IPV6,
+            )
+        } else {
+            (self.allocation_subnet, ALLOCATED)
+        };
+        match range.filter(|it| it.overlaps(&subnet)) {
             Some(range) => {
                 let range = range.network();
                 rule(
                     text,
-                    format_args!("{published} ip daddr @{ALLOCATED} return"),
+                    format_args!("{published} {family} daddr @{allocated} return"),
                 );
-                rule(text, format_args!("{published} ip daddr != {range} return"));
+                rule(
+                    text,
+                    format_args!("{published} {family} daddr != {range} return"),
+                );
             }
             None => rule(text, format_args!("{published} return")),
         }
     }
+}
+
+/// Returns the ports of a peer. Datagrams go to the next two, too.
+fn peer_ports(peer: &SocketAddr) -> [u16; 3] {
+    [0, 1, 2].map(|more| peer.port().saturating_add(more))
 }
 
 /// Loads Weft's table on the host and returns its fingerprint, for [`is_intact`]. `allocated` has the container
@@ -297,6 +350,10 @@ pub fn apply(
         let addresses = addresses.map_err(NftError::Io)?;
         if !addresses.is_empty() {
             script += &format!("add element {HOST_TABLE} {ALLOCATED} {}\n", set(&addresses));
+            if let Some(prefix) = rules.ipv6_prefix {
+                let derived = set(&addresses.iter().map(|it| prefix.address(*it)).collect());
+                script += &format!("add element {HOST_TABLE} {ALLOCATED_IPV6} {derived}\n");
+            }
         }
     }
     load(&script)?;
@@ -316,6 +373,9 @@ pub fn update_allocated(rules: &HostRules, wanted: &BTreeSet<Ipv4Addr>) -> io::R
     let mut transaction = Transaction::new(HOST_TABLE)?;
     for address in present.symmetric_difference(wanted) {
         transaction.set_element(ALLOCATED, &address.octets(), wanted.contains(address));
+        if let Some(derived) = rules.ipv6_prefix.map(|it| it.address(*address)) {
+            transaction.set_element(ALLOCATED_IPV6, &derived.octets(), wanted.contains(address));
+        }
     }
     transaction.commit()
 }
@@ -355,74 +415,6 @@ fn fingerprint() -> io::Result<Fingerprint> {
     let mut client = Nftables::open()?;
     let bases = client.base_chains(Some(HOST_TABLE))?;
     client.fingerprint(HOST_TABLE, &bases)
-}
-
-/// Returns the `nft` script for a container's multicast filter. It accepts multicast only from the container's own
-/// subnets, so that subnets stay isolated on the shared switch.
-///
-/// The rules match the interface by index, because a container could rename it to text that `nft` would interpret.
-pub(crate) fn render_multicast_filter(
-    interface: &str,
-    index: u32,
-    subnets: &BTreeSet<Cidr>,
-) -> String {
-    let table = guard_table(interface);
-    let mut text = format!("table {table} {{\n");
-    open_chain(
-        &mut text,
-        "input",
-        "type filter hook input priority 0; policy accept;",
-    );
-    close_chain(&mut text);
-    // Deleting the table, as for the host's, would make the kernel wait until no packet is in any chain.
-    writeln!(text, "}}\nflush chain {table} input").expect("writing to a string cannot fail");
-    let mut add = |rule: std::fmt::Arguments<'_>| {
-        writeln!(text, "add rule {table} input {rule}").expect("writing to a string cannot fail");
-    };
-    // Every packet of the container comes here: most leave after one comparison, however many subnets there are.
-    add(format_args!("ip daddr != 224.0.0.0/4 accept"));
-    for subnet in subnets.iter().filter(|s| s.address().is_ipv4()) {
-        add(format_args!("iif {index} ip saddr {subnet} accept"));
-    }
-    add(format_args!("iif {index} drop"));
-    text
-}
-
-/// Returns whether the calling thread's namespace has the rules of [`render_multicast_filter`] for this interface.
-pub(crate) fn has_multicast_filter(interface: &str) -> io::Result<bool> {
-    Ok(rule_count(&guard_table(interface), "input")? > 0)
-}
-
-/// Returns the `nft` script that removes the multicast filter of [`render_multicast_filter`].
-pub(crate) fn render_filter_removal(interface: &str) -> String {
-    removing(&guard_table(interface))
-}
-
-/// Removes an interface's multicast filter from the calling thread's namespace, if it has one. It uses netlink, because
-/// starting `nft` costs more than all the rest of a detach.
-pub(crate) fn delete_multicast_filter(interface: &str) -> Result<(), NftError> {
-    let table = guard_table(interface);
-    let deleted = Transaction::new(&table).and_then(|mut transaction| {
-        transaction.delete_table();
-        transaction.commit()
-    });
-    match deleted {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(NftError::Io(error)),
-        Ok(()) | Err(_) => Ok(()),
-    }
-}
-
-/// Table names are identifiers; an interface name may hold any byte, so others are written in hex.
-fn guard_table(interface: &str) -> String {
-    let mut name = "ip weft_".to_owned();
-    for byte in interface.bytes() {
-        if byte.is_ascii_alphanumeric() {
-            name.push(char::from(byte));
-        } else {
-            write!(name, "_{byte:02x}").expect("writing to a string cannot fail");
-        }
-    }
-    name
 }
 
 /// Runs an `nft` script as one transaction, in the network namespace of the calling thread. The script must declare
@@ -526,6 +518,7 @@ fn close_chain(text: &mut String) {
 pub(crate) const HOST_TABLE: &str = "inet weft";
 /// Its set of the addresses that are allocated on this host.
 const ALLOCATED: &str = "allocated";
+const ALLOCATED_IPV6: &str = "allocated6";
 /// An empty table that exists only for a moment, to keep `nft` from reading other tables: see [`run_blind`].
 pub(crate) const SCRATCH_TABLE: &str = "inet weft_scratch";
 
@@ -543,6 +536,7 @@ mod tests {
 
     fn rules(guarded: BlockedPorts, exposed: Vec<Exposed>) -> HostRules {
         HostRules {
+            ipv6_prefix: None,
             bridge: "weave".to_owned(),
             control_port: 6784,
             docker_bridge: Some("docker0".to_owned()),
@@ -579,18 +573,5 @@ mod tests {
         let text = rules(BlockedPorts::default(), vec![exposed("10.2.1.5/24", false)]).render();
         assert_eq!(text.matches(" drop").count(), 2, "{text}");
         assert!(text.contains("tcp dport 6784"));
-    }
-
-    #[test]
-    fn a_multicast_guard_renders_to_the_golden_text() {
-        let subnets = ["10.2.2.0/24", "10.2.1.0/24", "fd00::/64"].map(|s| s.parse().unwrap());
-        let text = render_multicast_filter("ethwe", 7, &BTreeSet::from(subnets));
-        assert_eq!(text, include_str!("../testdata/multicast_guard.nft"));
-    }
-
-    #[test]
-    fn odd_interface_names_make_valid_table_names() {
-        assert_eq!(guard_table("ethwe0"), "ip weft_ethwe0");
-        assert_eq!(guard_table("a-b.c"), "ip weft_a_2db_2ec");
     }
 }

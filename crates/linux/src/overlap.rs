@@ -59,6 +59,13 @@ pub fn routes_overlapping(wanted: Cidr, except: &str) -> Result<Vec<Overlap>, Li
     Ok(overlaps)
 }
 
+/// Returns a route that overlaps the containers' IPv6 addresses. One as wide as `2000::/3` or `fc00::/7` serves as a
+/// default route, and does not count.
+pub fn route_overlapping_prefix(prefix: Cidr, except: &str) -> Result<Option<Overlap>, LinkError> {
+    let mut routes = routes_overlapping(prefix, except)?.into_iter();
+    Ok(routes.find(|it| it.destination.prefix_len() >= 16))
+}
+
 /// Finds a private IPv4 range with this prefix length that overlaps no route of this host, apart from the default route
 /// and those through the interface `except`. The same routes always give the same range.
 pub fn free_range(prefix_len: u8, except: &str) -> Result<Option<Cidr>, LinkError> {

@@ -89,18 +89,19 @@ fn tcp_info(socket: impl AsFd) -> Option<[u32; DATA_SEGMENTS_IN + 1]> {
     (result == 0).then_some(words)
 }
 
-/// Packet sockets that send frames on an interface, and receive ARP replies and the packets for one IPv4 address.
+/// Packet sockets that send frames on an interface, and receive the replies to probes of an address.
 #[derive(Debug)]
 pub struct FrameSockets([Socket; 2]);
 
 impl FrameSockets {
     /// Opens the sockets on the interface with this index. Each is bound to one protocol, so they are not a capture:
     /// the interface does not become promiscuous, and frames for other hosts are not copied.
-    pub fn open(index: u32, address: Ipv4Addr) -> io::Result<Self> {
-        let open = |protocol: libc::c_int, (offset, word): (u32, u32)| {
+    /// They receive ARP replies and the packets for `address`, or without one, neighbour advertisements and "packet too big".
+    pub fn open(index: u32, address: Option<Ipv4Addr>) -> io::Result<Self> {
+        let open = |protocol: libc::c_int, (size, offset, word): (u32, u32, u32)| {
             let socket = Socket::new(libc::AF_PACKET.into(), libc::SOCK_RAW.into(), None)?;
             socket.attach_filter(&[
-                SockFilter::new((libc::BPF_LD | libc::BPF_ABS) as u16, 0, 0, offset),
+                SockFilter::new((libc::BPF_LD | libc::BPF_ABS | size) as u16, 0, 0, offset),
                 SockFilter::new((libc::BPF_JMP | libc::BPF_JEQ) as u16, 0, 1, word),
                 SockFilter::new(libc::BPF_RET as u16, 0, 0, HEAD_BYTES as u32),
                 SockFilter::new(libc::BPF_RET as u16, 0, 0, 0),
@@ -109,12 +110,20 @@ impl FrameSockets {
             socket.bind(&packet_socket_address(index, protocol)?)?;
             Ok::<_, io::Error>(socket)
         };
+        let Some(address) = address else {
+            let [too_big, advertisements] =
+                [2, 136].map(|kind| open(libc::ETH_P_IPV6, (libc::BPF_B, 54, kind)));
+            return Ok(Self([too_big?, advertisements?]));
+        };
         // The destination of a packet; lengths of addresses and operation of ARP.
-        let packets = open(libc::ETH_P_IP, (30, address.into()))?;
-        Ok(Self([packets, open(libc::ETH_P_ARP, (18, 0x0604_0002))?]))
+        let packets = open(libc::ETH_P_IP, (libc::BPF_W, 30, address.into()))?;
+        Ok(Self([
+            packets,
+            open(libc::ETH_P_ARP, (libc::BPF_W, 18, 0x0604_0002))?,
+        ]))
     }
 
-    /// Sends a whole frame of IPv4 or ARP.
+    /// Sends a whole frame of IP or ARP.
     pub fn send(&self, frame: &[u8]) -> io::Result<()> {
         let is_arp = frame.get(12..14) == Some(&[8, 6]);
         self.0[usize::from(is_arp)].send(frame).map(drop)

@@ -16,6 +16,7 @@ use crate::namespace_id::{namespace_id, netns_cookie};
 use crate::netlink::{Link, LinkError, Netlink};
 use crate::netns::{Netns, NetnsLocator, namespaces, run_in};
 use crate::nft::{self, NftError};
+use crate::sysctl;
 
 /// The maximum number of subnets whose multicast one container may receive.
 const SUBNETS_MAX: usize = 256;
@@ -90,9 +91,9 @@ impl DesiredSandbox {
         }
     }
 
-    /// Removes these addresses, whatever their prefix length, from those that the interface should have.
+    /// Removes these addresses, whatever their prefix length, and those derived from them.
     pub(crate) fn remove_addresses(&mut self, addresses: &[Cidr]) {
-        let is_meant = |cidr: &Cidr| addresses.iter().any(|a| a.address() == cidr.address());
+        let is_meant = |cidr: &Cidr| addresses.iter().any(|a| cidr.stands_for(a.address()));
         self.config.addresses.retain(|cidr| !is_meant(cidr));
     }
 
@@ -105,6 +106,7 @@ impl DesiredSandbox {
     pub(crate) fn update_options(&mut self, config: &AttachConfig) {
         self.config.routes.clone_from(&config.routes);
         self.config.hairpin = config.hairpin;
+        self.config.enables_ipv6 |= config.enables_ipv6;
     }
 
     /// Records the host end's name and the interface's MAC address, so that a recreated interface gets the same ones.
@@ -164,7 +166,7 @@ impl Container {
             (NamespaceId::Cookie { .. }, None) => None,
             // The multicast rules outlive the interface, so they identify the namespace.
             (NamespaceId::Inode { .. }, None) if namespace_id(netns, None) == *id => {
-                nft::has_multicast_filter(interface).ok()
+                nft::has_multicast_filter(interface, false).ok()
             }
             (_, cookie) => Some(namespace_id(netns, cookie) == *id),
         };
@@ -295,7 +297,7 @@ impl Containers {
         let known = Vec::from_iter(self.lock().values().filter(is_meant).cloned());
         for container in known {
             let addresses = &mut container.lock().config.addresses;
-            addresses.retain(|cidr| address.is_some_and(|address| address != cidr.address()));
+            addresses.retain(|cidr| address.is_some_and(|address| !cidr.stands_for(address)));
         }
     }
 
@@ -448,7 +450,8 @@ impl Containers {
                 inner.add_route(&link, Cidr::MULTICAST_V4, None)?;
             }
             if !lost.is_empty() && link.up {
-                inner.add_static_routes(&link, desired.addresses(), &desired.config.routes)?;
+                let present = inner.addresses(&link)?;
+                inner.add_static_routes(&link, &present, &desired.config.routes)?;
             }
             if is_unguarded {
                 load_guard(&link, &desired.config.addresses, &[])?;
@@ -500,10 +503,11 @@ fn far_end(inner: &mut Netlink, port: &Link) -> Result<Option<Link>, LinkError> 
 /// Returns the state inside a container, and whether it has too many addresses to be inspected often.
 fn observe_inside(desired: &mut DesiredSandbox, port: &Link) -> Option<(Inside, bool)> {
     let (is_routed, is_adopted) = (desired.config.multicast_route, desired.is_adopted);
+    let has_ipv6 = desired.addresses().iter().any(Cidr::is_ipv6);
     let look = || {
         let mut inner = Netlink::open().ok()?;
         let link = far_end(&mut inner, port).ok()??;
-        let guard = match nft::has_multicast_filter(&link.name) {
+        let guard = match nft::has_multicast_filter(&link.name, has_ipv6) {
             Ok(true) => Rules::InPlace,
             Ok(false) => Rules::Missing,
             Err(error) => {
@@ -528,6 +532,7 @@ fn observe_inside(desired: &mut DesiredSandbox, port: &Link) -> Option<(Inside, 
             guard,
             is_adopted,
             lacks_route,
+            is_ipv6_off: has_ipv6 && !sysctl::has_ipv6(&link.name),
         };
         Some((inside, is_crowded))
     };
@@ -551,9 +556,11 @@ fn load_guard(link: &Link, desired: &[Cidr], present: &[Cidr]) -> Result<(), Nft
         }
         subnets.insert(cidr.network());
     }
-    let rules = nft::render_multicast_filter(&link.name, link.index, &subnets);
+    let has_ipv6 = desired.iter().any(Cidr::is_ipv6);
+    let rules = nft::render_multicast_filter(&link.name, link.index, &subnets, has_ipv6);
     // External changes to the table may block the load, so retry after deleting it.
-    nft::load(&rules).or_else(|_| nft::load(&(nft::render_filter_removal(&link.name) + &rules)))
+    nft::load(&rules)
+        .or_else(|_| nft::load(&(nft::render_filter_removal(&link.name, has_ipv6) + &rules)))
 }
 
 /// Removes an interface's multicast filter from the calling thread's namespace. A failure is only logged.
@@ -584,6 +591,7 @@ mod tests {
         let netns = Netns::current().expect("ours");
         let addresses = ["10.32.0.1/12", "10.32.0.2/12"].map(|text| text.parse().expect("valid"));
         let config = AttachConfig {
+            enables_ipv6: false,
             id: "1".to_owned(),
             fallback_id: None,
             tag: Some(IfaliasTag::new(

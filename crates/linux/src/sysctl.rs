@@ -19,9 +19,85 @@ pub(crate) fn disable_ipv6_link_local(interface: &str) {
 /// Shortens an interface's ARP timers, so that it notices within seconds when an address moves to another container. An
 /// entry goes stale after about 5 s, and 2 s after its next use it is checked with one unicast ARP request.
 pub(crate) fn shorten_arp_cache(interface: &str) {
-    set("ipv4/neigh", interface, "base_reachable_time_ms", 5000);
-    set("ipv4/neigh", interface, "delay_first_probe_time", 2);
-    set("ipv4/neigh", interface, "ucast_solicit", 1);
+    shorten_timers("ipv4/neigh", interface);
+}
+
+/// Like [`shorten_arp_cache`], for IPv6 neighbour discovery.
+pub(crate) fn shorten_neighbour_cache(interface: &str) {
+    shorten_timers("ipv6/neigh", interface);
+}
+
+fn shorten_timers(area: &str, interface: &str) {
+    set(area, interface, "base_reachable_time_ms", 5000);
+    set(area, interface, "delay_first_probe_time", 2);
+    set(area, interface, "ucast_solicit", 1);
+}
+
+/// Returns whether an interface can have IPv6 addresses. The sysctl is missing if the kernel has no IPv6, and if the
+/// MTU is below 1,280 bytes.
+pub fn has_ipv6(interface: &str) -> bool {
+    number(&format!("ipv6/conf/{interface}/disable_ipv6")) == Some(0)
+}
+
+/// Prepares a container's interface for IPv6 addresses, and returns whether it can have any.
+pub(crate) fn prepare_ipv6(interface: &str, may_enable: bool) -> bool {
+    if may_enable {
+        set("ipv6/conf", interface, "disable_ipv6", 0);
+        // Packets to the container's own address pass the loopback interface.
+        set("ipv6/conf", "lo", "disable_ipv6", 0);
+    }
+    let has_ipv6 = has_ipv6(interface);
+    if has_ipv6 {
+        // Network policy knows a pod's link-local address only if that comes from the MAC address.
+        set("ipv6/conf", interface, "addr_gen_mode", 0);
+        // As in IPv4.
+        set("ipv6/conf", interface, "keep_addr_on_down", 1);
+        shorten_neighbour_cache(interface);
+    }
+    has_ipv6
+}
+
+/// Turns on IPv6 forwarding. Returns whether it was off before.
+///
+/// With forwarding, an interface whose `accept_ra` is 1 ignores router advertisements, and the kernel deletes the
+/// default routes that came from them. So that value becomes 2 first, also for interfaces that are yet to appear.
+pub fn enable_ipv6_forwarding() -> io::Result<bool> {
+    const PATH: &str = "/proc/sys/net/ipv6/conf/all/forwarding";
+    if fs::read_to_string(PATH)?.trim() != "0" {
+        return Ok(false);
+    }
+    let links = crate::netlink::cached_links().map_err(io::Error::other)?;
+    let names = links
+        .iter()
+        .filter(|it| it.master.is_none())
+        .map(|it| it.name.as_str());
+    // A VRF is a master too, but its interfaces have routes of their own.
+    let vrfs = Vec::from_iter(
+        links
+            .iter()
+            .filter(|it| it.kind.as_str() == "vrf")
+            .map(|it| Some(it.index)),
+    );
+    let in_vrfs = links
+        .iter()
+        .filter(|it| vrfs.contains(&it.master))
+        .map(|it| it.name.as_str());
+    for name in names.chain(in_vrfs).chain(["default"]) {
+        let read = |key| number(&format!("ipv6/conf/{name}/{key}"));
+        if (read("accept_ra"), read("forwarding")) == (Some(1), Some(0)) {
+            // Forwarding stays off if this fails, unless the interface has just gone.
+            match fs::write(format!("/proc/sys/net/ipv6/conf/{name}/accept_ra"), "2") {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                written => written?,
+            }
+        }
+    }
+    fs::write(PATH, "1").map(|()| true)
+}
+
+/// Returns the name of the sysctl that keeps IPv6 packets from being forwarded, if one does.
+pub fn ipv6_forwarding_obstacle() -> Option<String> {
+    (number("ipv6/conf/all/forwarding")? == 0).then(|| "net.ipv6.conf.all.forwarding".to_owned())
 }
 
 /// Turns on IPv4 forwarding. Returns whether it was off before.

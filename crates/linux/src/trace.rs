@@ -4,11 +4,14 @@
 //! A 16-bit token marks the probes of one run: it is the identifier of the ICMP echoes, and the first of four source
 //! ports. Sockets belong to the network namespace of the thread that opens them.
 
+mod ipv6;
+
 use std::io::{self, ErrorKind, Read as _};
 use std::mem::MaybeUninit;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use socket2::{Domain, Protocol, SockFilter, Socket, Type};
+use wire::embedded_ipv4;
 use wire::ethernet::{MacAddr, checksum, ethertype, protocol};
 
 use crate::arp::packet_socket_address;
@@ -18,7 +21,7 @@ pub const TOKEN_MASK: u16 = !3;
 /// The most packets that are read from a socket at once.
 const READS_MAX: usize = 256;
 /// How much of a packet is recorded: the largest offset, and the headers.
-const HEAD_BYTES: usize = 255 + 42;
+const HEAD_BYTES: usize = 255 + ipv6::HEAD_BYTES;
 /// The ICMP type "destination unreachable", and its codes for a closed port or a firewall's refusal.
 const UNREACHABLE: u8 = 3;
 const REFUSALS: [u8; 5] = [2, 3, 9, 10, 13];
@@ -30,7 +33,7 @@ const SMALL_BYTES_MAX: u16 = 128;
 /// The type of a diagnostic probe packet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ProbeType {
-    /// An ARP request or reply.
+    /// An ARP request or reply, or their IPv6 counterparts.
     Arp,
     /// A small ICMP echo request or reply.
     Echo,
@@ -48,7 +51,7 @@ pub struct RecordedProbe {
     /// The type of the packet.
     pub probe: ProbeType,
     /// Its source address.
-    pub from: Ipv4Addr,
+    pub from: IpAddr,
     /// Its destination MAC address.
     pub to_mac: MacAddr,
 }
@@ -58,7 +61,7 @@ pub struct RecordedProbe {
 #[derive(Debug)]
 pub struct Recorder {
     socket: Socket,
-    ends: [Ipv4Addr; 2],
+    ends: [IpAddr; 2],
     token: u16,
     offset: usize,
 }
@@ -66,9 +69,14 @@ pub struct Recorder {
 impl Recorder {
     /// Starts to capture ARP and the probes marked with `token` between the addresses `ends`. The Ethernet header is
     /// expected after `offset` bytes. The kernel filters out all other traffic.
-    pub fn open(ends: [Ipv4Addr; 2], token: u16, offset: u8) -> io::Result<Self> {
+    pub fn open(ends: [IpAddr; 2], token: u16, offset: u8) -> io::Result<Self> {
         let socket = Socket::new(libc::AF_PACKET.into(), Type::RAW, None)?;
-        socket.attach_filter(&filter(ends, token, offset.into()))?;
+        let filter = if ends[0].is_ipv6() {
+            ipv6::filter
+        } else {
+            filter
+        };
+        socket.attach_filter(&filter(ends.map(embedded_ipv4), token, offset.into()))?;
         socket.set_nonblocking(true)?;
         socket.bind(&packet_socket_address(0, libc::ETH_P_ALL)?)?;
         Ok(Self {
@@ -88,28 +96,36 @@ impl Recorder {
             let (_, from) = self.socket.recv_from(buffer).ok()?;
             // SAFETY: the storage is large enough and aligned for any address, and that of a packet socket is a `sockaddr_ll`.
             let interface = unsafe { (*from.as_ptr().cast::<libc::sockaddr_ll>()).sll_ifindex };
-            Some(classify(
-                frame[self.offset..].first_chunk()?,
-                interface.cast_unsigned(),
-                self.ends,
-                self.token,
-            ))
+            let frame = &frame[self.offset..];
+            let found = if self.ends[0].is_ipv6() {
+                ipv6::classify(frame.first_chunk()?, self.ends, self.token)
+            } else {
+                classify(
+                    frame.first_chunk()?,
+                    embedded_ipv4(self.ends[0]),
+                    self.token,
+                )
+            };
+            let (interface, to_mac) = (interface.cast_unsigned(), MacAddr(*frame.first_chunk()?));
+            let found = found.filter(|(_, from)| self.ends.contains(from));
+            Some(found.map(|(probe, from)| RecordedProbe {
+                interface,
+                probe,
+                from,
+                to_mac,
+            }))
         };
         std::iter::from_fn(next).take(READS_MAX).flatten().collect()
     }
 }
 
-fn classify(
-    frame: &[u8; 42],
-    interface: u32,
-    ends: [Ipv4Addr; 2],
-    token: u16,
-) -> Option<RecordedProbe> {
+/// Returns the type and the source address of a probe from `source`, or of a reply.
+fn classify(frame: &[u8; 42], source: Ipv4Addr, token: u16) -> Option<(ProbeType, IpAddr)> {
     let half = |at: usize| u16::from_be_bytes([frame[at], frame[at + 1]]);
     let ip = |at: usize| Ipv4Addr::new(frame[at], frame[at + 1], frame[at + 2], frame[at + 3]);
     let (probe, from) = match (half(12), frame[23]) {
         // The destination's own request is not its reply.
-        (ethertype::ARP, _) if (half(20) == 1) != (ip(28) == ends[0]) => return None,
+        (ethertype::ARP, _) if (half(20) == 1) != (ip(28) == source) => return None,
         (ethertype::ARP, _) => (ProbeType::Arp, ip(28)),
         (_, protocol::ICMP) if half(38) != token => return None,
         (_, protocol::ICMP) if half(16) > SMALL_BYTES_MAX => (ProbeType::LargeEcho, ip(26)),
@@ -117,13 +133,7 @@ fn classify(
         _ if [34, 36].iter().any(|at| half(*at) & TOKEN_MASK == token) => (ProbeType::Port, ip(26)),
         _ => return None,
     };
-    let to_mac = MacAddr(*frame.first_chunk()?);
-    ends.contains(&from).then_some(RecordedProbe {
-        interface,
-        probe,
-        from,
-        to_mac,
-    })
+    Some((probe, from.into()))
 }
 
 fn load(size: u32, at: u32) -> SockFilter {
@@ -195,7 +205,7 @@ pub struct Replies {
 /// program's packets would.
 #[derive(Debug)]
 pub struct Prober {
-    ends: [Ipv4Addr; 2],
+    ends: [IpAddr; 2],
     token: u16,
     echoes: Socket,
     ports: Vec<Socket>,
@@ -204,15 +214,16 @@ pub struct Prober {
 
 impl Prober {
     /// Prepares to send probes marked with `token` from the first address of `ends` to the second.
-    pub fn open(ends: [Ipv4Addr; 2], token: u16) -> io::Result<Self> {
-        let echoes = Socket::new(
-            Domain::IPV4,
-            Type::RAW.nonblocking(),
-            Some(Protocol::ICMPV4),
-        )?;
-        let unreachable = [load(libc::BPF_B, 20), jump(UNREACHABLE.into(), 2, 0)];
+    pub fn open(ends: [IpAddr; 2], token: u16) -> io::Result<Self> {
+        // Only an IPv4 socket gets the IP header.
+        let (domain, protocol, header, unreachable) = match ends[0] {
+            IpAddr::V4(_) => (Domain::IPV4, Protocol::ICMPV4, 20, UNREACHABLE),
+            IpAddr::V6(_) => (Domain::IPV6, Protocol::ICMPV6, 0, ipv6::UNREACHABLE),
+        };
+        let echoes = Socket::new(domain, Type::RAW.nonblocking(), Some(protocol))?;
+        let unreachable = [load(libc::BPF_B, header), jump(unreachable.into(), 2, 0)];
         let echo = [
-            load(libc::BPF_H, 24),
+            load(libc::BPF_H, header + 4),
             jump(token.into(), 0, 1),
             keep(64),
             keep(0),
@@ -231,10 +242,16 @@ impl Prober {
     /// Sends two ICMP echo requests: one that fills this MTU, and then a small one. The large one goes first in case
     /// echoes are rate-limited. Send errors are ignored; such a probe is just never captured.
     pub fn send_echoes(&self, mtu_bytes: usize) {
-        for bytes in [mtu_bytes.clamp(576, 65_000) - 20, SMALL_BYTES] {
+        let (header_bytes, request) = if self.ends[0].is_ipv6() {
+            (40, ipv6::ECHO_REQUEST)
+        } else {
+            (20, 8)
+        };
+        for bytes in [mtu_bytes.clamp(576, 65_000) - header_bytes, SMALL_BYTES] {
             let mut echo = vec![0; bytes];
-            echo[0] = 8;
+            echo[0] = request;
             echo[4..6].copy_from_slice(&self.token.to_be_bytes());
+            // The kernel replaces it for IPv6.
             let check = checksum(&echo);
             echo[2..4].copy_from_slice(&check.to_be_bytes());
             let _ = self
@@ -247,7 +264,8 @@ impl Prober {
     /// four source ports.
     pub fn probe_port(&mut self, port: u16, is_udp: bool) -> io::Result<()> {
         let kind = if is_udp { Type::DGRAM } else { Type::STREAM };
-        let socket = Socket::new(Domain::IPV4, kind.nonblocking(), None)?;
+        let domain = Domain::for_address((self.ends[0], 0).into());
+        let socket = Socket::new(domain, kind.nonblocking(), None)?;
         let source = self.token | (self.ports.len() as u16 & !TOKEN_MASK);
         socket.bind(&SocketAddr::from((self.ends[0], source)).into())?;
         match socket.connect(&SocketAddr::from((self.ends[1], port)).into()) {
@@ -265,16 +283,23 @@ impl Prober {
     pub fn replies(&mut self) -> Replies {
         let mut head = [0; 64];
         for _ in 0..READS_MAX {
-            if (&self.echoes).read(&mut head).is_err() {
+            let Ok(bytes) = (&self.echoes).read(&mut head) else {
                 break;
-            }
+            };
+            let target = match self.ends[1] {
+                IpAddr::V4(target) => target.octets(),
+                IpAddr::V6(target) => {
+                    ipv6::note_reply(&mut self.replies, (&head, bytes), target, self.token);
+                    continue;
+                }
+            };
             // TCP ignores most of these errors until its next attempt.
-            let is_ours = head[44..48] == self.ends[1].octets()
+            let is_ours = head[44..48] == target
                 && u16::from_be_bytes([head[48], head[49]]) & TOKEN_MASK == self.token;
             if head[20] == UNREACHABLE && REFUSALS.contains(&head[21]) && is_ours {
                 self.replies.is_port_open.get_or_insert(false);
             }
-            if head[12..16] == self.ends[1].octets() && head[20] == 0 {
+            if head[12..16] == target && head[20] == 0 {
                 let is_large = u16::from_be_bytes([head[2], head[3]]) > SMALL_BYTES_MAX;
                 self.replies.large_echo |= is_large;
                 self.replies.echo = true;

@@ -3,7 +3,7 @@
 //! A response depends only on the zone, the query, its transport and random bits. Queries outside the zone are
 //! forwarded by [`upstream`](crate::upstream).
 
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, Ipv6Addr};
 
 use rand::SeedableRng;
 use rand::rngs::StdRng;
@@ -15,7 +15,7 @@ use crate::message::{
     DATAGRAM_BYTES_MAX, Query, QueryError, QueryType, Reply, ResponseCode, Transport, ZoneName,
     write_failure, write_query_error,
 };
-use crate::zone::{Zone, ZoneLookup, is_octet, reverse_address};
+use crate::zone::{Zone, ZoneLookup, is_octet, reverse_address, reverse_ipv6_address};
 
 /// The smallest size of an A record in bytes: a compressed name, type, class, TTL, length and address.
 const ADDRESS_BYTES: usize = 16;
@@ -27,9 +27,34 @@ pub struct Responder {
     rng: StdRng,
     reply: Vec<u8>,
     shuffled: Vec<Ipv4Addr>,
-    reverse: NameKey,
-    reverse_zone: ZoneName,
+    shuffled_ipv6: Vec<Ipv6Addr>,
+    reverse: ReverseZone,
+    reverse_ipv6: ReverseZone,
     root: ZoneName,
+}
+
+/// The zone of the reverse names of one address family.
+#[derive(Debug)]
+struct ReverseZone {
+    key: NameKey,
+    name: ZoneName,
+}
+
+impl ReverseZone {
+    fn new(name: &str) -> Self {
+        Self {
+            key: NameKey::from_text(name),
+            name: ZoneName::from_hostname(&Hostname::parse(name).expect("it is one")),
+        }
+    }
+
+    /// Completes the response to a query for the reverse name of an address.
+    fn finish(&self, reply: Reply<'_, '_>, name: Option<&Hostname>, kind: QueryType) {
+        match name {
+            Some(name) if kind == QueryType::Ptr => reply.finish_with_ptr(name),
+            Some(_) | None => reply.finish_empty(ResponseCode::NoError, &self.name),
+        }
+    }
 }
 
 /// What the DNS server must do with a received message, as decided by the [`Responder`].
@@ -57,6 +82,8 @@ enum Subject<'a> {
     },
     /// The reverse name of an IPv4 address.
     Address(Ipv4Addr),
+    /// The reverse name of the IPv6 address that exists for this IPv4 address.
+    Ipv6Address(Ipv4Addr),
     /// A name under `in-addr.arpa.` that is not an address.
     NoAddress,
     /// Any other name.
@@ -66,15 +93,14 @@ enum Subject<'a> {
 impl Responder {
     /// Creates a responder whose records have this TTL. The seed drives the shuffling of addresses.
     pub fn new(ttl_secs: u32, seed: [u8; 32]) -> Self {
-        let reverse = "in-addr.arpa.";
-        let reverse_zone = Hostname::parse(reverse).expect("it is one");
         Self {
             ttl_secs,
             rng: StdRng::from_seed(seed),
             reply: Vec::new(),
             shuffled: Vec::new(),
-            reverse: NameKey::from_text(reverse),
-            reverse_zone: ZoneName::from_hostname(&reverse_zone),
+            shuffled_ipv6: Vec::new(),
+            reverse: ReverseZone::new("in-addr.arpa."),
+            reverse_ipv6: ReverseZone::new("ip6.arpa."),
             root: ZoneName::root(),
         }
     }
@@ -102,7 +128,9 @@ impl Responder {
                 let is_known = || !matches!(zone.find(below), ZoneLookup::NxDomain);
                 is_whole || kind != QueryType::Delegation || is_known()
             }
-            Subject::Address(address) => zone.name_of(address).is_some(),
+            Subject::Address(address) | Subject::Ipv6Address(address) => {
+                zone.name_of(address).is_some()
+            }
             Subject::NoAddress => kind == QueryType::Ptr,
             Subject::Elsewhere => false,
         };
@@ -117,9 +145,21 @@ impl Responder {
                 } else {
                     &self.root
                 };
+                let most = limit / ADDRESS_BYTES + 1;
                 match (zone.find(below), kind) {
+                    (ZoneLookup::Addresses(addresses), QueryType::Aaaa) => {
+                        match shuffle_ipv6(
+                            zone,
+                            addresses,
+                            most,
+                            &mut self.shuffled_ipv6,
+                            &mut self.rng,
+                        ) {
+                            [] => reply.finish_empty(ResponseCode::NoError, own),
+                            chosen => reply.finish_with_ipv6_addresses(chosen),
+                        }
+                    }
                     (ZoneLookup::Addresses(addresses), QueryType::A) => {
-                        let most = limit / ADDRESS_BYTES + 1;
                         let chosen = shuffle(addresses, most, &mut self.shuffled, &mut self.rng);
                         reply.finish_with_addresses(chosen);
                     }
@@ -128,12 +168,12 @@ impl Responder {
                     (_, _) => reply.finish_empty(ResponseCode::NoError, own),
                 }
             }
-            Subject::Address(address) => match zone.name_of(address) {
-                Some(name) if kind == QueryType::Ptr => reply.finish_with_ptr(name),
-                Some(_) | None => reply.finish_empty(ResponseCode::NoError, &self.reverse_zone),
-            },
+            Subject::Address(address) => self.reverse.finish(reply, zone.name_of(address), kind),
+            Subject::Ipv6Address(address) => {
+                self.reverse_ipv6.finish(reply, zone.name_of(address), kind)
+            }
             Subject::NoAddress | Subject::Elsewhere => {
-                reply.finish_empty(ResponseCode::NxDomain, &self.reverse_zone);
+                reply.finish_empty(ResponseCode::NxDomain, &self.reverse.name);
             }
         }
         QueryAction::Reply(&self.reply)
@@ -152,13 +192,22 @@ impl Responder {
             let is_whole = true;
             return Subject::Name { below, is_whole };
         }
-        if let Some(below) = key.strip_prefix(self.reverse.as_bytes()) {
+        if let Some(below) = key.strip_prefix(self.reverse.key.as_bytes()) {
             return match reverse_address(below) {
                 Some(address) => Subject::Address(address),
                 // NXDOMAIN for `10.in-addr.arpa` would mean that nothing exists below it (RFC 8020).
                 None if Labels(below).all(is_octet) => Subject::Elsewhere,
                 None => Subject::NoAddress,
             };
+        }
+        if let Some(address) = key
+            .strip_prefix(self.reverse_ipv6.key.as_bytes())
+            .and_then(reverse_ipv6_address)
+        {
+            let ipv4 = wire::embedded_ipv4(address.into());
+            if zone.ipv6_address(ipv4) == Some(address) {
+                return Subject::Ipv6Address(ipv4);
+            }
         }
         // A single label is looked up in our domain, for resolvers that append no search domain.
         if Labels(key).count() == 1 {
@@ -184,6 +233,19 @@ fn shuffle<'a>(
     }
     shuffled.clear();
     shuffled.extend_from_slice(addresses);
+    shuffled.partial_shuffle(rng, most).0
+}
+
+/// Like [`shuffle`], for the IPv6 addresses that exist for these.
+fn shuffle_ipv6<'a>(
+    zone: &Zone,
+    addresses: &[Ipv4Addr],
+    most: usize,
+    shuffled: &'a mut Vec<Ipv6Addr>,
+    rng: &mut StdRng,
+) -> &'a [Ipv6Addr] {
+    shuffled.clear();
+    shuffled.extend(addresses.iter().filter_map(|it| zone.ipv6_address(*it)));
     shuffled.partial_shuffle(rng, most).0
 }
 

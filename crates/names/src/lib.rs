@@ -11,6 +11,7 @@ mod change;
 mod clock;
 mod hostname;
 mod key;
+mod marker;
 mod message;
 mod origin_table;
 mod output;
@@ -30,7 +31,7 @@ pub use registry::{
     ENTRIES_MAX, MeshView, NamesConfig, PEER_ENTRIES_MAX, Registry, UNREACHABLE_ENTRIES_MAX,
     encode_for_weft,
 };
-pub use request::{AddError, AddName, RemoveNames, RetainNames, SuspendNames};
+pub use request::{AddError, AddName, RemoveNames, RetainNames, SetIpv6Addresses, SuspendNames};
 pub use snapshot::{NamesCounts, NamesSnapshot, RegistryEntry};
 
 #[cfg(test)]

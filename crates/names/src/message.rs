@@ -4,14 +4,14 @@
 mod lookup;
 mod relay;
 
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, Ipv6Addr};
 
 use domain::base::iana::{ExtendedErrorCode, Opcode, OptRcode, OptionCode, Rcode, Rtype};
 use domain::base::message_builder::{AdditionalBuilder, AnswerBuilder, AuthorityBuilder};
 use domain::base::name::{Name, ToLabelIter};
 use domain::base::record::ComposeRecord;
 use domain::base::{Message, MessageBuilder, ParsedName, Question, StaticCompressor, Ttl};
-use domain::rdata::{A, Ptr, Soa};
+use domain::rdata::{A, Aaaa, Ptr, Soa};
 
 use crate::Hostname;
 use crate::key::NameKey;
@@ -60,6 +60,8 @@ struct Edns {
 pub(crate) enum QueryType {
     /// A: the IPv4 addresses of a name.
     A,
+    /// AAAA: the IPv6 addresses of a name.
+    Aaaa,
     /// PTR: the name of an address.
     Ptr,
     /// SOA: the start of authority of a zone.
@@ -162,6 +164,7 @@ impl<'a> Query<'a> {
     pub(crate) fn query_type(&self) -> QueryType {
         match self.question.qtype() {
             Rtype::A => QueryType::A,
+            Rtype::AAAA => QueryType::Aaaa,
             Rtype::PTR => QueryType::Ptr,
             Rtype::SOA => QueryType::Soa,
             Rtype::NS | Rtype::DS | Rtype::DNSKEY => QueryType::Delegation,
@@ -226,6 +229,14 @@ impl<'q, 't> Reply<'q, 't> {
         let mut records = addresses
             .iter()
             .map(|address| (owner, ttl, A::new(*address)));
+        let is_whole = records.all(|record| self.answers.push(record).is_ok());
+        self.finish(is_whole);
+    }
+
+    /// Like [`finish_with_addresses`](Self::finish_with_addresses), with AAAA records.
+    pub(crate) fn finish_with_ipv6_addresses(mut self, addresses: &[Ipv6Addr]) {
+        let (owner, ttl) = (self.query.question.qname(), self.ttl);
+        let mut records = addresses.iter().map(|it| (owner, ttl, Aaaa::new(*it)));
         let is_whole = records.all(|record| self.answers.push(record).is_ok());
         self.finish(is_whole);
     }

@@ -18,6 +18,7 @@ use std::time::Duration;
 
 use wire::digest::mix;
 
+use crate::marker::is_marker;
 use crate::{AddressRecord, Hostname, ZoneChange};
 
 /// A time in seconds since the local name registry was created.
@@ -118,6 +119,16 @@ pub(crate) struct EntryState {
 /// The name entries of one origin, sorted by name, container and address.
 pub(crate) type Entries = BTreeMap<EntryKey, EntryState>;
 
+/// Returns the live IPv6 markers among one origin's entries. Their names sort last.
+pub(crate) fn markers_among(entries: &Entries) -> impl Iterator<Item = &EntryKey> {
+    let last = entries
+        .iter()
+        .rev()
+        .take_while(|(key, _)| key.hostname.folded().starts_with('~'));
+    last.filter(|(key, state)| state.revision.is_live() && is_marker(&key.hostname))
+        .map(|(key, _)| key)
+}
+
 /// All name entries that one peer has registered, including tombstones.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct OriginTable {
@@ -139,6 +150,11 @@ pub(crate) enum MergeOutcome {
 }
 
 impl OriginTable {
+    /// Returns the live IPv6 markers.
+    pub(crate) fn markers(&self) -> impl Iterator<Item = &EntryKey> {
+        markers_among(&self.entries)
+    }
+
     /// Returns the number of entries, including tombstones.
     pub(crate) fn len(&self) -> usize {
         self.entries.len()

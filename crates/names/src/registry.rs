@@ -9,6 +9,7 @@
 mod compare;
 mod gossip;
 mod handover;
+mod markers;
 mod restarts;
 mod suspend;
 
@@ -22,6 +23,7 @@ use wire::PeerName;
 use wire::nameserver;
 
 use crate::clock::Clock;
+use crate::marker::is_marker;
 use crate::origin_table::{EntryKey, OriginTable, Revision, Secs};
 use crate::{
     AddError, AddName, Hostname, NamesCounts, NamesOutput, NamesSnapshot, RemoveNames, RetainNames,
@@ -128,6 +130,8 @@ pub struct Registry {
     manual: BTreeSet<Registration>,
     /// The names of each suspended container. They are not live in our table, so peers do not know them.
     suspended: BTreeMap<Arc<str>, BTreeSet<Registration>>,
+    /// Absent until the daemon has read its interfaces.
+    markers: Option<markers::Markers>,
     outputs: VecDeque<NamesOutput>,
     /// Whether it was logged lately that there is no more room.
     logged_full: bool,
@@ -194,6 +198,7 @@ impl Registry {
             changes: Vec::new(),
             manual: BTreeSet::new(),
             suspended: BTreeMap::new(),
+            markers: None,
             outputs: VecDeque::new(),
             logged_full: false,
         }
@@ -217,6 +222,9 @@ impl Registry {
                 "Ignoring registration {hostname} {address} {container} (not a subdomain of {domain})"
             ));
             return Err(AddError::OutsideDomain { hostname, domain });
+        }
+        if is_marker(&hostname) {
+            return Err(AddError::Reserved(hostname));
         }
         if container.len() > CONTAINER_BYTES_MAX {
             let limit = CONTAINER_BYTES_MAX;
@@ -250,7 +258,8 @@ impl Registry {
         ));
         self.remember(&key, is_manual);
         let tombstone = 0;
-        self.change_own(key, Revision { version, tombstone }, now);
+        self.change_own(key.clone(), Revision { version, tombstone }, now);
+        self.add_marker(&key, now);
         self.finish(now);
         Ok(())
     }
@@ -287,6 +296,7 @@ impl Registry {
         let live = self.tables[&self.us]
             .table
             .live()
+            .filter(|(key, _)| !is_marker(&key.hostname))
             .map(|(key, _)| registration(key));
         let suspended = self.suspended.get(&*which.container).into_iter().flatten();
         let is_outdated = |name: &Registration| {
@@ -441,14 +451,16 @@ impl Registry {
             domain: self.domain.clone(),
             tables: tables.collect(),
             skews: self.clock.skews(),
+            ipv6_prefix: self.markers.as_ref().and_then(|it| it.prefix),
         }
     }
 
     /// Returns counts for metrics.
     pub fn counts(&self) -> NamesCounts {
+        let names = |table: &OriginTable| table.live_count() - table.markers().count();
         NamesCounts {
-            own: self.tables[&self.us].table.live_count(),
-            live: self.seen().map(|(_, table)| table.live_count()).sum(),
+            own: names(&self.tables[&self.us].table),
+            live: self.seen().map(|(_, table)| names(table)).sum(),
         }
     }
 
@@ -483,8 +495,21 @@ impl Registry {
         Secs::try_from(secs).unwrap_or(Secs::MAX)
     }
 
-    /// Deletes our own live entries that match.
+    /// Deletes our own live names that match, and the markers that they leave behind. Returns the names.
     fn delete_own(&mut self, is_meant: impl Fn(&EntryKey) -> bool, now: Instant) -> Vec<EntryKey> {
+        let deleted = self.tombstone_own(|key| is_meant(key) && !is_marker(&key.hostname), now);
+        if !deleted.is_empty() {
+            self.update_markers(now);
+        }
+        deleted
+    }
+
+    /// Replaces our own live entries that match by tombstones.
+    fn tombstone_own(
+        &mut self,
+        is_meant: impl Fn(&EntryKey) -> bool,
+        now: Instant,
+    ) -> Vec<EntryKey> {
         let own = self.tables[&self.us].table.live();
         let meant = own.filter(|(key, _)| is_meant(key));
         let meant: Vec<_> = meant

@@ -1,6 +1,9 @@
 //! The requests that change this peer's entries in the replicated DNS name table, and the errors of a registration.
 
+use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
+
+use wire::Ipv6Prefix;
 
 use crate::Hostname;
 
@@ -52,6 +55,15 @@ pub struct SuspendNames {
     pub is_suspended: bool,
 }
 
+/// A request that says which of this peer's addresses get AAAA records. It replaces the previous one.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct SetIpv6Addresses {
+    /// The prefix of the containers' IPv6 addresses, if they have any.
+    pub prefix: Option<Ipv6Prefix>,
+    /// The IPv4 addresses whose derived IPv6 address is on an interface.
+    pub addresses: BTreeSet<Ipv4Addr>,
+}
+
 /// Why a name was not registered.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum AddError {
@@ -69,6 +81,9 @@ pub enum AddError {
         /// Our domain.
         domain: Hostname,
     },
+    /// The name is one of those that Weft uses itself.
+    #[error("{0} is reserved: names must not begin with '~ipv6.'")]
+    Reserved(Hostname),
     /// The container id is too long.
     #[error("the container's id has more than {limit} bytes")]
     LongContainer {

@@ -1,13 +1,15 @@
 //! Snapshots and counts of the registry, for the status and metrics.
 
-use std::net::Ipv4Addr;
+use std::collections::BTreeSet;
+use std::net::{Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 
-use wire::PeerName;
+use wire::{Ipv6Prefix, PeerName};
 
 use crate::Hostname;
 use crate::clock::ClockSkew;
-use crate::origin_table::Entries;
+use crate::marker::{is_marker, marker_name};
+use crate::origin_table::{Entries, markers_among};
 
 /// One entry of the replicated DNS name table: a name that a peer has registered for a container address, or the
 /// tombstone of a deleted one.
@@ -21,6 +23,8 @@ pub struct RegistryEntry {
     pub container: Arc<str>,
     /// The IPv4 address that the name resolves to.
     pub address: Ipv4Addr,
+    /// The IPv6 address that the name resolves to, if there is one.
+    pub ipv6_address: Option<Ipv6Addr>,
     /// The version, which grows with each change.
     pub version: u64,
     /// When the entry was deleted, in Unix seconds by the clock of the peer that registered it, or 0 if it is not
@@ -38,6 +42,7 @@ pub struct NamesSnapshot {
     pub(crate) tables: Vec<(PeerName, Arc<Entries>)>,
     /// The neighbours whose clocks are more than 900 s from ours.
     pub(crate) skews: Vec<ClockSkew>,
+    pub(crate) ipv6_prefix: Option<Ipv6Prefix>,
 }
 
 /// The numbers of registered DNS entries, without tombstones, for metrics.
@@ -61,16 +66,29 @@ impl NamesSnapshot {
     }
 
     /// Returns all entries of reachable peers, including unexpired tombstones, sorted by lower-case name, origin,
-    /// container and address.
+    /// container and address. IPv6 markers show only as the `ipv6_address` of other entries.
     pub fn entries(&self) -> Vec<RegistryEntry> {
+        let name = self
+            .ipv6_prefix
+            .and_then(|prefix| marker_name(prefix, &self.domain));
+        let markers = self
+            .tables
+            .iter()
+            .flat_map(|(_, entries)| markers_among(entries));
+        let markers = markers.filter(|it| Some(&it.hostname) == name.as_ref());
+        let marked = BTreeSet::from_iter(markers.map(|it| it.address));
+        let ipv6_address = |address| Some(self.ipv6_prefix?.address(*marked.get(&address)?));
         let tables = self.tables.iter();
         let all = tables.flat_map(|(origin, entries)| {
-            let told = entries.iter().filter(|(_, state)| !state.is_expired);
+            let told = entries
+                .iter()
+                .filter(|(key, state)| !state.is_expired && !is_marker(&key.hostname));
             told.map(|(key, state)| RegistryEntry {
                 hostname: key.hostname.clone(),
                 origin: *origin,
                 container: Arc::clone(&key.container),
                 address: key.address,
+                ipv6_address: ipv6_address(key.address),
                 version: state.revision.version,
                 tombstone: state.revision.tombstone,
             })

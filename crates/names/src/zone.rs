@@ -5,11 +5,14 @@
 //! it, in which case it exists without addresses (an empty non-terminal, RFC 8020).
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, Ipv6Addr};
 use std::ops::Bound;
 use std::sync::Arc;
 
+use wire::Ipv6Prefix;
+
 use crate::key::{Labels, NameKey};
+use crate::marker::{is_marker, marker_name};
 use crate::message::ZoneName;
 use crate::{AddressRecord, Hostname, ZoneChange};
 
@@ -26,6 +29,10 @@ pub struct Zone {
     /// How often an address has a name. Names of other domains are here too.
     names: BTreeMap<(Ipv4Addr, Option<Hostname>), u32>,
     record_count: usize,
+    /// The prefix of the IPv6 addresses, and the name of its markers.
+    ipv6: Option<(Ipv6Prefix, Hostname)>,
+    /// How many of those markers an address has.
+    marked: HashMap<Ipv4Addr, u32>,
 }
 
 /// The result of looking a name up in the zone.
@@ -51,7 +58,16 @@ impl Zone {
             order: BTreeSet::new(),
             names: BTreeMap::new(),
             record_count: 0,
+            ipv6: None,
+            marked: HashMap::new(),
         }
+    }
+
+    /// Makes an empty zone serve the IPv6 addresses with this prefix.
+    #[must_use]
+    pub fn with_ipv6_prefix(self, prefix: Option<Ipv6Prefix>) -> Self {
+        let ipv6 = prefix.and_then(|prefix| Some((prefix, marker_name(prefix, &self.domain)?)));
+        Self { ipv6, ..self }
     }
 
     /// Returns the zone's domain.
@@ -67,9 +83,35 @@ impl Zone {
     /// Applies an update from the registry. Removing a record that was never added changes nothing.
     pub fn apply(&mut self, change: ZoneChange) {
         match change {
+            ZoneChange::Added(live) if is_marker(&live.hostname) => self.mark(&live, 1),
+            ZoneChange::Removed(live) if is_marker(&live.hostname) => self.mark(&live, -1),
             ZoneChange::Added(live) => self.add(live),
             ZoneChange::Removed(live) => self.remove(live),
         }
+    }
+
+    fn mark(&mut self, marker: &AddressRecord, difference: i32) {
+        if self
+            .ipv6
+            .as_ref()
+            .is_some_and(|(_, name)| *name == marker.hostname)
+        {
+            let count = self
+                .marked
+                .remove(&marker.address)
+                .unwrap_or(0)
+                .saturating_add_signed(difference);
+            self.marked
+                .extend((count > 0).then_some((marker.address, count)));
+        }
+    }
+
+    /// Returns the IPv6 address that is derived from an address, if it exists.
+    pub(crate) fn ipv6_address(&self, address: Ipv4Addr) -> Option<Ipv6Addr> {
+        let (prefix, _) = self.ipv6.as_ref()?;
+        self.marked
+            .contains_key(&address)
+            .then(|| prefix.address(address))
     }
 
     fn add(&mut self, live: AddressRecord) {
@@ -159,6 +201,17 @@ pub(crate) fn reverse_address(below: &[u8]) -> Option<Ipv4Addr> {
         *octet = read_octet(label)?;
     }
     labels.next().is_none().then_some(octets.into())
+}
+
+/// Like [`reverse_address`], for a name without `ip6.arpa.`.
+pub(crate) fn reverse_ipv6_address(below: &[u8]) -> Option<Ipv6Addr> {
+    let (labels, rest) = below.as_chunks::<2>();
+    let digit = |bits: u128, &[length, digit]: &[u8; 2]| {
+        let value = char::from(digit).to_digit(16).filter(|_| length == 1)?;
+        Some(bits << 4 | u128::from(value))
+    };
+    let bits = labels.iter().try_fold(0, digit)?;
+    (labels.len() == 32 && rest.is_empty()).then(|| Ipv6Addr::from_bits(bits))
 }
 
 /// Returns whether a label is a decimal octet of an IPv4 address.

@@ -140,6 +140,8 @@ pub enum Command {
     RetainNames(names::RetainNames),
     /// See [`names::SuspendNames`].
     SuspendNames(names::SuspendNames),
+    /// See [`names::SetIpv6Addresses`].
+    SetIpv6Addresses(names::SetIpv6Addresses),
     /// See [`TestTunnel`].
     TestTunnel(LinkId),
     /// See [`Detour`].
@@ -418,6 +420,18 @@ impl Ask for names::SuspendNames {
 
     fn command(self) -> Command {
         Command::SuspendNames(self)
+    }
+
+    fn read(reply: Reply) -> Option<()> {
+        matches!(reply, Reply::Done).then_some(())
+    }
+}
+
+impl Ask for names::SetIpv6Addresses {
+    type Reply = ();
+
+    fn command(self) -> Command {
+        Command::SetIpv6Addresses(self)
     }
 
     fn read(reply: Reply) -> Option<()> {

@@ -5,7 +5,8 @@ use std::time::{Duration, Instant};
 use mesh::{ExtendedChannel, GossipContent, Mesh, MeshOutput};
 use names::{
     AddError, AddName, CAPABILITY, CHANNEL, MeshView, NamesConfig, NamesOutput, Registry,
-    RemoveNames, RetainNames, SuspendNames, WEFT_CHANNEL, ZoneChange, encode_for_weft,
+    RemoveNames, RetainNames, SetIpv6Addresses, SuspendNames, WEFT_CHANNEL, ZoneChange,
+    encode_for_weft,
 };
 use tracing::debug;
 use wire::handover::Reader;
@@ -79,6 +80,10 @@ impl Names {
 
     pub(crate) fn suspend(&mut self, which: &SuspendNames, now: Instant) {
         self.registry.suspend(which, now);
+    }
+
+    pub(crate) fn set_ipv6_addresses(&mut self, which: SetIpv6Addresses, now: Instant) {
+        self.registry.set_ipv6_addresses(which, now);
     }
 
     /// Notes what in the mesh the registry is to be told of.

@@ -387,6 +387,14 @@ impl Node {
         self.now
     }
 
+    /// Changes the name table, unless DNS is off.
+    fn change_names(&mut self, change: impl FnOnce(&mut Names)) -> Reply {
+        if let Some(names) = &mut self.names {
+            change(names);
+        }
+        Reply::Done
+    }
+
     fn handle_command(&mut self, id: RequestId, command: Command, now: Instant) {
         let reply = match command {
             Command::Connect(Connect { peers, replace }) => {
@@ -435,18 +443,11 @@ impl Node {
                 let names = self.names.as_mut().ok_or(names::AddError::Disabled);
                 Some(Reply::Names(names.and_then(|names| names.add(add, now))))
             }
-            Command::RetainNames(which) => {
-                if let Some(names) = &mut self.names {
-                    names.retain(&which, now);
-                }
-                Some(Reply::Done)
+            Command::RetainNames(which) => Some(self.change_names(|it| it.retain(&which, now))),
+            Command::SetIpv6Addresses(which) => {
+                Some(self.change_names(|it| it.set_ipv6_addresses(which, now)))
             }
-            Command::SuspendNames(which) => {
-                if let Some(names) = &mut self.names {
-                    names.suspend(&which, now);
-                }
-                Some(Reply::Done)
-            }
+            Command::SuspendNames(which) => Some(self.change_names(|it| it.suspend(&which, now))),
             Command::RemoveNames(which) => {
                 let names = self.names.as_mut().ok_or(names::AddError::Disabled);
                 Some(Reply::Names(names.map(|names| names.remove(&which, now))))

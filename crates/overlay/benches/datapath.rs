@@ -67,7 +67,6 @@ fn super_frames(criterion: &mut Criterion) {
     let limits = TunnelLimits {
         mtu_bytes: 1388,
         may_be_fragmented: true,
-        routers_fragment: true,
     };
     let mut hosts = [1, 2, 3].map(|n| Host::wireguard(n, limits));
     bench_super_frame(criterion, "wireguard", &mut hosts);

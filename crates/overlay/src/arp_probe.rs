@@ -1,4 +1,4 @@
-//! ARP and path MTU probe: finds the owner of an IPv4 address in the overlay, the round-trip time and the path MTU,
+//! ARP and path MTU probe: finds the owner of an IP address in the overlay, the round-trip time and the path MTU,
 //! from a host without an address. It does no I/O; the daemon sends the frames on its bridge (docs/troubleshooting.md).
 //!
 //! ```text
@@ -11,9 +11,13 @@
 //! proxy ARP. *Seek* broadcasts it. *Narrow* precedes it with a don't-fragment packet, for which a tunnel with a smaller
 //! MTU returns an ICMP error; the packet is an echo reply, which its receiver drops. *Confirm* pads the probe to the
 //! size that caused no error.
+//!
+//! An IPv6 address is probed in the same steps, with the solicitations of duplicate address detection (RFC 4862).
+
+mod ipv6;
 
 use std::collections::VecDeque;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::time::{Duration, Instant};
 
 use wire::ethernet::{
@@ -59,12 +63,12 @@ enum Step {
     Done,
 }
 
-/// The state machine that probes one IPv4 address. Drain [`Self::poll_frame`] after each call, until
+/// The state machine that probes one address. Drain [`Self::poll_frame`] after each call, until
 /// [`Self::poll_timeout`] is `None`.
 #[derive(Debug)]
 pub struct ArpProbe {
     us: MacAddr,
-    address: Ipv4Addr,
+    address: IpAddr,
     mtu_bytes: usize,
     step: Step,
     /// Whether the MTU was lowered since the last request.
@@ -78,7 +82,7 @@ pub struct ArpProbe {
 
 impl ArpProbe {
     /// Starts probing `address` from an interface with this MAC address and MTU.
-    pub fn new(address: Ipv4Addr, us: MacAddr, mtu_bytes: usize, now: Instant) -> Self {
+    pub fn new(address: IpAddr, us: MacAddr, mtu_bytes: usize, now: Instant) -> Self {
         let mut probe = Self {
             us,
             address,
@@ -97,13 +101,22 @@ impl ArpProbe {
 
     /// Handles any received frame. Its first hundred bytes are enough.
     pub fn handle_frame(&mut self, frame: &[u8], now: Instant) {
-        let is_ours = EthernetView::new(frame).is_some_and(|view| view.destination() == self.us);
-        if !is_ours || self.step == Step::Done {
+        let Some(view) = EthernetView::new(frame).filter(|_| self.step != Step::Done) else {
             return;
-        }
-        if let Some(mac) = self.read_answer(frame) {
+        };
+        let (owner, reported_mtu) = match self.address {
+            IpAddr::V4(_) if view.destination() != self.us => return,
+            IpAddr::V4(address) => (read_answer(frame, address), read_complaint(frame, address)),
+            IpAddr::V6(address) => (
+                ipv6::read_advertisement(view, address),
+                ipv6::read_too_big(view, address),
+            ),
+        };
+        if let Some(mac) = owner.filter(|mac| !mac.is_group()) {
             self.handle_answer(mac, now);
-        } else if let Some(mtu_bytes) = self.read_complaint(frame) {
+        } else if let Some(mtu_bytes) =
+            reported_mtu.filter(|it| (MTU_MIN_BYTES..self.mtu_bytes).contains(it))
+        {
             self.mtu_bytes = mtu_bytes;
             self.is_narrowed = true;
         }
@@ -159,24 +172,37 @@ impl ArpProbe {
         (self.step, self.asked_at, self.is_narrowed) = (step, now, false);
         let to = self.owner.map_or(MacAddr::BROADCAST, |(mac, _)| mac);
         if step == Step::Narrow {
-            self.frames.push_back(self.whole_packet(to));
+            self.frames.push_back(match self.address {
+                IpAddr::V4(address) => self.whole_packet(to, address),
+                IpAddr::V6(address) => ipv6::whole_packet([self.us, to], address, self.mtu_bytes),
+            });
         }
+        let padded_bytes = if step == Step::Confirm {
+            self.mtu_bytes
+        } else {
+            0
+        };
+        self.frames.push_back(match self.address {
+            IpAddr::V4(address) => self.arp_probe(to, address, padded_bytes),
+            IpAddr::V6(address) => ipv6::solicitation([self.us, to], address, padded_bytes),
+        });
+    }
+
+    fn arp_probe(&self, to: MacAddr, address: Ipv4Addr, padded_bytes: usize) -> Vec<u8> {
         let mut probe = [&to.0[..], &self.us.0, &ARP, &[REQUEST], &self.us.0].concat();
         probe.resize(ETHERNET_BYTES + ARP_BYTES - 4, 0);
-        probe.extend(self.address.octets());
-        if step == Step::Confirm {
-            probe.resize(ETHERNET_BYTES + self.mtu_bytes, 0);
-        }
-        self.frames.push_back(probe);
+        probe.extend(address.octets());
+        probe.resize(ETHERNET_BYTES + padded_bytes.max(ARP_BYTES), 0);
+        probe
     }
 
     /// Builds a don't-fragment echo reply as large as the current MTU estimate.
-    fn whole_packet(&self, to: MacAddr) -> Vec<u8> {
+    fn whole_packet(&self, to: MacAddr, address: Ipv4Addr) -> Vec<u8> {
         let [high, low] = u16::try_from(self.mtu_bytes)
             .unwrap_or(u16::MAX)
             .to_be_bytes();
         let start = [0x45, 0, high, low, 0, 0, 0x40, 0, 64, protocol::ICMP, 0, 0];
-        let mut header = [&start[..], &DUMMY_SOURCE.octets(), &self.address.octets()].concat();
+        let mut header = [&start[..], &DUMMY_SOURCE.octets(), &address.octets()].concat();
         let check = checksum(&header);
         header[10..12].copy_from_slice(&check.to_be_bytes());
         // The checksum of an all-zero message.
@@ -185,29 +211,29 @@ impl ArpProbe {
         frame.resize(ETHERNET_BYTES + self.mtu_bytes, 0);
         frame
     }
+}
 
-    /// Returns the sender's MAC address if the frame is a reply to an ARP probe for the address.
-    fn read_answer(&self, frame: &[u8]) -> Option<MacAddr> {
-        let arp = frame
-            .get(12..)?
-            .strip_prefix(&ARP)?
-            .strip_prefix(&[REPLY])?;
-        let (mac, rest) = arp.split_first_chunk::<6>()?;
-        let is_to_nobody = rest.strip_prefix(&self.address.octets())?.get(6..10)? == [0; 4];
-        Some(MacAddr(*mac)).filter(|mac| is_to_nobody && !mac.is_group())
-    }
+/// Returns the sender's MAC address if the frame is a reply to an ARP probe for the address.
+fn read_answer(frame: &[u8], address: Ipv4Addr) -> Option<MacAddr> {
+    let arp = frame
+        .get(12..)?
+        .strip_prefix(&ARP)?
+        .strip_prefix(&[REPLY])?;
+    let (mac, rest) = arp.split_first_chunk::<6>()?;
+    let is_to_nobody = rest.strip_prefix(&address.octets())?.get(6..10)? == [0; 4];
+    is_to_nobody.then_some(MacAddr(*mac))
+}
 
-    /// Returns the MTU in a "fragmentation needed" error for our packet, if it is valid and below the current estimate.
-    fn read_complaint(&self, frame: &[u8]) -> Option<usize> {
-        let packet = EthernetView::new(frame)?.ipv4()?;
-        let is_ours = packet.protocol() == protocol::ICMP && packet.destination() == DUMMY_SOURCE;
-        let ([3, 4, _, _, _, _, high, low], quoted) = packet.payload().split_first_chunk()? else {
-            return None;
-        };
-        let is_ours = is_ours && quoted.get(16..IPV4_HEADER_BYTES)? == self.address.octets();
-        let mtu_bytes = usize::from(u16::from_be_bytes([*high, *low]));
-        (is_ours && (MTU_MIN_BYTES..self.mtu_bytes).contains(&mtu_bytes)).then_some(mtu_bytes)
-    }
+/// Returns the MTU in a "fragmentation needed" error for our packet.
+fn read_complaint(frame: &[u8], address: Ipv4Addr) -> Option<usize> {
+    let packet = EthernetView::new(frame)?.ipv4()?;
+    let is_ours = packet.protocol() == protocol::ICMP && packet.destination() == DUMMY_SOURCE;
+    let ([3, 4, _, _, _, _, high, low], quoted) = packet.payload().split_first_chunk()? else {
+        return None;
+    };
+    let is_ours = is_ours && quoted.get(16..IPV4_HEADER_BYTES)? == address.octets();
+    let mtu_bytes = usize::from(u16::from_be_bytes([*high, *low]));
+    is_ours.then_some(mtu_bytes)
 }
 
 #[cfg(test)]
@@ -247,13 +273,15 @@ mod tests {
     #[test]
     fn frames_that_are_cut_short_or_name_no_possible_mtu_change_nothing() {
         let now = base();
-        let mut probe = ArpProbe::new(ADDRESS, US, 1376, now);
-        let packet = probe.whole_packet(OWNER);
+        let mut probe = ArpProbe::new(ADDRESS.into(), US, 1376, now);
+        let packet = probe.whole_packet(OWNER, ADDRESS);
         for frame in [answer(), complaint(&packet, 67), complaint(&packet, 9000)] {
             for bytes in 0..frame.len() {
                 probe.handle_frame(&frame[..bytes], now);
             }
-            assert!(frame.len() == 42 || probe.read_complaint(&frame).is_none());
+            if frame.len() > 42 {
+                probe.handle_frame(&frame, now);
+            }
         }
         assert_eq!((probe.result(), probe.mtu_bytes), (None, 1376));
     }
@@ -267,7 +295,7 @@ mod tests {
     fn probe(tunnels: &[usize], owner_bytes: usize) -> (Option<ArpProbeResult>, Duration) {
         let start = base();
         let mut now = start;
-        let mut probe = ArpProbe::new(ADDRESS, US, 1376, now);
+        let mut probe = ArpProbe::new(ADDRESS.into(), US, 1376, now);
         while let Some(due) = probe.poll_timeout() {
             let back = |frame: Vec<u8>| {
                 let bytes = frame.len() - ETHERNET_BYTES;

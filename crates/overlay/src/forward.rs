@@ -299,7 +299,6 @@ fn hop(
         limits: TunnelLimits {
             mtu_bytes: params.mtu_bytes,
             may_be_fragmented: params.fragments_arrive,
-            routers_fragment: path.is_some_and(|path| path.to.is_ipv4()),
         },
         marking: Marking::default(),
         path,

@@ -1,8 +1,8 @@
 //! The addresses that a runtime asks for: subnets of the network, and static addresses with or without a prefix length.
 
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 
-use wire::{Cidr, Ipv4Cidr};
+use wire::{Cidr, Ipv4Cidr, embedded_ipv4};
 
 use crate::input::quoted;
 
@@ -11,13 +11,14 @@ use crate::input::quoted;
 pub struct Addresses {
     /// None means the daemon's default subnet.
     pub(crate) subnets: Vec<Cidr>,
-    pub(crate) fixed: Vec<(Ipv4Addr, Option<u8>)>,
+    /// An IPv6 address stands for the IPv4 address at its end.
+    pub(crate) fixed: Vec<(IpAddr, Option<u8>)>,
 }
 
 impl Addresses {
     /// Adds a static address, with or without a prefix length.
     pub(crate) fn add_fixed(&mut self, text: &str) -> Result<(), String> {
-        let with_prefix = text.parse::<Ipv4Cidr>().ok();
+        let with_prefix = text.parse::<Cidr>().ok();
         let with_prefix = with_prefix.map(|cidr| (cidr.address(), Some(cidr.prefix_len())));
         let fixed = with_prefix.or_else(|| Some((text.parse().ok()?, None)));
         self.fixed.push(fixed.ok_or_else(|| {
@@ -40,8 +41,11 @@ impl Addresses {
         let known = Vec::from_iter(self.subnets.iter().chain(&default_subnet));
         let mut requested = Vec::new();
         for &(address, prefix) in &self.fixed {
-            let subnet = known.iter().find(|subnet| subnet.contains(address.into()));
-            let Some(prefix) = prefix.or_else(|| Some(subnet?.prefix_len())) else {
+            let subnet = known
+                .iter()
+                .find(|subnet| subnet.contains(embedded_ipv4(address).into()));
+            let leading_bits = if address.is_ipv6() { 96 } else { 0 };
+            let Some(prefix) = prefix.or_else(|| Some(leading_bits + subnet?.prefix_len())) else {
                 let known = Vec::from_iter(known.iter().map(ToString::to_string)).join(", ");
                 return Err(format!(
                     "address {address} is outside the network's subnets ({known}): use another, or give the network its subnet"
@@ -53,7 +57,7 @@ impl Addresses {
             !self
                 .fixed
                 .iter()
-                .any(|(it, _)| subnet.contains((*it).into()))
+                .any(|(it, _)| subnet.contains(embedded_ipv4(*it).into()))
         };
         let others = self.subnets.iter().filter(has_none);
         requested.extend(others.map(|subnet| format!("net:{subnet}")));
@@ -66,9 +70,14 @@ pub(crate) fn parse_subnet(text: &str) -> Option<Cidr> {
     Some(Cidr::from(text.parse::<Ipv4Cidr>().ok()?).network())
 }
 
+/// Returns whether an address, a gateway or a subnet is of IPv6.
+pub(crate) fn is_ipv6(text: &str) -> bool {
+    text.contains(':')
+}
+
 /// Returns whether a gateway is in the subnet of an address.
 pub(crate) fn is_on_link(gateway: &str, address: &str) -> bool {
-    matches!((parse_subnet(address), gateway.parse()), (Some(subnet), Ok(ip)) if subnet.contains(ip))
+    matches!((address.parse::<Cidr>(), gateway.parse()), (Ok(subnet), Ok(ip)) if subnet.contains(ip))
 }
 
 #[cfg(test)]

@@ -127,7 +127,7 @@ pub fn create(input: &[u8]) -> Result<Value, String> {
     let refusals = [
         (
             network.ipv6_enabled,
-            "--ipv6 is not supported: containers get IPv4 addresses only",
+            "--ipv6 is not supported: containers get IPv6 addresses if Weft is launched with --ipv6-prefix",
         ),
         (
             network.subnets.iter().any(|it| is_given(&it.gateway)),
@@ -240,7 +240,11 @@ impl Setup {
             .filter(|_| self.options.lists_resolver)
             .map(|dns| &dns.server);
         let subnet = |address: &String| {
-            let gateway = added.gateway.as_ref().filter(|it| is_on_link(it, address));
+            let gateway = added
+                .gateway
+                .iter()
+                .chain(&added.ipv6_gateway)
+                .find(|it| is_on_link(it, address));
             json!({"ipnet": address, "gateway": gateway})
         };
         let interfaces = added.interface.iter().map(|interface| {

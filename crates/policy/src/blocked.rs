@@ -1,7 +1,7 @@
 //! The packets that the rules drop and report: their log lines and their counts.
 
 use std::collections::BTreeMap;
-use std::net::{Ipv4Addr, SocketAddrV4};
+use std::net::{IpAddr, SocketAddr};
 
 use crate::local::LocalPod;
 use crate::object::Protocol;
@@ -36,9 +36,9 @@ pub enum Blocked {
         /// The protocol.
         protocol: Protocol,
         /// The source.
-        from: SocketAddrV4,
+        from: SocketAddr,
         /// The destination.
-        to: SocketAddrV4,
+        to: SocketAddr,
     },
     /// A frame that the pod at this bridge port may not send.
     Frame(String),
@@ -53,25 +53,17 @@ impl Blocked {
         let direction = Direction::BOTH
             .into_iter()
             .find(|it| isolated_prefix(*it) == prefix)?;
-        let header: &[u8; 20] = packet.first_chunk()?;
-        let transport = packet.get(usize::from(header[0] & 0xf) * 4..)?;
-        let protocol = match header[9] {
+        let (addresses, number, transport) = split(packet)?;
+        let protocol = match number {
             // Of SYN and ACK, only SYN is set.
             6 if transport.get(13)? & 0x12 == 0x02 => Protocol::Tcp,
             17 => Protocol::Udp,
             132 => Protocol::Sctp,
             _ => return None,
         };
-        let (addresses, ports) = (
-            header.as_chunks::<4>().0,
-            transport.first_chunk::<4>()?.as_chunks().0,
-        );
-        let [from, to] = [0, 1].map(|end| {
-            SocketAddrV4::new(
-                Ipv4Addr::from(addresses[3 + end]),
-                u16::from_be_bytes(ports[end]),
-            )
-        });
+        let ports = transport.first_chunk::<4>()?.as_chunks().0;
+        let [from, to] =
+            [0, 1].map(|end| SocketAddr::new(addresses[end], u16::from_be_bytes(ports[end])));
         Some(Self::Connection {
             direction,
             protocol,
@@ -111,7 +103,7 @@ impl Blocked {
             pod.interface
                 .addresses
                 .iter()
-                .any(|it| it.address() == *own.ip())
+                .any(|it| it.address() == wire::embedded_ipv4(own.ip()))
         };
         let Some(pod) = pods.find(has_address) else {
             return line;
@@ -132,6 +124,21 @@ impl Blocked {
             more.unwrap_or_default()
         )
     }
+}
+
+/// Returns a packet's source and destination, the protocol of its payload, and that payload.
+fn split(packet: &[u8]) -> Option<([IpAddr; 2], u8, &[u8])> {
+    if packet.first()? >> 4 == 6 {
+        let (header, payload) = packet.split_first_chunk::<40>()?;
+        let addresses = header[8..].as_chunks::<16>().0;
+        return Some(([0, 1].map(|end| addresses[end].into()), header[6], payload));
+    }
+    let header: &[u8; 20] = packet.first_chunk()?;
+    let (addresses, payload) = (
+        header.as_chunks::<4>().0,
+        packet.get(usize::from(header[0] & 0xf) * 4..)?,
+    );
+    Some(([3, 4].map(|at| addresses[at].into()), header[9], payload))
 }
 
 /// The number of blocked connections, by protocol and destination port. Ports beyond the limit count under `None`.

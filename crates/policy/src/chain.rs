@@ -1,14 +1,18 @@
 //! Translates one direction of a policy into a chain that accepts what it allows.
 
 use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
+use std::net::Ipv6Addr;
 use std::sync::Arc;
 
+use wire::{Ipv6Prefix, in_family};
+
 use crate::directory::Group;
-use crate::nodes::Bridges;
+use crate::nodes::{Bridges, NodeAddresses};
 use crate::object::NamedPort;
-use crate::ruleset::{Element, Elements, Name, name_of, quoted};
-use crate::spec::{Direction, Namespaces, Peers, PodPeer, Policy, Ports, Rule, merged};
+use crate::ruleset::{Element, Name, Set, SetKind, ipv6_name, name_of, quoted};
+use crate::spec::{
+    Addresses, Direction, Namespaces, Peers, PodPeer, Policy, Ports, Rule, merged, number_of,
+};
 
 /// A chain, and the sets that its rules name. Sets are named by their meaning, so policies share equal ones.
 #[derive(Debug)]
@@ -18,12 +22,22 @@ pub(crate) struct PolicyChain {
     /// The rule by which a pod's chain calls this one.
     pub(crate) call: String,
     pub(crate) groups: BTreeMap<Name, Arc<Group>>,
-    pub(crate) blocks: BTreeMap<Name, Elements>,
+    pub(crate) blocks: BTreeMap<Name, Set>,
+    /// With a prefix, the set of each group has an IPv6 twin.
+    pub(crate) prefix: Option<Ipv6Prefix>,
 }
+
+/// A condition of a rule: its text, and whether it is about IPv6, if it is about addresses.
+type Match = (String, Option<bool>);
 
 impl PolicyChain {
     /// Returns `None` if the policy allows nothing in this direction.
-    pub(crate) fn new(policy: &Policy, direction: Direction, bridges: &Bridges) -> Option<Self> {
+    pub(crate) fn new(
+        policy: &Policy,
+        direction: Direction,
+        bridges: &Bridges,
+        prefix: Option<Ipv6Prefix>,
+    ) -> Option<Self> {
         let name = name_of(&format!("{direction}_policy"), &policy.key);
         let mut chain = Self {
             call: format!("jump {name} comment {}", quoted(&policy.key)),
@@ -31,36 +45,46 @@ impl PolicyChain {
             rules: Arc::default(),
             groups: BTreeMap::new(),
             blocks: BTreeMap::new(),
+            prefix,
         };
         let mut rules = Vec::new();
         for rule in policy.rules(direction)? {
             let peers = match &rule.peers {
                 Some(peers) => chain.match_peers(peers, direction, bridges),
-                None => vec![String::new()],
+                None => vec![Match::default()],
             };
             if peers.is_empty() {
                 continue;
             }
-            let ports = rule.ports.iter().map(|ports| match ports {
-                Ports::All(protocol) => format!("meta l4proto {} ", protocol.keyword()),
-                Ports::Range(protocol, range) if range.len() == 1 => {
-                    format!("{} dport {} ", protocol.keyword(), range.start())
-                }
-                Ports::Range(protocol, range) => {
-                    format!(
-                        "{} dport {}-{} ",
-                        protocol.keyword(),
-                        range.start(),
-                        range.end()
-                    )
-                }
-                Ports::Named(port) => {
-                    let set = chain.add(destinations(policy, direction, rule, port));
-                    format!("ip daddr . {} dport @{set} ", port.protocol.keyword())
-                }
+            let ports = rule.ports.iter().flat_map(|ports| {
+                let text = match ports {
+                    Ports::All(protocol) => format!("meta l4proto {} ", protocol.keyword()),
+                    Ports::Range(protocol, range) if range.len() == 1 => {
+                        format!("{} dport {} ", protocol.keyword(), range.start())
+                    }
+                    Ports::Range(protocol, range) => {
+                        format!(
+                            "{} dport {}-{} ",
+                            protocol.keyword(),
+                            range.start(),
+                            range.end()
+                        )
+                    }
+                    Ports::Named(port) => {
+                        let group = destinations(policy, direction, rule, port);
+                        return chain.match_group(
+                            group,
+                            &format!("daddr . {} dport", port.protocol.keyword()),
+                        );
+                    }
+                };
+                vec![(text, None)]
             });
-            for port in ports.chain(rule.ports.is_empty().then(String::new)) {
-                rules.extend(peers.iter().map(|peer| format!("{port}{peer}accept")));
+            for (port, family) in ports.chain(rule.ports.is_empty().then(Match::default)) {
+                let peers = peers.iter().filter(|(_, other)| {
+                    family.zip(*other).is_none_or(|(one, other)| one == other)
+                });
+                rules.extend(peers.map(|(peer, _)| format!("{port}{peer}accept")));
             }
         }
         chain.rules = Arc::new(rules);
@@ -73,32 +97,64 @@ impl PolicyChain {
         peers: &Peers,
         direction: Direction,
         bridges: &Bridges,
-    ) -> Vec<String> {
-        let mut sets = Vec::new();
-        if !peers.pods.is_empty() {
-            let peers = Some(peers.pods.clone());
-            sets.push(self.add(Group { peers, port: None }));
-        }
-        if !peers.blocks.is_empty() {
-            let mut blocks = peers.blocks.clone();
-            if direction == Direction::Ingress {
-                let nodes = bridges.iter().filter(|(_, node)| peers.has_address(**node));
-                blocks.extend(nodes.map(|(bridge, _)| bridge.to_bits()..=bridge.to_bits()));
-                blocks = merged(blocks);
-            }
-            let name = name_of("blocks", &blocks);
-            let ranges = blocks.iter().map(|range| {
-                Element::Range(Ipv4Addr::from(*range.start()), Ipv4Addr::from(*range.end()))
-            });
-            self.blocks
-                .insert(Arc::clone(&name), Arc::new(ranges.collect()));
-            sets.push(name);
-        }
+    ) -> Vec<Match> {
         let field = match direction {
             Direction::Ingress => "saddr",
             Direction::Egress => "daddr",
         };
-        Vec::from_iter(sets.iter().map(|set| format!("ip {field} @{set} ")))
+        let mut matches = Vec::new();
+        if !peers.pods.is_empty() {
+            let peers = Some(peers.pods.clone());
+            matches = self.match_group(Group { peers, port: None }, field);
+        }
+        for prefix in [None].into_iter().chain(self.prefix.map(Some)) {
+            let is_ipv6 = prefix.is_some();
+            let mut blocks = peers.blocks(is_ipv6).to_vec();
+            if blocks.is_empty() {
+                continue;
+            }
+            if direction == Direction::Ingress {
+                let is_admitted = |node: &NodeAddresses| {
+                    node.of_family(is_ipv6)
+                        .is_some_and(|it| peers.has_address(it))
+                };
+                for (&bridge, _) in bridges.iter().filter(|(_, node)| is_admitted(node)) {
+                    let number = number_of(in_family(bridge, prefix));
+                    blocks.push(number..=number);
+                }
+                blocks = merged(blocks);
+            }
+            let name = self.add_blocks(&blocks, is_ipv6);
+            matches.push(lookup(field, &name, is_ipv6));
+        }
+        matches
+    }
+
+    /// Returns one match for each address family.
+    fn match_group(&mut self, group: Group, field: &str) -> Vec<Match> {
+        let name = self.add(group);
+        let ipv6 = self.prefix.map(|_| lookup(field, &ipv6_name(&name), true));
+        [lookup(field, &name, false)]
+            .into_iter()
+            .chain(ipv6)
+            .collect()
+    }
+
+    fn add_blocks(&mut self, blocks: &[Addresses], is_ipv6: bool) -> Name {
+        let ends = blocks.iter().map(|range| [*range.start(), *range.end()]);
+        let (name, kind, elements) = if is_ipv6 {
+            let ranges =
+                ends.map(|ends| Element::Ipv6Range(Arc::new(ends.map(Ipv6Addr::from_bits))));
+            ("blocks6", SetKind::Ipv6Ranges, ranges.collect())
+        } else {
+            let ranges = ends
+                .map(|[first, last]| Element::Range((first as u32).into(), (last as u32).into()));
+            ("blocks", SetKind::Ranges, ranges.collect())
+        };
+        let (name, elements) = (name_of(name, &blocks), Arc::new(elements));
+        self.blocks
+            .insert(Arc::clone(&name), Set { kind, elements });
+        name
     }
 
     fn add(&mut self, group: Group) -> Name {
@@ -115,6 +171,11 @@ impl PolicyChain {
     }
 }
 
+fn lookup(field: &str, set: &str, is_ipv6: bool) -> Match {
+    let family = if is_ipv6 { "ip6" } else { "ip" };
+    (format!("{family} {field} @{set} "), Some(is_ipv6))
+}
+
 /// Returns the pods to which a rule can allow connections, with their numbers for a named port.
 fn destinations(policy: &Policy, direction: Direction, rule: &Rule, port: &NamedPort) -> Group {
     let peers = match direction {
@@ -126,7 +187,7 @@ fn destinations(policy: &Policy, direction: Direction, rule: &Rule, port: &Named
             .into(),
         ),
         Direction::Egress => {
-            let peers = rule.peers.as_ref().filter(|peers| peers.blocks.is_empty());
+            let peers = rule.peers.as_ref().filter(|peers| !peers.has_blocks());
             peers.map(|peers| peers.pods.clone())
         }
     };

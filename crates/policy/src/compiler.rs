@@ -6,13 +6,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::sync::{Arc, OnceLock};
 
+use wire::Ipv6Prefix;
+
 use crate::chain::PolicyChain;
 use crate::directory::Directory;
 use crate::limits::{NODE_ELEMENTS_MAX, NODE_RULES_MAX, NODE_SETS_MAX};
 use crate::local::{Interface, LocalPod, PodName};
 use crate::nodes::{self, Bridges, NodeAddresses};
 use crate::object::{Labels, Pod};
-use crate::ruleset::{Chain, Name, Ruleset, Set, SetKind};
+use crate::ruleset::{Chain, Name, Ruleset, Set, Table, ipv6_name};
 use crate::settings::Settings;
 use crate::spec::{Direction, Policy};
 use crate::tables::Layout;
@@ -82,10 +84,15 @@ struct Entry {
 }
 
 impl Entry {
-    fn chain(&self, direction: Direction, bridges: &Bridges) -> Option<&PolicyChain> {
+    fn chain(
+        &self,
+        direction: Direction,
+        bridges: &Bridges,
+        prefix: Option<Ipv6Prefix>,
+    ) -> Option<&PolicyChain> {
         let chain = &self.chains[direction as usize];
         chain
-            .get_or_init(|| PolicyChain::new(&self.policy, direction, bridges))
+            .get_or_init(|| PolicyChain::new(&self.policy, direction, bridges, prefix))
             .as_ref()
     }
 }
@@ -164,7 +171,7 @@ impl Compiler {
     pub fn set_pod_among(&mut self, is_local: bool, key: &str, pod: Option<Arc<Pod>>) {
         let pods = &mut self.pods[usize::from(is_local)];
         if let Some(ByKey(old)) = pods.take(key)
-            && let Some(address) = old.address
+            && let Some(address) = old.address(self.settings.families)
         {
             let claims = self.claims.entry(address).or_default();
             claims.retain(|it| !Arc::ptr_eq(it, &old));
@@ -176,7 +183,7 @@ impl Compiler {
         let Some(pod) = pod.filter(|it| it.is_on(&self.settings.node) == is_local) else {
             return;
         };
-        if let Some(address) = pod.address {
+        if let Some(address) = pod.address(self.settings.families) {
             let claims = self.claims.entry(address);
             claims
                 .or_insert_with(|| Vec::with_capacity(1))
@@ -236,7 +243,7 @@ impl Compiler {
     /// an address before.
     pub fn has_run(&self, name: &PodName) -> Option<bool> {
         self.directory.labels_of(&name.namespace)?;
-        Some(self.named(name)?.address.is_some())
+        Some(self.named(name)?.address(self.settings.families).is_some())
     }
 
     /// Compiles the rules for these interfaces.
@@ -263,14 +270,15 @@ impl Compiler {
         });
         let pods = BTreeMap::from_iter(pods);
         let mut layout = Layout::new(&self.settings, has_bridge_netfilter);
-        let (demands, mut problems) = demands(&self.policies, &pods, &self.bridges);
+        let prefix = self.settings.families.prefix();
+        let (demands, mut problems) = demands(&self.policies, &pods, &self.bridges, prefix);
         let crowded_out = add_policies(&mut layout.ruleset, &mut self.directory, demands);
         for pod in pods.values() {
             layout.add_pod(pod, &pod.addresses_among(pods.values()), |direction| {
                 let keys = pod.isolation[&direction].iter();
                 let keys = keys.filter(|key| pod.is_known && !crowded_out.contains(*key));
-                let chains =
-                    keys.filter_map(|key| self.policies[key].chain(direction, &self.bridges));
+                let chains = keys
+                    .filter_map(|key| self.policies[key].chain(direction, &self.bridges, prefix));
                 chains.map(|chain| chain.call.clone()).collect()
             });
         }
@@ -445,6 +453,7 @@ fn demands<'a>(
     policies: &'a BTreeMap<String, Entry>,
     pods: &'a BTreeMap<String, LocalPod>,
     bridges: &Bridges,
+    prefix: Option<Ipv6Prefix>,
 ) -> (Vec<Demand<'a>>, BTreeMap<String, String>) {
     let mut calls = BTreeMap::<&str, [usize; 2]>::new();
     for (&direction, keys) in pods
@@ -471,7 +480,7 @@ fn demands<'a>(
         Demand {
             key,
             chains: called
-                .filter_map(|direction| entry.chain(direction, bridges))
+                .filter_map(|direction| entry.chain(direction, bridges, prefix))
                 .collect(),
             calls: calls.iter().sum(),
         }
@@ -508,7 +517,7 @@ fn add_policies(
                 chain
                     .blocks
                     .iter()
-                    .map(|(name, ranges)| (name, ranges.len())),
+                    .map(|(name, set)| (name, set.elements.len())),
             );
             sets.extend(
                 chain
@@ -540,21 +549,30 @@ fn add_policies(
             continue;
         }
         used = total;
-        for chain in demand.chains {
-            let rules = Arc::clone(&chain.rules);
-            table
-                .chains
-                .insert(Arc::clone(&chain.name), Chain { hook: None, rules });
-            for (name, elements) in &chain.blocks {
-                let (kind, elements) = (SetKind::Ranges, Arc::clone(elements));
-                table.sets.insert(Arc::clone(name), Set { kind, elements });
-            }
-            for (name, group) in &chain.groups {
-                let (kind, elements) = (group.kind(), directory.elements(name, group));
-                table.sets.insert(Arc::clone(name), Set { kind, elements });
-            }
-        }
+        demand
+            .chains
+            .iter()
+            .for_each(|chain| add_chain(table, directory, chain));
     }
     directory.retain(&counted, |name| table.sets.contains_key(name));
     crowded_out
+}
+
+/// Adds a policy's chain with its sets. The IPv6 twins do not count towards the limits.
+fn add_chain(table: &mut Table, directory: &mut Directory, chain: &PolicyChain) {
+    let rules = Arc::clone(&chain.rules);
+    table
+        .chains
+        .insert(Arc::clone(&chain.name), Chain { hook: None, rules });
+    table.sets.extend(chain.blocks.clone());
+    for (name, group) in &chain.groups {
+        let elements = directory.elements(name, group);
+        let twin = chain
+            .prefix
+            .map(|prefix| (ipv6_name(name), group.ipv6_kind(prefix)));
+        for (name, kind) in [(Arc::clone(name), group.kind())].into_iter().chain(twin) {
+            let elements = Arc::clone(&elements);
+            table.sets.insert(name, Set { kind, elements });
+        }
+    }
 }

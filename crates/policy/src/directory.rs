@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
+use wire::Ipv6Prefix;
+
 use crate::labels::PackedLabels;
 use crate::object::{Labels, NamedPort, Pod};
 use crate::ruleset::{Element, Elements, Name, SetKind};
@@ -22,6 +24,14 @@ impl Group {
         match self.port {
             Some(_) => SetKind::Services,
             None => SetKind::Addresses,
+        }
+    }
+
+    /// Returns the kind of its IPv6 twin.
+    pub(crate) const fn ipv6_kind(&self, prefix: Ipv6Prefix) -> SetKind {
+        match self.port {
+            Some(_) => SetKind::DerivedServices(prefix),
+            None => SetKind::DerivedAddresses(prefix),
         }
     }
 

@@ -1,12 +1,14 @@
 //! Says which policies allow or block a connection between any two pods or addresses of the cluster.
 
 use std::collections::BTreeSet;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::ops::RangeInclusive;
+
+use wire::{Ipv6Prefix, in_family};
 
 use crate::compiler::{Compiler, no_room};
 use crate::object::{NamedPort, Pod, Protocol};
-use crate::spec::{Direction, Peers, Policy, Ports, addresses_of};
+use crate::spec::{Direction, Peers, Policy, Ports};
 
 const PROTOCOLS: [Protocol; 3] = [Protocol::Tcp, Protocol::Udp, Protocol::Sctp];
 
@@ -33,7 +35,7 @@ pub struct Side {
     /// The Node, if the end is one.
     pub node: Option<String>,
     /// Its address.
-    pub address: Ipv4Addr,
+    pub address: IpAddr,
     /// The policies that isolate it.
     pub policies: Vec<Finding>,
 }
@@ -55,7 +57,7 @@ pub struct Finding {
 struct End<'a> {
     pod: Option<&'a Pod>,
     node: Option<&'a str>,
-    address: Ipv4Addr,
+    address: IpAddr,
 }
 
 /// Ports of one protocol, or of none of the three.
@@ -76,7 +78,8 @@ impl Compiler {
         to: &str,
         port: Option<&str>,
     ) -> Result<Explanation, String> {
-        let (from, to) = (self.end(from, more)?, self.end(to, more)?);
+        let prefix = self.prefix_for([from, to])?;
+        let (from, to) = (self.end(from, more, prefix)?, self.end(to, more, prefix)?);
         let port = port.map(|text| parse_port(text, to.pod)).transpose()?;
         let asked = match port {
             Some((protocol, number)) => vec![(Some(protocol), number..=number)],
@@ -101,23 +104,57 @@ impl Compiler {
         })
     }
 
-    fn end<'a>(&'a self, text: &str, more: &'a [Pod]) -> Result<End<'a>, String> {
-        if let Ok(address) = text.parse::<Ipv4Addr>() {
+    /// Returns the pods' IPv6 prefix if a connection between these ends uses IPv6.
+    fn prefix_for(&self, ends: [&str; 2]) -> Result<Option<Ipv6Prefix>, String> {
+        let families = self.settings().families;
+        let given = Vec::from_iter(ends.iter().filter_map(|it| it.parse::<IpAddr>().ok()));
+        match (
+            given.iter().any(IpAddr::is_ipv4),
+            given.iter().any(IpAddr::is_ipv6),
+            families.prefix(),
+        ) {
+            (true, true, _) => {
+                Err("one end is an IPv4 address, and the other an IPv6 address".to_owned())
+            }
+            (false, true, None) => {
+                Err("the pods have no IPv6 addresses: give an IPv4 address".to_owned())
+            }
+            (false, is_ipv6, prefix) if is_ipv6 || !families.has_ipv4() => Ok(prefix),
+            _ => Ok(None),
+        }
+    }
+
+    fn end<'a>(
+        &'a self,
+        text: &str,
+        more: &'a [Pod],
+        prefix: Option<Ipv6Prefix>,
+    ) -> Result<End<'a>, String> {
+        let families = self.settings().families;
+        if let Ok(address) = text.parse::<IpAddr>() {
+            let allocation = families.allocation_of(address);
             if address.is_multicast() {
                 return Err(
                     "policies do not decide about multicast: see 'weft status policy'".to_owned(),
                 );
             }
-            if self.own.get(&address) == Some(&None) {
+            if allocation.is_some_and(|it| self.own.get(&it) == Some(&None)) {
                 return Err(format!(
                     "the API server does not have the pod with the address {address}: see 'weft status policy'"
                 ));
             }
-            let pod = self.directory.holder_of(address).map(|pod| &**pod);
-            let pod = pod.or_else(|| more.iter().find(|it| it.address == Some(address)));
-            let of_node = self.bridges.get(&address).copied().unwrap_or(address);
+            let pod = allocation.and_then(|allocation| {
+                let known = self.directory.holder_of(allocation).map(|pod| &**pod);
+                known.or_else(|| {
+                    more.iter()
+                        .find(|it| it.address(families) == Some(allocation))
+                })
+            });
+            let of_bridge = allocation.and_then(|it| self.bridges.get(&it));
             let mut nodes = self.nodes.iter().filter(|_| pod.is_none());
-            let node = nodes.find(|(_, it)| it.address == Some(of_node));
+            let node = nodes.find(|(_, it)| {
+                Some(*it) == of_bridge || it.of_family(address.is_ipv6()) == Some(address)
+            });
             let node = node.map(|(name, _)| name.as_str());
             return Ok(End { pod, node, address });
         }
@@ -135,12 +172,15 @@ impl Compiler {
             .own
             .iter()
             .filter(|(_, holder)| holder.as_deref() == Some(pod));
-        let address = pod.address.or_else(|| Some(*own.next()?.0));
+        let address = pod.address(families).or_else(|| Some(*own.next()?.0));
         let address = address.or_else(|| self.reported_address(pod));
         Ok(End {
             pod: Some(pod),
             node: None,
-            address: address.ok_or_else(|| format!("the pod {key} has no address yet"))?,
+            address: in_family(
+                address.ok_or_else(|| format!("the pod {key} has no address yet"))?,
+                prefix,
+            ),
         })
     }
 
@@ -161,8 +201,8 @@ impl Compiler {
         });
         let (mut policies, mut open) = (Vec::new(), Vec::new());
         for policy in isolating {
-            let is_crowded_out =
-                self.own.contains_key(&own.address) && self.crowded_out.contains(&policy.key);
+            let is_crowded_out = self.own.contains_key(&wire::embedded_ipv4(own.address))
+                && self.crowded_out.contains(&policy.key);
             let problem = policy
                 .problem
                 .clone()
@@ -241,11 +281,22 @@ impl Compiler {
         let Some(node) = end.node.filter(|_| direction == Direction::Ingress) else {
             return peers.has_address(end.address) || end.pod.is_some_and(is_selected);
         };
-        let node = &self.nodes[node];
-        match node.bridge.and_then(|it| self.bridges.get_key_value(&it)) {
-            Some((bridge, address)) => peers.has_address(*bridge) || peers.has_address(*address),
+        let (node, range) = (&self.nodes[node], self.settings().range);
+        let prefix = self
+            .settings()
+            .families
+            .prefix()
+            .filter(|_| end.address.is_ipv6());
+        match node.bridge.filter(|it| self.bridges.contains_key(it)) {
+            Some(bridge) => {
+                let mut addresses = node
+                    .of_family(prefix.is_some())
+                    .into_iter()
+                    .chain([in_family(bridge, prefix)]);
+                addresses.any(|it| peers.has_address(it))
+            }
             // It connects from some address of the pod range.
-            None => peers.has_block_with(addresses_of(self.settings().range)),
+            None => peers.has_subnet(prefix.map_or_else(|| range.into(), |it| it.cidr(range))),
         }
     }
 }

@@ -2,19 +2,32 @@
 //! address in an `ipBlock`.
 
 use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 /// The addresses of a Node.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct NodeAddresses {
-    /// The address in its status.
+    /// The IPv4 address in its status.
     pub address: Option<Ipv4Addr>,
+    /// The IPv6 address in its status.
+    pub ipv6_address: Option<Ipv6Addr>,
     /// Its address in the pod network, if its daemon has published that.
     pub bridge: Option<Ipv4Addr>,
 }
 
-/// The address of a node's Node, by its address on the bridge.
-pub(crate) type Bridges = BTreeMap<Ipv4Addr, Ipv4Addr>;
+impl NodeAddresses {
+    /// Returns the address in its status that has this family.
+    pub(crate) fn of_family(&self, is_ipv6: bool) -> Option<IpAddr> {
+        if is_ipv6 {
+            self.ipv6_address.map(IpAddr::V6)
+        } else {
+            self.address.map(IpAddr::V4)
+        }
+    }
+}
+
+/// The addresses of a node's Node, by its address on the bridge.
+pub(crate) type Bridges = BTreeMap<Ipv4Addr, NodeAddresses>;
 
 /// Returns the bridge addresses that count as their Nodes. A Node can keep an address that it has lost, so none counts that
 /// two Nodes have, or that is not `is_free` of pods.
@@ -27,7 +40,10 @@ pub(crate) fn bridges(
         if let Some(bridge) = node.bridge.filter(|it| is_free(*it)) {
             all.entry(bridge)
                 .and_modify(|address| *address = None)
-                .or_insert(node.address);
+                .or_insert_with(|| {
+                    Some(node.clone())
+                        .filter(|it| it.address.is_some() || it.ipv6_address.is_some())
+                });
         }
     }
     let all = all.into_iter();

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use serde::Deserialize;
 use serde_json::Value;
+use wire::IpFamilies;
 
 use crate::labels::PackedLabels;
 
@@ -56,7 +57,8 @@ pub struct Pod {
     /// Where the namespace, the name and the UID end.
     ends: [u32; 3],
     pub(crate) labels: PackedLabels,
-    pub(crate) address: Option<Ipv4Addr>,
+    /// Its IPv4 address, or its IPv6 address if it has no other.
+    address: Option<IpAddr>,
     pub(crate) is_terminating: bool,
     pub(crate) named_ports: Box<[(NamedPort, u16)]>,
 }
@@ -91,9 +93,14 @@ impl Pod {
         self.names[self.ends[2] as usize..] == *node
     }
 
-    /// Returns its address, unless it is being deleted and may have lost that already.
-    pub fn lasting_address(&self) -> Option<Ipv4Addr> {
-        self.address.filter(|_| !self.is_terminating)
+    /// Returns its IPv4 address, or the one from which its IPv6 address is derived.
+    pub(crate) fn address(&self, families: IpFamilies) -> Option<Ipv4Addr> {
+        families.allocation_of(self.address?)
+    }
+
+    /// Returns that address, unless the pod is being deleted and may have lost it already.
+    pub fn lasting_address(&self, families: IpFamilies) -> Option<Ipv4Addr> {
+        self.address(families).filter(|_| !self.is_terminating)
     }
 
     /// Returns the pod as the API has it before its address is reported.
@@ -197,6 +204,14 @@ struct PodStatus {
     phase: String,
     #[serde(rename = "podIP")]
     ip: Option<String>,
+    #[serde(rename = "podIPs")]
+    ips: Option<Vec<PodIp>>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct PodIp {
+    ip: String,
 }
 
 impl PodObject {
@@ -230,11 +245,16 @@ impl PodObject {
             &spec.node_name,
         ];
         let end = |count: usize| parts[..count].iter().map(|it| it.len()).sum::<usize>() as u32;
+        let addresses = status
+            .ip
+            .into_iter()
+            .chain(status.ips.into_iter().flatten().map(|it| it.ip));
+        let addresses = addresses.filter_map(|text| text.parse::<IpAddr>().ok());
         Some(Pod {
             names: parts.concat().into(),
             ends: [end(1), end(3), end(4)],
             labels: metadata.labels.unwrap_or_default().into(),
-            address: status.ip.and_then(|ip| ip.parse().ok()),
+            address: addresses.min_by_key(IpAddr::is_ipv6),
             is_terminating: metadata.deletion_timestamp.is_some(),
             named_ports: named_ports.collect(),
         })

@@ -2,10 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Write as _};
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 
 use sha2::{Digest, Sha256};
+use wire::Ipv6Prefix;
 
 /// The name of both tables, in the families `inet` and `bridge`.
 pub const TABLE: &str = "weft_policy";
@@ -51,27 +52,49 @@ pub(crate) enum SetKind {
     Services,
     ChainsByAddress,
     ChainsByPort,
+    /// The IPv6 twin of a set of `Addresses`. It shares that set's elements, and has the addresses derived from them.
+    DerivedAddresses(Ipv6Prefix),
+    /// The same for `Services`.
+    DerivedServices(Ipv6Prefix),
+    Ipv6Ranges,
+    ChainsByIpv6Address,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Element {
     Address(Ipv4Addr),
     Range(Ipv4Addr, Ipv4Addr),
+    /// It is boxed, so that the other elements stay small.
+    Ipv6Range(Arc<[Ipv6Addr; 2]>),
     Service(Ipv4Addr, u16),
     /// A key of a verdict map, and its chain.
     Goto(Arc<(String, Name)>),
 }
 
-impl fmt::Display for Element {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+impl Element {
+    /// Returns its text in a set of this kind.
+    fn text(&self, kind: SetKind) -> String {
+        let shown = |address: &Ipv4Addr| -> IpAddr {
+            if let SetKind::DerivedAddresses(prefix) | SetKind::DerivedServices(prefix) = kind {
+                return prefix.address(*address).into();
+            }
+            (*address).into()
+        };
         match self {
-            Self::Address(address) => address.fmt(f),
-            Self::Range(first, last) if first == last => first.fmt(f),
-            Self::Range(first, last) => write!(f, "{first}-{last}"),
-            Self::Service(address, port) => write!(f, "{address} . {port}"),
-            Self::Goto(entry) => write!(f, "{} : goto {}", entry.0, entry.1),
+            Self::Address(address) => shown(address).to_string(),
+            Self::Range(first, last) if first == last => first.to_string(),
+            Self::Range(first, last) => format!("{first}-{last}"),
+            Self::Ipv6Range(ends) if ends[0] == ends[1] => plain(ends[0]),
+            Self::Ipv6Range(ends) => format!("{}-{}", plain(ends[0]), plain(ends[1])),
+            Self::Service(address, port) => format!("{} . {port}", shown(address)),
+            Self::Goto(entry) => format!("{} : goto {}", entry.0, entry.1),
         }
     }
+}
+
+/// Formats an address as eight groups. `nft` does not read every short form, such as that of an IPv4-mapped address.
+fn plain(address: Ipv6Addr) -> String {
+    address.segments().map(|it| format!("{it:x}")).join(":")
 }
 
 impl SetKind {
@@ -83,6 +106,10 @@ impl SetKind {
             Self::Services => ("set", "type ipv4_addr . inet_service;"),
             Self::ChainsByAddress => ("map", "type ipv4_addr : verdict;"),
             Self::ChainsByPort => ("map", "type ifname : verdict;"),
+            Self::DerivedAddresses(_) => ("set", "type ipv6_addr;"),
+            Self::DerivedServices(_) => ("set", "type ipv6_addr . inet_service;"),
+            Self::Ipv6Ranges => ("set", "type ipv6_addr; flags interval;"),
+            Self::ChainsByIpv6Address => ("map", "type ipv6_addr : verdict;"),
         }
     }
 }
@@ -167,7 +194,7 @@ impl Table {
             );
         }
         let none = Elements::default();
-        for (name, Set { elements, .. }) in &self.sets {
+        for (name, Set { kind, elements }) in &self.sets {
             let before = old.sets.get(name).map_or(&none, |set| &set.elements);
             if Arc::ptr_eq(elements, before) {
                 continue;
@@ -176,7 +203,7 @@ impl Table {
                 ("delete element", before, elements),
                 ("add element", elements, before),
             ] {
-                let list = Vec::from_iter(from.difference(to).map(Element::to_string));
+                let list = Vec::from_iter(from.difference(to).map(|it| it.text(*kind)));
                 if !list.is_empty() {
                     emit(command, format_args!("{name} {{ {} }}", list.join(", ")));
                 }
@@ -214,6 +241,11 @@ pub(crate) fn name_of(prefix: &str, content: &dyn fmt::Debug) -> Name {
     let hash = Sha256::digest(format!("{content:?}"));
     let bits = u128::from_be_bytes(std::array::from_fn(|index| hash[index]));
     format!("{prefix}_{bits:032x}").into()
+}
+
+/// Returns the name of a set's IPv6 twin.
+pub(crate) fn ipv6_name(name: &str) -> Name {
+    format!("{name}_6").into()
 }
 
 /// Returns text as a string of nftables, which has no escapes.

@@ -3,7 +3,7 @@
 use std::net::Ipv4Addr;
 use std::str::FromStr;
 
-use wire::Ipv4Cidr;
+use wire::{IpFamilies, Ipv4Cidr};
 
 use crate::object::Pod;
 use crate::spec::addresses_of;
@@ -17,6 +17,8 @@ pub struct Settings {
     pub bridge: String,
     /// The pods' address range.
     pub range: Ipv4Cidr,
+    /// The address families of the pods. The compiler knows a pod by its allocation, whichever it has.
+    pub families: IpFamilies,
     /// Whether isolated pods send and receive multicast.
     pub allows_multicast: bool,
     /// The pods that may use other addresses than their own.
@@ -26,7 +28,7 @@ pub struct Settings {
 impl Settings {
     /// Returns whether a pod can have this address.
     pub fn is_in_range(&self, address: Ipv4Addr) -> bool {
-        addresses_of(self.range).contains(&address.to_bits())
+        addresses_of(self.range).contains(&address.to_bits().into())
     }
 }
 

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::ops::RangeInclusive;
 
 use serde::Deserialize;
 use serde_json::Value;
-use wire::{Cidr, Ipv4Cidr};
+use wire::Cidr;
 
 use crate::labels::PackedLabels;
 use crate::limits::{BLOCKS_MAX, PORTS_MAX, SELECTORS_MAX};
@@ -66,9 +66,12 @@ pub(crate) struct Rule {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Peers {
     pub(crate) pods: BTreeSet<PodPeer>,
-    /// Ascending ranges of addresses that neither overlap nor touch.
-    pub(crate) blocks: Vec<RangeInclusive<u32>>,
+    /// For IPv4 and for IPv6, ascending ranges of addresses that neither overlap nor touch.
+    blocks: [Vec<Addresses>; 2],
 }
+
+/// A range of addresses of one family, as numbers.
+pub(crate) type Addresses = RangeInclusive<u128>;
 
 /// The selected pods of the selected namespaces.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -91,17 +94,33 @@ pub(crate) enum Ports {
 }
 
 impl Peers {
-    /// Returns whether one of the blocks contains all these addresses.
-    pub(crate) fn has_block_with(&self, addresses: RangeInclusive<u32>) -> bool {
-        let at = self.blocks.partition_point(|it| it.end() < addresses.end());
-        self.blocks
-            .get(at)
-            .is_some_and(|it| it.start() <= addresses.start())
+    pub(crate) fn blocks(&self, is_ipv6: bool) -> &[Addresses] {
+        &self.blocks[usize::from(is_ipv6)]
+    }
+
+    pub(crate) fn has_blocks(&self) -> bool {
+        self.blocks.iter().any(|it| !it.is_empty())
+    }
+
+    /// Returns whether one of the blocks contains a whole subnet.
+    pub(crate) fn has_subnet(&self, subnet: Cidr) -> bool {
+        self.has_block_with(subnet.is_ipv6(), &addresses_of(subnet))
     }
 
     /// Returns whether one of the blocks contains this address.
-    pub(crate) fn has_address(&self, address: Ipv4Addr) -> bool {
-        self.has_block_with(address.to_bits()..=address.to_bits())
+    pub(crate) fn has_address(&self, address: IpAddr) -> bool {
+        self.has_block_with(
+            address.is_ipv6(),
+            &(number_of(address)..=number_of(address)),
+        )
+    }
+
+    fn has_block_with(&self, is_ipv6: bool, addresses: &Addresses) -> bool {
+        let blocks = self.blocks(is_ipv6);
+        let at = blocks.partition_point(|it| it.end() < addresses.end());
+        blocks
+            .get(at)
+            .is_some_and(|it| it.start() <= addresses.start())
     }
 }
 
@@ -225,7 +244,7 @@ impl Policy {
     /// Returns whether it admits connections by an `ipBlock`.
     pub(crate) fn has_ingress_block(&self) -> bool {
         let mut peers = self.ingress.iter().flatten().flat_map(|rule| &rule.peers);
-        peers.any(|it| !it.blocks.is_empty())
+        peers.any(Peers::has_blocks)
     }
 
     pub(crate) fn isolates(&self, pod: &Pod, direction: Direction) -> bool {
@@ -293,7 +312,8 @@ fn parse_peers(specs: Vec<PeerSpec>, namespace: &str) -> Result<Peers, String> {
             return Err("a peer must have either selectors or an ipBlock".to_owned());
         }
         if let Some(block) = spec.ip_block {
-            peers.blocks.extend(block.parse()?);
+            let (is_ipv6, ranges) = block.parse()?;
+            peers.blocks[usize::from(is_ipv6)].extend(ranges);
             continue;
         }
         peers.pods.insert(PodPeer {
@@ -304,23 +324,29 @@ fn parse_peers(specs: Vec<PeerSpec>, namespace: &str) -> Result<Peers, String> {
             pods: checked(spec.pod_selector.unwrap_or_default())?,
         });
     }
-    peers.blocks = merged(peers.blocks);
+    peers.blocks = peers.blocks.map(merged);
     Ok(peers)
 }
 
 impl BlockSpec {
-    /// Returns its IPv4 addresses. Pods have no others, so an IPv6 block matches nothing.
-    fn parse(self) -> Result<Vec<RangeInclusive<u32>>, String> {
-        let parse = |text: &String| match text.parse::<Cidr>() {
-            Ok(cidr) => Ok(cidr.ipv4().map(addresses_of)),
-            Err(_) => Err(format!("{text:?} is not a valid CIDR")),
+    /// Returns whether it is of IPv6, and its addresses.
+    fn parse(self) -> Result<(bool, Vec<Addresses>), String> {
+        let parse = |text: &String| {
+            text.parse::<Cidr>()
+                .map_err(|_| format!("{text:?} is not a valid CIDR"))
         };
-        let holes = self.except.iter().flatten().map(parse);
-        let holes = holes.filter_map(Result::transpose);
-        let holes = merged(holes.collect::<Result<_, _>>()?);
-        let Some(whole) = parse(&self.cidr)? else {
-            return Ok(Vec::new());
-        };
+        let mut holes: Vec<Cidr> = self
+            .except
+            .iter()
+            .flatten()
+            .map(parse)
+            .collect::<Result<_, _>>()?;
+        let cidr = parse(&self.cidr)?;
+        holes.retain(|it| it.is_ipv6() == cidr.is_ipv6());
+        let (whole, holes) = (
+            addresses_of(cidr),
+            merged(holes.into_iter().map(addresses_of).collect()),
+        );
         let (mut ranges, mut next) = (Vec::new(), Some(*whole.start()));
         for hole in holes {
             let Some(start) = next else { break };
@@ -330,18 +356,33 @@ impl BlockSpec {
         }
         ranges.extend(next.map(|start| start..=*whole.end()));
         ranges.retain(|range| !range.is_empty());
-        Ok(ranges)
+        Ok((cidr.is_ipv6(), ranges))
     }
 }
 
 /// Returns the addresses of a subnet.
-pub(crate) fn addresses_of(cidr: Ipv4Cidr) -> RangeInclusive<u32> {
-    let hosts = u32::MAX.checked_shr(cidr.prefix_len().into()).unwrap_or(0);
-    let address = cidr.address().to_bits();
+pub(crate) fn addresses_of(cidr: impl Into<Cidr>) -> Addresses {
+    let cidr: Cidr = cidr.into();
+    let all = if cidr.is_ipv6() {
+        u128::MAX
+    } else {
+        u32::MAX.into()
+    };
+    let (address, hosts) = (
+        number_of(cidr.address()),
+        all.unbounded_shr(cidr.prefix_len().into()),
+    );
     address & !hosts..=address | hosts
 }
 
-pub(crate) fn merged(mut ranges: Vec<RangeInclusive<u32>>) -> Vec<RangeInclusive<u32>> {
+pub(crate) fn number_of(address: IpAddr) -> u128 {
+    match address {
+        IpAddr::V4(address) => address.to_bits().into(),
+        IpAddr::V6(address) => address.to_bits(),
+    }
+}
+
+pub(crate) fn merged(mut ranges: Vec<Addresses>) -> Vec<Addresses> {
     ranges.sort_by_key(|range| *range.start());
     ranges.dedup_by(|next, last| {
         let touches = *next.start() <= last.end().saturating_add(1);

@@ -1,14 +1,18 @@
 //! The layout of the two tables, and the chains of each pod (docs/internals/network-policy.md).
 
+mod ipv6;
+
 use std::collections::BTreeSet;
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 
-use wire::Cidr;
+use wire::{Cidr, Ipv6Prefix};
 
 use crate::blocked::{LOG_GROUP, PACKETS_PER_SECOND_MAX, forged_prefix, isolated_prefix};
 use crate::local::{Interface, LocalPod};
-use crate::ruleset::{Chain, Element, Name, Ruleset, Set, SetKind, Table, name_of, quoted};
+use crate::ruleset::{
+    Chain, Element, Name, Ruleset, Set, SetKind, Table, ipv6_name, name_of, quoted,
+};
 use crate::settings::Settings;
 use crate::spec::{Direction, addresses_of};
 
@@ -34,6 +38,7 @@ pub fn closed<'a>(
 pub(crate) struct Layout {
     pub(crate) ruleset: Ruleset,
     has_bridge_netfilter: bool,
+    prefix: Option<Ipv6Prefix>,
     /// The keys of each verdict map. A key must not have two chains.
     keys: BTreeSet<(String, String)>,
 }
@@ -49,12 +54,21 @@ impl Layout {
         };
         let multicast = format!("ip daddr 224.0.0.0/4 {verdict}");
         let to_many = ["ip daddr @broadcasts counter drop", ALL_HOSTS, &multicast];
-        inet.chain("to_many", None, &to_many);
+        let prefix = settings.families.prefix();
+        let to_many_ipv6 = Vec::from_iter(prefix.into_iter().flat_map(|_| ipv6::to_many(verdict)));
+        let rules = to_many.iter().map(|rule| ("ip", *rule));
+        let rules = rules.chain(to_many_ipv6.iter().map(|rule| ("ip6", rule.as_str())));
+        inet.chain("to_many", None, rules.clone().map(|(_, rule)| rule));
         bridge.chain(
             "to_many",
             None,
-            &to_many.map(|rule| format!("ether type ip {rule}")),
+            rules.map(|(family, rule)| format!("ether type {family} {rule}")),
         );
+        for direction in Direction::BOTH.into_iter().filter(|_| prefix.is_some()) {
+            let (kind, elements) = (SetKind::ChainsByIpv6Address, Arc::default());
+            inet.sets
+                .insert(ipv6_name(&direction.to_string()), Set { kind, elements });
+        }
         add_base_chains(&mut inet, &mut bridge, settings);
         for (table, maps, kind) in [
             (&mut inet, ["egress", "ingress"], SetKind::ChainsByAddress),
@@ -82,6 +96,7 @@ impl Layout {
         Self {
             ruleset: Ruleset { inet, bridge },
             has_bridge_netfilter,
+            prefix,
             keys: BTreeSet::new(),
         }
     }
@@ -98,15 +113,19 @@ impl Layout {
             port, addresses, ..
         } = &pod.interface;
         for cidr in addresses.iter().filter(|cidr| cidr.prefix_len() < 31) {
-            let broadcast = Element::Address(Ipv4Addr::from(*addresses_of(*cidr).end()));
+            let broadcast = Element::Address(Ipv4Addr::from(*addresses_of(*cidr).end() as u32));
             self.ruleset.inet.insert("broadcasts", broadcast.clone());
             self.ruleset.bridge.insert("broadcasts", broadcast);
         }
+        let derived = self
+            .prefix
+            .map(|prefix| Vec::from_iter(own.iter().map(|it| prefix.address(*it))));
+        let derived = derived.as_deref();
         let identity = (pod.interface.pod.as_ref().map(|it| &it.uid), port);
         let name = |prefix: &str| name_of(prefix, &identity);
         for &direction in pod.isolation.keys() {
             let chain = name(&format!("{direction}_pod"));
-            let rules = policy_rules(pod, own, direction, calls(direction));
+            let rules = policy_rules(pod, (own, derived), direction, calls(direction));
             self.ruleset.inet.own_chain(&chain, rules);
             for cidr in addresses {
                 self.map(
@@ -115,19 +134,29 @@ impl Layout {
                     cidr.address().to_string(),
                     &chain,
                 );
+                if let Some(address) = self.prefix.map(|it| it.address(cidr.address())) {
+                    self.map(
+                        false,
+                        &ipv6_name(&direction.to_string()),
+                        address.to_string(),
+                        &chain,
+                    );
+                }
             }
         }
         // Without br_netfilter, bridged packets would pass no policy.
         let (from, to) = if self.has_bridge_netfilter || pod.isolation.is_empty() {
             (
                 if pod.is_exempt {
-                    pod.is_isolated(Direction::Egress)
-                        .then(|| vec![format!("ether type ip6 {DROP}")])
+                    pod.is_isolated(Direction::Egress).then(|| match derived {
+                        Some(_) => ipv6::without_link_local_traffic(),
+                        None => vec![format!("ether type ip6 {DROP}")],
+                    })
                 } else {
-                    Some(sender_rules(pod, own))
+                    Some(sender_rules(pod, own, derived))
                 },
                 pod.is_isolated(Direction::Ingress)
-                    .then(|| receiver_rules(pod, own)),
+                    .then(|| receiver_rules(pod, own, derived)),
             )
         } else {
             (Some(vec![DROP.to_owned()]), Some(vec![DROP.to_owned()]))
@@ -153,46 +182,64 @@ impl Layout {
 /// Each direction has base chains of its own, because `accept` ends only one base chain.
 fn add_base_chains(inet: &mut Table, bridge: &mut Table, settings: &Settings) {
     let (name, range) = (&settings.bridge, Cidr::from(settings.range).network());
-    let forged = format!("iifname != \"{name}\" oifname \"{name}\" ip saddr {range} {DROP}");
-    let (egress, ingress) = ("ip saddr vmap @egress", "ip daddr vmap @ingress");
+    let forged = |family, range: Cidr| {
+        format!("iifname != \"{name}\" oifname \"{name}\" {family} saddr {range} {DROP}")
+    };
+    let ipv6_range = settings
+        .families
+        .prefix()
+        .map(|it| it.cidr(settings.range).network());
+    let forged = [forged("ip", range)]
+        .into_iter()
+        .chain(ipv6_range.map(|it| forged("ip6", it)));
+    // Returns the rules that lead new connections to the chains of their pods.
+    let dispatch = |condition: &str, field: &str, map: &str| {
+        let ipv4 = [
+            ESTABLISHED.to_owned(),
+            format!("{condition}ip {field} vmap @{map}"),
+        ];
+        let ipv6 = [
+            ipv6::NEIGHBOUR_DISCOVERY.to_owned(),
+            format!("{condition}ip6 {field} vmap @{}", ipv6_name(map)),
+        ];
+        ipv4.into_iter()
+            .chain(ipv6.into_iter().filter(|_| ipv6_range.is_some()))
+    };
+    let egress = || dispatch("", "saddr", "egress");
     inet.chain(
         "egress_forward",
         Some("forward priority -6"),
-        &[&forged, ESTABLISHED, egress],
+        forged.chain(egress()),
     );
     inet.chain(
         "ingress_forward",
         Some("forward priority -5"),
-        &[ESTABLISHED, ingress],
+        dispatch("", "daddr", "ingress"),
     );
     // IPVS sends the packets of Services through the output hook, with their sender's address.
-    let relayed = format!("oifname \"{name}\" fib saddr type != local {ingress}");
-    inet.chain(
-        "egress_output",
-        Some("output priority -6"),
-        &[ESTABLISHED, egress],
-    );
+    let relayed = format!("oifname \"{name}\" fib saddr type != local ");
+    inet.chain("egress_output", Some("output priority -6"), egress());
     inet.chain(
         "ingress_output",
         Some("output priority -5"),
-        &[ESTABLISHED, &relayed],
+        dispatch(&relayed, "daddr", "ingress"),
     );
     bridge.chain(
         "prerouting",
         Some("prerouting priority -300"),
-        &["iifname vmap @from_pod"],
+        ["iifname vmap @from_pod"],
     );
     bridge.chain(
         "postrouting",
         Some("postrouting priority 0"),
-        &["oifname vmap @to_pod"],
+        ["oifname vmap @to_pod"],
     );
 }
 
 /// Returns the rules for the new connections of an isolated pod.
 fn policy_rules(
     pod: &LocalPod,
-    addresses: &BTreeSet<Ipv4Addr>,
+    (addresses, derived): (&BTreeSet<Ipv4Addr>, Option<&[Ipv6Addr]>),
     direction: Direction,
     calls: Vec<String>,
 ) -> Vec<String> {
@@ -204,6 +251,12 @@ fn policy_rules(
     let itself = addresses
         .iter()
         .map(|address| format!("ip {other_end} {address} accept"));
+    let itself = itself.chain(
+        derived
+            .into_iter()
+            .flatten()
+            .map(|address| format!("ip6 {other_end} {address} accept")),
+    );
     let log = format!(
         "limit rate {PACKETS_PER_SECOND_MAX}/second burst {PACKETS_PER_SECOND_MAX} packets log prefix {} group {LOG_GROUP}",
         quoted(&isolated_prefix(direction))
@@ -217,7 +270,11 @@ fn policy_rules(
 }
 
 /// Returns the rules that let a pod send only with its own addresses. `ether type` does not match behind a VLAN tag.
-fn sender_rules(pod: &LocalPod, addresses: &BTreeSet<Ipv4Addr>) -> Vec<String> {
+fn sender_rules(
+    pod: &LocalPod,
+    addresses: &BTreeSet<Ipv4Addr>,
+    derived: Option<&[Ipv6Addr]>,
+) -> Vec<String> {
     let Interface { port, mac, .. } = &pod.interface;
     let own = |field: &str| mac.map(|mac| format!("{field} {mac} ")).unwrap_or_default();
     let (frame, arp) = (own("ether saddr"), own("arp saddr ether"));
@@ -233,7 +290,10 @@ fn sender_rules(pod: &LocalPod, addresses: &BTreeSet<Ipv4Addr>) -> Vec<String> {
     } else {
         "accept"
     };
-    rules.push(format!("{frame}ether type ip6 {verdict}"));
+    match derived {
+        Some(derived) => rules.extend(ipv6::sender_rules(pod, derived, &frame)),
+        None => rules.push(format!("{frame}ether type ip6 {verdict}")),
+    }
     rules.push(format!(
         "limit rate 1/minute burst 1 packets log prefix {} group {LOG_GROUP}",
         quoted(&forged_prefix(port))
@@ -243,11 +303,19 @@ fn sender_rules(pod: &LocalPod, addresses: &BTreeSet<Ipv4Addr>) -> Vec<String> {
 }
 
 /// Returns the rules that give a pod with ingress isolation only the packets that its policies have seen.
-fn receiver_rules(pod: &LocalPod, addresses: &BTreeSet<Ipv4Addr>) -> Vec<String> {
+fn receiver_rules(
+    pod: &LocalPod,
+    addresses: &BTreeSet<Ipv4Addr>,
+    derived: Option<&[Ipv6Addr]>,
+) -> Vec<String> {
     let own = addresses
         .iter()
         .map(|address| format!("ether type ip ip daddr {address} accept"));
-    let others = pod.is_exempt.then_some("ether type ip accept");
+    let own = own.chain(derived.into_iter().flat_map(ipv6::receiver_rules));
+    let others = ["ether type ip accept"]
+        .into_iter()
+        .chain(derived.map(|_| "ether type ip6 accept"));
+    let others = others.filter(|_| pod.is_exempt);
     let rest = ["ether type arp accept", "jump to_many"]
         .into_iter()
         .chain(others);
@@ -256,8 +324,13 @@ fn receiver_rules(pod: &LocalPod, addresses: &BTreeSet<Ipv4Addr>) -> Vec<String>
 }
 
 impl Table {
-    fn chain(&mut self, name: &str, hook: Option<&'static str>, rules: &[impl ToString]) {
-        let rules = Arc::new(rules.iter().map(ToString::to_string).collect());
+    fn chain(
+        &mut self,
+        name: &str,
+        hook: Option<&'static str>,
+        rules: impl IntoIterator<Item = impl ToString>,
+    ) {
+        let rules = Arc::new(rules.into_iter().map(|it| it.to_string()).collect());
         self.chains.insert(name.into(), Chain { hook, rules });
     }
 

@@ -28,6 +28,7 @@ struct Node {
 
 fn settings(node: &str) -> Settings {
     Settings {
+        families: wire::IpFamilies::Ipv4,
         node: node.to_owned(),
         bridge: "weave".to_owned(),
         range: "10.0.0.0/16".parse().unwrap(),

@@ -14,7 +14,7 @@ pub use catalogue::{Kind, Severity};
 const LISTED_MAX: usize = 3;
 
 /// The settings that must be the same on all hosts that have the feature.
-pub const MUST_MATCH: [&str; 3] = ["dns-domain", "ipalloc-range", "tunnel-range"];
+pub const MUST_MATCH: [&str; 4] = ["dns-domain", "ipalloc-range", "ipv6-prefix", "tunnel-range"];
 /// The value of a setting whose feature is turned off.
 pub const OFF: &str = "off";
 

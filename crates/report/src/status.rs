@@ -140,6 +140,9 @@ fn services(report: &Report) -> String {
         line(&mut text, "Status", &ipam.status);
         line(&mut text, "Range", &ipam.range);
         line(&mut text, "DefaultSubnet", &ipam.default_subnet);
+        if let Some(range) = &ipam.ipv6_range {
+            line(&mut text, "IPv6Range", range);
+        }
     }
     if let Some(dns) = &report.dns {
         text.push('\n');

@@ -252,6 +252,7 @@ impl<'a> Options<'a> {
             bridge: or(&flags.weave_bridge, DEFAULT_BRIDGE),
             docker_bridge: flags.docker_bridge.clone(),
             mtu_bytes: mtu(flags)?,
+            families: addresses::families(self.args, mtu(flags)?)?,
             fastdp: fastdp()? && !flags.no_fastdp && mtu(flags)? <= FASTDP_MTU_BYTES_MAX,
             kernel_wireguard: kernel_wireguard()?,
             keeps_clients: flags.no_masq_local,

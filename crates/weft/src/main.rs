@@ -131,6 +131,7 @@ fn run(client: Client, verb: Verb, given: &Given) -> Outcome {
         Verb::SetupCni(args) => plugin::install::setup_cni(&client, &args),
         Verb::Policy(args) => kubernetes::policy::explain(&client, &args),
         Verb::Kube(args) => kubernetes::kube(&client, &args),
+        Verb::Ipv6Prefix => attach::ipv6_prefix(&client),
         Verb::Prime => verbs::prime(&client),
         Verb::Rmpeer(args) => verbs::rmpeer(&client, &args),
         Verb::Wg(args) => wireguard::wg(&client, &args),

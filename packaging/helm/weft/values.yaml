@@ -16,6 +16,12 @@ namespaceOverride: ""
 # Nodes refuse a later change. The default is 10.32.0.0/12.
 ipRange: ""
 
+ipv6:
+  # Also gives the pods IPv6 addresses: this prefix followed by their IPv4 address. "weft ipv6-prefix" prints a random one.
+  prefix: ""
+  # Gives the pods no IPv4 addresses, for an IPv6-only cluster.
+  only: false
+
 # The MTU of the pod network, from 576 to 65535. 0 selects the default, 1376.
 mtu: 0
 

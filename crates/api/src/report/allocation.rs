@@ -19,6 +19,9 @@ pub struct Ipam {
     pub active_ips: u64,
     /// Where addresses are allocated by default.
     pub default_subnet: String,
+    /// The range of the derived IPv6 addresses, if containers get any.
+    #[serde(rename = "IPv6Range", default, skip_serializing_if = "Option::is_none")]
+    pub ipv6_range: Option<String>,
     /// The ring; `None` while there is none.
     pub entries: Option<Vec<RingEntry>>,
     /// Claims that wait.

@@ -36,6 +36,13 @@ pub struct DnsEntry {
     pub container_id: String,
     /// Its address.
     pub address: String,
+    /// Its IPv6 address, if it has one.
+    #[serde(
+        rename = "IPv6Address",
+        default,
+        skip_serializing_if = "Option::is_none"
+    )]
+    pub ipv6_address: Option<String>,
     /// How often it changed.
     pub version: u64,
     /// When it was deleted, Unix seconds; 0 if it lives.

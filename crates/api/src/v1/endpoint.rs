@@ -136,11 +136,14 @@ pub struct Endpoint {
     pub owner: String,
     /// Its veth pair, if it has one.
     pub interface: Option<Interface>,
-    /// Its addresses with their prefix lengths.
+    /// Its addresses with their prefix lengths, IPv4 first.
     pub addresses: Vec<String>,
     /// The gateway that it was given.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub gateway: Option<String>,
+    /// Its gateway for IPv6.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ipv6_gateway: Option<String>,
     /// The routes that it was given.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub routes: Vec<Route>,
@@ -180,7 +183,7 @@ pub struct Checked {
     pub endpoint: Endpoint,
     /// What is not as it should be.
     pub problems: Vec<String>,
-    /// The destinations and gateways of all IPv4 routes in its namespace.
+    /// The destinations and gateways of the routes in its namespace: for IPv6 only if it has such an address.
     #[serde(default)]
     pub routes: Vec<Route>,
     /// The `gateway` with which it was added.

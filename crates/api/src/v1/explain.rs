@@ -15,13 +15,16 @@ pub const PORTS_ROUTE: &str = "/v1/probe-ports";
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Request {
-    /// A DNS name, an IPv4 address, a container or namespace of this host, or `NAMESPACE/POD`.
+    /// A DNS name, an address, a container or namespace of this host, or `NAMESPACE/POD`.
     pub from: String,
     /// The same for the destination, which may also be a name or an address outside the network.
     pub to: String,
     /// The port to try; ICMP echo alone without one.
     #[serde(default)]
     pub port: Option<Port>,
+    /// Whether the probes use IPv6. They also do if either end is an IPv6 address.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub ipv6: bool,
 }
 
 /// A TCP or UDP port, written as `80/tcp`.

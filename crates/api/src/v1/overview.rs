@@ -44,4 +44,7 @@ pub struct Namespace {
     pub name: String,
     /// Its first address, if it has any.
     pub address: Option<std::net::IpAddr>,
+    /// The IPv6 address that is derived from that, if it has it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ipv6_address: Option<std::net::IpAddr>,
 }

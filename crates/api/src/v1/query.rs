@@ -2,7 +2,7 @@
 //! (docs/protocol/extensions.md).
 
 use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use serde::{Deserialize, Serialize};
 
@@ -25,8 +25,9 @@ pub enum Message {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Query {
-    /// Which of these two addresses are on that host. The reply is [`Located`].
-    Locate([Ipv4Addr; 2]),
+    /// Which of these two addresses are on that host. The reply is [`Located`]. A peer from before IPv6 ignores a query
+    /// with such addresses.
+    Locate([IpAddr; 2]),
     /// Its next hop to the peer of this name. The reply is a [`Hop`], or null without a route.
     Route(String),
     /// Probe the tunnel to the neighbour of this name. The reply is a [`ping::Tunnel`], or null without one.
@@ -76,9 +77,9 @@ pub struct PodAddress {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Flow {
     /// The source.
-    pub from: Ipv4Addr,
+    pub from: IpAddr,
     /// The destination.
-    pub to: Ipv4Addr,
+    pub to: IpAddr,
     /// The port that is tried besides ICMP echo.
     pub port: Option<Port>,
     /// The echo identifier, and the first of four source ports.
@@ -186,7 +187,7 @@ pub enum Place {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Packet {
-    /// The ARP exchange that the other probes cause.
+    /// The ARP exchange or neighbour discovery that the other probes cause.
     Arp,
     /// A small ICMP echo.
     Echo,

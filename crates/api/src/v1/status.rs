@@ -204,6 +204,9 @@ pub struct Ipam {
     pub range: String,
     /// Where addresses are allocated by default.
     pub default_subnet: String,
+    /// The range of the derived IPv6 addresses, if containers get any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ipv6_range: Option<String>,
     /// The number of addresses in use on this host.
     pub active_addresses: u64,
     /// The number of pending address requests.
@@ -258,6 +261,9 @@ pub struct DnsEntry {
     pub hostname: String,
     /// The address that the name resolves to.
     pub address: String,
+    /// The IPv6 address that it resolves to, if there is one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ipv6_address: Option<String>,
     /// The container that owns the record.
     pub container: String,
     /// Name of the peer that registered it.

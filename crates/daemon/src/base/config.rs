@@ -10,7 +10,7 @@ use ipam::Init;
 use ipam::address::Subnet;
 use mesh::Password;
 use names::Hostname;
-use wire::{Cidr, PeerName};
+use wire::{Cidr, IpFamilies, PeerName};
 
 pub use crate::base::admin_group::{AdminGroup, GroupError};
 
@@ -96,7 +96,7 @@ pub struct KubernetesOptions {
     /// The size of a new cluster, if the API server decides who creates the ring.
     pub founders: Option<kube::ring::Size>,
     /// The address of the Service `kubernetes`.
-    pub api_service: Option<wire::Ipv4Cidr>,
+    pub api_service: Option<Cidr>,
     /// Repairs the node's CNI files, and returns what is still wrong with them. It blocks.
     pub reconcile_cni: std::sync::Arc<dyn Fn() -> Vec<String> + Send + Sync>,
 }
@@ -204,6 +204,8 @@ pub struct DnsOptions {
     pub listen: Option<SocketAddr>,
     /// The TTL of responses, in seconds.
     pub ttl_secs: u32,
+    /// Whether the names of this host's containers get AAAA records.
+    pub has_aaaa: bool,
     /// The timeout for upstream resolvers.
     pub fallback_timeout: Duration,
     /// The file that lists the upstream resolvers.
@@ -284,6 +286,8 @@ pub struct HostOptions {
     pub docker_bridge: String,
     /// MTU of bridge and containers, bytes.
     pub mtu_bytes: u32,
+    /// The address families that containers get.
+    pub families: IpFamilies,
     /// Whether the fast datapath is enabled.
     pub fastdp: bool,
     /// Whether the fast datapath answers ARP requests and neighbour solicitations for known addresses locally.

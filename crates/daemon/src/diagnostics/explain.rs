@@ -11,8 +11,8 @@ use api::v1::query::{Flow, Hop, Located, Query, Recorded};
 use futures_util::future::join_all;
 use node::NodeStatus;
 use report::explain::{End, Evidence, Leg, Next, gateway, judge};
-use wire::PeerName;
 use wire::quote::printable;
+use wire::{IpFamilies, Ipv6Prefix, PeerName, in_family};
 
 use super::ping::Means;
 use super::responder::Responder;
@@ -37,6 +37,14 @@ pub(crate) enum ExplainError {
     Unknown(String),
     #[error("both ends have the address {0}")]
     Same(Ipv4Addr),
+    #[error(
+        "containers have no IPv6 addresses here: give IPv4 addresses, or launch with --ipv6-prefix"
+    )]
+    NoIpv6,
+    #[error(
+        "{0} is outside {1}: over IPv6, only paths between containers and exposed hosts can be explained"
+    )]
+    OutsidePrefix(Ipv6Addr, Ipv6Prefix),
     #[error(transparent)]
     Stopped(#[from] Stopped),
 }
@@ -51,6 +59,8 @@ struct Inquiry<'a> {
     node: NodeStatus,
     /// The peers that are lost or stopped.
     absent: Vec<(PeerName, Absence)>,
+    /// The prefix of the addresses to probe, if those are the derived IPv6 addresses.
+    prefix: Option<Ipv6Prefix>,
 }
 
 /// Where two addresses are.
@@ -89,6 +99,7 @@ pub(crate) async fn explain(
         means,
         node,
         absent,
+        prefix: prefix_for(request, means.endpoints.families().configured)?,
     };
     let (from, to) = tokio::join!(
         resolve(peers, means, &inquiry.node, &request.from),
@@ -111,7 +122,7 @@ pub(crate) async fn explain(
                 None => path,
             })
         }
-        Err(_) if inquiry.is_external_name(&request.to) => {
+        Err(_) if inquiry.prefix.is_none() && inquiry.is_external_name(&request.to) => {
             let source = inquiry.locate([from[0], Ipv4Addr::UNSPECIFIED]).await;
             let name = inquiry.test_name(&source, &request.to, Vec::new()).await;
             if name.addresses().is_empty() {
@@ -122,6 +133,27 @@ pub(crate) async fn explain(
         }
         Err(error) => Err(error),
     }
+}
+
+/// Returns the containers' IPv6 prefix if the probes are to use IPv6.
+fn prefix_for(request: &Request, families: IpFamilies) -> Result<Option<Ipv6Prefix>, ExplainError> {
+    let mut prefix = (request.ipv6 || !families.has_ipv4()).then(|| families.prefix());
+    for word in [&request.from, &request.to] {
+        if let Some(IpAddr::V6(address)) = parse_address(word) {
+            let own = families.prefix().ok_or(ExplainError::NoIpv6)?;
+            own.ipv4_address(address)
+                .ok_or(ExplainError::OutsidePrefix(address, own))?;
+            prefix = Some(Some(own));
+        }
+    }
+    prefix.map(|it| it.ok_or(ExplainError::NoIpv6)).transpose()
+}
+
+/// Parses an address with or without a prefix length.
+fn parse_address(word: &str) -> Option<IpAddr> {
+    word.parse()
+        .ok()
+        .or_else(|| Some(word.parse::<wire::Cidr>().ok()?.address()))
 }
 
 /// Chooses the two addresses with the longest common prefix, which are those in a common subnet. Neither list is empty.
@@ -136,6 +168,11 @@ fn pair(from: &[Ipv4Addr], to: &[Ipv4Addr]) -> Result<[Ipv4Addr; 2], ExplainErro
 }
 
 impl Inquiry<'_> {
+    /// Returns the addresses that are probed for these allocated ones.
+    fn in_family(&self, addresses: [Ipv4Addr; 2]) -> [IpAddr; 2] {
+        addresses.map(|it| in_family(it, self.prefix))
+    }
+
     /// Asks the peers which of them have these addresses.
     async fn locate(&self, addresses: [Ipv4Addr; 2]) -> Found {
         let Self { peers, node, .. } = self;
@@ -145,12 +182,9 @@ impl Inquiry<'_> {
             .chain([peers.us])
             .chain(expected.iter().flatten().map(|it| it.0))
             .collect();
-        let locate = |peer| async move {
-            (
-                peer,
-                peers.ask(peer, Query::Locate(addresses), TIMEOUT).await,
-            )
-        };
+        let actual = self.in_family(addresses);
+        let locate =
+            |peer| async move { (peer, peers.ask(peer, Query::Locate(actual), TIMEOUT).await) };
         let replies: Replies = join_all(asked.into_iter().map(locate))
             .await
             .into_iter()
@@ -159,7 +193,7 @@ impl Inquiry<'_> {
             end(
                 node,
                 &replies,
-                (index, addresses[index]),
+                (index, actual[index]),
                 expected[index].clone(),
             )
         });
@@ -205,12 +239,12 @@ impl Inquiry<'_> {
     }
 
     async fn path(&self, found: &Found, port: Option<Port>) -> Explanation {
-        let texts = found.addresses.map(|it| it.to_string());
+        let texts = self.in_family(found.addresses).map(|it| it.to_string());
         let policy = self
             .peers
             .status
             .explain_policy([&texts[0], &texts[1]], port.map(String::from));
-        match gateway::container_end(&found.ends) {
+        match gateway::container_end(&found.ends).filter(|_| self.prefix.is_none()) {
             None => {
                 let (evidence, policy) = tokio::join!(self.probe(found, port), policy);
                 judge(&Evidence { policy, ..evidence })
@@ -234,7 +268,7 @@ impl Inquiry<'_> {
         let Self {
             peers, means, node, ..
         } = self;
-        let ([from, to], [source, destination]) = (found.addresses, found.hosts);
+        let ([from, to], [source, destination]) = (self.in_family(found.addresses), found.hosts);
         let [mut first, mut second] = found.ends.clone();
         tokio::join!(
             confirm_absence(peers, means, from, &mut first),
@@ -275,16 +309,15 @@ async fn resolve(
     node: &NodeStatus,
     word: &str,
 ) -> Result<Vec<Ipv4Addr>, ExplainError> {
-    let with_prefix = || Some(word.parse::<wire::Cidr>().ok()?.ipv4()?.address());
-    if let Some(address) = word.parse().ok().or_else(with_prefix) {
-        return Ok(vec![address]);
+    if let Some(address) = parse_address(word) {
+        return Ok(vec![wire::embedded_ipv4(address)]);
     }
     let found = match means.addresses_of(word, node.names.clone()).await {
         None => peers
             .status
             .explain_policy([word; 2], None)
             .await
-            .and_then(|it| Some(vec![it.from.address.parse().ok()?])),
+            .and_then(|it| Some(vec![wire::embedded_ipv4(it.from.address.parse().ok()?)])),
         found => found,
     };
     let found = found
@@ -331,7 +364,7 @@ fn label(node: &NodeStatus, peer: PeerName, otherwise: &str) -> String {
 fn end(
     node: &NodeStatus,
     replies: &Replies,
-    (index, address): (usize, Ipv4Addr),
+    (index, address): (usize, IpAddr),
     expected: Option<(PeerName, String)>,
 ) -> (Option<PeerName>, End) {
     let located = replies
@@ -362,7 +395,7 @@ fn end(
 }
 
 /// An address that no container has may still be in use, as behind an attached bridge. ARP tells.
-async fn confirm_absence(peers: &Responder, means: &Means<'_>, address: Ipv4Addr, end: &mut End) {
+async fn confirm_absence(peers: &Responder, means: &Means<'_>, address: IpAddr, end: &mut End) {
     if end.is_absent {
         let found = tokio::time::timeout(TIMEOUT, means.find(address, peers.us)).await;
         end.is_absent = !matches!(found, Ok(Ok(Some(_))));

@@ -89,6 +89,7 @@ impl Kept {
             id: cut(&it.id, PATH_BYTES_MAX),
             name: cut(&it.name, PATH_BYTES_MAX),
             address: it.address,
+            ipv6_address: it.ipv6_address,
         });
         let namespaces = namespaces
             .take_while(|it| fits(size_of_val(it) + it.id.len() + it.name.len(), bytes_max))
@@ -302,6 +303,7 @@ mod tests {
     #[test]
     fn long_versions_and_many_namespaces_are_cut_and_displace_no_health_condition() {
         let namespace = Namespace {
+            ipv6_address: None,
             id: "i".repeat(1000),
             name: "n".repeat(1000),
             address: None,

@@ -17,7 +17,7 @@ use overlay::arp_probe::{self, ArpProbe, ArpProbeResult};
 use overlay::liveness::PROBE_TIMEOUT;
 use plane::Plane;
 use wire::quote::printable;
-use wire::{LinkId, PeerName};
+use wire::{LinkId, PeerName, in_family};
 
 use crate::base::clock;
 use crate::base::task;
@@ -45,7 +45,7 @@ pub(crate) enum PingError {
     /// The target, and the peers that it matches.
     #[error("{0} is ambiguous: it matches {1}")]
     Ambiguous(String, String),
-    /// The address is IPv6, so ARP cannot locate it.
+    /// The address is IPv6, and not one that containers get.
     #[error("no known peer has the address {0}, and containers can be pinged only by IPv4 address")]
     NotIpv4(IpAddr),
     /// The kernel returned an error.
@@ -93,20 +93,24 @@ impl Means<'_> {
                 }
             }
         }
+        let families = self.endpoints.families().configured;
+        let only_prefix = families.prefix().filter(|_| !families.has_ipv4());
         let address = match word.parse() {
             Err(_) if meant.is_empty() => self
                 .addresses_of(word, names)
                 .await
-                .and_then(|all| Some(IpAddr::V4(*all.first()?))),
+                .and_then(|all| Some(in_family(*all.first()?, only_prefix))),
             parsed => parsed.ok(),
         };
         let meant = Vec::from_iter(meant);
         let (peer, container) = match (&meant[..], address) {
             ([peer], _) => (*peer, None),
-            ([], Some(IpAddr::V4(address))) => match self.find(address, mesh.name).await? {
-                Some((peer, container)) => (peer, container),
-                None => return Ok(gone.unwrap_or_else(|| silence(address, &mesh))),
-            },
+            ([], Some(address)) if address.is_ipv4() || families.prefix().is_some() => {
+                match self.find(address, mesh.name).await? {
+                    Some((peer, container)) => (peer, container),
+                    None => return Ok(gone.unwrap_or_else(|| silence(address, &mesh))),
+                }
+            }
             ([], Some(address)) => return Err(PingError::NotIpv4(address)),
             ([], None) => return gone.ok_or_else(|| PingError::Unknown(printable(word))),
             (several, _) => {
@@ -221,19 +225,18 @@ impl Means<'_> {
             .ok()?
             .into_iter()
             .find(|endpoint| endpoint.netns_id == Some(netns))?;
-        Some(
-            endpoint
-                .addresses
-                .into_iter()
-                .filter_map(|cidr| Some(cidr.ipv4()?.address()))
-                .collect(),
-        )
+        let allocations = self
+            .endpoints
+            .families()
+            .configured
+            .allocations(&endpoint.addresses);
+        Some(allocations.iter().map(|cidr| cidr.address()).collect())
     }
 
     /// Returns the peer behind which an address is, and the container that has it, unless it is this host's own.
     pub(super) async fn find(
         &self,
-        address: Ipv4Addr,
+        address: IpAddr,
         us: PeerName,
     ) -> io::Result<Option<(PeerName, Option<Container>)>> {
         let (bridge, plane) = (self.bridge.to_owned(), Arc::clone(self.plane));
@@ -300,9 +303,12 @@ pub(super) async fn test_tunnel(
 }
 
 /// Runs an ARP and path MTU probe. Blocks until it is done.
-fn ask(bridge: &linux::netlink::Link, address: Ipv4Addr) -> io::Result<Option<ArpProbeResult>> {
+fn ask(bridge: &linux::netlink::Link, address: IpAddr) -> io::Result<Option<ArpProbeResult>> {
     let mac = bridge.mac.ok_or(io::ErrorKind::AddrNotAvailable)?;
-    let frames = FrameSockets::open(bridge.index, arp_probe::DUMMY_SOURCE)?;
+    let frames = FrameSockets::open(
+        bridge.index,
+        address.is_ipv4().then_some(arp_probe::DUMMY_SOURCE),
+    )?;
     let mut probe = ArpProbe::new(address, mac, bridge.mtu_bytes as usize, clock::now());
     while let Some(due) = probe.poll_timeout() {
         while let Some(frame) = probe.poll_frame() {
@@ -378,7 +384,7 @@ fn not_connected(text: &str, mesh: &MeshStatus) -> Ping {
 }
 
 /// Returns the result for an address that did not respond.
-fn silence(address: Ipv4Addr, mesh: &MeshStatus) -> Ping {
+fn silence(address: IpAddr, mesh: &MeshStatus) -> Ping {
     let mut targets = mesh.targets.iter();
     let why = if targets.any(|target| target.address.ip() == address) {
         "the peer at that address is not connected; 'status connections' shows why"

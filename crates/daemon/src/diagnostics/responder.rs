@@ -177,7 +177,7 @@ impl Responder {
     }
 
     /// Returns the interfaces on this host that have these addresses, and its health conditions if it has any of them.
-    async fn locate(&self, addresses: [std::net::Ipv4Addr; 2]) -> Option<Located> {
+    async fn locate(&self, addresses: [std::net::IpAddr; 2]) -> Option<Located> {
         let bridge = self.bridge.clone();
         let locate = move || traces::locate(&bridge, addresses);
         let interfaces = task::run_blocking(locate).await.ok()?;

@@ -5,7 +5,7 @@ pub(super) mod routes;
 
 use std::collections::BTreeSet;
 use std::io;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::time::Duration;
 
 use api::v1::query::{Flow, Interface, Packet, Place, Probed, Recorded, Route, Sighting};
@@ -32,7 +32,7 @@ struct Holder {
 }
 
 /// Returns the interfaces on the bridge that have each of two addresses, the bridge itself included.
-fn holders(bridge: &str, addresses: [Ipv4Addr; 2]) -> io::Result<[Vec<Holder>; 2]> {
+fn holders(bridge: &str, addresses: [IpAddr; 2]) -> io::Result<[Vec<Holder>; 2]> {
     let attachments = find_attachments(bridge).map_err(io::Error::other)?;
     let mut netlink = Netlink::open().map_err(io::Error::other)?;
     let exposed = netlink
@@ -70,13 +70,16 @@ fn holders(bridge: &str, addresses: [Ipv4Addr; 2]) -> io::Result<[Vec<Holder>; 2
 
 impl Holder {
     /// Returns the interface's index, and its description with the route to `other`.
-    fn describe(&self, other: Ipv4Addr) -> io::Result<(u32, Interface)> {
+    fn describe(&self, other: IpAddr) -> io::Result<(u32, Interface)> {
         let read = || {
             let mut netlink = Netlink::open()?;
             Ok::<_, linux::netlink::LinkError>((
                 netlink.require_link(&self.name)?,
-                netlink.egress_to(other.into())?,
-                routes::next_hop(&mut netlink, RouteQuery::to(other)).ok(),
+                netlink.egress_to(other)?,
+                match other {
+                    IpAddr::V4(other) => routes::next_hop(&mut netlink, RouteQuery::to(other)).ok(),
+                    IpAddr::V6(_) => None,
+                },
             ))
         };
         let (link, way, next_hop) = run_in(&self.netns, read)
@@ -86,7 +89,7 @@ impl Holder {
             _ if self.all.iter().any(|cidr| cidr.address() == other) => Route::Own,
             None => Route::Missing,
             Some(index) if index != link.index => Route::Elsewhere,
-            Some(_) if self.cidr.contains(other.into()) => Route::Direct,
+            Some(_) if self.cidr.contains(other) => Route::Direct,
             Some(_) => Route::Routed,
         };
         let interface = Interface {
@@ -104,7 +107,7 @@ impl Holder {
 }
 
 /// Describes the interfaces that have each of two addresses.
-pub(super) fn locate(bridge: &str, addresses: [Ipv4Addr; 2]) -> io::Result<[Vec<Interface>; 2]> {
+pub(super) fn locate(bridge: &str, addresses: [IpAddr; 2]) -> io::Result<[Vec<Interface>; 2]> {
     let found = holders(bridge, addresses)?;
     let describe = |end: usize| {
         found[end]
@@ -118,7 +121,7 @@ pub(super) fn locate(bridge: &str, addresses: [Ipv4Addr; 2]) -> io::Result<[Vec<
 /// The recording of a flow at one of its ends.
 #[derive(Debug)]
 pub(super) struct Recording {
-    to: Ipv4Addr,
+    to: IpAddr,
     container: (Recorder, u32),
     /// For plain frames, and for those that the eBPF programs pass to the daemon behind their metadata.
     host: [Recorder; 2],

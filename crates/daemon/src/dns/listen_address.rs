@@ -51,6 +51,7 @@ impl Open {
 /// Watches the bridge addresses and `resolv.conf`.
 pub(super) struct AddressWatcher {
     options: Arc<DnsOptions>,
+    ipv6_prefix: Option<wire::Ipv6Prefix>,
     /// The names of Docker's bridge and Weft's bridge.
     bridges: [String; 2],
     feed: Arc<Feed>,
@@ -70,6 +71,7 @@ impl AddressWatcher {
     pub(super) fn new(dns: &Dns, bridges: [String; 2], places: mpsc::Sender<StreamPlace>) -> Self {
         Self {
             options: Arc::clone(&dns.options),
+            ipv6_prefix: dns.ipv6_prefix,
             bridges,
             feed: Arc::clone(&dns.feed),
             places,
@@ -132,6 +134,7 @@ impl AddressWatcher {
                 let mut wanted = places(bridges);
                 let further = exposed.iter().filter(|it| !bridges.contains(&Some(**it)));
                 wanted.extend(further.map(|address| SocketAddr::from((*address, PORT))));
+                wanted.extend(self.ipv6_places());
                 wanted
             }
         };
@@ -180,6 +183,22 @@ impl AddressWatcher {
             shown.address = address.or(shown.address);
             shown.trouble = trouble;
         });
+    }
+
+    /// Returns the listen addresses that the bridge has from the containers' IPv6 prefix.
+    fn ipv6_places(&self) -> Vec<SocketAddr> {
+        let Some(prefix) = self.ipv6_prefix else {
+            return Vec::new();
+        };
+        let all = linux::expose::ipv6_addresses(&self.bridges[1])
+            .unwrap_or_default()
+            .into_iter();
+        let derived = all
+            .filter(|it| prefix.ipv4_cidr(*it).is_some())
+            .take(EXPOSED_MAX);
+        derived
+            .map(|it| SocketAddr::new(it.address(), PORT))
+            .collect()
     }
 
     fn listen(&mut self, sockets: Sockets) {

@@ -127,7 +127,7 @@ pub(super) fn start(
     tasks: &Tasks,
 ) -> io::Result<()> {
     let (feed, tally) = (Arc::clone(&dns.feed), Arc::clone(&dns.tally));
-    let shown = Arc::clone(&dns.shown);
+    let (shown, ipv6_prefix) = (Arc::clone(&dns.shown), dns.ipv6_prefix);
     let poll = epoll::create(epoll::CreateFlags::CLOEXEC)?;
     let bell = epoll::EventData::new_u64(Source::Bell.number());
     epoll::add(&poll, &*feed, bell, epoll::EventFlags::IN)?;
@@ -139,7 +139,7 @@ pub(super) fn start(
             seeds: [answers, questions],
         } = config;
         let server = Server {
-            zone: Zone::new(domain),
+            zone: Zone::new(domain).with_ipv6_prefix(ipv6_prefix),
             answerer: Responder::new(ttl_secs, answers),
             upstream: DnsForwarder::new(patience, questions),
             feed,

@@ -8,8 +8,8 @@ use ipam::address::{Subnet, SubnetError};
 use ipam::refusal::NoRing;
 use ipam::{Allocate, Ask, Claim, Free, List, Lookup, Order, Refusal, WaitPolicy};
 use report::health::Condition;
-use wire::Ipv4Cidr;
 use wire::cidr::ParseCidrError;
+use wire::{Cidr, Ipv4Cidr, Ipv6Prefix};
 
 use crate::base::clock;
 use crate::cluster::driver::{Handle, Stopped};
@@ -34,15 +34,29 @@ pub(crate) enum WantedError {
     /// Not a subnet.
     #[error(transparent)]
     Subnet(#[from] SubnetError),
+    /// An IPv6 address or subnet that no IPv4 one leads to.
+    #[error(
+        "invalid IPv6 address {0}: use an address in {1}, with 96 plus the prefix length of its IPv4 subnet"
+    )]
+    NotDerived(Cidr, Ipv6Prefix),
 }
 
 impl Wanted {
-    /// Parses `net:default`, `net:<cidr>`, `ip:<cidr>` or `<cidr>` (docs/protocol/cli-api.md 2).
-    pub(crate) fn parse(text: &str) -> Result<Self, WantedError> {
+    /// Parses `net:default`, `net:<cidr>`, `ip:<cidr>` or `<cidr>` (docs/protocol/cli-api.md 2). With a prefix, an IPv6
+    /// address or subnet stands for the IPv4 one from which it is derived.
+    pub(crate) fn parse(text: &str, prefix: Option<Ipv6Prefix>) -> Result<Self, WantedError> {
+        let in_ipv4 = |text: &str| match text.parse::<Cidr>().ok().filter(Cidr::is_ipv6).zip(prefix)
+        {
+            Some((cidr, prefix)) => prefix
+                .ipv4_cidr(cidr)
+                .map(|it| it.to_string())
+                .ok_or(WantedError::NotDerived(cidr, prefix)),
+            None => Ok(text.to_owned()),
+        };
         Ok(match text.strip_prefix("net:") {
             Some("default") => Self::In(None),
-            Some(subnet) => Self::In(Some(subnet.parse()?)),
-            None => Self::Exactly(text.strip_prefix("ip:").unwrap_or(text).parse()?),
+            Some(subnet) => Self::In(Some(in_ipv4(subnet)?.parse()?)),
+            None => Self::Exactly(in_ipv4(text.strip_prefix("ip:").unwrap_or(text))?.parse()?),
         })
     }
 }
@@ -344,7 +358,7 @@ mod tests {
             ("ip:10.2.1.1/24", Wanted::Exactly(cidr)),
             ("10.2.1.1/24", Wanted::Exactly(cidr)),
         ] {
-            assert_eq!(Wanted::parse(text), Ok(expected), "{text}");
+            assert_eq!(Wanted::parse(text, None), Ok(expected), "{text}");
         }
         for text in [
             "",
@@ -354,7 +368,7 @@ mod tests {
             "10.2.1.1",
             "fd00::1/64",
         ] {
-            assert!(Wanted::parse(text).is_err(), "{text}");
+            assert!(Wanted::parse(text, None).is_err(), "{text}");
         }
     }
 

@@ -6,12 +6,13 @@ use host::{EndpointId, Placement};
 use ipam::address::Subnet;
 use ipam::{Order, Refusal, WaitPolicy};
 use tokio::sync::Mutex;
-use wire::{Cidr, Ipv4Cidr};
+use wire::{Cidr, IpFamilies, Ipv4Cidr};
 
 use super::addresses::{AddressError, Owner, Wanted};
 use super::record::{Gateway, Record};
 use super::routing::Routing;
 use super::steps::Steps;
+use crate::base::task;
 
 /// The owner that holds an address for a moment, to find a free one for the host.
 const FINDER: &str = "weave:gateway";
@@ -20,6 +21,27 @@ impl Steps {
     /// Returns the routing of an endpoint, and warnings if it is incomplete. If this host is to be the gateway, it is
     /// exposed in the endpoint's subnet, and stays so.
     pub(super) async fn prepare_routing(
+        &self,
+        record: &Record,
+        allocated: &[Ipv4Cidr],
+        addresses: &[Cidr],
+    ) -> Result<(Routing, Vec<String>), AddressError> {
+        let allocated = IpFamilies::Ipv4.addresses(allocated);
+        let (routing, mut warnings) = self.prepare_ipv4_routing(record, &allocated).await?;
+        let routing = routing.for_addresses(record, addresses);
+        if routing.routes.iter().any(|it| it.destination.is_ipv6()) {
+            match task::run_blocking(linux::sysctl::enable_ipv6_forwarding).await {
+                Ok(true) => tracing::info!("set net.ipv6.conf.all.forwarding=1 to route for containers"),
+                Ok(false) => {}
+                Err(error) => warnings.push(format!(
+                    "the container cannot reach other networks over IPv6: set net.ipv6.conf.all.forwarding=1 on the host ({error})"
+                )),
+            }
+        }
+        Ok((routing, warnings))
+    }
+
+    async fn prepare_ipv4_routing(
         &self,
         record: &Record,
         addresses: &[Cidr],

@@ -71,7 +71,8 @@ impl GarbageCollector {
         });
         let released = released.flat_map(|holding| holding.cidrs);
         let released = Vec::from_iter(released.map(|cidr| cidr.address()));
-        task::run_blocking(move || forget_connections(&released)).await;
+        let prefix = self.steps.host.families.configured.prefix();
+        task::run_blocking(move || forget_connections(&released, prefix)).await;
         let living = living.iter().map(EndpointId::to_string).collect();
         Ok(self.steps.names.driver.ask(Running(living)).await?)
     }

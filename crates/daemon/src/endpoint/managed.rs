@@ -8,7 +8,7 @@ use host::{CNI, EndpointId, IfaliasTag, ManagedId, Placement, Pod};
 use linux::attachments::Attachment;
 use linux::namespace_watch::WatchedNetns;
 use linux::netlink::Route;
-use wire::{Cidr, Ipv4Cidr};
+use wire::{Cidr, IpFamilies, Ipv4Cidr};
 
 use super::addresses::AddressError;
 use super::operation::Operation;
@@ -35,7 +35,7 @@ pub(crate) struct Checked {
     pub(crate) allocated: Vec<Ipv4Cidr>,
     /// What is not as it should be.
     pub(crate) problems: Vec<String>,
-    /// All IPv4 routes in its namespace.
+    /// The routes in its namespace.
     pub(crate) routes: Vec<Route>,
     pub(crate) record: Record,
 }
@@ -95,7 +95,7 @@ impl Endpoints {
     /// Lists the endpoints that are missing from [`list`](Self::list), with their addresses: the host itself, and those
     /// added by [`add_addresses`](Self::add_addresses).
     pub(crate) async fn list_without_interface(&self) -> Result<Vec<Addressed>, HostError> {
-        let exposed = self.steps.host.call(|host| Ok(host.exposed())).await?;
+        let exposed = self.steps.host.call(|host| Ok(host.addresses())).await?;
         let mut all = vec![(EndpointId::Bridge, exposed, None)];
         self.steps.table.read(|table| {
             all.extend(table.entries().filter_map(|entry| {
@@ -162,8 +162,9 @@ impl Endpoints {
         .await?;
         let endpoint = attachment.map(Endpoint::from);
         let allocated = holding.as_ref().map_or(&[][..], |holding| &holding.cidrs);
+        let families = self.families().configured;
         let mut problems = match (&endpoint, &holding) {
-            (Some(endpoint), _) => problems_of(endpoint, name, allocated),
+            (Some(endpoint), _) => problems_of(endpoint, name, allocated, families),
             (None, _) if port.is_some() => vec![format!(
                 "interface {name} is not in its namespace, or the daemon cannot see that namespace"
             )],
@@ -188,11 +189,8 @@ impl Endpoints {
             let used = routes
                 .iter()
                 .filter(|route| route.gateway.iter().any(is_local));
-            if Routing::new(&record, &endpoint.addresses, &exposed)
-                .gateway
-                .is_none()
-                && used.count() > 0
-            {
+            let own = IpFamilies::Ipv4.addresses(&families.allocations(&endpoint.addresses));
+            if Routing::new(&record, &own, &exposed).gateway.is_none() && used.count() > 0 {
                 problems.push(
                     "the gateway is missing: this host has no address in the container's subnet"
                         .to_owned(),
@@ -263,13 +261,19 @@ impl Endpoints {
 }
 
 /// Returns what is wrong with an interface that should have this name and these addresses.
-fn problems_of(endpoint: &Endpoint, name: &str, allocated: &[Ipv4Cidr]) -> Vec<String> {
+fn problems_of(
+    endpoint: &Endpoint,
+    name: &str,
+    allocated: &[Ipv4Cidr],
+    families: IpFamilies,
+) -> Vec<String> {
+    let present = families.allocations(&endpoint.addresses);
     let down = (!endpoint.is_up).then(|| format!("interface {name} is down"));
     let renamed =
         (endpoint.interface.name != name).then(|| format!("interface {name} was renamed"));
     let lost = allocated
         .iter()
-        .filter(|cidr| !endpoint.addresses.contains(&Cidr::from(**cidr)))
+        .filter(|cidr| !present.contains(cidr))
         .map(|cidr| format!("interface {name} lacks the address {cidr}"));
     down.into_iter().chain(renamed).chain(lost).collect()
 }

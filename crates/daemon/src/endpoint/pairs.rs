@@ -142,6 +142,7 @@ impl Steps {
             mac,
             mtu_bytes: port.mtu_bytes,
             routes: Vec::new(),
+            given: Vec::new(),
             routing: Routing::default(),
         })
     }
@@ -182,6 +183,10 @@ impl Steps {
             let cidrs = cidrs.filter(|cidr| cidr.address() == user.address);
             let cidrs = Vec::from_iter(cidrs.filter_map(Cidr::ipv4));
             self.table.assign(id, &cidrs, Placement::Interface);
+        }
+        if self.host.families.configured.prefix().is_some() {
+            // The runtime has configured the interface by now.
+            self.table.catch_up().await;
         }
     }
 

@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 
 use host::{Allocation, TableEvent};
 use linux::attach_config::PORT_PREFIX;
-use wire::Cidr;
+use wire::{Cidr, IpFamilies};
 
 use super::gc::RUNTIME_TIMEOUT;
 use super::names::{Adding, NameOwner};
@@ -26,7 +26,10 @@ impl Endpoints {
             cidrs: holding.cidrs.into_iter().map(Cidr::from).collect(),
             ends_with_owner: holding.is_container,
         });
-        let observed = living.iter().map(|it| (it.tag.id(), it.addresses.clone()));
+        let observed = living.iter().map(|it| {
+            let allocations = self.families().configured.allocations(&it.addresses);
+            (it.tag.id(), IpFamilies::Ipv4.addresses(&allocations))
+        });
         let exposed = (host::EndpointId::Bridge, exposed.unwrap_or_default());
         let in_use = observed.chain([exposed]).collect();
         for event in table.read(|table| table.restore(allocations.collect(), in_use)) {

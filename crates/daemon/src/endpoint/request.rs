@@ -46,6 +46,8 @@ pub(crate) struct Target {
     pub(crate) interface: String,
     /// The names that the runtime has for the container. Without them, the host name of the process counts.
     pub(crate) names: Option<OwnNames>,
+    /// See [`Inspected::enables_ipv6`](super::Inspected::enables_ipv6).
+    pub(crate) enables_ipv6: bool,
 }
 
 impl Target {
@@ -56,6 +58,7 @@ impl Target {
             container: None,
             interface: DEFAULT_INTERFACE.to_owned(),
             names: None,
+            enables_ipv6: false,
         }
     }
 }
@@ -122,6 +125,16 @@ pub(crate) struct EndpointResult {
     pub(crate) warnings: Vec<String>,
 }
 
+impl EndpointResult {
+    /// Returns the addresses that the interface was given, or without one, the allocated ones.
+    pub(crate) fn addresses(&self) -> Vec<Cidr> {
+        match &self.interface {
+            Some(interface) => interface.given.clone(),
+            None => self.cidrs.iter().copied().map(Cidr::from).collect(),
+        }
+    }
+}
+
 /// The veth pair of an endpoint.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Interface {
@@ -134,6 +147,8 @@ pub(crate) struct Interface {
     pub(crate) mtu_bytes: u32,
     /// The destinations that are routed through the interface, all without a gateway.
     pub(crate) routes: Vec<Cidr>,
+    /// The addresses that it has just been given, IPv4 first.
+    pub(crate) given: Vec<Cidr>,
     /// The gateway and further routes that it has just been given.
     pub(crate) routing: Routing,
 }
@@ -162,6 +177,7 @@ impl Endpoint {
                 name: peer.name.clone(),
                 host_name: port.name.clone(),
                 host_mac: port.mac,
+                given: Vec::new(),
                 routing: Routing::default(),
                 mac: peer.mac,
                 mtu_bytes: peer.mtu_bytes,
@@ -183,6 +199,7 @@ impl From<Attachment> for Endpoint {
                 name: attachment.interface,
                 host_name: attachment.port.name,
                 host_mac: attachment.port.mac,
+                given: Vec::new(),
                 routing: Routing::default(),
                 mac: attachment.mac,
                 mtu_bytes: attachment.mtu_bytes,

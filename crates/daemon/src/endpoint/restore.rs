@@ -11,7 +11,7 @@ use linux::netlink::Netlink;
 use linux::netns::Netns;
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
-use wire::{Cidr, Ipv4Cidr};
+use wire::{Cidr, IpFamilies, Ipv4Cidr};
 
 use super::addresses::{AddressError, Allocator};
 use super::records::Records;
@@ -105,18 +105,26 @@ impl Restorer {
             records.extend(self.records.get(&id).await.map(|record| (id, record)));
         }
         let exposed = self.host.call(|host| Ok(host.exposed())).await?;
-        let veths = self.veths.clone();
+        let (veths, families) = (self.veths.clone(), self.host.families.configured);
         let (mut in_use, left_out) = task::run_blocking(move || {
             let (mut in_use, mut left_out) = (Vec::new(), 0);
             for (attachment, label) in found {
-                let (believed, rest) = believed(&attachment, &label, &held);
+                let (believed, rest) = believed(&attachment, &label, &held, families);
                 left_out += rest;
                 // Addresses that a container added itself are not adopted, so it may remove them again.
                 let remembered = held.get(&label.id()).map_or(&[][..], Vec::as_slice);
                 let given = believed.iter().filter(|cidr| remembered.contains(cidr));
-                let addresses: Vec<Cidr> = given.copied().map(Cidr::from).collect();
+                let given: Vec<Cidr> = given.copied().map(Cidr::from).collect();
+                let is_given = |cidr: &Cidr| {
+                    given
+                        .iter()
+                        .any(|it| it == cidr || cidr.is_ipv6() && cidr.stands_for(it.address()))
+                };
+                let addresses =
+                    Vec::from_iter(attachment.addresses.iter().copied().filter(is_given));
                 let record = records.remove(&label.id()).unwrap_or_default();
-                let routing = Routing::new(&record, &addresses, &exposed);
+                let routing =
+                    Routing::new(&record, &given, &exposed).for_addresses(&record, &addresses);
                 veths.adopt(&attachment, &label, addresses, routing);
                 in_use.extend(in_use_by(&label, believed));
             }
@@ -208,8 +216,10 @@ impl Restorer {
     async fn in_use(&self) -> Result<BTreeSet<InUse>, HostError> {
         let found = self.table.list(None).await?;
         let containers = found.into_iter().flat_map(|found| {
-            let addresses = found.addresses.iter().copied().filter_map(Cidr::ipv4);
-            in_use_by(&found.tag, addresses.collect())
+            in_use_by(
+                &found.tag,
+                self.host.families.configured.allocations(&found.addresses),
+            )
         });
         Ok(containers.chain(self.exposed().await?).collect())
     }
@@ -299,10 +309,10 @@ fn believed(
     attachment: &Attachment,
     label: &IfaliasTag,
     held: &BTreeMap<EndpointId, Vec<Ipv4Cidr>>,
+    families: IpFamilies,
 ) -> (Vec<Ipv4Cidr>, usize) {
-    let addresses = attachment.addresses.iter().copied().filter_map(Cidr::ipv4);
     let remembered = held.get(&label.id()).map_or(&[][..], Vec::as_slice);
-    believable(addresses.collect(), remembered)
+    believable(families.allocations(&attachment.addresses), remembered)
 }
 
 fn in_use_by(label: &IfaliasTag, cidrs: Vec<Ipv4Cidr>) -> impl Iterator<Item = InUse> + use<> {

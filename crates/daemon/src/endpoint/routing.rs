@@ -1,10 +1,10 @@
 //! The gateway, routes and DNS server of an endpoint that a runtime added.
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use api::v1::endpoint::Route;
 use linux::netlink::StaticRoute;
-use wire::{Cidr, Ipv4Cidr};
+use wire::{Cidr, Ipv4Cidr, Ipv6Prefix};
 
 use super::record::{Gateway, Record};
 
@@ -15,6 +15,7 @@ const SCOPE_LINK: u8 = 253;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Routing {
     pub(crate) gateway: Option<Ipv4Addr>,
+    pub(crate) ipv6_gateway: Option<Ipv6Addr>,
     pub(crate) routes: Vec<StaticRoute>,
     /// The address at which the endpoint reaches this host's DNS server.
     pub(crate) dns_server: Option<IpAddr>,
@@ -43,9 +44,52 @@ impl Routing {
         let routes = record.routes.iter().filter_map(|it| parse_route(it).ok());
         Self {
             gateway,
+            ipv6_gateway: None,
             routes: routes.filter_map(complete).collect(),
             dns_server: None,
         }
+    }
+
+    /// Adapts IPv4 routing to an interface with these addresses. Only this host is known to have the derived address of
+    /// the gateway, so only a default route through it gets an IPv6 twin.
+    pub(super) fn for_addresses(mut self, record: &Record, addresses: &[Cidr]) -> Self {
+        let prefix = addresses.iter().find_map(|it| match it.address() {
+            IpAddr::V6(address) => Some(Ipv6Prefix::of(address)),
+            IpAddr::V4(_) => None,
+        });
+        if let (Some(prefix), Some(gateway), Some(Gateway::Host)) =
+            (prefix, self.gateway, record.gateway)
+        {
+            self.ipv6_gateway = Some(prefix.address(gateway));
+            let is_default = |it: &&StaticRoute| {
+                it.destination.prefix_len() == 0 && it.gateway == Some(gateway.into())
+            };
+            let twins = self.routes.iter().filter(is_default).filter_map(|route| {
+                Some(StaticRoute {
+                    destination: Cidr::new(Ipv6Addr::UNSPECIFIED.into(), 0)?,
+                    gateway: self.ipv6_gateway.map(IpAddr::V6),
+                    ..*route
+                })
+            });
+            self.routes.extend(Vec::from_iter(twins));
+        }
+        self.keep_families_of(addresses);
+        self
+    }
+
+    /// Drops what belongs to a family that an interface with these addresses lacks.
+    pub(super) fn keep_families_of(&mut self, addresses: &[Cidr]) {
+        let has_ipv6 = addresses.iter().any(Cidr::is_ipv6);
+        let has_ipv4 = !has_ipv6 || !addresses.iter().all(Cidr::is_ipv6);
+        self.routes.retain(|it| {
+            if it.destination.is_ipv6() {
+                has_ipv6
+            } else {
+                has_ipv4
+            }
+        });
+        self.gateway.take_if(|_| !has_ipv4);
+        self.ipv6_gateway.take_if(|_| !has_ipv6);
     }
 
     /// Names the DNS server, and adds a route to it if the endpoint has none.

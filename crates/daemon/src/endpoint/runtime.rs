@@ -63,6 +63,8 @@ pub(crate) struct Inspected {
     /// Whether that number means the same process to this daemon. It does not in another PID namespace.
     pub(crate) is_visible: bool,
     pub(crate) names: OwnNames,
+    /// Whether IPv6 is to be turned on for its interface, because its runtime turns it off unasked.
+    pub(crate) enables_ipv6: bool,
 }
 
 /// The DNS names that a container has by its configuration, as opposed to those from `dns-add`.

@@ -73,6 +73,8 @@ pub(super) struct OpenSandbox {
     pub(super) pid: Option<u32>,
     /// The names that the runtime has for the container.
     pub(super) names: Option<OwnNames>,
+    /// Whether IPv6 is to be turned on for the interface.
+    pub(super) enables_ipv6: bool,
     namespace: Mutex<linux::attach::Sandbox>,
 }
 
@@ -84,6 +86,7 @@ impl OpenSandbox {
             container,
             interface,
             names,
+            enables_ipv6,
         } = target;
         let requested = container
             .as_ref()
@@ -137,6 +140,7 @@ impl OpenSandbox {
             is_attached,
             pid,
             names,
+            enables_ipv6,
             namespace: Mutex::new(namespace),
         })
     }

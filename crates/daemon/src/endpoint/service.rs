@@ -29,7 +29,7 @@ use crate::base::store::Store;
 use crate::base::task::{self, Task, Tasks};
 use crate::cluster::driver::Handle;
 use crate::dns::Dns;
-use crate::host::{HostError, HostHandle};
+use crate::host::{Families, HostError, HostHandle};
 
 /// The most addresses that one request may name, and that get DNS names for one interface at a start.
 pub(crate) const ADDRESSES_MAX: usize = 256;
@@ -129,6 +129,7 @@ impl Endpoints {
                 .await,
         );
         let living = self.rebuild_table(&adopted).await;
+        self.steps.publish_ipv6_addresses().await;
         self.restore_names((&living, &adopted), store, keeps_extern_names)
             .await;
         let following = self.steps.table.clone().follow(self.steps.host.plugged());
@@ -136,7 +137,16 @@ impl Endpoints {
         let scanning = expiry::keep_scanning(self.steps.clone(), self.workers.clone());
         kept.push(tasks.keep("expiry of endpoints", scanning));
         kept.push(tasks.spawn("allocated addresses", self.clone().publish_allocated()));
+        kept.push(tasks.spawn(
+            "IPv6 names",
+            self.steps.clone().keep_publishing_ipv6_addresses(),
+        ));
         kept
+    }
+
+    /// Returns the address families that are configured, and those that are available.
+    pub(crate) const fn families(&self) -> &Families {
+        &self.steps.host.families
     }
 
     /// Brings the names of a running container's default interface up to date.
@@ -365,10 +375,14 @@ impl Endpoints {
         self.steps.table.read(|table| {
             let bare = table.entries().filter(|it| it.id.runtime().is_none());
             let described = bare.filter_map(|entry| {
+                let first = Vec::from_iter(entry.addresses.first().and_then(|it| it.cidr.ipv4()));
+                let both = self.families().configured.addresses(&first).into_iter();
+                let mut derived = both.filter(Cidr::is_ipv6).map(|it| it.address());
                 Some(api::v1::overview::Namespace {
                     name: display_name(entry.tag()?),
                     id: entry.id.to_string(),
                     address: entry.addresses.first().map(|it| it.cidr.address()),
+                    ipv6_address: derived.find(|it| entry.has_on_interface(*it)),
                 })
             });
             described.take(count_max).collect()
@@ -384,7 +398,7 @@ impl Endpoints {
     pub(crate) async fn bridge(&self) -> Result<(Option<String>, Vec<Cidr>), HostError> {
         self.steps
             .host
-            .call(|host| Ok((host.bridge_mac()?, host.exposed())))
+            .call(|host| Ok((host.bridge_mac()?, host.addresses())))
             .await
     }
 
@@ -424,6 +438,7 @@ impl Endpoints {
         }
         Ok(Target {
             names: Some(found.names),
+            enables_ipv6: found.enables_ipv6,
             container: Some(found.container),
             ..Target::bare(Sandbox::Process(pid))
         })

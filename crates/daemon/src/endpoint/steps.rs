@@ -9,8 +9,9 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use host::{EndpointId, Outcome, Step};
-use tokio::sync::{Notify, Semaphore};
-use wire::Cidr;
+use names::SetIpv6Addresses;
+use tokio::sync::{Mutex, Notify, Semaphore};
+use wire::{Cidr, Ipv6Prefix, embedded_ipv4};
 
 use super::addresses::{AddressError, Allocator};
 use super::gc_handle::GcHandle;
@@ -58,9 +59,7 @@ impl Performed {
 
     /// The addresses could not be put in place, and the interface has only those that are `present`.
     fn not_configured(error: HostError, present: &[Cidr]) -> Self {
-        let present = present
-            .iter()
-            .filter_map(|cidr| Some(cidr.ipv4()?.address()));
+        let present = present.iter().map(|cidr| embedded_ipv4(cidr.address()));
         Self::failed(Outcome::NotConfigured(present.collect()), error.into())
     }
 }
@@ -77,6 +76,8 @@ pub(super) struct Steps {
     /// Absent with `--no-dns`.
     pub(super) dns: Option<Dns>,
     pub(super) gc: GcHandle,
+    /// What the name table was last told about IPv6.
+    pub(super) published_ipv6: Arc<Mutex<Option<SetIpv6Addresses>>>,
     turns: Arc<Semaphore>,
 }
 
@@ -102,6 +103,7 @@ impl Steps {
             table,
             dns,
             gc,
+            published_ipv6: Arc::default(),
             turns: Arc::new(Semaphore::new(PLUGGED_AT_ONCE)),
         }
     }
@@ -180,10 +182,10 @@ impl Steps {
     }
 }
 
-/// Deletes the connection-tracking entries of these addresses. Blocks.
-pub(crate) fn forget_connections(addresses: &[Ipv4Addr]) {
+/// Deletes the connection-tracking entries of these addresses, and of those derived from them. Blocks.
+pub(crate) fn forget_connections(addresses: &[Ipv4Addr], prefix: Option<Ipv6Prefix>) {
     for &address in addresses {
-        if let Err(error) = linux::netlink::conntrack::delete_entries_of(address) {
+        if let Err(error) = linux::netlink::conntrack::delete_entries_of(address, prefix) {
             tracing::warn!(%address, %error, "cannot delete connection-tracking entries");
         }
     }

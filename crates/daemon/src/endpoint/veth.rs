@@ -38,7 +38,7 @@ impl Veths {
         sandbox: &OpenSandbox,
         addresses: &[Cidr],
         request: &Request,
-        routing: Routing,
+        mut routing: Routing,
     ) -> Result<Interface, HostError> {
         let config = AttachConfig {
             addresses: addresses.to_vec(),
@@ -52,6 +52,7 @@ impl Veths {
         let attached = sandbox.lock().attach(&self.containers, &config)?;
         let (label, mac) = (&sandbox.tag, attached.mac);
         tracing::debug!(%label, %mac, created = attached.created, "plugged in");
+        routing.keep_families_of(&attached.addresses);
         Ok(Interface {
             name: attached.interface,
             host_name: attached.port,
@@ -59,7 +60,8 @@ impl Veths {
             routing,
             mac,
             mtu_bytes: attached.mtu_bytes,
-            routes: routes(addresses, request.multicast_route),
+            routes: routes(&attached.addresses, request.multicast_route),
+            given: attached.addresses,
         })
     }
 
@@ -93,16 +95,17 @@ impl Veths {
             mac: None,
             mtu_bytes: None,
             addresses: Vec::new(),
+            enables_ipv6: sandbox.enables_ipv6,
             multicast_route: false,
             routes: Vec::new(),
             hairpin: true,
         }
     }
 
-    /// Returns a warning for each route of the host that overlaps one of these addresses.
+    /// Returns a warning for each route of the host that overlaps one of these IPv4 addresses.
     pub(super) fn overlaps(&self, addresses: &[Cidr]) -> Result<Vec<String>, HostError> {
         let mut warnings = Vec::new();
-        for cidr in addresses {
+        for cidr in addresses.iter().filter(|it| !it.is_ipv6()) {
             for route in linux::overlap::routes_overlapping(*cidr, &self.bridge)? {
                 warnings.push(format!(
                     "address {cidr} overlaps with existing route {route} on host"
@@ -202,6 +205,7 @@ impl Veths {
             // An interface that is created again keeps what its runtime asked for.
             mac: label.is_managed().then_some(attachment.mac),
             mtu_bytes: label.is_managed().then_some(attachment.mtu_bytes),
+            enables_ipv6: addresses.iter().any(Cidr::is_ipv6),
             addresses,
             multicast_route: attachment.multicast_route,
             routes: routing.routes,

@@ -28,7 +28,7 @@ pub(super) struct Checks {
     /// The exposed addresses whose subnet was captured in the last round.
     captured: BTreeSet<Cidr>,
     /// The addresses and the count of unforwarded packets when the containers were last found not to use this host as a gateway.
-    no_gateway_at: Option<(Addresses, Option<u64>)>,
+    no_gateway_at: Option<(Addresses, Option<u64>, [Option<String>; 2])>,
 }
 
 impl Checks {
@@ -57,7 +57,8 @@ impl Checks {
         let exposed = addresses.exposed.iter().filter(|it| present.contains(it));
         for own in exposed.take(SUBNETS_MAX) {
             let mut queries = samples(*own, &addresses.attached).into_iter();
-            if let Some(how) = queries.find_map(|it| diversion(&mut netlink, link.index, it)) {
+            let how = queries.find_map(|it| diversion(&mut netlink, link.index, it));
+            if let Some(how) = how.or_else(|| ipv6_diversion(&mut netlink, link.index, *own)) {
                 self.captured.insert(*own);
                 if earlier.contains(own) {
                     let subnet = own.network();
@@ -77,13 +78,35 @@ impl Checks {
         if addresses.exposed.is_empty() {
             return None;
         }
-        let name = sysctl::forwarding_obstacle(bridge)?;
-        let state = (addresses, sysctl::unforwarded_packets());
-        if earlier.as_ref() != Some(&state)
-            && let Some(user) = gateway_user(bridge, &state.0.exposed)
+        let has_ipv6 = addresses.exposed.iter().any(Cidr::is_ipv6);
+        let obstacles = [
+            sysctl::forwarding_obstacle(bridge),
+            has_ipv6.then(sysctl::ipv6_forwarding_obstacle).flatten(),
+        ];
+        obstacles.iter().flatten().next()?;
+        let state = (addresses, sysctl::unforwarded_packets(), obstacles);
+        for (name, is_ipv6) in state
+            .2
+            .iter()
+            .zip([false, true])
+            .filter(|_| earlier.as_ref() != Some(&state))
         {
-            let what = format!("{name} is 0, but {user}");
-            return Some(Condition::new(Kind::ForwardingOff, what));
+            let gateways = Vec::from_iter(
+                state
+                    .0
+                    .exposed
+                    .iter()
+                    .copied()
+                    .filter(|it| it.is_ipv6() == is_ipv6),
+            );
+            if let Some(name) = name
+                && let Some(user) = gateway_user(bridge, &gateways)
+            {
+                return Some(Condition::new(
+                    Kind::ForwardingOff,
+                    format!("{name} is 0, but {user}"),
+                ));
+            }
         }
         self.no_gateway_at = Some(state);
         None
@@ -144,6 +167,22 @@ fn diversion(netlink: &mut Netlink, bridge: u32, query: RouteQuery) -> Option<St
         }
     }
     Some(how)
+}
+
+/// Like [`diversion`], for the neighbour of one of the host's IPv6 addresses.
+fn ipv6_diversion(netlink: &mut Netlink, bridge: u32, own: Cidr) -> Option<String> {
+    let IpAddr::V6(address) = own.address() else {
+        return None;
+    };
+    let to = Some(IpAddr::V6(address.to_bits().wrapping_add(1).into()))
+        .filter(|it| own.contains(*it))?;
+    let Some(index) = netlink.egress_to(to).ok()? else {
+        return Some(format!(
+            "a route or a routing rule rejects packets for {to}"
+        ));
+    };
+    let interface = netlink.link_by_index(index).ok()??.name;
+    (index != bridge && interface != "lo").then(|| format!("packets for {to} leave by {interface}"))
 }
 
 /// Describes a container that has a route through an exposed address to something other than this host.

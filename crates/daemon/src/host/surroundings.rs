@@ -91,7 +91,7 @@ async fn keep_checking(host: HostHandle) {
     loop {
         let addresses = host.call(|host| {
             Ok(Addresses {
-                exposed: host.exposed(),
+                exposed: host.addresses(),
                 attached: host.attached().collect(),
             })
         });

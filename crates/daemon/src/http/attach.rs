@@ -14,7 +14,7 @@ use axum::routing::{get, post};
 use axum::{Json, Router};
 use host::{EndpointId, IfaliasTag};
 use ipam::WaitPolicy;
-use wire::Cidr;
+use wire::{Cidr, IpFamilies};
 
 use super::error::{Answer, Body, Refusal};
 use super::state::{Api, Shared};
@@ -61,7 +61,7 @@ async fn attach(State(app): Shared, body: Body<AttachRequest>) -> Answer<Address
     let request = Request {
         multicast_route: body.multicast,
         register_hostname: !body.without_dns,
-        ..request(&body.addresses, body.wait)?
+        ..request(&app, &body.addresses, body.wait)?
     };
     if let Some(entries) = &body.hosts {
         check_hosts(&body.target, entries)?;
@@ -99,7 +99,7 @@ async fn attach_bridge(State(app): Shared, body: Body<AttachBridge>) -> Answer<A
 
 async fn detach(State(app): Shared, body: Body<DetachRequest>) -> Answer<Addresses> {
     let Json(body) = body?;
-    let addresses = parse_addresses(&body.addresses)?;
+    let addresses = parse_addresses(&app, &body.addresses)?;
     let target = locate(&app, &body.target, body.interface).await?;
     Ok(answer(app.endpoints.delete(&target, addresses).await?))
 }
@@ -108,7 +108,7 @@ async fn claim(State(app): Shared, body: Body<ClaimRequest>) -> Answer<Addresses
     let Json(body) = body?;
     let Request {
         addresses, wait, ..
-    } = request(&body.addresses, body.wait)?;
+    } = request(&app, &body.addresses, body.wait)?;
     if !addresses
         .iter()
         .all(|wanted| matches!(wanted, Wanted::Exactly(_)))
@@ -128,18 +128,25 @@ async fn expose(State(app): Shared, body: Body<ExposeRequest>) -> Answer<Address
     let Json(body) = body?;
     let request = Request {
         aliases: Vec::from_iter(body.hostname),
-        ..request(&body.addresses, body.wait)?
+        ..request(&app, &body.addresses, body.wait)?
     };
-    Ok(answer(
-        app.endpoints.expose(request, body.masquerade).await?,
-    ))
+    let exposed = app.endpoints.expose(request, body.masquerade).await?;
+    let families = app
+        .endpoints
+        .families()
+        .bridge_prefix()
+        .map_or(IpFamilies::Ipv4, IpFamilies::DualStack);
+    Ok(Json(Addresses {
+        addresses: texts(&families.addresses(&exposed.cidrs)),
+        warnings: exposed.warnings,
+    }))
 }
 
 async fn hide(State(app): Shared, body: Body<HideRequest>) -> Answer<Addresses> {
     let Json(body) = body?;
     Ok(answer(
         app.endpoints
-            .hide(parse_addresses(&body.addresses)?)
+            .hide(parse_addresses(&app, &body.addresses)?)
             .await?,
     ))
 }
@@ -277,8 +284,8 @@ fn entry(endpoint: &Endpoint, asked: Option<&str>) -> Attachment {
 }
 
 /// Returns a request for these addresses, or for any in the default subnet if there are none.
-pub(super) fn request(addresses: &[String], wait: bool) -> Result<Request, Refusal> {
-    let mut addresses = parse_addresses(addresses)?;
+pub(super) fn request(app: &Api, addresses: &[String], wait: bool) -> Result<Request, Refusal> {
+    let mut addresses = parse_addresses(app, addresses)?;
     if addresses.is_empty() {
         addresses.push(Wanted::In(None));
     }
@@ -292,18 +299,25 @@ pub(super) fn request(addresses: &[String], wait: bool) -> Result<Request, Refus
     ))
 }
 
-fn parse_addresses(texts: &[String]) -> Result<Vec<Wanted>, Refusal> {
+fn parse_addresses(app: &Api, texts: &[String]) -> Result<Vec<Wanted>, Refusal> {
     if texts.len() > ADDRESSES_MAX {
         return Err(Refusal::bad(format!("more than {ADDRESSES_MAX} addresses")));
     }
-    let parse =
-        |text: &String| Wanted::parse(text).map_err(|error| Refusal::bad(error.to_string()));
-    texts.iter().map(parse).collect()
+    let (prefix, mut all) = (app.endpoints.families().configured.prefix(), Vec::new());
+    for text in texts {
+        let wanted =
+            Wanted::parse(text, prefix).map_err(|error| Refusal::bad(error.to_string()))?;
+        // An address may be named in both families.
+        if prefix.is_none() || !all.contains(&wanted) {
+            all.push(wanted);
+        }
+    }
+    Ok(all)
 }
 
 fn answer(result: EndpointResult) -> Json<Addresses> {
     Json(Addresses {
-        addresses: texts(&result.cidrs),
+        addresses: texts(&result.addresses()),
         warnings: result.warnings,
     })
 }

@@ -95,6 +95,7 @@ async fn add_endpoint(
                 }),
                 interface: body.id.interface,
                 names: None,
+                enables_ipv6: false,
             };
             app.endpoints.add(&target, request).await?
         }
@@ -229,8 +230,9 @@ fn answer(app: &Api, id: &ManagedId, result: EndpointResult) -> v1::Endpoint {
     let dns = routing.dns_server.zip(app.dns.as_ref());
     v1::Endpoint {
         owner: id.to_string(),
+        addresses: texts(&result.addresses()),
         interface: result.interface.map(interface),
-        addresses: texts(&result.cidrs),
+        ipv6_gateway: routing.ipv6_gateway.map(|gateway| gateway.to_string()),
         gateway: routing.gateway.map(|gateway| gateway.to_string()),
         routes: routing.routes.iter().map(route).collect(),
         dns: dns.map(|(server, dns)| v1::Dns {

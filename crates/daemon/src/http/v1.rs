@@ -112,9 +112,12 @@ async fn explain(State(app): Shared, body: Body<Request>) -> Answer<Explanation>
     match explain::explain(&app.peers, &means(&app), &request).await {
         Ok(explanation) => Ok(Json(explanation)),
         Err(ExplainError::Stopped(error)) => Err(Refusal::stopping(&error)),
-        Err(error @ (ExplainError::Unknown(_) | ExplainError::Same(_))) => {
-            Err(Refusal::bad(error.to_string()))
-        }
+        Err(
+            error @ (ExplainError::Unknown(_)
+            | ExplainError::Same(_)
+            | ExplainError::NoIpv6
+            | ExplainError::OutsidePrefix(..)),
+        ) => Err(Refusal::bad(error.to_string())),
     }
 }
 

@@ -90,12 +90,14 @@ impl Site {
     /// Starts the service as a new daemon does.
     pub(super) async fn start(&self, admission: Option<Arc<dyn Admission>>) -> Service {
         let config = HostConfig {
+            families: wire::IpFamilies::Ipv4,
             bridge: host::Bridge {
                 name: "weave".to_owned(),
                 mac: MacAddr([2, 0, 0, 0, 0, 1]),
                 mtu_bytes: 1376,
                 gso_max_bytes: 65536,
                 calls_iptables: false,
+                calls_ip6tables: false,
             },
             ports: FirewallConfig {
                 docker_bridge: None,

@@ -64,7 +64,8 @@ impl Admission for Policies {
             // The pod's kernel may have answered packets before the rules were there, which would count as established.
             let addresses: Vec<Ipv4Addr> =
                 interface.addresses.iter().map(|it| it.address()).collect();
-            task::run_blocking(move || forget_connections(&addresses)).await;
+            let prefix = self.settings.families.prefix();
+            task::run_blocking(move || forget_connections(&addresses, prefix)).await;
             Ok(())
         })
     }

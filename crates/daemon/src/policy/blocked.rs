@@ -55,17 +55,15 @@ impl Policies {
                 to,
                 ..
             } => {
-                self.notice(
-                    *if direction == Direction::Ingress {
-                        from
-                    } else {
-                        to
-                    }
-                    .ip(),
-                );
-                log::because_of(Cause::Remote((*from.ip()).into(), None), || {
-                    tracing::warn!("{line}")
-                });
+                let peer = if direction == Direction::Ingress {
+                    from
+                } else {
+                    to
+                };
+                if let Some(address) = self.settings.families.allocation_of(peer.ip()) {
+                    self.notice(address);
+                }
+                log::because_of(Cause::Remote(from.ip(), None), || tracing::warn!("{line}"));
             }
             Blocked::Frame(_) => {
                 log::because_of(Cause::Remote(Ipv4Addr::UNSPECIFIED.into(), None), || {

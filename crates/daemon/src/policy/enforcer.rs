@@ -220,7 +220,8 @@ impl Enforcer {
             .flat_map(|it| &it.interface.addresses)
             .map(|it| it.address());
         let vacated = std::mem::take(&mut self.vacated);
-        if let Err(error) = delete_entries_between(&isolated.collect(), &vacated) {
+        let prefix = self.compiler.settings().families.prefix();
+        if let Err(error) = delete_entries_between(&isolated.collect(), &vacated, prefix) {
             tracing::warn!(%error, "cannot delete connection-tracking entries");
         }
     }

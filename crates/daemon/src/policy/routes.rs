@@ -41,7 +41,11 @@ fn enforced(State(policies): Shared) -> Result<Arc<Policies>, Refusal> {
 async fn status(shared: Shared) -> Result<Json<v1::Status>, Refusal> {
     let policies = enforced(shared)?;
     let view = policies.view();
-    let mut pods = Vec::from_iter(view.pods.values().map(pod));
+    let mut pods = Vec::from_iter(
+        view.pods
+            .values()
+            .map(|it| pod(it, policies.settings.families)),
+    );
     pods.sort_by(|a, b| a.name.cmp(&b.name));
     let own_pods_only = !locked(&policies.inbox).has_other_pods();
     let problems = view.problems.clone().into_iter();
@@ -62,8 +66,8 @@ async fn status(shared: Shared) -> Result<Json<v1::Status>, Refusal> {
     }))
 }
 
-fn pod(pod: &LocalPod) -> v1::Pod {
-    let addresses = pod.interface.addresses.iter();
+fn pod(pod: &LocalPod, families: wire::IpFamilies) -> v1::Pod {
+    let addresses = families.addresses(&pod.interface.addresses).into_iter();
     v1::Pod {
         name: pod.name(),
         addresses: addresses.map(|it| it.address().to_string()).collect(),

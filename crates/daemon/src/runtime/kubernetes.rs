@@ -26,7 +26,7 @@ use futures_util::future::BoxFuture;
 use kube::node::Nodes;
 use report::health::{Condition, Kind};
 use tokio::sync::{Notify, watch};
-use wire::Ipv4Cidr;
+use wire::{Cidr, IpFamilies, Ipv4Cidr};
 
 use super::Context;
 use crate::base::config::{Config, KubernetesOptions};
@@ -62,6 +62,7 @@ pub(crate) struct Kubernetes {
     bridge: String,
     /// The pods' range.
     range: Ipv4Cidr,
+    families: IpFamilies,
     expose: Vec<Wanted>,
     /// The Nodes, once they have been listed.
     nodes: watch::Sender<Option<Arc<Nodes>>>,
@@ -84,7 +85,10 @@ impl Kubernetes {
         let Some(options) = config.kubernetes.clone() else {
             return Ok(None);
         };
-        let expose = options.expose.iter().map(|text| Wanted::parse(text));
+        let expose = options
+            .expose
+            .iter()
+            .map(|text| Wanted::parse(text, config.host.families.prefix()));
         let mut expose: Vec<Wanted> = expose
             .collect::<Result<_, _>>()
             .context("invalid WEAVE_EXPOSE_IP")?;
@@ -104,6 +108,7 @@ impl Kubernetes {
             mesh_port: config.mesh.port,
             bridge: config.host.bridge.clone(),
             range: pod_range(config)?,
+            families: config.host.families,
             expose,
             nodes: watch::Sender::default(),
             is_prepared: false.into(),
@@ -227,8 +232,13 @@ impl RuntimeSource for Kubernetes {
     }
 }
 
-/// Returns the pods' range.
-pub fn pod_range(config: &Config) -> anyhow::Result<Ipv4Cidr> {
+/// Returns the pods' range in each of their address families.
+pub fn pod_ranges(config: &Config) -> anyhow::Result<Vec<Cidr>> {
+    Ok(config.host.families.addresses(&[pod_range(config)?]))
+}
+
+/// Returns the range that the pods' addresses are allocated from.
+fn pod_range(config: &Config) -> anyhow::Result<Ipv4Cidr> {
     let ipam = config.ipam.as_ref();
     let ipam =
         ipam.context("Kubernetes needs address allocation: remove the empty --ipalloc-range")?;

@@ -78,6 +78,8 @@ pub(crate) struct DaemonStatus {
     pub(crate) log_path: Option<String>,
     /// The URL of the status page, if a browser can reach it.
     pub(crate) status_page: Option<String>,
+    /// The prefix of the containers' IPv6 addresses.
+    pub(crate) ipv6_prefix: Option<wire::Ipv6Prefix>,
     /// Transactions committed to the state file since the start.
     pub(crate) state_commits: u64,
 }
@@ -308,6 +310,7 @@ impl Sources {
                 .filter(|path| path.is_file())
                 .map(|path| path.display().to_string()),
             status_page: self.info.status_page.clone(),
+            ipv6_prefix: self.host.families.configured.prefix(),
             state_commits: self.driver.commits(),
         }
     }

@@ -73,9 +73,15 @@ impl Profiles {
             ),
         ];
         let settings = settings.map(|(name, value)| (name.to_owned(), or_off(value)));
+        // Without the setting, the profile is that of a release from before IPv6.
+        let prefix = config
+            .host
+            .families
+            .prefix()
+            .map(|it| ("ipv6-prefix".to_owned(), it.to_string()));
         Self {
             own: Profile {
-                settings: settings.into(),
+                settings: settings.into_iter().chain(prefix).collect(),
                 addresses: Vec::new(),
             },
             ..Self::default()

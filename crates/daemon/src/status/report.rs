@@ -19,7 +19,7 @@ use wire::topology::{ConnectionSummary, PeerSummary};
 use super::connections::{Link, Target, link_state, micros};
 use super::model::Status;
 use crate::base::clock::Calendar;
-pub(super) use allocation::{ipam, status_line};
+pub(super) use allocation::{ipam, ipv6_range, status_line};
 
 /// Builds the report.
 pub(crate) fn report(status: &Status) -> Report {

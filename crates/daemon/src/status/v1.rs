@@ -187,6 +187,7 @@ fn ipam(status: &Status, ipam: &IpamStatus) -> Ipam {
         status: weave::status_line(status, ipam),
         range: ipam.universe.to_string(),
         default_subnet: ipam.default_subnet.to_string(),
+        ipv6_range: weave::ipv6_range(status, ipam),
         active_addresses: ipam.active,
         waiting_requests: ipam.pending_claims.len() + ipam.pending_allocates.len(),
         ring: ring.collect(),
@@ -221,6 +222,7 @@ fn dns(status: &Status, names: &NamesSnapshot) -> Dns {
     let entries = live.map(|entry| DnsEntry {
         hostname: entry.hostname.to_string(),
         address: entry.address.to_string(),
+        ipv6_address: entry.ipv6_address.map(|it| it.to_string()),
         container: entry.container.to_string(),
         peer_name: entry.origin.to_string(),
     });

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
 
-use crate::settings::{HOST_ROOT, IPALLOC_RANGE};
+use crate::settings::{HOST_ROOT, IPALLOC_RANGE, IPV6_ONLY, IPV6_PREFIX};
 use crate::{LIVENESS, NAME, NAMESPACE};
 
 /// The name of the main container, as in Weave Net.
@@ -31,6 +31,10 @@ pub struct Options {
     pub secret: Option<String>,
     /// The pods' address range.
     pub range: Option<String>,
+    /// The prefix of the pods' IPv6 addresses.
+    pub ipv6_prefix: Option<String>,
+    /// Whether the pods get no IPv4 addresses.
+    pub is_ipv6_only: bool,
     /// The address of the API server.
     pub api_server: Option<String>,
     /// The node's directory of CNI plugins.
@@ -135,6 +139,8 @@ pub(super) fn run_weft(pod: &mut Value, container: &mut Value, options: &Options
     }
     for (name, value) in [
         (IPALLOC_RANGE, &options.range),
+        (IPV6_PREFIX, &options.ipv6_prefix),
+        (IPV6_ONLY, &options.is_ipv6_only.then(|| "true".to_owned())),
         ("WEFT_KUBE_API", &options.api_server),
     ] {
         if let Some(value) = value {

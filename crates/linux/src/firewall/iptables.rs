@@ -101,6 +101,9 @@ pub(super) fn matches(Opening { bridge, flow, .. }: &Opening) -> String {
         Flow::Inbound(subnet) => format!("-d {subnet} -o {bridge}"),
         Flow::Outbound => format!("-i {bridge} ! -o {bridge}"),
         Flow::Replies => format!("-o {bridge} -m conntrack --ctstate RELATED,ESTABLISHED"),
+        Flow::NeighbourDiscovery(kind) => {
+            format!("-i {bridge} -p ipv6-icmp -m icmp6 --icmpv6-type {kind}")
+        }
         Flow::Dns(server, transport) => {
             let (ip, port, transport) = (server.ip(), server.port(), transport.name());
             let bits = if ip.is_ipv4() { 32 } else { 128 };

@@ -298,6 +298,7 @@ pub(super) fn matches(
         Flow::Outbound => format!("iifname \"{bridge}\" oifname != \"{bridge}\""),
         // `Inbound` covers the exposed subnets, and `ct state` would make the table unreadable to iptables.
         Flow::Replies => return None,
+        Flow::NeighbourDiscovery(kind) => format!("iifname \"{bridge}\" icmpv6 type {kind}"),
         Flow::Dns(server, transport) => {
             format!(
                 "iifname \"{bridge}\" {ip} daddr {} {} dport {}",
@@ -330,6 +331,11 @@ fn conditions<'a>(table: &str, opening: &'a Opening) -> Vec<Match<'a>> {
             Match::NotOutputInterface(bridge),
         ],
         Flow::Replies => unreachable!("it has no matches"),
+        Flow::NeighbourDiscovery(kind) => vec![
+            Match::InputInterface(bridge),
+            version,
+            Match::Icmpv6Type(kind),
+        ],
         Flow::Dns(server, transport) => {
             let address = Cidr::new(server.ip(), if is_ipv4 { 32 } else { 128 });
             vec![

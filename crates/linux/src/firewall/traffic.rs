@@ -5,7 +5,11 @@ use std::net::{IpAddr, SocketAddr};
 
 use host::firewall::Hook;
 use host::{Desired, Observed};
-use wire::Cidr;
+use wire::{Cidr, Ipv6Prefix};
+
+/// The ICMPv6 types of neighbour solicitations and advertisements.
+const SOLICITATION: u8 = 135;
+const ADVERTISEMENT: u8 = 136;
 
 /// The daemon's settings that determine which traffic other programs' firewalls must let through.
 #[derive(Clone, Copy, Debug, Default)]
@@ -73,12 +77,14 @@ pub(super) enum Flow {
     Replies,
     /// To the DNS server.
     Dns(SocketAddr, Transport),
+    /// To the host: the neighbour discovery messages of this ICMPv6 type. Unlike ARP, they pass the input chain.
+    NeighbourDiscovery(u8),
 }
 
 impl Flow {
     pub(super) const fn hook(self) -> Hook {
         match self {
-            Self::Dns(..) => Hook::Input,
+            Self::Dns(..) | Self::NeighbourDiscovery(_) => Hook::Input,
             Self::Across | Self::Inbound(_) | Self::Outbound | Self::Replies => Hook::Forward,
         }
     }
@@ -89,7 +95,7 @@ impl Flow {
 pub(super) struct DnsPath {
     pub(super) bridge: String,
     pub(super) index: u32,
-    /// The bridge's IPv4 subnet.
+    /// The bridge's subnet.
     pub(super) subnet: Cidr,
     pub(super) server: SocketAddr,
 }
@@ -105,6 +111,8 @@ pub(crate) struct RequiredTraffic {
     exposed: BTreeSet<Cidr>,
     /// The IP versions for which the bridge has an address.
     routed: BTreeSet<Version>,
+    /// Whether the bridge has an address from the containers' IPv6 prefix.
+    has_derived_address: bool,
 }
 
 impl RequiredTraffic {
@@ -112,7 +120,7 @@ impl RequiredTraffic {
     /// containers, and `addresses` are the host's, by interface index.
     pub(crate) fn new(
         (desired, observed): (&Desired, &Observed),
-        services: TrafficSettings,
+        (services, prefix): (TrafficSettings, Option<Ipv6Prefix>),
         (docker_bridge, bridges): (Option<&str>, &BTreeSet<String>),
         addresses: &[(u32, Cidr)],
     ) -> Self {
@@ -137,24 +145,38 @@ impl RequiredTraffic {
                 server,
             })
         });
+        let mut dns = Vec::from_iter(dns);
+        let own_path = dns.iter().find(|it| it.bridge == *own);
+        let derived = own_path
+            .zip(prefix)
+            .and_then(|(path, prefix)| path.derived(prefix, desired));
+        dns.extend(derived.filter(|_| services.dns.is_some_and(|it| it.ip().is_unspecified())));
         let in_use = observed
             .containers
             .values()
             .flat_map(|inside| &inside.addresses);
-        let in_use = in_use
-            .filter(|cidr| !matches!(cidr.address(), IpAddr::V6(ip) if ip.is_unicast_link_local()));
+        let in_use = in_use.filter(|cidr| !cidr.is_link_local());
+        let derived_subnet = prefix.zip(services.subnet.and_then(Cidr::ipv4));
+        let derived_subnet = derived_subnet.map(|(prefix, subnet)| prefix.cidr(subnet));
         let subnets = [Version::V4, Version::V6]
             .into_iter()
             .filter_map(|version| {
-                let mut all = in_use.clone().chain(&services.subnet);
+                let mut all = in_use
+                    .clone()
+                    .chain(&services.subnet)
+                    .chain(&derived_subnet);
                 all.find(|cidr| Version::of(cidr.address()) == version)
             });
-        let on_bridge = desired.exposed.keys().chain(&observed.exposed);
+        let exposed = desired.exposed.keys().filter(|it| !it.is_link_local());
+        let on_bridge = exposed
+            .clone()
+            .chain(observed.exposed.iter().filter(|it| !it.is_link_local()));
         Self {
             bridge: own.clone(),
-            dns: dns.collect(),
+            dns,
             subnets: subnets.map(Cidr::network).collect(),
-            exposed: desired.exposed.keys().map(Cidr::network).collect(),
+            exposed: exposed.map(Cidr::network).collect(),
+            has_derived_address: desired.exposed.keys().any(Cidr::is_link_local),
             routed: on_bridge.map(|cidr| Version::of(cidr.address())).collect(),
         }
     }
@@ -178,7 +200,14 @@ impl RequiredTraffic {
             .routed
             .iter()
             .flat_map(|version| [(*version, Flow::Outbound), (*version, Flow::Replies)]);
-        let forwarded = across.into_iter().chain(inbound).chain(routed);
+        let discovery =
+            [SOLICITATION, ADVERTISEMENT].map(|kind| (Version::V6, Flow::NeighbourDiscovery(kind)));
+        let discovery = discovery.into_iter().filter(|_| self.has_derived_address);
+        let forwarded = across
+            .into_iter()
+            .chain(inbound)
+            .chain(routed)
+            .chain(discovery);
         let forwarded = forwarded.map(|(version, flow)| Opening {
             bridge: self.bridge.clone(),
             version,
@@ -193,6 +222,17 @@ impl RequiredTraffic {
 }
 
 impl DnsPath {
+    /// Returns the same path over IPv6, if the bridge has that address.
+    fn derived(&self, prefix: Ipv6Prefix, desired: &Desired) -> Option<Self> {
+        let server = IpAddr::V6(prefix.address(wire::embedded_ipv4(self.server.ip())));
+        let own = desired.exposed.keys().find(|it| it.address() == server)?;
+        Some(Self {
+            subnet: own.network(),
+            server: SocketAddr::new(server, self.server.port()),
+            ..self.clone()
+        })
+    }
+
     pub(super) fn opening(&self, transport: Transport) -> Opening {
         Opening {
             bridge: self.bridge.clone(),

@@ -3,10 +3,11 @@
 use std::net::IpAddr;
 
 use netlink_packet_core::{NLM_F_CREATE, NLM_F_EXCL};
-use netlink_packet_route::address::{AddressAttribute, AddressFlags, AddressMessage, AddressScope};
+use netlink_packet_route::address::{
+    AddressAttribute, AddressFlags, AddressHeaderFlags, AddressMessage, AddressScope,
+};
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
 use wire::Cidr;
-use wire::ethernet::MacAddr;
 
 use super::{Link, LinkError, Netlink};
 
@@ -31,7 +32,7 @@ impl Netlink {
     /// Returns the IP addresses of one link, except IPv6 link-local ones.
     pub fn addresses(&mut self, link: &Link) -> Result<Vec<Cidr>, LinkError> {
         let own = |(index, cidr): (u32, Cidr)| {
-            (index == link.index && !is_link_local_v6(cidr.address())).then_some(cidr)
+            (index == link.index && !cidr.is_link_local()).then_some(cidr)
         };
         Ok(self
             .addresses_at(link.index)?
@@ -52,7 +53,7 @@ impl Netlink {
         let query = RouteNetlinkMessage::GetAddress(query);
         self.dump_matching(&query, "list addresses", |reply| {
             let (_, cidr) = address_of(&reply)?;
-            (!is_link_local_v6(cidr.address())).then_some(cidr)
+            (!cidr.is_link_local()).then_some(cidr)
         })
     }
 
@@ -60,16 +61,17 @@ impl Netlink {
     /// stable privacy addresses.
     pub(crate) fn generated_addresses(&mut self, link: &Link) -> Result<Vec<Cidr>, LinkError> {
         let query = RouteNetlinkMessage::GetAddress(AddressMessage::default());
-        let of_mac = link.mac.map(eui64_link_local);
+        let of_mac = link.mac.map(|mac| IpAddr::V6(mac.link_local()));
         self.dump(&query, "list addresses", |reply| {
             let (index, cidr) = address_of(&reply)?;
             let is_generated = Some(cidr.address()) == of_mac || is_marked_as_generated(&reply);
-            let is_it = index == link.index && is_link_local_v6(cidr.address()) && is_generated;
+            let is_it = index == link.index && cidr.is_link_local() && is_generated;
             is_it.then_some(cidr)
         })
     }
 
-    /// Adds an address to a link; `false` if it was there already.
+    /// Adds an address to a link; `false` if it was there already. An IPv6 address skips duplicate address detection,
+    /// which would keep it unusable for a second or two: the allocator has made it unique.
     pub fn add_address(&mut self, link: &Link, cidr: Cidr) -> Result<bool, LinkError> {
         let message = RouteNetlinkMessage::NewAddress(message_for(link, cidr));
         match self.act(message, NLM_F_CREATE | NLM_F_EXCL, "add", &on(link, cidr)) {
@@ -96,19 +98,6 @@ impl Netlink {
 
 fn on(link: &Link, cidr: Cidr) -> String {
     format!("{cidr} on {}", link.name)
-}
-
-fn is_link_local_v6(addr: IpAddr) -> bool {
-    matches!(addr, IpAddr::V6(a) if a.is_unicast_link_local())
-}
-
-/// Returns the IPv6 link-local address that the kernel derives from a MAC address (RFC 4291, appendix A).
-pub(crate) fn eui64_link_local(MacAddr([a, b, c, d, e, f]): MacAddr) -> IpAddr {
-    let tail = [a ^ 2, b, c, 0xff, 0xfe, d, e, f];
-    let mut octets = [0; 16];
-    octets[..2].copy_from_slice(&[0xfe, 0x80]);
-    octets[8..].copy_from_slice(&tail);
-    IpAddr::from(octets)
 }
 
 fn is_marked_as_generated(message: &RouteNetlinkMessage) -> bool {
@@ -142,7 +131,10 @@ fn message_for(link: &Link, cidr: Cidr) -> AddressMessage {
                     .push(AddressAttribute::Broadcast(broadcast));
             }
         }
-        IpAddr::V6(_) => message.header.family = AddressFamily::Inet6,
+        IpAddr::V6(_) => {
+            message.header.family = AddressFamily::Inet6;
+            message.header.flags = AddressHeaderFlags::Nodad;
+        }
     }
     message
 }

@@ -5,10 +5,11 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use netlink_packet_core::{NLM_F_ACK, NLM_F_DUMP};
 use netlink_sys::protocols::NETLINK_NETFILTER;
+use wire::Ipv6Prefix;
 
 use super::generic::{Bytes, attribute, attributes, find, joined, nest};
 use super::raw::exchange;
@@ -16,87 +17,124 @@ use super::raw::exchange;
 /// `IPCTNL_MSG_CT_GET` and `IPCTNL_MSG_CT_DELETE` in `NFNL_SUBSYS_CTNETLINK`.
 const GET: u16 = 0x101;
 const DELETE: u16 = 0x102;
-/// `struct nfgenmsg` for IPv4.
+/// `struct nfgenmsg` for IPv4 and for IPv6.
 const HEADER: [u8; 4] = [libc::AF_INET as u8, 0, 0, 0];
+const HEADER_IPV6: [u8; 4] = [libc::AF_INET6 as u8, 0, 0, 0];
 /// `CTA_*`.
 const TUPLE_ORIGINAL: u16 = 1;
 const TUPLE_REPLY: u16 = 2;
 const ID: u16 = 12;
 const ZONE: u16 = 18;
 const FILTER: u16 = 25;
-/// `CTA_TUPLE_IP` and `CTA_IP_V4_SRC`.
+/// `CTA_TUPLE_IP`, `CTA_IP_V4_SRC` and `CTA_IP_V6_SRC`.
 const TUPLE_IP: u16 = 1;
 const IP_SOURCE: u16 = 1;
+const IPV6_SOURCE: u16 = 3;
 /// `CTA_FILTER_FLAG_CTA_IP_SRC`.
 const BY_SOURCE: u32 = 1;
 
-/// Deletes the conntrack entries of all connections from or to an address, in the namespace of the calling thread.
-pub fn delete_entries_of(address: Ipv4Addr) -> io::Result<()> {
-    delete_entries(address, &|_| true)
+/// Deletes the conntrack entries of all connections from or to an address, or the one that is derived from it, in the
+/// namespace of the calling thread.
+pub fn delete_entries_of(address: Ipv4Addr, prefix: Option<Ipv6Prefix>) -> io::Result<()> {
+    delete_entries(&[address].into(), prefix, &|_| true)
 }
 
-/// Deletes the conntrack entries of the connections that have one end in each set of addresses.
+/// Deletes the conntrack entries of the connections that have one end in each set of addresses, or of derived ones.
 pub fn delete_entries_between(
     one: &BTreeSet<Ipv4Addr>,
     other: &BTreeSet<Ipv4Addr>,
+    prefix: Option<Ipv6Prefix>,
 ) -> io::Result<()> {
     let (few, many) = if one.len() < other.len() {
         (one, other)
     } else {
         (other, one)
     };
-    few.iter()
-        .try_for_each(|address| delete_entries(*address, &|peer| many.contains(&peer)))
+    delete_entries(few, prefix, &|peer| {
+        peer.is_some_and(|peer| many.contains(&peer))
+    })
 }
 
-fn delete_entries(address: Ipv4Addr, is_peer: &dyn Fn(Ipv4Addr) -> bool) -> io::Result<()> {
-    let count = std::fs::read_to_string("/proc/sys/net/netfilter/nf_conntrack_count");
-    // A request would load the module, and each listing walks the whole hash table.
-    if count.is_err() || count.is_ok_and(|count| count.trim() == "0") {
+/// `is_peer` gets the other end as an IPv4 address, or `None` for an IPv6 address outside the prefix.
+fn delete_entries(
+    addresses: &BTreeSet<Ipv4Addr>,
+    prefix: Option<Ipv6Prefix>,
+    is_peer: &dyn Fn(Option<Ipv4Addr>) -> bool,
+) -> io::Result<()> {
+    if addresses.is_empty() || is_table_empty() {
         return Ok(());
     }
-    for direction in [TUPLE_ORIGINAL, TUPLE_REPLY] {
-        for key in entries_from(address, direction, is_peer)? {
-            match exchange((NETLINK_NETFILTER, DELETE), NLM_F_ACK, &key, |_| {}) {
-                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-                deleted => deleted?,
-            }
+    let ipv4 = |address| match address {
+        IpAddr::V4(address) => Some(address),
+        IpAddr::V6(address) => prefix?.ipv4_address(address),
+    };
+    let is_meant = |[one, other]: [IpAddr; 2]| {
+        let has = |own, peer| {
+            ipv4(own).is_some_and(|own| addresses.contains(&own)) && is_peer(ipv4(peer))
+        };
+        has(one, other) || has(other, one)
+    };
+    for address in addresses {
+        for direction in [TUPLE_ORIGINAL, TUPLE_REPLY] {
+            let source = nest(TUPLE_IP, &[attribute(IP_SOURCE, &address.octets())]);
+            // `CTA_FILTER_ORIG_FLAGS` and `CTA_FILTER_REPLY_FLAGS` have the numbers of their tuples.
+            let filter = nest(FILTER, &[attribute(direction, &BY_SOURCE.to_ne_bytes())]);
+            delete_listed(HEADER, &[nest(direction, &[source]), filter], &is_meant)?;
         }
+    }
+    if prefix.is_some() {
+        // The kernel's filter is inverted for IPv6 addresses.
+        delete_listed(HEADER_IPV6, &[], &is_meant)?;
     }
     Ok(())
 }
 
-/// Returns the body of a request to delete each entry whose tuple in this direction has the address as its source, and
-/// whose other tuple has such a peer.
-fn entries_from(
-    address: Ipv4Addr,
-    direction: u16,
-    is_peer: &dyn Fn(Ipv4Addr) -> bool,
-) -> io::Result<Vec<Bytes>> {
-    let octets = address.octets();
-    let source = nest(TUPLE_IP, &[attribute(IP_SOURCE, &octets)]);
-    // `CTA_FILTER_ORIG_FLAGS` and `CTA_FILTER_REPLY_FLAGS` have the numbers of their tuples.
-    let filter = nest(FILTER, &[attribute(direction, &BY_SOURCE.to_ne_bytes())]);
-    let request = joined(&HEADER, &[nest(direction, &[source]), filter]);
+/// A request would load the module, and each listing walks the whole hash table.
+fn is_table_empty() -> bool {
+    let count = std::fs::read_to_string("/proc/sys/net/netfilter/nf_conntrack_count");
+    count.is_err() || count.is_ok_and(|count| count.trim() == "0")
+}
+
+/// Lists the entries that pass a filter, and deletes those for whose two source addresses `is_meant` holds.
+fn delete_listed(
+    header: [u8; 4],
+    filter: &[Bytes],
+    is_meant: &dyn Fn([IpAddr; 2]) -> bool,
+) -> io::Result<()> {
     let mut keys = Vec::new();
-    exchange((NETLINK_NETFILTER, GET), NLM_F_DUMP, &request, |entry| {
-        let entry = entry.get(HEADER.len()..).unwrap_or_default();
-        let source = |tuple| {
-            let bytes = [tuple, TUPLE_IP, IP_SOURCE]
-                .into_iter()
-                .try_fold(entry, find)?;
-            <[u8; 4]>::try_from(bytes).ok().map(Ipv4Addr::from)
-        };
-        // A request without a tuple would delete every entry.
-        if source(direction) == Some(address)
-            && source(TUPLE_ORIGINAL + TUPLE_REPLY - direction).is_some_and(is_peer)
-            && let Some(tuple) = find(entry, TUPLE_ORIGINAL)
-        {
-            let others = attributes(entry).filter(|(kind, _)| [ID, ZONE].contains(kind));
-            let mut key = Vec::from_iter(others.map(|(kind, value)| attribute(kind, value)));
-            key.push(nest(TUPLE_ORIGINAL, &[Bytes::new(tuple.to_vec())]));
-            keys.push(joined(&HEADER, &key));
+    exchange(
+        (NETLINK_NETFILTER, GET),
+        NLM_F_DUMP,
+        &joined(&header, filter),
+        |entry| {
+            let entry = entry.get(header.len()..).unwrap_or_default();
+            let source = |tuple| {
+                let all = [tuple, TUPLE_IP].into_iter().try_fold(entry, find)?;
+                match find(all, IP_SOURCE) {
+                    Some(bytes) => <[u8; 4]>::try_from(bytes).ok().map(IpAddr::from),
+                    None => <[u8; 16]>::try_from(find(all, IPV6_SOURCE)?)
+                        .ok()
+                        .map(IpAddr::from),
+                }
+            };
+            // A request without a tuple would delete every entry.
+            if source(TUPLE_ORIGINAL)
+                .zip(source(TUPLE_REPLY))
+                .is_some_and(|ends| is_meant(ends.into()))
+                && let Some(tuple) = find(entry, TUPLE_ORIGINAL)
+            {
+                let others = attributes(entry).filter(|(kind, _)| [ID, ZONE].contains(kind));
+                let mut key = Vec::from_iter(others.map(|(kind, value)| attribute(kind, value)));
+                key.push(nest(TUPLE_ORIGINAL, &[Bytes::new(tuple.to_vec())]));
+                keys.push(joined(&header, &key));
+            }
+        },
+    )?;
+    for key in keys {
+        match exchange((NETLINK_NETFILTER, DELETE), NLM_F_ACK, &key, |_| {}) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            deleted => deleted?,
         }
-    })?;
-    Ok(keys)
+    }
+    Ok(())
 }

@@ -149,6 +149,8 @@ pub(crate) enum Match<'a> {
     Destination(Cidr),
     /// The packet has this IP protocol number and destination port: `tcp dport` or `udp dport`.
     Port(u8, u16),
+    /// The packet is an ICMPv6 message of this type: `icmpv6 type`.
+    Icmpv6Type(u8),
 }
 
 impl Match<'_> {
@@ -168,6 +170,12 @@ impl Match<'_> {
                 vec![meta(META_IP_VERSION), compare(EQUAL, &[family])]
             }
             Self::Destination(subnet) => destination(subnet),
+            Self::Icmpv6Type(kind) => vec![
+                meta(META_TRANSPORT),
+                compare(EQUAL, &[wire::ethernet::protocol::ICMPV6]),
+                payload(TRANSPORT_HEADER, 0, 1),
+                compare(EQUAL, &[kind]),
+            ],
             Self::Port(protocol, port) => vec![
                 meta(META_TRANSPORT),
                 compare(EQUAL, &[protocol]),

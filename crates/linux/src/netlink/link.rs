@@ -182,6 +182,15 @@ impl Netlink {
         )
     }
 
+    /// Like [`set_calls_iptables`](Self::set_calls_iptables), for IPv6.
+    pub fn set_calls_ip6tables(&mut self, bridge: &Link) -> Result<(), LinkError> {
+        self.set_bridge(
+            bridge,
+            InfoBridge::NfCallIp6Tables(true),
+            "set nf_call_ip6tables of",
+        )
+    }
+
     fn set_bridge(
         &mut self,
         bridge: &Link,
@@ -411,6 +420,7 @@ pub(super) fn link_of(message: RouteNetlinkMessage) -> Option<Link> {
         gso_max_bytes: None,
         multicast_snooping: None,
         calls_iptables: None,
+        calls_ip6tables: None,
     };
     for attribute in message.attributes {
         // The list of attributes grows with the kernel; these are the ones Weft reads.
@@ -448,6 +458,8 @@ fn read_part(link: &mut Link, part: &LinkInfo) {
                     link.multicast_snooping = Some(*on);
                 } else if let InfoBridge::NfCallIpTables(on) = part {
                     link.calls_iptables = Some(*on);
+                } else if let InfoBridge::NfCallIp6Tables(on) = part {
+                    link.calls_ip6tables = Some(*on);
                 }
             }
         }

@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use netlink_packet_core::{NLM_F_APPEND, NLM_F_CREATE};
+use netlink_packet_core::{NLM_F_APPEND, NLM_F_CREATE, NLM_F_EXCL};
 use netlink_packet_route::route::{
     RouteAttribute, RouteHeader, RouteMessage, RouteMetric, RouteScope, RouteType,
 };
@@ -48,17 +48,21 @@ impl StaticRoute {
 
 impl Netlink {
     /// Adds routes through a link that has these addresses. Routes that exist are left alone, and the routes of other
-    /// interfaces to the same destinations keep their precedence.
+    /// interfaces to the same destinations keep their precedence. IPv6 routes are left out without an IPv6 address.
     pub(crate) fn add_static_routes(
         &mut self,
         link: &Link,
         addresses: &[Cidr],
         routes: &[StaticRoute],
     ) -> Result<(), LinkError> {
-        for route in routes {
+        let has_ipv6 = addresses.iter().any(Cidr::is_ipv6);
+        for route in routes
+            .iter()
+            .filter(|it| has_ipv6 || !it.destination.is_ipv6())
+        {
             // The kernel accepts only a gateway that it knows to be on the link.
             let is_off_link = |ip: &IpAddr| !addresses.iter().any(|cidr| cidr.contains(*ip));
-            let host = route.gateway.filter(is_off_link);
+            let host = route.gateway.filter(IpAddr::is_ipv4).filter(is_off_link);
             if let Some(host) = host.and_then(|ip| Cidr::new(ip, 32)) {
                 self.append(link, &StaticRoute::new(host, None))?;
             }
@@ -83,16 +87,26 @@ impl Netlink {
         message.attributes.extend(metric.into_iter().chain(metrics));
         let name = format!("route {} on {}", route.destination, link.name);
         let message = RouteNetlinkMessage::NewRoute(message);
-        match self.act(message, NLM_F_CREATE | NLM_F_APPEND, "add", &name) {
+        // An IPv6 route that is appended to one with the same metric would share its traffic.
+        let beside = if route.destination.is_ipv6() {
+            NLM_F_EXCL
+        } else {
+            NLM_F_APPEND
+        };
+        match self.act(message, NLM_F_CREATE | beside, "add", &name) {
             Err(LinkError::Exists(_)) => Ok(()),
             added => added,
         }
     }
 
-    /// Lists the unicast IPv4 routes of all tables.
-    pub(crate) fn routes_of_all_tables(&mut self) -> Result<Vec<Route>, LinkError> {
+    /// Lists the unicast routes of all tables, for one address family.
+    pub(crate) fn routes_of_all_tables(&mut self, is_ipv6: bool) -> Result<Vec<Route>, LinkError> {
         let mut query = RouteMessage::default();
-        query.header.address_family = AddressFamily::Inet;
+        query.header.address_family = if is_ipv6 {
+            AddressFamily::Inet6
+        } else {
+            AddressFamily::Inet
+        };
         let query = RouteNetlinkMessage::GetRoute(query);
         self.dump(&query, "list routes", |reply| {
             route_in_any_table(&reply, RouteType::Unicast)

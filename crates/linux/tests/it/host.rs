@@ -22,6 +22,7 @@ fn rules(exposed: &[(&str, bool)]) -> HostRules {
         is_gateway_only: false,
     });
     HostRules {
+        ipv6_prefix: None,
         bridge: "weave".to_owned(),
         control_port: 6784,
         docker_bridge: None,

@@ -144,6 +144,7 @@ pub fn weave() -> BridgeConfig {
 
 pub fn attachment(id: &str, addresses: &[&str]) -> AttachConfig {
     AttachConfig {
+        enables_ipv6: false,
         id: id.to_owned(),
         fallback_id: None,
         tag: None,

@@ -3,6 +3,7 @@
 use std::time::Instant;
 
 use super::{PEER_ENTRIES_MAX, Registration, Registry, registration};
+use crate::marker::is_marker;
 use crate::origin_table::EntryKey;
 use crate::{AddError, AddName, SuspendNames};
 
@@ -23,7 +24,8 @@ impl Registry {
                 }
             }
         } else if !self.suspended.contains_key(container) {
-            let is_meant = |key: &EntryKey| *key.container == *container;
+            let is_meant =
+                |key: &EntryKey| *key.container == *container && !is_marker(&key.hostname);
             let live = self.tables[&self.us].table.live().map(|(key, _)| key);
             let names = live.filter(|key| is_meant(key)).map(registration).collect();
             self.suspended.insert(container.into(), names);

@@ -258,7 +258,6 @@ fn path_follows_df_bit_size_and_trust_in_fragmentation() {
     let trusted = TunnelLimits {
         mtu_bytes: 1438,
         may_be_fragmented: true,
-        routers_fragment: true,
     };
     let untrusted = TunnelLimits {
         may_be_fragmented: false,
@@ -283,7 +282,10 @@ fn path_follows_df_bit_size_and_trust_in_fragmentation() {
         choose_send_mode(MayFragment, big, trusted, false),
         SendMode::NonDf
     );
-    assert_eq!(choose_send_mode(Ipv6, big, trusted, false), SendMode::NonDf);
+    assert_eq!(
+        choose_send_mode(Ipv6, big, trusted, false),
+        SendMode::AnswerTooBig
+    );
     assert_eq!(choose_send_mode(Ipv6, fits, untrusted, false), SendMode::Df);
     assert_eq!(
         choose_send_mode(Ipv6, big, untrusted, false),
@@ -291,20 +293,26 @@ fn path_follows_df_bit_size_and_trust_in_fragmentation() {
     );
     assert_eq!(
         choose_send_mode(Ipv6, big, untrusted, true),
-        SendMode::NonDf
+        SendMode::Fragment
     );
     let narrow = TunnelLimits {
-        mtu_bytes: 1279,
+        mtu_bytes: 1150,
         ..untrusted
     };
-    assert_eq!(choose_send_mode(Ipv6, big, narrow, false), SendMode::NonDf);
-    let over_ipv6 = TunnelLimits {
-        routers_fragment: false,
-        ..narrow
-    };
+    for (class, packet_bytes, expected) in [
+        (Ipv6, 1280, SendMode::Fragment),
+        (Ipv6, 1281, SendMode::AnswerTooBig),
+        (IpClass::Ipv6Multicast, 1150, SendMode::NonDf),
+        (IpClass::Ipv6Multicast, 1376, SendMode::Fragment),
+    ] {
+        assert_eq!(
+            choose_send_mode(class, packet_bytes + 14, narrow, false),
+            expected
+        );
+    }
     assert_eq!(
-        choose_send_mode(Ipv6, big, over_ipv6, false),
-        SendMode::AnswerTooBig
+        [Ipv6, DontFragment].map(|it| it.reported_mtu(1150)),
+        [1280, 1150]
     );
     assert_eq!(
         choose_send_mode(MayFragment, fits, untrusted, false),
@@ -332,7 +340,8 @@ fn vectors_classify_frames_as_the_original() {
             _ => IpClass::NonIp,
         };
         // Weave Net knows no IPv6.
-        let class = Some(IpClass::of(&bytes)).filter(|class| *class != IpClass::Ipv6);
+        let class = Some(IpClass::of(&bytes))
+            .filter(|class| !matches!(class, IpClass::Ipv6 | IpClass::Ipv6Multicast));
         assert_eq!(class.unwrap_or(IpClass::NonIp), expected, "{vector}");
         let (fib, macs) = (ways(), MacTable::new());
         let verdict = received(&fib, &macs, 2, (2, US), &bytes);

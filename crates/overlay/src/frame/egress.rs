@@ -199,7 +199,8 @@ impl<F: Framing> Egress<F> {
             sink.busy(hop.link);
         }
         let frame_bytes = gso_layout.map_or(frame.len(), GsoLayout::max_segment_bytes);
-        let way = choose_send_mode(IpClass::of(frame), frame_bytes, hop.limits, is_copy);
+        let class = IpClass::of(frame);
+        let way = choose_send_mode(class, frame_bytes, hop.limits, is_copy);
         if matches!(way, SendMode::Df | SendMode::NonDf | SendMode::Fragment) {
             hop.counters
                 .count_sent(gso_layout.map_or(1, GsoLayout::count), frame.len());
@@ -227,7 +228,7 @@ impl<F: Framing> Egress<F> {
                         &self.scratch[..len]
                     }
                 };
-                return IcmpError::too_big(first, hop.limits.mtu_bytes);
+                return IcmpError::too_big(first, class.reported_mtu(hop.limits.mtu_bytes));
             }
         }
         None

@@ -1,30 +1,110 @@
-//! IPv4 fragmentation (RFC 791) of overlay packets, for paths that are not known to deliver fragmented datagrams
-//! (docs/protocol/sleeve.md 8.2).
+//! IPv4 (RFC 791) and IPv6 fragmentation of overlay packets, for paths that are not known to deliver fragmented
+//! datagrams (docs/protocol/sleeve.md 8.2).
+//!
+//! RFC 8200 reserves IPv6 fragmentation for the sender, and leaves a link below 1,280 bytes to split packets by means
+//! of its own. Ordinary fragments serve that purpose without a change on the wire.
 
 use std::hash::{DefaultHasher, Hasher};
 
-use wire::ethernet::{ETHERNET_HEADER_BYTES as ETHERNET_BYTES, fold, sum};
+use wire::ethernet::{ETHERNET_HEADER_BYTES as ETHERNET_BYTES, IPV6_HEADER_BYTES, fold, sum};
 
 const MORE_FRAGMENTS: u16 = 0x2000;
 const OFFSET_MASK: u16 = 0x1fff;
 const DONT_FRAGMENT: u16 = 0x4000;
+/// The IPv6 extension headers that can precede a fragment header, and that header.
+const HOP_BY_HOP: u8 = 0;
+const ROUTING: u8 = 43;
+const DESTINATION_OPTIONS: u8 = 60;
+const FRAGMENT: u8 = 44;
+const FRAGMENT_HEADER_BYTES: usize = 8;
+/// The most extension headers that are searched for a fragment header.
+const EXTENSIONS_MAX: usize = 8;
 
-/// Splits one IPv4 frame into fragments that fit an MTU.
+/// Splits one IP frame into fragments that fit an MTU.
 #[derive(Debug, Clone, Copy)]
 pub struct Fragmenter {
+    /// The size of the headers that each fragment repeats.
     header_bytes: usize,
+    /// Where the payload begins in the packet.
+    payload_at: usize,
     payload_bytes: usize,
     piece_bytes: usize,
     next: usize,
-    /// A replacement IP identification for a packet with DF set, because such packets often have none.
-    identification: Option<u16>,
+    version: Version,
+}
+
+#[derive(Debug, Clone, Copy)]
+enum Version {
+    /// With a replacement identification for a packet with DF set, because such packets often have none.
+    Ipv4(Option<u16>),
+    Ipv6 {
+        /// The offset of the field that is to announce the fragment header.
+        next_header_at: usize,
+        /// The packet's own fragment header, or one that describes the whole packet.
+        fragment: [u8; FRAGMENT_HEADER_BYTES],
+    },
+}
+
+/// Returns an identification by which consecutive packets differ, while identical ones may safely be mixed. A checksum
+/// would not do: the sum over a UDP datagram that includes its checksum is always the same.
+fn identification_of(payload: &[u8]) -> u32 {
+    let mut hasher = DefaultHasher::new();
+    hasher.write(payload);
+    hasher.finish() as u32
 }
 
 impl Fragmenter {
-    /// Starts fragmenting a frame. Returns `None` if it is not IPv4, is truncated, or the MTU leaves no room for
+    /// Starts fragmenting a frame. Returns `None` if it is not IP, is truncated, or the MTU leaves no room for
     /// payload.
     pub fn new(frame: &[u8], mtu_bytes: usize) -> Option<Self> {
         let ip = frame.get(ETHERNET_BYTES..)?;
+        let fragmenter = match ip.first()? >> 4 {
+            6 => Self::of_ipv6(ip, mtu_bytes),
+            _ => Self::of_ipv4(ip, mtu_bytes),
+        };
+        fragmenter.filter(|it| it.piece_bytes > 0)
+    }
+
+    fn of_ipv6(ip: &[u8], mtu_bytes: usize) -> Option<Self> {
+        let header: &[u8; IPV6_HEADER_BYTES] = ip.first_chunk()?;
+        let ip =
+            ip.get(..IPV6_HEADER_BYTES + usize::from(u16::from_be_bytes([header[4], header[5]])))?;
+        // Each pair is the offset of a "next header" field, and that of the header which it announces.
+        let (mut seen, mut repeated) = ((6, IPV6_HEADER_BYTES), (6, IPV6_HEADER_BYTES));
+        for _ in 0..EXTENSIONS_MAX {
+            let (kind, at) = (ip[seen.0], seen.1);
+            if ![HOP_BY_HOP, ROUTING, DESTINATION_OPTIONS].contains(&kind) {
+                break;
+            }
+            seen = (at, at + 8 + 8 * usize::from(*ip.get(at + 1)?));
+            if kind != DESTINATION_OPTIONS {
+                repeated = seen;
+            }
+        }
+        let ((next_header_at, header_bytes), payload_at, fragment) = if ip[seen.0] == FRAGMENT {
+            (
+                seen,
+                seen.1 + FRAGMENT_HEADER_BYTES,
+                *ip.get(seen.1..)?.first_chunk()?,
+            )
+        } else {
+            let [a, b, c, d] = identification_of(ip.get(repeated.1..)?).to_be_bytes();
+            (repeated, repeated.1, [ip[repeated.0], 0, 0, 0, a, b, c, d])
+        };
+        Some(Self {
+            header_bytes,
+            payload_at,
+            payload_bytes: ip.len() - payload_at,
+            piece_bytes: mtu_bytes.checked_sub(header_bytes + FRAGMENT_HEADER_BYTES)? & !7,
+            next: 0,
+            version: Version::Ipv6 {
+                next_header_at,
+                fragment,
+            },
+        })
+    }
+
+    fn of_ipv4(ip: &[u8], mtu_bytes: usize) -> Option<Self> {
         let header_bytes = usize::from(ip.first()? & 15) * 4;
         if ip[0] >> 4 != 4 || header_bytes < 20 || ip.len() < header_bytes {
             return None;
@@ -35,59 +115,69 @@ impl Fragmenter {
         }
         let piece_bytes = mtu_bytes.checked_sub(header_bytes)? & !7;
         let payload_bytes = total_bytes - header_bytes;
-        // Consecutive packets get different ids, and identical ones may safely be mixed. A checksum would not do: the
-        // sum over a UDP datagram that includes its checksum is always the same.
         let is_df = u16::from_be_bytes([ip[6], ip[7]]) & DONT_FRAGMENT != 0;
-        let identification = is_df.then(|| {
-            let mut hasher = DefaultHasher::new();
-            hasher.write(&ip[header_bytes..total_bytes]);
-            hasher.finish() as u16
-        });
-        (piece_bytes > 0).then_some(Self {
+        let identification =
+            is_df.then(|| identification_of(&ip[header_bytes..total_bytes]) as u16);
+        Some(Self {
             header_bytes,
+            payload_at: header_bytes,
             payload_bytes,
             piece_bytes,
             next: 0,
-            identification,
+            version: Version::Ipv4(identification),
         })
     }
 
     /// Returns the length of the next fragment's frame, or `None` after the last.
     pub fn next_len(&self) -> Option<usize> {
         let rest = self.payload_bytes - self.next;
-        (rest > 0).then(|| ETHERNET_BYTES + self.header_bytes + rest.min(self.piece_bytes))
+        let added = match self.version {
+            Version::Ipv4(_) => 0,
+            Version::Ipv6 { .. } => FRAGMENT_HEADER_BYTES,
+        };
+        (rest > 0).then(|| ETHERNET_BYTES + self.header_bytes + added + rest.min(self.piece_bytes))
     }
 
     /// Writes the next fragment of the same frame to `out`, which must have room for MTU + 14 bytes. Returns its
     /// length, or `None` after the last.
     pub fn write_next(&mut self, frame: &[u8], out: &mut [u8]) -> Option<usize> {
-        if self.next >= self.payload_bytes {
-            return None;
-        }
+        let len = self.next_len()?;
         let end = (self.next + self.piece_bytes).min(self.payload_bytes);
-        let headers = ETHERNET_BYTES + self.header_bytes;
-        let len = headers + end - self.next;
-        let out = &mut out[..len];
-        out[..headers].copy_from_slice(&frame[..headers]);
-        out[headers..].copy_from_slice(&frame[headers + self.next..headers + end]);
-        let ip = &mut out[ETHERNET_BYTES..headers];
-        let total = ((self.header_bytes + end - self.next) & 0xffff) as u16;
-        ip[2..4].copy_from_slice(&total.to_be_bytes());
-        let field = u16::from_be_bytes([ip[6], ip[7]]);
-        let offset = (field & OFFSET_MASK).wrapping_add((self.next / 8) as u16) & OFFSET_MASK;
-        let more = if end < self.payload_bytes {
-            MORE_FRAGMENTS
-        } else {
-            0
-        };
-        let field = (field & !(OFFSET_MASK | DONT_FRAGMENT)) | offset | more;
-        if let Some(identification) = self.identification {
-            ip[4..6].copy_from_slice(&identification.to_be_bytes());
+        let (headers, payload) = out[..len].split_at_mut(len - (end - self.next));
+        let repeated = ETHERNET_BYTES + self.header_bytes;
+        headers[..repeated].copy_from_slice(&frame[..repeated]);
+        payload.copy_from_slice(&frame[ETHERNET_BYTES + self.payload_at..][self.next..end]);
+        let (ip, has_more) = (&mut headers[ETHERNET_BYTES..], end < self.payload_bytes);
+        match self.version {
+            Version::Ipv4(identification) => {
+                ip[2..4].copy_from_slice(&((len - ETHERNET_BYTES) as u16).to_be_bytes());
+                let field = u16::from_be_bytes([ip[6], ip[7]]);
+                let offset =
+                    (field & OFFSET_MASK).wrapping_add((self.next / 8) as u16) & OFFSET_MASK;
+                let more = if has_more { MORE_FRAGMENTS } else { 0 };
+                let field = (field & !(OFFSET_MASK | DONT_FRAGMENT)) | offset | more;
+                if let Some(identification) = identification {
+                    ip[4..6].copy_from_slice(&identification.to_be_bytes());
+                }
+                ip[6..8].copy_from_slice(&field.to_be_bytes());
+                ip[10..12].fill(0);
+                let check = fold(sum(ip)).to_be_bytes();
+                ip[10..12].copy_from_slice(&check);
+            }
+            Version::Ipv6 {
+                next_header_at,
+                mut fragment,
+            } => {
+                let length = len - ETHERNET_BYTES - IPV6_HEADER_BYTES;
+                ip[4..6].copy_from_slice(&(length as u16).to_be_bytes());
+                ip[next_header_at] = FRAGMENT;
+                // The offset in bytes is a multiple of 8, and the lowest bit says that more fragments follow.
+                let field =
+                    u16::from_be_bytes([fragment[2], fragment[3]]).wrapping_add(self.next as u16);
+                fragment[2..4].copy_from_slice(&(field | u16::from(has_more)).to_be_bytes());
+                ip[self.header_bytes..].copy_from_slice(&fragment);
+            }
         }
-        ip[6..8].copy_from_slice(&field.to_be_bytes());
-        ip[10..12].fill(0);
-        let check = fold(sum(ip)).to_be_bytes();
-        ip[10..12].copy_from_slice(&check);
         self.next = end;
         Some(len)
     }
@@ -184,5 +274,38 @@ mod tests {
                 }
             }
         }
+    }
+
+    fn cut_ipv6(frame: &[u8], mtu_bytes: usize) -> Vec<Vec<u8>> {
+        let mut fragmenter = Fragmenter::new(frame, mtu_bytes).unwrap();
+        let next = || {
+            let mut piece = vec![0; fragmenter.next_len()?];
+            fragmenter.write_next(frame, &mut piece).map(|_| piece)
+        };
+        std::iter::from_fn(next).collect()
+    }
+
+    #[test]
+    fn ipv6_fragments_repeat_the_hop_by_hop_header_and_can_be_cut_again() {
+        let payload = Vec::from_iter((0..1232_u32).map(|it| (it % 251) as u8));
+        let start = [0x86, 0xdd, 0x60, 0, 0, 0, 4, 0xd8, HOP_BY_HOP, 64];
+        let hop_by_hop = [17, 0, 1, 4, 0, 0, 0, 0];
+        let frame = [&[2; 12][..], &start, &[7; 32], &hop_by_hop, &payload].concat();
+        let once = cut_ipv6(&frame, 1150);
+        let twice = Vec::from_iter(once.iter().flat_map(|it| cut_ipv6(it, 500)));
+        for (pieces, mtu_bytes, count) in [(&once, 1150, 2), (&twice, 500, 4)] {
+            let mut whole = Vec::new();
+            for (nth, piece) in pieces.iter().enumerate() {
+                let ip = &piece[ETHERNET_BYTES..];
+                let half = |at: usize| usize::from(u16::from_be_bytes([ip[at], ip[at + 1]]));
+                assert!(ip.len() <= mtu_bytes && half(4) + 40 == ip.len());
+                assert_eq!([ip[6], ip[40], ip[48]], [HOP_BY_HOP, FRAGMENT, 17]);
+                assert_eq!(half(50), whole.len() + usize::from(nth + 1 < count));
+                assert_eq!(ip[52..56], once[0][66..70], "the identification");
+                whole.extend_from_slice(&ip[56..]);
+            }
+            assert_eq!((pieces.len(), &whole), (count, &payload));
+        }
+        assert!(Fragmenter::new(&frame[..1000], 500).is_none());
     }
 }

@@ -364,7 +364,7 @@ impl<F: Framing> ReceivePath<F> {
                 self.refuse(ctx, injection.envelope, frame, sink)
             }
             IpClass::MayFragment => self.inject_pieces(ctx, injection, frame, sink),
-            IpClass::NonIp => return false,
+            IpClass::Ipv6Multicast | IpClass::NonIp => return false,
         }
         true
     }

@@ -5,8 +5,8 @@ use wire::ethernet::{ETHERNET_HEADER_BYTES as ETHERNET_BYTES, EthernetView};
 
 use crate::frame::counters::DropReason;
 
-/// Every IPv6 path has to carry packets of this size (RFC 8200 5), so nobody sends smaller ones when told to.
-const IPV6_MTU_MIN_BYTES: usize = 1280;
+/// No IPv6 sender goes below this size, so a tunnel with a smaller MTU has to split such packets itself.
+const IPV6_MTU_MIN_BYTES: usize = wire::IPV6_MTU_MIN_BYTES as usize;
 
 /// What the IP layer of a frame says about fragmentation (VLAN-tagged frames count as non-IP).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -15,9 +15,11 @@ pub enum IpClass {
     DontFragment,
     /// IPv4 without the DF bit.
     MayFragment,
-    /// Unicast IPv6, which only its sender may fragment.
+    /// Unicast IPv6, which its sender should fragment.
     Ipv6,
-    /// Any other frame, including IPv6 multicast.
+    /// IPv6 multicast, whose sender is never told of a smaller MTU.
+    Ipv6Multicast,
+    /// Any other frame.
     NonIp,
 }
 
@@ -34,8 +36,18 @@ impl IpClass {
             Some(_) => Self::MayFragment,
             None => match frame.ipv6() {
                 Some(ip) if !is_group && !ip.destination().is_multicast() => Self::Ipv6,
-                _ => Self::NonIp,
+                Some(_) => Self::Ipv6Multicast,
+                None => Self::NonIp,
             },
+        }
+    }
+
+    /// Returns the MTU that an ICMP error reports for a tunnel with this one.
+    pub(crate) fn reported_mtu(self, mtu_bytes: usize) -> usize {
+        if self == Self::Ipv6 {
+            mtu_bytes.max(IPV6_MTU_MIN_BYTES)
+        } else {
+            mtu_bytes
         }
     }
 }
@@ -62,8 +74,6 @@ pub struct TunnelLimits {
     pub mtu_bytes: usize,
     /// Whether datagrams that the network fragments were seen to arrive.
     pub may_be_fragmented: bool,
-    /// Whether routers on the path fragment oversized datagrams, as IPv4 routers do.
-    pub routers_fragment: bool,
 }
 
 /// Chooses how to send a frame of `frame_bytes` through a tunnel. `is_copy` says that the frame is being flooded.
@@ -78,15 +88,14 @@ pub fn choose_send_mode(
         IpClass::DontFragment if fits => SendMode::Df,
         IpClass::DontFragment if is_copy => SendMode::Drop(DropReason::TooBigBroadcast),
         IpClass::DontFragment => SendMode::AnswerTooBig,
-        // The underlay fragments it where that is known to work, as with Weave Net.
-        IpClass::Ipv6 if limits.may_be_fragmented => SendMode::NonDf,
+        // IPv6 never relies on underlay fragments. A firewall that begins to drop those goes unnoticed for minutes.
         IpClass::Ipv6 if fits => SendMode::Df,
-        IpClass::Ipv6 if limits.mtu_bytes >= IPV6_MTU_MIN_BYTES && !is_copy => {
+        IpClass::Ipv6Multicast if fits => SendMode::NonDf,
+        IpClass::Ipv6 if !is_copy && frame_bytes > ETHERNET_BYTES + IPV6_MTU_MIN_BYTES => {
             SendMode::AnswerTooBig
         }
-        // It would be lost on the way, and nobody would see why.
-        IpClass::Ipv6 if !limits.routers_fragment && !is_copy => SendMode::AnswerTooBig,
-        IpClass::Ipv6 | IpClass::NonIp => SendMode::NonDf,
+        IpClass::Ipv6 | IpClass::Ipv6Multicast => SendMode::Fragment,
+        IpClass::NonIp => SendMode::NonDf,
         IpClass::MayFragment if limits.may_be_fragmented => SendMode::NonDf,
         IpClass::MayFragment if fits => SendMode::Df,
         IpClass::MayFragment => SendMode::Fragment,

@@ -17,7 +17,6 @@ const FAR: MacAddr = MacAddr([2, 0, 0, 0, 0, 3]);
 const LIMITS: TunnelLimits = TunnelLimits {
     mtu_bytes: 1388,
     may_be_fragmented: false,
-    routers_fragment: true,
 };
 
 /// The line, knowing that FAR is at host 3.

@@ -110,7 +110,6 @@ fn steady_state_of_wireguard_allocates_nothing() {
     let limits = TunnelLimits {
         mtu_bytes: 1388,
         may_be_fragmented: true,
-        routers_fragment: true,
     };
     assert_all_arrives([1, 2, 3].map(|n| Host::wireguard(n, limits)));
 }
@@ -169,7 +168,6 @@ fn frames_that_do_not_fit_wireguard_are_cut_and_answered_without_allocating() {
         let limits = TunnelLimits {
             mtu_bytes,
             may_be_fragmented: false,
-            routers_fragment: true,
         };
         Host::wireguard(n, limits)
     });

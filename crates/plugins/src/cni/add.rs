@@ -175,6 +175,7 @@ impl Add {
         let assignment = Assignment {
             addresses: added.addresses.clone(),
             gateway: gateway.clone(),
+            ipv6_gateway: added.ipv6_gateway.clone(),
             routes: routes.clone(),
             dns: dns.cloned().unwrap_or_default(),
         };
@@ -191,7 +192,8 @@ impl Add {
             let fixed = addresses
                 .fixed
                 .first()
-                .and_then(|(ip, prefix)| Cidr::new((*ip).into(), (*prefix)?));
+                .and_then(|(ip, prefix)| Cidr::new(*ip, (*prefix)?))
+                .filter(|cidr| !cidr.is_ipv6());
             let subnet = fixed
                 .or_else(|| addresses.subnets.first().copied())
                 .or(default_subnet)?;

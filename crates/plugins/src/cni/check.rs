@@ -6,7 +6,7 @@ use wire::Cidr;
 use super::input::{Input, check_id, key, required};
 use super::result::{CniResult, CniRoute};
 use super::{Code, Environment, Error, Role};
-use crate::addresses::parse_subnet;
+use crate::addresses::is_ipv6;
 
 /// The parameters of CHECK.
 #[derive(Debug)]
@@ -132,11 +132,14 @@ impl Check {
 /// The most problems that one error lists.
 const PROBLEMS_MAX: usize = 20;
 
-/// Returns whether the namespace lacks an IPv4 route. A chained plugin may have moved it to another table.
+/// Returns whether the namespace lacks a route of a family that the daemon lists. A chained plugin may have moved it to another table.
 fn is_missing(route: &CniRoute, checked: &Checked) -> bool {
-    let Some(destination) = parse_subnet(&route.dst) else {
+    let Ok(destination) = route.dst.parse().map(|it: Cidr| it.network()) else {
         return false;
     };
+    if destination.is_ipv6() && !checked.endpoint.addresses.iter().any(|it| is_ipv6(it)) {
+        return false;
+    }
     !checked.routes.iter().any(|actual| {
         actual.destination.parse::<Cidr>() == Ok(destination)
             && (route.gw.is_empty() || actual.gateway.as_ref() == Some(&route.gw))

@@ -5,10 +5,10 @@ use std::net::Ipv4Addr;
 use api::v1::endpoint::{Checked, HOST_GATEWAY, Interface, Route};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
-use wire::Ipv4Cidr;
+use wire::{Cidr, Ipv4Cidr};
 
 use super::{Code, Error, Version};
-use crate::addresses::{is_on_link, parse_subnet};
+use crate::addresses::{is_ipv6, is_on_link, parse_subnet};
 use crate::input::{or_default, quoted};
 
 /// A route as CNI writes it.
@@ -68,6 +68,7 @@ pub(super) struct CniResult {
 pub struct Assignment {
     pub(super) addresses: Vec<String>,
     pub(super) gateway: Option<String>,
+    pub(super) ipv6_gateway: Option<String>,
     pub(super) routes: Vec<Route>,
     pub(super) dns: Map<String, Value>,
 }
@@ -145,10 +146,14 @@ impl Assignment {
     pub fn of_existing(checked: Checked) -> Option<Self> {
         let is_default = checked.requested_gateway.as_deref() == Some(HOST_GATEWAY);
         let mut addresses = checked.endpoint.addresses;
-        addresses.retain(|address| address.parse::<Ipv4Cidr>().is_ok());
+        // The daemon derives the IPv6 addresses again, unless there are no others.
+        let has_ipv4 = addresses.iter().any(|it| !is_ipv6(it));
+        let is_derived = |it: &str| it.parse::<Cidr>().is_ok_and(|it| it.prefix_len() >= 96);
+        addresses.retain(|it| !is_ipv6(it) || !has_ipv4 && is_derived(it));
         (!addresses.is_empty()).then(|| Self {
             addresses,
             gateway: checked.requested_gateway.filter(|_| !is_default),
+            ipv6_gateway: None,
             routes: if is_default {
                 Vec::new()
             } else {
@@ -158,14 +163,25 @@ impl Assignment {
         })
     }
 
-    /// Writes the result of versions 0.1.0 and 0.2.0, which have one address and no interfaces.
+    /// Writes the result of versions 0.1.0 and 0.2.0, which have one address of each family and no interfaces.
     pub(super) fn to_legacy_result(&self, version: Version) -> Value {
-        let routes = Vec::from_iter(self.routes.iter().map(|it| route(it, version)));
-        json!({
+        let of_family = |is_meant: bool, gateway: &Option<String>| {
+            let address = self.addresses.iter().find(|it| is_ipv6(it) == is_meant)?;
+            let routes = self
+                .routes
+                .iter()
+                .filter(|it| is_ipv6(&it.destination) == is_meant);
+            let routes = Vec::from_iter(routes.map(|it| route(it, version)));
+            Some(without_nulls(
+                json!({"ip": address, "gateway": gateway, "routes": routes}),
+            ))
+        };
+        without_nulls(json!({
             "cniVersion": version.as_str(),
-            "ip4": without_nulls(json!({"ip": self.addresses.first(), "gateway": self.gateway, "routes": routes})),
+            "ip4": of_family(false, &self.gateway),
+            "ip6": of_family(true, &self.ipv6_gateway),
             "dns": self.dns,
-        })
+        }))
     }
 
     /// Adds this and its interface, which is in the namespace at a path, to the `previous` plugin's result.
@@ -196,11 +212,15 @@ impl Assignment {
             append("interfaces", vec![outer, inner]) - 1
         });
         let ips = self.addresses.iter().enumerate().map(|(nth, address)| {
-            let gateway = self
-                .gateway
+            let (family, gateway) = if is_ipv6(address) {
+                ("6", &self.ipv6_gateway)
+            } else {
+                ("4", &self.gateway)
+            };
+            let gateway = gateway
                 .as_ref()
                 .filter(|it| nth == 0 || is_on_link(it, address));
-            let family = (version < Version::V1_0_0).then_some("4");
+            let family = (version < Version::V1_0_0).then_some(family);
             json!({"version": family, "interface": index, "address": address, "gateway": gateway})
         });
         append("ips", ips.collect());

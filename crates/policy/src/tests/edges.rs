@@ -81,6 +81,7 @@ fn a_block_admits_the_bridge_addresses_of_its_nodes_and_the_explanation_agrees()
         ("two of two", 7, Some(106), false),
     ];
     let addresses = |host, bridge: Option<u8>| NodeAddresses {
+        ipv6_address: None,
         address: Some(Ipv4Addr::new(192, 0, 2, host)),
         bridge: bridge.map(|host| Ipv4Addr::new(10, 0, 0, host)),
     };
@@ -88,6 +89,7 @@ fn a_block_admits_the_bridge_addresses_of_its_nodes_and_the_explanation_agrees()
     let own = (
         "own".to_owned(),
         NodeAddresses {
+            ipv6_address: None,
             address: Some(Ipv4Addr::new(198, 51, 100, 1)),
             bridge: None,
         },

@@ -3,7 +3,7 @@
 //! No probes are sent to other networks. The path is followed as far as the gateway, whose sysctls and routes are read, so the
 //! result is `stopped` or `unknown`, and never `passed`.
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 
 use api::v1::explain::{Explanation, Step, Verdict};
 use api::v1::query::{Interface, Route};
@@ -43,9 +43,13 @@ pub fn container_end(ends: &[End; 2]) -> Option<usize> {
 }
 
 pub(super) fn contains(cidr: &str, address: &str) -> Option<bool> {
-    let bits = |text: &str| text.parse().ok().map(Ipv4Addr::to_bits);
     let (own, prefix_len) = cidr.split_once('/')?;
-    Some((bits(own)? ^ bits(address)?).leading_zeros() >= prefix_len.parse().ok()?)
+    let common_bits = match (own.parse().ok()?, address.parse().ok()?) {
+        (IpAddr::V4(own), IpAddr::V4(other)) => (own.to_bits() ^ other.to_bits()).leading_zeros(),
+        (IpAddr::V6(own), IpAddr::V6(other)) => (own.to_bits() ^ other.to_bits()).leading_zeros(),
+        _ => return None,
+    };
+    Some(common_bits >= prefix_len.parse().ok()?)
 }
 
 /// Explains a path of which `evidence.ends[end]` is the container, as [`container_end`] has found.

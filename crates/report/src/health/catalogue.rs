@@ -96,6 +96,9 @@ catalogue! {
     /// This host is the gateway of containers, but does not forward packets.
     ForwardingOff, "forwarding-off", Warning,
         "set that sysctl to 1, and correct the file in /etc/sysctl.d or the program that turned it off";
+    /// There is an IPv6 prefix, but IPv6 is off on this host.
+    Ipv6Unavailable, "ipv6-unavailable", Warning,
+        "set net.ipv6.conf.all.disable_ipv6 to 0 and boot without ipv6.disable=1, or remove --ipv6-prefix on this host";
     /// The connection tracking table is full.
     ConntrackFull, "conntrack-full", Warning,
         "raise net.netfilter.nf_conntrack_max, or find the source of the connections with 'conntrack -L'";

@@ -24,7 +24,9 @@ pub fn dns(report: &Report) -> String {
         } = entry;
         let name = without(hostname, &domain);
         let id: String = container_id.chars().take(ID_CHARS).collect();
-        let _ = writeln!(text, "{name:<12} {address:<15} {id:>12} {origin}");
+        for address in [address].into_iter().chain(&entry.ipv6_address) {
+            let _ = writeln!(text, "{name:<12} {address:<15} {id:>12} {origin}");
+        }
     }
     text
 }
@@ -52,6 +54,7 @@ mod tests {
     #[test]
     fn names_are_the_documented_lines() {
         let entry = |hostname: &str, address: &str, id: &str, tombstone| DnsEntry {
+            ipv6_address: None,
             hostname: hostname.to_owned(),
             origin: "00:00:00:00:00:01".to_owned(),
             container_id: id.to_owned(),

@@ -292,6 +292,8 @@ pub(crate) enum Verb {
     /// Print the daemon's log.
     #[command(after_help = LOG_EXAMPLES)]
     Log(LogArgs),
+    /// Print a random private IPv6 prefix for --ipv6-prefix.
+    Ipv6Prefix,
     /// Generate a strong passphrase, or change the passphrase on all hosts.
     #[command(after_help = setup::PASSPHRASE)]
     Passphrase(PassphraseArgs),

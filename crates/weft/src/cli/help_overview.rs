@@ -14,7 +14,7 @@ const COMMON: [&str; 7] = [
 const GROUPS: [(&str, &str); 11] = [
     ("Run the daemon", "init launch stop reload upgrade reset daemon takeover"),
     ("Manage peers", "connect forget rmpeer expel"),
-    ("Attach containers", "attach detach ps claim prime"),
+    ("Attach containers", "attach detach ps claim prime ipv6-prefix"),
     ("Reach containers", "expose hide attach-bridge"),
     ("Manage DNS names", "dns-add dns-remove dns-lookup"),
     ("Find problems", "status doctor explain ping acknowledge log report bridge-type"),

@@ -1,4 +1,4 @@
-//! Verbs about this host's containers and addresses: attach, detach, claim, expose, hide, ps.
+//! Verbs about this host's containers and addresses: attach, detach, claim, expose, hide, ps, ipv6-prefix.
 
 use std::net::IpAddr;
 
@@ -6,8 +6,9 @@ use api::v1::{
     Addresses, AttachRequest, Attachment, ClaimRequest, DetachRequest, ExposeRequest, HideRequest,
     Target,
 };
-use wire::Cidr;
+use wire::{Cidr, Ipv6Prefix};
 
+use crate::base::argv0::CalledAs;
 use crate::base::error::UsageError;
 use crate::base::error::{Failure, Outcome};
 use crate::base::hints;
@@ -116,11 +117,41 @@ pub(crate) fn ps(client: &Client, args: &PsArgs) -> Outcome {
     } else {
         *client
     };
-    let listed: Vec<Attachment> = asker.get_json(&format!("/v1/ps?{query}"))?;
+    let mut listed: Vec<Attachment> = asker.get_json(&format!("/v1/ps?{query}"))?;
+    listed
+        .iter_mut()
+        .for_each(|it| hide_derived(client, &mut it.addresses));
     if is_terminal() {
         client.say(&listed, &table(&listed))
     } else {
         client.say(&listed, &listed.iter().map(line).collect::<String>())
+    }
+}
+
+/// Prints a random unique local prefix.
+pub(crate) fn ipv6_prefix(client: &Client) -> Outcome {
+    let mut id = [0; 5];
+    rustix::rand::getrandom(&mut id, rustix::rand::GetRandomFlags::empty())
+        .map_err(anyhow::Error::from)?;
+    let prefix = Ipv6Prefix::unique_local(id).to_string();
+    client.say(
+        &serde_json::json!({ "prefix": prefix }),
+        &format!("{prefix}\n"),
+    )
+}
+
+/// Leaves out the derived IPv6 addresses if the program is called as `weave`, because scripts for that expect none.
+fn hide_derived(client: &Client, addresses: &mut Vec<String>) {
+    if client.program == CalledAs::Weave {
+        let ipv4 = Vec::from_iter(
+            addresses
+                .iter()
+                .filter_map(|it| it.parse::<wire::Ipv4Cidr>().ok()),
+        );
+        let is_derived = |cidr: Cidr| {
+            cidr.is_ipv6() && ipv4.iter().any(|it| cidr.stands_for(it.address().into()))
+        };
+        addresses.retain(|it| !it.parse().is_ok_and(is_derived));
     }
 }
 
@@ -222,11 +253,6 @@ fn refuse_bare(client: &Client, addresses: &[String]) -> Outcome {
         return Ok(());
     };
     let program = client.program;
-    if address.is_ipv6() {
-        let message =
-            format!("{program}: address {text} is IPv6; only IPv4 addresses are supported");
-        return Err(Failure::exit(1, message));
-    }
     let default = client.get_if_there("/ipinfo/defaultsubnet")?;
     let default = default.and_then(|subnet| subnet.trim().parse::<Cidr>().ok());
     let default = default.filter(|subnet| subnet.contains(address) && !text.starts_with("net:"));
@@ -234,6 +260,9 @@ fn refuse_bare(client: &Client, addresses: &[String]) -> Outcome {
         Some(subnet) => format!(
             "add the prefix length of the default subnet: {text}/{}",
             subnet.prefix_len()
+        ),
+        None if address.is_ipv6() => format!(
+            "with --ipv6-prefix, add 96 plus the prefix length of its IPv4 subnet, as in {text}/108"
         ),
         None => format!("add the prefix length of its subnet, as in {text}/24"),
     };
@@ -251,7 +280,8 @@ fn change(
     asked: &[String],
 ) -> Outcome {
     refuse_bare(client, asked)?;
-    let answer: Addresses = client.waiting(awaited).post_json(path, request)?;
+    let mut answer: Addresses = client.waiting(awaited).post_json(path, request)?;
+    hide_derived(client, &mut answer.addresses);
     for warning in &answer.warnings {
         eprintln!("WARNING: {warning}");
     }

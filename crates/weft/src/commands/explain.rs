@@ -9,7 +9,12 @@ use crate::client::Client;
 
 /// Succeeds only if the probes have passed.
 pub(crate) fn explain(client: &Client, args: ExplainArgs) -> Outcome {
-    let ExplainArgs { from, to, port } = args;
+    let ExplainArgs {
+        from,
+        to,
+        port,
+        ipv6,
+    } = args;
     let wrong = |text: &str, why| {
         Failure::exit(
             client.codes.usage,
@@ -19,8 +24,13 @@ pub(crate) fn explain(client: &Client, args: ExplainArgs) -> Outcome {
     let port = port
         .map(|text| text.parse().map_err(|why| wrong(&text, why)))
         .transpose()?;
-    let request =
-        serde_json::to_string(&Request { from, to, port }).map_err(anyhow::Error::from)?;
+    let request = serde_json::to_string(&Request {
+        from,
+        to,
+        port,
+        ipv6,
+    })
+    .map_err(anyhow::Error::from)?;
     let answer = client.waiting("the probes").exchange(
         "POST",
         ROUTE,

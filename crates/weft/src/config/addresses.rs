@@ -8,9 +8,10 @@ use daemon::base::config::IpamOptions;
 use ipam::Init;
 use ipam::address::Subnet;
 use linux::overlap;
-use wire::PeerName;
+use wire::{IPV6_MTU_MIN_BYTES, IpFamilies, PeerName};
 
 use crate::base::error::Failure;
+use crate::cli::args::DaemonArgs;
 use crate::cli::args::daemon::{AddressFlags, DEFAULT_RANGE};
 
 /// Shortest absence after which ranges may be taken over: a reboot must not count.
@@ -65,6 +66,28 @@ pub(crate) fn options(flags: &AddressFlags) -> Result<Option<IpamOptions>, Failu
         init,
         reclaim_after,
     }))
+}
+
+/// Returns the address families of containers, whose interfaces have this MTU.
+pub(crate) fn families(args: &DaemonArgs, mtu_bytes: u32) -> Result<IpFamilies, Failure> {
+    let is_only = args.addresses.ipv6_only;
+    let prefix = unless_empty(&args.addresses.ipv6_prefix)
+        .map(str::parse)
+        .transpose();
+    let mistake = match prefix {
+        Err(error) => format!("invalid --ipv6-prefix: {error}"),
+        Ok(None) if is_only => "--ipv6-only needs --ipv6-prefix".to_owned(),
+        Ok(None) => return Ok(IpFamilies::Ipv4),
+        Ok(Some(_)) if mtu_bytes < IPV6_MTU_MIN_BYTES => format!(
+            "--ipv6-prefix needs an --mtu of at least {IPV6_MTU_MIN_BYTES}, not {mtu_bytes}; Weft splits packets for narrower paths itself"
+        ),
+        Ok(Some(_)) if is_only && !args.names.no_dns => {
+            "--ipv6-only is for Kubernetes, and needs --no-dns: Weft's DNS server always gives A records".to_owned()
+        }
+        Ok(Some(prefix)) if is_only => return Ok(IpFamilies::Ipv6Only(prefix)),
+        Ok(Some(prefix)) => return Ok(IpFamilies::DualStack(prefix)),
+    };
+    Err(Failure::exit(1, mistake))
 }
 
 fn unless_empty(text: &Option<String>) -> Option<&str> {

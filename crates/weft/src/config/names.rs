@@ -39,6 +39,7 @@ pub(crate) fn options(flags: &NameFlags, host_root: &str) -> Result<Option<DnsOp
         domain,
         listen: listen.transpose()?,
         ttl_secs: flags.dns_ttl.min(TTL_SECS_MAX),
+        has_aaaa: !flags.no_aaaa,
         fallback_timeout,
         resolv_conf,
     }))

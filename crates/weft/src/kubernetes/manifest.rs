@@ -70,6 +70,15 @@ fn options(args: &KubeArgs) -> anyhow::Result<Options> {
             .parse::<Subnet>()
             .map_err(|error| anyhow!("invalid --ipalloc-range: {error}"))?;
     }
+    if let Some(prefix) = &flags.ipv6_prefix {
+        prefix
+            .parse::<wire::Ipv6Prefix>()
+            .map_err(|error| anyhow!("invalid --ipv6-prefix: {error}"))?;
+    }
+    ensure!(
+        !flags.ipv6_only || flags.ipv6_prefix.is_some(),
+        "--ipv6-only needs --ipv6-prefix"
+    );
     for directory in flags.cni_bin_dir.iter().chain(&flags.cni_conf_dir) {
         ensure!(
             directory.starts_with('/'),
@@ -81,6 +90,8 @@ fn options(args: &KubeArgs) -> anyhow::Result<Options> {
         image: flags.image.clone(),
         secret: flags.secret.clone(),
         range: flags.ipalloc_range.clone(),
+        ipv6_prefix: flags.ipv6_prefix.clone(),
+        is_ipv6_only: flags.ipv6_only,
         api_server: args.api_server.clone(),
         cni_bin_dir: flags.cni_bin_dir.clone(),
         cni_conf_dir: flags.cni_conf_dir.clone(),

@@ -8,10 +8,10 @@ use api::client::{Endpoint, RequestError};
 use daemon::base::config::{Config, KubernetesOptions, PassphraseReader};
 use daemon::lifecycle::kubernetes::{Removal, STANDBY_VARIABLE};
 use daemon::lifecycle::reset::has_state;
-use daemon::runtime::kubernetes::{PodState, pod_range};
+use daemon::runtime::kubernetes::{PodState, pod_ranges};
 use mesh::Password;
 use report::health::{Condition, Kind};
-use wire::Ipv4Cidr;
+use wire::Cidr;
 
 use super::settings::{cni_directories, parse_daemon, parse_server, root, server_of_service};
 use super::{migration, policy};
@@ -67,10 +67,10 @@ pub(super) fn run(program: CalledAs, kube: &KubeArgs) -> Outcome {
     let address = &args.policy.npc_metrics_addr;
     config.http.policy_metrics =
         (args.policy.expect_npc && !address.is_empty()).then(|| address.clone());
-    let range = pod_range(&config)?;
+    let ranges = pod_ranges(&config)?;
     let is_first_start = !has_state(&config.host.state_dir) && !migration::has_database();
     if is_first_start
-        && let Some(overlap) = kube::ranges::services_overlap(range, kubernetes.api_service)
+        && let Some(overlap) = kube::ranges::services_overlap(&ranges, kubernetes.api_service)
     {
         return Err(anyhow!(Condition::new(Kind::RangeOverlapsServices, overlap)).into());
     }
@@ -208,7 +208,8 @@ fn kubernetes_options(pod: &Removal<Directories>, config: &Config) -> Kubernetes
         follows_daemon: false,
         founders: None,
         api_service: read("KUBERNETES_SERVICE_HOST")
-            .and_then(|it| Ipv4Cidr::new(it.parse().ok()?, 32)),
+            .and_then(|it| it.parse::<std::net::IpAddr>().ok())
+            .and_then(|it| Cidr::new(it, if it.is_ipv4() { 32 } else { 128 })),
         reconcile_cni: cni_reconciler(),
     }
 }

@@ -29,6 +29,7 @@ pub(super) fn settings(
         node: node.to_owned(),
         bridge: config.host.bridge.clone(),
         range: range.cidr(range.range().start),
+        families: config.host.families,
         allows_multicast: flags.allow_mcast || !given.has("allow-mcast"),
         exemptions,
     }))

@@ -24,8 +24,17 @@
   {{- end }}
 {{- end }}
 
+{{- /* "helm upgrade --reuse-values" from a chart without these values leaves them out. */}}
+{{- $prefix := dig "ipv6" "prefix" "" .Values.AsMap }}
+{{- if and (dig "ipv6" "only" false .Values.AsMap) (not $prefix) }}
+  {{- fail "ipv6.only needs ipv6.prefix: 'weft ipv6-prefix' prints a random one" }}
+{{- end }}
+{{- if and $prefix (int .Values.mtu) (lt (int .Values.mtu) 1280) }}
+  {{- fail "IPv6 needs an mtu of at least 1280: Weft splits packets for narrower paths itself" }}
+{{- end }}
+
 {{- $values := dict "IPALLOC_RANGE" "ipRange" "WEAVE_MTU" "mtu" "WEFT_KUBE_API" "apiServer" "WEFT_KUBE_REMOVE" "remove" "HOST_ROOT" "cni"
-  "WEAVE_PASSWORD" "encryption.existingSecret" "WEFT_PASSWORD" "encryption.existingSecret" }}
+  "WEFT_IPV6_PREFIX" "ipv6.prefix" "WEFT_IPV6_ONLY" "ipv6.only" "WEAVE_PASSWORD" "encryption.existingSecret" "WEFT_PASSWORD" "encryption.existingSecret" }}
 {{- range $name, $_ := .Values.env }}
   {{- with get $values $name }}
     {{- fail (printf "env must not have %s: use the value %s" $name .) }}

@@ -45,6 +45,12 @@ spec:
             {{- with .Values.ipRange }}
             - {name: IPALLOC_RANGE, value: {{ quote . }}}
             {{- end }}
+            {{- with dig "ipv6" "prefix" "" .Values.AsMap }}
+            - {name: WEFT_IPV6_PREFIX, value: {{ quote . }}}
+            {{- end }}
+            {{- if dig "ipv6" "only" false .Values.AsMap }}
+            - {name: WEFT_IPV6_ONLY, value: "true"}
+            {{- end }}
             {{- with .Values.apiServer }}
             - {name: WEFT_KUBE_API, value: {{ quote . }}}
             {{- end }}

@@ -26,9 +26,9 @@ impl Inquiry<'_> {
             && Hostname::parse(word).is_ok_and(|name| !is_ours(&name))
     }
 
-    /// Has the source look a word up if that is a name in Weft's table.
+    /// Has the source look a word up if that is a name in Weft's table. The test is for A records.
     pub(super) async fn test_registered_name(&self, found: &Found, word: &str) -> Option<NameTest> {
-        let names = self.node.names.clone()?;
+        let names = self.node.names.clone().filter(|_| self.prefix.is_none())?;
         let bare = word.trim_end_matches('.');
         let forms = [bare.to_owned(), format!("{bare}.{}", names.domain())];
         let forms = forms.map(|form| Hostname::parse(&form).ok());

@@ -38,7 +38,11 @@ pub(crate) async fn resolve(
     };
     task::run_blocking(move || {
         let _turn = turn;
-        let [found, _] = holders(&bridge, [request.from, Ipv4Addr::UNSPECIFIED]).ok()?;
+        let [found, _] = holders(
+            &bridge,
+            [request.from, Ipv4Addr::UNSPECIFIED].map(Into::into),
+        )
+        .ok()?;
         let mut resolved = look_up(&found.first()?.netns, dns.as_ref(), &request.name)?;
         resolved.silent_upstream = dns.iter().flat_map(Dns::unresponsive_upstream).collect();
         Some(resolved)

@@ -28,7 +28,11 @@ pub(super) fn next_hop(netlink: &mut Netlink, query: RouteQuery) -> Result<NextH
 
 /// Returns what a gateway does with a packet, if an attached container or any interface of this host has its address.
 pub(crate) fn forwarding(bridge: &str, packet: Forward) -> Option<Forwarding> {
-    let [found, _] = holders(bridge, [packet.gateway, Ipv4Addr::UNSPECIFIED]).ok()?;
+    let [found, _] = holders(
+        bridge,
+        [packet.gateway, Ipv4Addr::UNSPECIFIED].map(Into::into),
+    )
+    .ok()?;
     match found.first() {
         Some(holder) => run_in(&holder.netns, || forwarding_here(packet)).ok()?,
         None => forwarding_here(packet),

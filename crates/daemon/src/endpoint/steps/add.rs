@@ -22,6 +22,7 @@ use crate::host::{Host, HostError};
 const ANNOUNCED_AFTER: Duration = Duration::from_millis(300);
 /// The delay before a failed attempt to create the placeholder is repeated.
 const ANNOUNCED_AGAIN: Duration = Duration::from_secs(2);
+const NO_IPV6: &str = "the container has no IPv6 address, because its sysctl disable_ipv6 is set or its MTU is below 1280";
 
 impl Steps {
     /// Allocates the `nth` address of a request.
@@ -121,6 +122,7 @@ impl Steps {
         }
         if let Some(placement) = placement {
             self.table.assign(id, cidrs, placement);
+            self.publish_ipv6_addresses().await;
         }
         performed
     }
@@ -146,7 +148,6 @@ impl Steps {
             (None, Some(pid), true) => self.names.add_hostname(&owner, pid, &addresses).await,
             (None, _, _) => None,
         };
-        let cidrs = cidrs.iter().copied().map(Cidr::from).collect();
         let mut performed = self.plug(sandbox, request, cidrs).await;
         if performed.error.is_none() {
             performed.warnings.extend(warning);
@@ -165,10 +166,18 @@ impl Steps {
         &self,
         sandbox: &Arc<OpenSandbox>,
         request: &Request,
-        addresses: Vec<Cidr>,
+        allocated: &[Ipv4Cidr],
     ) -> Performed {
+        // Only the endpoints of runtimes go without IPv4.
+        let families = self.host.families.available();
+        let addresses = if request.record.is_some() {
+            families
+        } else {
+            families.with_ipv4()
+        }
+        .addresses(allocated);
         let (routing, of_routing) = match &request.record {
-            Some(record) => match self.prepare_routing(record, &addresses).await {
+            Some(record) => match self.prepare_routing(record, allocated, &addresses).await {
                 Ok(prepared) => prepared,
                 Err(error) => {
                     self.withdraw(sandbox).await;
@@ -181,6 +190,9 @@ impl Steps {
         let attach = move || {
             let attached = veths.overlaps(&addresses).and_then(|mut warnings| {
                 let interface = veths.attach(&sandbox, &addresses, &request, routing)?;
+                if interface.given.len() < addresses.len() {
+                    warnings.push(NO_IPV6.to_owned());
+                }
                 let actual = interface.mtu_bytes;
                 let too_large = request.mtu_bytes.filter(|bytes| *bytes > actual);
                 warnings.extend(of_routing.into_iter().chain(too_large.map(|bytes| {

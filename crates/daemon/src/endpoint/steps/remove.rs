@@ -67,7 +67,9 @@ impl Steps {
             }
         }
         let addresses = Vec::from_iter(cidrs.iter().map(Ipv4Cidr::address));
-        self.in_turn(move || forget_connections(&addresses)).await;
+        let prefix = self.host.families.configured.prefix();
+        self.in_turn(move || forget_connections(&addresses, prefix))
+            .await;
         // The record goes with the last address: without it, nothing would release the others after a crash.
         if cidrs.len() == 1 {
             self.records.stage(id, None).await;

@@ -31,7 +31,7 @@ fn id(text: &str) -> EndpointId {
 }
 
 fn request(wanted: &str) -> Request {
-    let wanted = Wanted::parse(wanted).expect("an address");
+    let wanted = Wanted::parse(wanted, None).expect("an address");
     Request::new(vec![wanted], WaitPolicy::Forever)
 }
 

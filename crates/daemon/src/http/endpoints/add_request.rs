@@ -46,7 +46,7 @@ pub(super) fn parse(app: &Api, body: &AddRequest) -> Result<Request, Refusal> {
             routes: body.routes.clone(),
             namespace: None,
         }),
-        ..request(&body.addresses, body.wait)?
+        ..request(app, &body.addresses, body.wait)?
     })
 }
 

@@ -11,8 +11,8 @@ import { fitted, layout, shortNames } from "./labels.js";
  *   traffic: Record<string, number>}} Tunnel
  * @typedef {{name: ?string, address: ?string, state: string, tunnel: ?Tunnel, relay: ?Named, relay_reason?: string,
  *   on_demand: boolean}} Connection
- * @typedef {{hostname: string, address: string, container: string, peer_name: string}} Entry
- * @typedef {{id: string, name: string, address: ?string}} Namespace
+ * @typedef {{hostname: string, address: string, ipv6_address?: string, container: string, peer_name: string}} Entry
+ * @typedef {{id: string, name: string, address: ?string, ipv6_address?: string}} Namespace
  * @typedef {{first: string, address_count: number, peer: Named, reachable: boolean}} Share
  * @typedef {Named & {version: string, encryption: boolean, sparse: boolean, attachments: number, troubles: Trouble[],
  *   acknowledged?: Trouble[], peers: Named[], lost_peers?: (Named & {lost_secs: number})[], connections: Connection[],
@@ -168,10 +168,11 @@ function containersOf({ entries, namespaces }) {
   const names = new Map(namespaces.map((it) => [it.id, it.name]));
   // The id of a namespace begins with that of the boot, which all namespaces of a host share.
   const short = (/** @type {string} */ id) => id.replace(/^netns:[0-9a-f]{16}-/, "namespace ").replace(/^([0-9a-f]{12})[0-9a-f]{52}.*/, "$1");
+  const addresses = (/** @type {Entry | Namespace} */ it) => [it.address, it.ipv6_address].filter(Boolean).join(" ");
   const named = new Set(entries.map((it) => it.container));
   return [
-    ...entries.map((it) => [it.hostname.replace(/\.$/, ""), it.address, names.get(it.container) ?? short(it.container)]),
-    ...namespaces.filter((it) => !named.has(it.id)).map((it) => ["", it.address ?? "", it.name]),
+    ...entries.map((it) => [it.hostname.replace(/\.$/, ""), addresses(it), names.get(it.container) ?? short(it.container)]),
+    ...namespaces.filter((it) => !named.has(it.id)).map((it) => ["", addresses(it), it.name]),
   ];
 }
 
@@ -186,8 +187,8 @@ const anyHas = (texts, text) => texts.some((it) => it.toLowerCase().includes(tex
 function matching(peers, text) {
   const named = peers.filter((peer) =>
     anyHas([peer.name, peer.nickname, peer.connection?.address ?? "", peer.version ?? ""], text) ||
-    peer.entries.some((it) => anyHas([it.hostname, it.address, it.container], text)) ||
-    peer.namespaces.some((it) => anyHas([it.name, it.address ?? ""], text)));
+    peer.entries.some((it) => anyHas([it.hostname, it.address, it.ipv6_address ?? "", it.container], text)) ||
+    peer.namespaces.some((it) => anyHas([it.name, it.address ?? "", it.ipv6_address ?? ""], text)));
   if (named.length || !/^(\d+\.){3}\d+$/.test(text)) return named;
   /** @param {Share} share */
   const has = (share) => (numberOf(text) - numberOf(share.first)) >>> 0 < share.address_count;

@@ -149,6 +149,7 @@ fn of_host(host: &HostOptions) -> Fixed {
         bridge,
         docker_bridge,
         mtu_bytes,
+        families,
         fastdp,
         keeps_clients,
         arp_answers,
@@ -163,6 +164,7 @@ fn of_host(host: &HostOptions) -> Fixed {
     } = host;
     reloadable!(
         docker_bridge,
+        families,
         keeps_clients,
         arp_answers,
         mac_table_size,
@@ -199,10 +201,11 @@ fn of_dns(dns: Option<&DnsOptions>) -> Fixed {
              domain,
              listen,
              ttl_secs,
+             has_aaaa,
              fallback_timeout,
              resolv_conf,
          }| {
-            reloadable!(listen, ttl_secs, fallback_timeout, resolv_conf);
+            reloadable!(listen, ttl_secs, has_aaaa, fallback_timeout, resolv_conf);
             domain
         },
     );

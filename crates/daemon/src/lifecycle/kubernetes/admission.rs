@@ -140,7 +140,8 @@ async fn check(
     if is_new && !has_ring {
         let listed = ranges::parse_services(client.call(&ranges::list_services()).await)?;
         let services = listed.into_iter().chain(options.api_service);
-        if let Some(overlap) = ranges::services_overlap(kubernetes::pod_range(config)?, services) {
+        if let Some(overlap) = ranges::services_overlap(&kubernetes::pod_ranges(config)?, services)
+        {
             bail!(Condition::new(Kind::RangeOverlapsServices, overlap));
         }
     }

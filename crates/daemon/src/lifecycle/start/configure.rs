@@ -84,7 +84,9 @@ pub(super) fn host_config(config: &Config, name: PeerName) -> HostConfig {
             mtu_bytes: host.mtu_bytes,
             gso_max_bytes: data_plane::gso_max_bytes(mesh, host),
             calls_iptables: config.kubernetes.is_some(),
+            calls_ip6tables: config.kubernetes.is_some() && host.families.prefix().is_some(),
         },
+        families: host.families,
         ports: guarded_ports(mesh, host, http),
         services: linux::firewall::TrafficSettings {
             dns: config

@@ -42,6 +42,7 @@ fn mesh(peers: &[&str], resume: bool) -> MeshOptions {
 
 fn host(directory: &Path) -> HostOptions {
     HostOptions {
+        families: wire::IpFamilies::Ipv4,
         bridge: "weave".to_owned(),
         docker_bridge: "docker0".to_owned(),
         mtu_bytes: 1376,

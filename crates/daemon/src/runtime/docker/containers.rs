@@ -50,6 +50,7 @@ impl Runtime for Containers {
             let found = self.docker.inspect(reference).await?;
             Ok(Inspected {
                 pid: found.pid,
+                enables_ipv6: !found.disables_ipv6,
                 is_visible: process::visible_pid(&found).await.is_some(),
                 names: self.names(&found, None),
                 container: Container {

@@ -271,9 +271,10 @@ impl Reconciler {
         let Some(pid) = process::visible_pid(&container).await else {
             return Ok(());
         };
+        let families = self.endpoints.families().configured;
         if has_new_pair
             && let Err(error) = task::run_blocking(move || {
-                linux::libnetwork_veth::announce_addresses(&Netns::of_process(pid)?)
+                linux::libnetwork_veth::announce_addresses(&Netns::of_process(pid)?, families)
             })
             .await
         {

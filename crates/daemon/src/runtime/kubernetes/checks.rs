@@ -1,7 +1,7 @@
 //! Periodic checks of what surrounds the daemon: the ranges of Services, kube-proxy's settings, the node's CNI files, and its pods.
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -40,7 +40,7 @@ impl Kubernetes {
             let known = || listed.iter().copied().chain(self.options.api_service);
             self.set_findings(
                 Kind::RangeOverlapsServices,
-                ranges::services_overlap(self.range, known()),
+                ranges::services_overlap(&self.families.addresses(&[self.range]), known()),
             );
             // The watch of the Nodes reports a server that fails, and waits until it answers.
             let _ = self.nodes.subscribe().wait_for(Option::is_some).await;
@@ -59,7 +59,10 @@ impl Kubernetes {
                 .get(&self.options.node)
                 .cloned()
                 .unwrap_or_default();
-            for address in [Ipv4Addr::LOCALHOST.into()].into_iter().chain(own.address) {
+            for address in [Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()]
+                .into_iter()
+                .chain(own.address)
+            {
                 if let Ok(Some(answer)) = timeout(PROXY_TIMEOUT, ask_proxy(address)).await {
                     settings = Some(answer);
                     break;
@@ -67,7 +70,10 @@ impl Kubernetes {
             }
             // The rules of a kube-proxy that has stopped stay in force, so its last answer counts.
             let found = match &settings {
-                Some(settings) => settings.hides_clients(self.range, &bridge),
+                Some(settings) => {
+                    let mut ranges = self.families.addresses(&[self.range]).into_iter();
+                    ranges.find_map(|range| settings.hides_clients(range, &bridge))
+                }
                 None if clock::now() >= began + PROXY_PATIENCE => {
                     ranges::proxy_suspicion(&own, self.range)
                 }
@@ -96,7 +102,9 @@ impl Kubernetes {
             if !watch.take_changes().is_empty() {
                 let all = watch.items().into_iter().flatten();
                 *locked(&pods) = all
-                    .filter_map(|(key, pod)| Some((key.clone(), pod.lasting_address()?)))
+                    .filter_map(|(key, pod)| {
+                        Some((key.clone(), pod.lasting_address(self.families)?))
+                    })
                     .collect();
             }
         };

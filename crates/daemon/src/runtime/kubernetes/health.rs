@@ -33,11 +33,12 @@ const GRACE: Duration = Duration::from_secs(15);
 /// The shortest interval between two writes that change only the condition's message.
 const MESSAGE_PERIOD: Duration = Duration::from_secs(10);
 /// The conditions under which this node cannot attach pods. Those that another node can cause are not among them.
-const DISABLING: [Kind; 4] = [
+const DISABLING: [Kind; 5] = [
     Kind::StateNotWritable,
     Kind::NameClash,
     Kind::BridgeNotOurs,
     Kind::BridgeFull,
+    Kind::Ipv6Unavailable,
 ];
 
 impl Kubernetes {

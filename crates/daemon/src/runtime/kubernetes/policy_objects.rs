@@ -209,7 +209,12 @@ impl PolicyObjects {
 impl Source for Cluster {
     fn find_pods<'a>(&'a self, pod: &'a str) -> BoxFuture<'a, Result<Vec<Pod>, String>> {
         Box::pin(async move {
-            let request = kube::policy::find_pod(pod, |it| self.settings.is_in_range(it));
+            let request = kube::policy::find_pod(pod, |it| {
+                self.settings
+                    .families
+                    .allocation_of(it)
+                    .is_some_and(|it| self.settings.is_in_range(it))
+            });
             let Some(request) = request else {
                 return Ok(Vec::new());
             };

@@ -80,6 +80,14 @@ impl Kubernetes {
             task::run_blocking(move || crate::policy::turn_off(&run_dir)).await?;
         }
         linux::sysctl::enable_forwarding().context("cannot set net.ipv4.ip_forward=1")?;
+        if self.families.prefix().is_some() {
+            anyhow::ensure!(
+                !endpoints.families().is_ipv6_off(),
+                "the pods need IPv6, which is off on this node"
+            );
+            let enabled = task::run_blocking(linux::sysctl::enable_ipv6_forwarding).await;
+            enabled.context("cannot set net.ipv6.conf.all.forwarding=1")?;
+        }
         let is_loaded = task::run_blocking(linux::sysctl::load_bridge_netfilter).await;
         anyhow::ensure!(
             is_loaded,

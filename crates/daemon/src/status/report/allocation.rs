@@ -19,6 +19,12 @@ pub(in crate::status) fn status_line(all: &Status, status: &IpamStatus) -> Strin
     hindered.unwrap_or_else(|| phase_line(status.phase))
 }
 
+/// Returns the range of the derived IPv6 addresses, if containers get any.
+pub(in crate::status) fn ipv6_range(all: &Status, status: &IpamStatus) -> Option<String> {
+    let range = status.universe.cidr(status.universe.base());
+    Some(all.daemon.ipv6_prefix?.cidr(range).to_string())
+}
+
 /// Builds the section.
 pub(in crate::status) fn ipam(all: &Status, status: &IpamStatus) -> Ipam {
     let claims = status
@@ -59,6 +65,7 @@ pub(in crate::status) fn ipam(all: &Status, status: &IpamStatus) -> Ipam {
         range_num_ips: status.universe.size(),
         active_ips: status.active,
         default_subnet: status.default_subnet.to_string(),
+        ipv6_range: ipv6_range(all, status),
         entries: entries(status),
         pending_claims: none_if_empty(claims.collect()),
         pending_allocates: none_if_empty(allocates.collect()),

@@ -11,6 +11,7 @@ pub(super) fn report(names: &NamesSnapshot, service: &ServerStatus) -> Dns {
         origin: entry.origin.to_string(),
         container_id: entry.container.to_string(),
         address: entry.address.to_string(),
+        ipv6_address: entry.ipv6_address.map(|it| it.to_string()),
         version: entry.version,
         tombstone: entry.tombstone,
     };

@@ -156,6 +156,12 @@ pub(crate) struct AddressFlags {
     /// Reclaim the addresses of a peer that has been unreachable for this long, if a majority agrees; for example 90s, 10m, 12h or 7d [default: never].
     #[arg(long, value_name = "DURATION", env = "WEFT_RECLAIM_AFTER")]
     pub(crate) reclaim_after: Option<String>,
+    /// Also give containers IPv6 addresses: this prefix, the same on all hosts, followed by their IPv4 address [default: no IPv6].
+    #[arg(long, value_name = "PREFIX")]
+    pub(crate) ipv6_prefix: Option<String>,
+    /// Give Kubernetes pods no IPv4 addresses.
+    #[arg(long)]
+    pub(crate) ipv6_only: bool,
 }
 
 /// Names of containers.
@@ -173,6 +179,9 @@ pub(crate) struct NameFlags {
     /// TTL of DNS responses for container names, at most 30.
     #[arg(long, value_name = "SECONDS", default_value_t = 1)]
     pub(crate) dns_ttl: u32,
+    /// Publish no AAAA records for the containers of this host.
+    #[arg(long)]
+    pub(crate) no_aaaa: bool,
     /// Timeout for DNS queries that are forwarded to upstream resolvers.
     #[arg(long, value_name = "DURATION", default_value = "5s")]
     pub(crate) dns_fallback_timeout: String,

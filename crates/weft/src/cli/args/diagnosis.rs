@@ -69,11 +69,14 @@ pub(crate) struct AcknowledgeArgs {
 /// The arguments of `explain`.
 #[derive(Args)]
 pub(crate) struct ExplainArgs {
-    /// The source: a DNS name, an IPv4 address, NAMESPACE/POD, or a container or namespace of this host.
+    /// The source: a DNS name, an address, NAMESPACE/POD, or a container or namespace of this host.
     pub(crate) from: String,
     /// The destination, in the same forms.
     pub(crate) to: String,
     /// The port to try, such as 80, 80/tcp or 53/udp.
     #[arg(long, value_name = "PORT")]
     pub(crate) port: Option<String>,
+    /// Send the probes over IPv6 [default: if either end is an IPv6 address].
+    #[arg(long)]
+    pub(crate) ipv6: bool,
 }

@@ -43,6 +43,12 @@ pub(crate) struct ManifestFlags {
     /// Range of the pods' addresses [default: 10.32.0.0/12].
     #[arg(long, value_name = "CIDR")]
     pub(crate) ipalloc_range: Option<String>,
+    /// Also give the pods IPv6 addresses with this prefix [default: no IPv6].
+    #[arg(long, value_name = "PREFIX")]
+    pub(crate) ipv6_prefix: Option<String>,
+    /// Give the pods no IPv4 addresses.
+    #[arg(long)]
+    pub(crate) ipv6_only: bool,
     /// Directory of CNI plugins on the nodes [default: /opt/cni/bin].
     #[arg(long, value_name = "DIR")]
     pub(crate) cni_bin_dir: Option<String>,
@@ -62,7 +68,7 @@ pub(crate) struct PolicyArgs {
     /// What to do.
     #[arg(value_enum)]
     pub(crate) action: PolicyAction,
-    /// The pod that connects, as NAMESPACE/NAME, or an IPv4 address.
+    /// The pod that connects, as NAMESPACE/NAME, or an address.
     #[arg(value_name = "SOURCE")]
     pub(crate) from: String,
     /// The pod or address that it connects to.

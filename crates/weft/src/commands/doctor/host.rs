@@ -204,12 +204,33 @@ pub(super) fn routes(setup: &Setup) -> Check {
         Ok(routes) => routes,
         Err(error) => return skipped("routes", error.to_string()),
     };
-    let findings = routes.iter().take(3).map(|it| overlap(setup, it, range));
-    check(
-        "routes",
-        format!("no route overlaps {range}"),
-        findings.collect(),
-    )
+    let mut findings = Vec::from_iter(routes.iter().take(3).map(|it| overlap(setup, it, range)));
+    let mut summary = format!("no route overlaps {range}");
+    let ipv6_range: Option<Cidr> = match &setup.daemon {
+        Some((status, _)) => status
+            .ipam
+            .as_ref()
+            .and_then(|it| it.ipv6_range.as_ref()?.parse().ok()),
+        None => setup
+            .config
+            .host
+            .families
+            .prefix()
+            .map(wire::Ipv6Prefix::network),
+    };
+    if let Some(range) = ipv6_range {
+        summary += &format!(" or {range}");
+        let route = linux::overlap::route_overlapping_prefix(range, setup.bridge());
+        findings.extend(route.ok().flatten().map(|route| Trouble {
+            severity: Some(Severity::Warning.name().to_owned()),
+            remedy: "remove the route, or give all hosts another --ipv6-prefix".to_owned(),
+            ..finding(
+                Kind::RouteOverlap,
+                format!("the route to {route} overlaps the IPv6 range {range}"),
+            )
+        }));
+    }
+    check("routes", summary, findings)
 }
 
 /// Returns the finding for a route that overlaps the range. It is only a warning unless it stops a launch or traffic.

@@ -12,10 +12,11 @@ use crate::cli::args::parse::PEERS;
 use crate::config::settings::Draft;
 
 /// The settings that should be the same on all hosts.
-const SHARED: [&str; 12] = [
+const SHARED: [&str; 13] = [
     "ipalloc-range",
     "ipalloc-default-subnet",
     "ipalloc-init",
+    "ipv6-prefix",
     "dns-domain",
     "no-dns",
     "mtu",

@@ -202,9 +202,19 @@ impl Plugin {
         );
         // Docker Engine rejects a MAC address in the response if it chose one itself.
         let told = given.map_or_else(|| mac.to_string(), |_| String::new());
+        // The same goes for an IPv6 address. It configures this one even in a network without `--ipv6`.
+        let prefix = self
+            .endpoints
+            .families()
+            .available()
+            .prefix()
+            .filter(|_| interface.ipv6_address.is_empty());
+        let derived = prefix
+            .zip(address)
+            .map(|(prefix, address)| prefix.cidr(address).to_string());
         Ok(json!({
             "Err": "",
-            "Interface": { "Address": "", "AddressIPv6": "", "MacAddress": told }
+            "Interface": { "Address": "", "AddressIPv6": derived.unwrap_or_default(), "MacAddress": told }
         }))
     }
 
@@ -261,7 +271,14 @@ impl Plugin {
 
     fn request_pool(&self, request: &RequestPool) -> Answer {
         if request.v6 {
-            return Err(Complaint::refused("this network has no IPv6 addresses"));
+            return Err(Complaint::refused(
+                match self.endpoints.families().configured.prefix() {
+                    Some(_) => {
+                        "leave out --ipv6: containers get their IPv6 addresses from Weft's --ipv6-prefix"
+                    }
+                    None => "this network has no IPv6 addresses",
+                },
+            ));
         }
         let part = |text: &str, otherwise| match text {
             "" => Ok(otherwise),
@@ -352,6 +369,10 @@ impl Plugin {
     }
 
     async fn release_address(&self, request: &OfPool) -> Answer {
+        // A derived address goes with its IPv4 address. Docker Engine knows no pool for it.
+        if request.address.parse::<std::net::Ipv6Addr>().is_ok() {
+            return Ok(json!({}));
+        }
         let pool = self.pool(&request.pool)?;
         let address: Ipv4Addr = request.address.parse().map_err(Complaint::refused)?;
         // The dummy gateway was never allocated. Reconciliation releases a reserved address with its last network.

@@ -42,6 +42,8 @@ pub(super) struct CreateEndpoint {
 #[serde(rename_all = "PascalCase", default)]
 pub(super) struct Interface {
     pub(super) address: String,
+    #[serde(rename = "AddressIPv6")]
+    pub(super) ipv6_address: String,
     pub(super) mac_address: String,
 }
 

@@ -145,7 +145,8 @@ impl Changes {
     async fn dns_server_on_link(&self, addresses: &[String]) -> Option<IpAddr> {
         let counts = self.driver.counts().await.ok()?;
         let default = counts.ipam.as_ref().map(|ipam| ipam.default_subnet);
-        let mut wanted = Vec::from_iter(addresses.iter().flat_map(|it| Wanted::parse(it)));
+        let prefix = self.endpoints.families().configured.prefix();
+        let mut wanted = Vec::from_iter(addresses.iter().flat_map(|it| Wanted::parse(it, prefix)));
         wanted.extend(addresses.is_empty().then_some(Wanted::In(None)));
         let mut subnets = wanted.into_iter().filter_map(|wanted| match wanted {
             Wanted::Exactly(address) => Some(Cidr::from(address)),

@@ -302,7 +302,8 @@ impl Shell {
         let mut cidrs = Vec::new();
         for item in &asked {
             let failed = |error: &dyn std::fmt::Display| format!("for \"{item}\": {error}");
-            let wanted = Wanted::parse(item).map_err(|error| failed(&error))?;
+            let wanted = Wanted::parse(item, self.endpoints.families().configured.prefix())
+                .map_err(|error| failed(&error))?;
             let reserved = async {
                 let target = self.endpoints.locate(&container.id).await?;
                 self.endpoints
@@ -310,6 +311,8 @@ impl Shell {
                     .await
             };
             match reserved.await {
+                // An address may be named in both families.
+                Ok(reserved) if reserved.cidrs.iter().all(|it| cidrs.contains(it)) => {}
                 Ok(reserved) => cidrs.extend(reserved.cidrs),
                 Err(error) if has_ended(&error) => return Err(ENDED.to_owned()),
                 Err(EndpointError::Target(error)) => return Err(error.to_string()),

@@ -1,0 +1,170 @@
+//! The host's part in IPv6: whether it has any, and its addresses on the bridge (docs/ipv6.md).
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv6Addr};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use linux::overlap::route_overlapping_prefix;
+use report::health::{Condition, Kind};
+use wire::{Cidr, IpFamilies, Ipv6Prefix};
+
+use super::{Host, HostError};
+
+/// The store key of the last prefix, by which the next daemon recognises the addresses that it must remove.
+const LAST_PREFIX: &str = "ipv6_prefix";
+/// The bridge's link-local address is this, which ends in "weft", followed by an exposed IPv4 address.
+const LINK_LOCAL: Ipv6Addr = Ipv6Addr::new(0xfe80, 0, 0, 0, 0x7765, 0x6674, 0, 0);
+
+/// The configured address families, and whether the host can provide them. Clones share state.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Families {
+    pub(crate) configured: IpFamilies,
+    is_ipv6_off: Arc<AtomicBool>,
+}
+
+impl Families {
+    pub(super) fn new(configured: IpFamilies) -> Self {
+        Self {
+            configured,
+            ..Self::default()
+        }
+    }
+
+    /// Returns the families that new containers get.
+    pub(crate) fn available(&self) -> IpFamilies {
+        if self.configured.has_ipv4() && self.is_ipv6_off() {
+            IpFamilies::Ipv4
+        } else {
+            self.configured
+        }
+    }
+
+    /// Returns the prefix of the bridge's IPv6 addresses, if it has any.
+    pub(crate) fn bridge_prefix(&self) -> Option<Ipv6Prefix> {
+        self.configured.prefix().filter(|_| !self.is_ipv6_off())
+    }
+
+    /// Returns whether there is a prefix, but IPv6 is off on the bridge.
+    pub(crate) fn is_ipv6_off(&self) -> bool {
+        self.is_ipv6_off.load(Ordering::Relaxed)
+    }
+}
+
+impl Host {
+    /// Fails if the prefix is new and overlaps a route. A route that came later must not keep the daemon from restarting.
+    pub(super) fn check_prefix(&self) -> Result<(), HostError> {
+        let Some(prefix) = self.families.configured.prefix() else {
+            return Ok(());
+        };
+        let Some(route) = route_overlapping_prefix(prefix.network(), &self.desired.bridge.name)?
+        else {
+            return Ok(());
+        };
+        let overlap = HostError::PrefixOverlaps { prefix, route };
+        if self.last_prefix()? != Some(prefix) {
+            return Err(overlap);
+        }
+        tracing::warn!("{overlap}");
+        Ok(())
+    }
+
+    fn last_prefix(&self) -> Result<Option<Ipv6Prefix>, HostError> {
+        let text: Option<String> = self.store.get(LAST_PREFIX)?;
+        Ok(text.and_then(|it| it.parse().ok()))
+    }
+
+    /// Removes the addresses of the last prefix that are no longer wanted, and records the present one.
+    pub(super) fn adopt_prefix(&self) -> Result<(), HostError> {
+        let (last, present) = (self.last_prefix()?, self.families.configured.prefix());
+        self.remove_stale_addresses(last)?;
+        if last != present {
+            self.store.put_eventually(
+                LAST_PREFIX,
+                &present.map(|it| it.to_string()).unwrap_or_default(),
+            );
+        }
+        Ok(())
+    }
+
+    /// Removes those of the bridge's addresses that Weft derived with a prefix and no longer wants.
+    pub(super) fn remove_stale_addresses(
+        &self,
+        prefix: Option<Ipv6Prefix>,
+    ) -> Result<(), HostError> {
+        let (Some(prefix), bridge) = (prefix, &self.desired.bridge.name) else {
+            return Ok(());
+        };
+        for cidr in linux::expose::ipv6_addresses(bridge)? {
+            let is_link_local = matches!(cidr.address(), IpAddr::V6(it) if Ipv6Prefix::of(it) == Ipv6Prefix::of(LINK_LOCAL));
+            if (is_link_local || prefix.ipv4_cidr(cidr).is_some())
+                && !self.desired.exposed.contains_key(&cidr)
+            {
+                linux::expose::hide(bridge, cidr)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Derives the bridge's desired addresses from the exposed ones.
+    pub(super) fn derive_addresses(&mut self) {
+        if self.families.configured.prefix().is_some() {
+            let bridge = &self.desired.bridge.name;
+            // A bridge that is about to be created gets the default.
+            let is_on = linux::sysctl::has_ipv6(bridge)
+                || matches!(linux::bridge::existing_mac(bridge), Ok(None))
+                    && linux::sysctl::has_ipv6("default");
+            self.families.is_ipv6_off.store(!is_on, Ordering::Relaxed);
+        }
+        self.kernel.ipv6_prefix = self.families.bridge_prefix();
+        self.desired.exposed = with_derived(&self.exposed, self.kernel.ipv6_prefix);
+    }
+
+    /// Follows a change of the exposed addresses at once. The next reconcile pass retries and reports any failure.
+    pub(super) fn add_derived_addresses(&mut self) {
+        let before = std::mem::take(&mut self.desired.exposed);
+        self.derive_addresses();
+        let is_new = |cidr: &&Cidr| !before.contains_key(cidr) && !self.exposed.contains_key(cidr);
+        for cidr in self.desired.exposed.keys().filter(is_new) {
+            if let Err(error) = linux::expose::expose(&self.desired.bridge.name, *cidr) {
+                tracing::debug!(%cidr, %error, "cannot add the derived address yet");
+            }
+        }
+    }
+
+    pub(super) fn ipv6_condition(&self) -> Option<Condition> {
+        let prefix = self
+            .families
+            .configured
+            .prefix()
+            .filter(|_| self.families.is_ipv6_off())?;
+        let bridge = &self.desired.bridge.name;
+        let what = format!(
+            "IPv6 is off in the kernel or on the bridge {bridge}, so this host gives out no addresses from {prefix}"
+        );
+        Some(Condition::new(Kind::Ipv6Unavailable, what))
+    }
+}
+
+/// Adds the derived addresses, and a link-local one. Without that, the host cannot resolve the neighbours to which it
+/// forwards packets.
+fn with_derived(
+    exposed: &BTreeMap<Cidr, bool>,
+    prefix: Option<Ipv6Prefix>,
+) -> BTreeMap<Cidr, bool> {
+    let mut all = exposed.clone();
+    if let Some(prefix) = prefix {
+        let ipv4 = exposed
+            .iter()
+            .filter_map(|(cidr, masquerade)| Some((cidr.ipv4()?, *masquerade)));
+        all.extend(
+            ipv4.clone()
+                .map(|(cidr, masquerade)| (prefix.cidr(cidr), masquerade)),
+        );
+        let link_local = ipv4
+            .map(|(cidr, _)| Ipv6Prefix::of(LINK_LOCAL).address(cidr.address()))
+            .next();
+        all.extend(link_local.and_then(|it| Some((Cidr::new(it.into(), 64)?, false))));
+    }
+    all
+}

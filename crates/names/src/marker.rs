@@ -1,0 +1,26 @@
+//! IPv6 markers: the entries of the name table that say which addresses also exist in IPv6 (docs/protocol/dns.md).
+//!
+//! An entry has room only for an IPv4 address. Its owner therefore registers that address once more, under the name
+//! `~ipv6.PREFIX.DOMAIN`, which Weave Net relays like any other. The tilde sorts last, so that peers which do not know
+//! markers still answer a PTR query with the real name.
+
+use wire::Ipv6Prefix;
+
+use crate::Hostname;
+
+const FIRST_LABEL: &str = "~ipv6.";
+
+/// Returns the name of the markers for a prefix, unless the domain is too long for it.
+pub(crate) fn marker_name(prefix: Ipv6Prefix, domain: &Hostname) -> Option<Hostname> {
+    Hostname::parse(&format!(
+        "{FIRST_LABEL}{}.{}",
+        prefix.hex(),
+        domain.folded()
+    ))
+    .ok()
+}
+
+/// Returns whether a name is that of a marker, for any prefix.
+pub(crate) fn is_marker(name: &Hostname) -> bool {
+    name.folded().starts_with(FIRST_LABEL)
+}

@@ -1,0 +1,85 @@
+//! Keeps this peer's [IPv6 markers](crate::marker) in step with its names and with the addresses on its interfaces.
+
+use std::collections::BTreeSet;
+use std::net::Ipv4Addr;
+use std::time::Instant;
+
+use wire::Ipv6Prefix;
+
+use super::Registry;
+use crate::marker::{is_marker, marker_name};
+use crate::origin_table::{EntryKey, Revision};
+use crate::{Hostname, SetIpv6Addresses};
+
+/// Which of this peer's addresses exist in IPv6.
+#[derive(Debug)]
+pub(super) struct Markers {
+    pub(super) prefix: Option<Ipv6Prefix>,
+    name: Option<Hostname>,
+    addresses: BTreeSet<Ipv4Addr>,
+}
+
+impl Markers {
+    /// Returns the marker that one of our entries calls for.
+    fn of(&self, entry: &EntryKey) -> Option<EntryKey> {
+        let is_wanted = self.addresses.contains(&entry.address) && !is_marker(&entry.hostname);
+        let hostname = self.name.as_ref().filter(|_| is_wanted)?.clone();
+        Some(EntryKey {
+            hostname,
+            ..entry.clone()
+        })
+    }
+}
+
+impl Registry {
+    /// Sets the addresses that exist in IPv6. Until the first call, the markers of the previous daemon stay as they are.
+    pub fn set_ipv6_addresses(
+        &mut self,
+        SetIpv6Addresses { prefix, addresses }: SetIpv6Addresses,
+        now: Instant,
+    ) {
+        let name = prefix.and_then(|prefix| marker_name(prefix, &self.domain));
+        self.markers = Some(Markers {
+            prefix,
+            name,
+            addresses,
+        });
+        self.update_markers(now);
+        self.finish(now);
+    }
+
+    /// Adds the marker that a new entry of ours calls for.
+    pub(super) fn add_marker(&mut self, entry: &EntryKey, now: Instant) {
+        let own = &self.tables[&self.us].table;
+        let marker = self.markers.as_ref().and_then(|it| it.of(entry));
+        if let Some(marker) = marker.filter(|it| !own.is_live(it)) {
+            let dead = own.get(&marker);
+            let version = dead.map_or(self.version_floor, |it| it.revision.version + 1);
+            self.change_own(
+                marker,
+                Revision {
+                    version,
+                    tombstone: 0,
+                },
+                now,
+            );
+        }
+    }
+
+    /// Gives each named address that exists in IPv6 a marker, and deletes all others.
+    pub(super) fn update_markers(&mut self, now: Instant) {
+        let own = &self.tables[&self.us].table;
+        let Some(markers) = &self.markers else {
+            return;
+        };
+        if markers.addresses.is_empty() && own.markers().next().is_none() {
+            return;
+        }
+        let named = own
+            .live()
+            .filter_map(|(entry, _)| Some((markers.of(entry)?, entry.clone())));
+        let (wanted, entries): (BTreeSet<EntryKey>, Vec<EntryKey>) = named.unzip();
+        self.tombstone_own(|key| is_marker(&key.hostname) && !wanted.contains(key), now);
+        entries.iter().for_each(|entry| self.add_marker(entry, now));
+    }
+}
