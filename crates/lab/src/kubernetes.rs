@@ -11,12 +11,45 @@ const STEPS: &str = include_str!("kubernetes.sh");
 /// What a cluster needs, in the order that [`Cluster::start`] takes their directories.
 pub const BUNDLES: [Bundle; 3] = [KUBERNETES, ETCD, CONTAINERD];
 
+/// The `--ipv6-prefix` that kube-proxy expects in a cluster with IPv6.
+pub const IPV6_PREFIX: &str = "fd32::/96";
+
+/// The address families of a cluster's nodes, pods and Services.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Stack {
+    /// The hosts' first network has IPv4.
+    Ipv4,
+    /// The first network has IPv4, and the second has IPv6.
+    Dual,
+    /// The first network has IPv6.
+    Ipv6,
+}
+
+impl Stack {
+    /// Returns those of two values that the cluster uses, separated by a comma.
+    fn select(self, ipv4: &str, ipv6: &str) -> String {
+        match self {
+            Self::Ipv4 => ipv4.to_owned(),
+            Self::Dual => format!("{ipv4},{ipv6}"),
+            Self::Ipv6 => ipv6.to_owned(),
+        }
+    }
+
+    /// Returns the host's IPv6 address if the cluster has IPv6, and otherwise its IPv4 address.
+    #[must_use]
+    pub fn address(self, host: &Host) -> String {
+        host.address(usize::from(self == Self::Dual))
+    }
+}
+
 /// A running cluster. Everything in it ends with this value.
 pub struct Cluster {
     /// The nodes, in the order of their hosts.
     pub nodes: Vec<Node>,
     /// The control plane, on which `kubectl` and `weft` work.
     pub control: Node,
+    /// Its address families.
+    pub stack: Stack,
     /// The text that defines the steps.
     steps: String,
 }
@@ -24,16 +57,32 @@ pub struct Cluster {
 impl Cluster {
     /// Starts a cluster on hosts that share their first network. Its nodes have the images of busybox and of their `weft`.
     pub fn start(bundles: &[PathBuf], control: &Host, hosts: &[&Host]) -> Outcome<Self> {
+        Self::start_with(Stack::Ipv4, bundles, control, hosts)
+    }
+
+    /// As [`Cluster::start`], with other address families.
+    pub fn start_with(
+        stack: Stack,
+        bundles: &[PathBuf],
+        control: &Host,
+        hosts: &[&Host],
+    ) -> Outcome<Self> {
         let [kubernetes, etcd, containerd] = bundles else {
             return Err("a cluster needs three bundles".to_owned());
         };
         let programs =
             |names: &[&str]| Vec::from_iter(names.iter().map(|it| kubernetes.join("bin").join(it)));
         let (directory, address) = (control.directory(), control.address(0));
+        let services = stack.select("10.96.0.0/16", "fd96::/108");
+        let pods = stack.select("10.32.0.0/12", "fd32::a20:0/108");
         let mut cluster = Self {
+            stack,
             nodes: Vec::new(),
             control: Node::boot(control)?,
-            steps: format!("pki={:?} api={address}\n{STEPS}", directory.join("pki")),
+            steps: format!(
+                "pki={:?} api={address} services={services} pods={pods}\n{STEPS}",
+                directory.join("pki")
+            ),
         };
         cluster.control.link(&programs(&[
             "kubectl",
@@ -63,7 +112,10 @@ impl Cluster {
         for (node, host) in cluster.nodes.iter().zip(hosts) {
             cluster.step(
                 node,
-                &format!("start_kubelet {}; start_proxy iptables", host.address(0)),
+                &format!(
+                    "start_kubelet {}; start_proxy iptables",
+                    stack.select(&host.address(0), &stack.address(host))
+                ),
             )?;
         }
         let names = String::from_iter(hosts.iter().map(|host| format!(" node/{}", host.name())));
@@ -93,8 +145,10 @@ impl Cluster {
         self.nodes
             .iter()
             .try_for_each(|node| self.step(node, &format!("start_proxy {mode}")))?;
-        let has_rules = match mode {
-            "iptables" => "iptables-save | grep 10.96.0.1/",
+        let has_rules = match (mode, self.stack) {
+            ("iptables", Stack::Ipv6) => "ip6tables-save | grep fd96::1/",
+            (_, Stack::Ipv6) => "nft list table ip6 kube-proxy | grep 'fd96::1 '",
+            ("iptables", _) => "iptables-save | grep 10.96.0.1/",
             _ => "nft list table ip kube-proxy | grep '10.96.0.1 '",
         };
         self.nodes

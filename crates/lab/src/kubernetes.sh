@@ -1,6 +1,9 @@
 # The steps that make a Kubernetes cluster of nodes (`kubernetes.rs`). `$pki` is a directory that all nodes see, and `$api` the
-# address of the control plane.
-services=10.96.0.0/16
+# address of the control plane. `$services` and `$pods` have one range for each address family, separated by commas.
+case $api in
+*:*) server="[$api]:6443" ;;
+*) server=$api:6443 ;;
+esac
 
 certificate() { # NAME SUBJECT [OPTION...]
 	name=$1 subject=$2
@@ -18,7 +21,7 @@ kubeconfig() { # NAME SUBJECT
 		kind: Config
 		current-context: lab
 		contexts: [{name: lab, context: {cluster: lab, user: lab}}]
-		clusters: [{name: lab, cluster: {server: "https://$api:6443", certificate-authority: $pki/ca.crt}}]
+		clusters: [{name: lab, cluster: {server: "https://$server", certificate-authority: $pki/ca.crt}}]
 		users: [{name: lab, user: {client-certificate: $pki/$1.crt, client-key: $pki/$1.key}}]
 	END
 }
@@ -28,7 +31,7 @@ background() { setsid -f "$@" </dev/null >>"$HOME/$1.log" 2>&1; }
 credentials() {
 	mkdir -p "$pki" "$HOME/.kube"
 	certificate ca /CN=lab
-	signed api /CN=api -addext "subjectAltName=IP:$api,IP:10.96.0.1"
+	signed api /CN=api -addext "subjectAltName=IP:$api,IP:10.96.0.1,IP:fd96::1"
 	kubeconfig admin /O=system:masters/CN=admin
 	kubeconfig proxy /CN=system:kube-proxy
 	openssl ecparam -name prime256v1 -genkey -noout -out "$pki/accounts.key"
@@ -40,7 +43,7 @@ api_server() {
 	background kube-apiserver --etcd-servers http://127.0.0.1:2379 --advertise-address "$api" --allow-privileged \
 		--tls-cert-file "$pki/api.crt" --tls-private-key-file "$pki/api.key" --client-ca-file "$pki/ca.crt" \
 		--kubelet-client-certificate "$pki/admin.crt" --kubelet-client-key "$pki/admin.key" \
-		--kubelet-preferred-address-types InternalIP --service-cluster-ip-range $services \
+		--kubelet-preferred-address-types InternalIP --service-cluster-ip-range "$services" \
 		--service-account-key-file "$pki/accounts.key" --service-account-signing-key-file "$pki/accounts.key" \
 		--service-account-issuer https://kubernetes.default.svc \
 		--authorization-mode Node,RBAC --enable-admission-plugins NodeRestriction
@@ -67,7 +70,11 @@ prepare_node() {
 		mount -t overlay -o "lowerdir=/lib/,upperdir=$HOME/node/lib/upper,workdir=$HOME/node/lib/work" overlay /lib/
 	fi
 	# There is no default route, and without a route a connection fails before its address is translated.
-	ip route replace $services dev eth0
+	number=0
+	for range in $(echo "$services" | tr , ' '); do
+		ip route replace "$range" dev eth$number
+		number=$((number + 1))
+	done
 	kubeconfig "$(hostname)" "/O=system:nodes/CN=system:node:$(hostname)"
 	cat >/etc/kubelet.yaml <<-END
 		apiVersion: kubelet.config.k8s.io/v1beta1
@@ -100,6 +107,6 @@ start_proxy() { # MODE [FLAG...]
 		kube-proxy --cleanup >/dev/null 2>&1 || :
 	fi
 	# The size of the connection table belongs to the whole kernel, and 0 leaves it alone.
-	background kube-proxy --kubeconfig "$pki/proxy.conf" --cluster-cidr 10.32.0.0/12 \
+	background kube-proxy --kubeconfig "$pki/proxy.conf" --cluster-cidr "$pods" \
 		--conntrack-max-per-core 0 --oom-score-adj 0 --proxy-mode "$@"
 }

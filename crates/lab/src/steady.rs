@@ -77,8 +77,12 @@ pub fn during(
         .expect("we are root");
     let [stream_at, inlet_at] =
         [listener.local_addr(), inlet.local_addr()].map(|at| at.expect("it is bound"));
-    let (near, outlet) =
-        from.within(|| (TcpStream::connect(stream_at), UdpSocket::bind("0.0.0.0:0")));
+    let any = if inlet_at.is_ipv6() {
+        "[::]:0"
+    } else {
+        "0.0.0.0:0"
+    };
+    let (near, outlet) = from.within(|| (TcpStream::connect(stream_at), UdpSocket::bind(any)));
     let (near, outlet) = (
         near.expect("the stream begins"),
         outlet.expect("a port is free"),

@@ -48,6 +48,11 @@ fn the_chart_renders_the_objects_of_the_manifest() {
         ),
         ("--secret key", "encryption: {existingSecret: key}"),
         ("--ipalloc-range 10.42.0.0/16", "ipRange: 10.42.0.0/16"),
+        ("--ipv6-prefix fd32::/96", "ipv6: {prefix: 'fd32::/96'}"),
+        (
+            "--ipv6-prefix fd32::/64 --ipv6-only",
+            "ipv6: {prefix: 'fd32::/64', only: true}",
+        ),
         ("--api-server [fd00::1]:6443", "apiServer: '[fd00::1]:6443'"),
         (
             "--cni-bin-dir /a --cni-conf-dir /b",
@@ -132,6 +137,9 @@ fn a_mistake_names_its_value_and_renders_nothing() {
         ("net", "ipRange: 10.33.0.0/12", "ipRange"),
         ("net", "mtu: 575", "mtu"),
         ("net", "mtu: 65536", "mtu"),
+        ("net", "ipv6: {prefix: 'fd32::/112'}", "prefix"),
+        ("net", "ipv6: {only: true}", "ipv6.prefix"),
+        ("net", "{ipv6: {prefix: 'fd32::/96'}, mtu: 1200}", "1280"),
         ("net", "apiServer: http://a:80", "apiServer"),
         ("net", "cni: {binDir: bin}", "binDir"),
         ("net", "env: {IPALLOC_RANGE: 10.0.0.0/8}", "ipRange"),

@@ -170,3 +170,12 @@ fn the_guides_to_docker_dns_addresses_and_security_work() {
         site.hosts[0].shell(&site.translate(0, block)).ok();
     }
 }
+
+/// `kubernetes/ipv6.rs` runs the sections about Kubernetes.
+#[test]
+fn the_guide_to_ipv6_works() {
+    let Some(mut site) = Site::launched(208) else {
+        return;
+    };
+    site.follow(include_str!("../../../../docs/ipv6.md"));
+}

@@ -5,6 +5,7 @@
 mod flannel;
 mod health;
 mod helm;
+mod ipv6;
 mod migration;
 mod policy;
 mod removal;
@@ -19,7 +20,7 @@ use std::time::Duration;
 use lab::guide::Guide;
 use lab::host::Host;
 use lab::image::{BUSYBOX, WEFT};
-use lab::kubernetes::{Cluster, require_bundles};
+use lab::kubernetes::{Cluster, Stack, require_bundles};
 use lab::namespace::Namespace;
 use lab::polling::{Stopwatch, holds_for, wait_for, wait_until};
 use lab::steady::{self, Load};
@@ -51,20 +52,33 @@ struct Site {
 /// A running pod. Its processes end with this value.
 struct Pod {
     namespace: Namespace,
+    /// The IPv6 address, if it has one.
     address: String,
 }
 
 impl Site {
     fn new(lab: Lab) -> Option<Rc<Self>> {
+        Self::with_stack(lab, Stack::Ipv4)
+    }
+
+    fn with_stack(lab: Lab, stack: Stack) -> Option<Rc<Self>> {
         let bundles = require_bundles()?;
-        let [n1, n2, n3, control, outside] = lab.hosts(["n1", "n2", "n3", "control", "outside"]);
-        let cluster =
-            Cluster::start(&bundles, &control, &[&n1, &n2, &n3]).expect("the cluster starts");
+        let names = ["n1", "n2", "n3", "control", "outside"];
+        let hosts = match stack {
+            Stack::Ipv6 => names.map(|name| lab.host(name)),
+            Stack::Ipv4 | Stack::Dual => lab.hosts(names),
+        };
+        if stack != Stack::Ipv4 {
+            lab.network("fd77::", &hosts.each_ref().map(AsRef::as_ref));
+        }
+        let [n1, n2, n3, control, outside] = hosts;
+        let cluster = Cluster::start_with(stack, &bundles, &control, &[&n1, &n2, &n3])
+            .expect("the cluster starts");
         for node in &cluster.nodes {
             // The machines come from one image.
             node.run("echo 0123456789abcdef0123456789abcdef >/etc/machine-id");
             // Weft must not depend on this, and kube-proxy does not set it.
-            node.run("echo 0 >/proc/sys/net/bridge/bridge-nf-call-iptables");
+            node.run("echo 0 | tee /proc/sys/net/bridge/bridge-nf-call-ip*tables");
         }
         Some(Rc::new(Self {
             workload: OnceCell::new(),
@@ -76,6 +90,15 @@ impl Site {
             outside,
             lab,
         }))
+    }
+
+    /// Returns the first value in a cluster without IPv6, and otherwise the second.
+    fn by_family<T>(&self, ipv4: T, ipv6: T) -> T {
+        if self.cluster.stack == Stack::Ipv4 {
+            ipv4
+        } else {
+            ipv6
+        }
     }
 
     /// Installs Weft, unless an earlier scenario has. An encrypted lab follows the guide.
@@ -154,7 +177,7 @@ impl Site {
         Pod {
             namespace: Namespace::of_process(&pid),
             address: self.run(&format!(
-                "kubectl -n {namespace} get pod {name} -o jsonpath={{.status.podIP}}"
+                "kubectl -n {namespace} get pod {name} -o jsonpath='{{.status.podIPs[-1].ip}}'"
             )),
         }
     }

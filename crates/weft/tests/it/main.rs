@@ -64,6 +64,7 @@ mod netns_inputs;
 mod netns_ipam;
 mod netns_ipam_daemon;
 mod netns_ipam_faults;
+mod netns_ipv6;
 mod netns_kube;
 mod netns_lab;
 mod netns_lifecycle;

@@ -29,8 +29,6 @@ const CONTAINERS: &str = "8900";
 const OVERHEAD_IPV6: usize = 20;
 const ADDRESSES: [&str; 2] = ["10.32.0.1", "10.32.0.2"];
 const ADDRESSES_IPV6: [&str; 2] = ["fd32::1", "fd32::2"];
-/// What every IPv6 path has to carry, bytes.
-const IPV6_MTU_MIN: usize = 1280;
 
 /// A link of the path.
 #[derive(Debug, Clone, Copy)]
@@ -252,19 +250,11 @@ impl Path {
             // What may be fragmented is, also where the kernel does not know how small the pieces must be.
             wait_arrival(from, address, &["-M", "dont", "-s", "3000"]);
         }
-        // IPv6 senders are told, and cut for themselves.
-        if self.mtu() >= IPV6_MTU_MIN {
-            wait_arrival(one, ADDRESSES_IPV6[1], &["-s", "3000"]);
-            wait_arrival(two, ADDRESSES_IPV6[0], &["-s", "3000"]);
-            paced(one, two, ADDRESSES_IPV6[1], MEBIBYTE, Pace::Fast);
-            paced(two, one, ADDRESSES_IPV6[0], MEBIBYTE, Pace::Fast);
-        } else {
-            let told = format!("Packet too big: mtu={}", self.mtu());
-            wait_for("the least of IPv6 to arrive, or to be refused", || {
-                let pings = ping(one, ADDRESSES_IPV6[1], 1, &["-s", "1232"]);
-                let is_clear = pings.received == 1 || pings.text.contains(&told);
-                if is_clear { Ok(()) } else { Err(pings.text) }
-            });
+        // IPv6 senders are told to split their packets down to 1,280 bytes, and the tunnel splits them further.
+        for (from, to, address) in [(one, two, ADDRESSES_IPV6[1]), (two, one, ADDRESSES_IPV6[0])] {
+            wait_arrival(from, address, &["-s", "3000"]);
+            wait_arrival(from, address, &["-M", "do", "-s", "1232"]);
+            paced(from, to, address, MEBIBYTE, Pace::Fast);
         }
         let mtu = format!("mtu={}", self.mtu());
         // The kernel may carry where all that containers send fits.

@@ -410,6 +410,7 @@ docker-bridge-ip | 1 | /error
 env | 0 | /docker_host
 config | 0 | /docker_host
 passphrase | 0 | /passphrase
+ipv6-prefix | 0 | /prefix
 passphrase change --yes | 1 | /error
 expel b --yes | 1 | /error
 version | 0 | /daemon

@@ -20,8 +20,9 @@ use rustix::net::{AddressFamily, RecvFlags, SocketType, eth, recv, socket, socko
 use serde::Deserialize;
 use serde_json::{Value, json};
 use wire::ethernet::MacAddr;
+use wire::{IpFamilies, Ipv6Prefix};
 
-use frames::{IPV4, frame, packet};
+use frames::{IPV4, IPV6, frame, ipv6_packet, packet};
 
 /// The number of ports, which is that of the pods in the largest state of the truth tables.
 const PORTS: usize = 12;
@@ -33,6 +34,8 @@ struct Switch {
     senders: Vec<FrameSender>,
     receiver: OwnedFd,
     tables: PolicyTables,
+    /// With this, the packets carry the derived IPv6 addresses.
+    prefix: Option<Ipv6Prefix>,
 }
 
 const fn mac(port: usize) -> MacAddr {
@@ -41,6 +44,10 @@ const fn mac(port: usize) -> MacAddr {
 
 impl Switch {
     fn new() -> Self {
+        Self::with_prefix(None)
+    }
+
+    fn with_prefix(prefix: Option<Ipv6Prefix>) -> Self {
         let [host, pods] = [(); 2].map(|()| Namespace::new(&next_id()));
         host.ip(&[
             "link",
@@ -50,6 +57,8 @@ impl Switch {
             "type",
             "bridge",
             "nf_call_iptables",
+            "1",
+            "nf_call_ip6tables",
             "1",
         ]);
         for port in 0..PORTS {
@@ -72,8 +81,12 @@ impl Switch {
             let senders = indexes
                 .iter()
                 .map(|index| FrameSender::open(*index, IPV4).expect("a socket"));
-            let receiver =
-                socket(AddressFamily::PACKET, SocketType::DGRAM, Some(eth::IP)).expect("a socket");
+            let receiver = socket(
+                AddressFamily::PACKET,
+                SocketType::DGRAM,
+                Some(prefix.map_or(eth::IP, |_| eth::IPV6)),
+            )
+            .expect("a socket");
             sockopt::set_socket_recv_buffer_size_force(&receiver, 16 << 20).expect("a buffer");
             (senders.collect(), receiver)
         });
@@ -84,6 +97,7 @@ impl Switch {
             senders,
             receiver,
             tables,
+            prefix,
         }
     }
 
@@ -95,12 +109,13 @@ impl Switch {
     }
 
     fn send(&self, ports: [usize; 2], protocol: &str, from: SocketAddrV4, to: SocketAddrV4) {
-        let frame = frame(
-            mac(ports[0]),
-            mac(ports[1]),
-            IPV4,
-            &packet(protocol, from, to),
-        );
+        let ipv4 = packet(protocol, from, to);
+        let ipv6 = self.prefix.map(|prefix| {
+            let addresses = [from, to].map(|it| prefix.address(*it.ip()));
+            (IPV6, ipv6_packet(addresses, &[], ipv4[9], &ipv4[20..]))
+        });
+        let (ethertype, packet) = ipv6.unwrap_or((IPV4, ipv4));
+        let frame = frame(mac(ports[0]), mac(ports[1]), ethertype, &packet);
         self.senders[ports[0]].send(&frame).expect("it is sent");
     }
 
@@ -109,11 +124,15 @@ impl Switch {
         let mut packet = [0; 64];
         let next = || {
             recv(&self.receiver, &mut packet[..], RecvFlags::DONTWAIT).ok()?;
-            Some((packet[9], u16::from_be_bytes([packet[20], packet[21]])))
+            let (protocol, port) = self.prefix.map_or((9, 20), |_| (6, 40));
+            Some((
+                packet[protocol],
+                u16::from_be_bytes([packet[port], packet[port + 1]]),
+            ))
         };
-        // The bridge sends IGMP by itself.
+        // The bridge sends IGMP, and every interface ICMPv6, by itself.
         std::iter::from_fn(next)
-            .filter(|it| it.0 != 2)
+            .filter(|it| [6, 17, 132].contains(&it.0))
             .map(|it| it.1)
             .collect()
     }
@@ -123,20 +142,27 @@ impl Switch {
 struct Node {
     compiler: Compiler,
     keys: Vec<String>,
+    prefix: Option<Ipv6Prefix>,
 }
 
 impl Node {
     fn new() -> Self {
+        Self::with_prefix(None)
+    }
+
+    fn with_prefix(prefix: Option<Ipv6Prefix>) -> Self {
         let settings = Settings {
             node: "own".to_owned(),
             bridge: "weave".to_owned(),
             range: "192.168.0.0/16".parse().expect("a range"),
+            families: prefix.map_or(IpFamilies::Ipv4, IpFamilies::DualStack),
             allows_multicast: true,
             exemptions: Vec::new(),
         };
         Self {
             compiler: Compiler::new(settings),
             keys: Vec::new(),
+            prefix,
         }
     }
 
@@ -153,8 +179,10 @@ impl Node {
             let metadata = json!({"namespace": pod.namespace, "name": pod.name, "uid": pod.key(), "labels": pod.labels});
             let spec =
                 json!({"nodeName": "own", "containers": [{"ports": tables::container_ports()}]});
+            let derived = self.prefix.map(|it| json!({"ip": it.address(pod.ip)}));
+            let ips = Vec::from_iter([json!({"ip": pod.ip})].into_iter().chain(derived));
             let object = PodObject::deserialize(
-                json!({"metadata": metadata, "spec": spec, "status": {"podIP": pod.ip}}),
+                json!({"metadata": metadata, "spec": spec, "status": {"podIP": pod.ip, "podIPs": ips}}),
             );
             self.compiler
                 .set_pod(&pod.key(), object.expect("a pod").pod().map(Arc::new));
@@ -171,6 +199,9 @@ impl Node {
             );
         }
         for policy in state.policies.iter().flatten() {
+            let mut policy = policy.clone();
+            self.prefix
+                .inspect(|prefix| translate_blocks(&mut policy, *prefix));
             let object = PolicyObject::deserialize(policy).expect("a policy");
             let key = format!("{}/{}", object.metadata.namespace, object.metadata.name);
             self.compiler
@@ -180,6 +211,22 @@ impl Node {
         let compiled = self.compiler.compile(&interfaces, true);
         assert_eq!(compiled.problems, BTreeMap::new());
         compiled.ruleset
+    }
+}
+
+/// Replaces every IPv4 range by the derived IPv6 range.
+fn translate_blocks(value: &mut Value, prefix: Ipv6Prefix) {
+    match value {
+        Value::String(text) if text.contains('/') => {
+            *text = text
+                .parse()
+                .map_or_else(|_| text.clone(), |cidr| prefix.cidr(cidr).to_string());
+        }
+        Value::Array(items) => items.iter_mut().for_each(|it| translate_blocks(it, prefix)),
+        Value::Object(fields) => fields
+            .values_mut()
+            .for_each(|it| translate_blocks(it, prefix)),
+        _ => {}
     }
 }
 
@@ -207,10 +254,24 @@ fn at(host: u8, port: u16) -> SocketAddrV4 {
 
 #[test]
 fn the_kernel_gives_every_verdict_of_the_truth_tables() {
+    check_truth_tables(None);
+}
+
+#[test]
+fn the_kernel_gives_every_verdict_of_the_truth_tables_over_ipv6() {
+    check_truth_tables("fd32::/96".parse().ok());
+}
+
+fn check_truth_tables(prefix: Option<Ipv6Prefix>) {
     let Some((_lab, states)) = Lab::plain().zip(tables::read()) else {
         return;
     };
-    let (mut switch, mut node, mut source, mut count) = (Switch::new(), Node::new(), 0_u16, 0);
+    let (mut switch, mut node, mut source, mut count) = (
+        Switch::with_prefix(prefix),
+        Node::with_prefix(prefix),
+        0_u16,
+        0,
+    );
     for state in &states {
         switch.load(&node.compile(state));
         let (mut expected, mut seen) = (BTreeSet::new(), BTreeSet::new());

@@ -14,6 +14,7 @@ use lab::traffic::wait_ping;
 use lab::{Lab, names};
 
 use crate::netns_endpoints::owners;
+use crate::netns_ipv6::PREFIX;
 
 /// Boots a node that has the image and, if it is called for them, containerd and Podman. `None` skips the test.
 fn node(host: &Host, has_containerd: bool, has_podman: bool) -> Option<Node> {
@@ -285,9 +286,11 @@ fn four_kinds_of_container_on_three_encrypted_hosts_find_each_other_by_name() {
         return;
     };
     let engine = Engine::start(&c, 3);
-    on_a.launch(&a, &[&b.address(0), &c.address(0)]).unwrap();
-    on_b.launch(&b, &[&a.address(0), &c.address(0)]).unwrap();
-    c.join(&[&a, &b]);
+    on_a.launch(&a, &[PREFIX, &b.address(0), &c.address(0)])
+        .unwrap();
+    on_b.launch(&b, &[PREFIX, &a.address(0), &c.address(0)])
+        .unwrap();
+    c.launch(&[PREFIX, &a.address(0), &b.address(0)]);
     [&a, &b, &c]
         .iter()
         .for_each(|host| host.wait_established(2));
@@ -304,22 +307,29 @@ fn four_kinds_of_container_on_three_encrypted_hosts_find_each_other_by_name() {
     names::name(&bare, "bare.weave.local");
     let resolver = format!(
         "nameserver {}\nsearch weave.local\n",
-        c.weft(&["expose"]).ok().trim()
+        c.weft(&["expose"])
+            .ok()
+            .split_whitespace()
+            .last()
+            .expect("an address")
     );
     for name in ["default-web", "pod", "dock", "bare"] {
-        on_a.wait(&format!(
-            "ctr tasks exec --exec-id $$ web ping -c 1 -W 1 {name}"
-        ))
-        .unwrap();
-        on_b.wait(&format!("podman exec pod ping -c 1 -W 1 {name}"))
-            .unwrap();
-        engine.wait_ping("dock", name);
+        for family in ["-4", "-6"] {
+            let ping = format!("ping {family} -c 1 -W 1 {name}");
+            on_a.wait(&format!("ctr tasks exec --exec-id $$ web {ping}"))
+                .unwrap();
+            on_b.wait(&format!("podman exec pod {ping}")).unwrap();
+            wait_until(&ping, || {
+                c.shell(&format!("docker exec dock {ping}")).code == 0
+            });
+        }
         let resolve = || {
-            names::getent(&lab, &bare.namespace, &resolver, name)
-                .pop()
-                .ok_or_else(String::new)
+            let found = names::getent(&lab, &bare.namespace, &resolver, name);
+            <[String; 2]>::try_from(found).map_err(|it| it.join(" "))
         };
-        wait_ping(&bare.namespace, &wait_for(name, resolve));
+        for address in wait_for(name, resolve) {
+            wait_ping(&bare.namespace, &address);
+        }
     }
     // The pings of the bare namespace were marked for the tripwire. This marks the third pair of hosts too.
     let marker = String::from_utf8_lossy(lab::capture::MARKER);

@@ -2,9 +2,10 @@
 
 mod edges;
 mod evasion;
+mod evasion_ipv6;
 mod faults;
 pub(super) mod probe;
-mod replay;
+pub(super) mod replay;
 
 use std::net::UdpSocket;
 
@@ -85,7 +86,7 @@ impl Shop {
         site.run("kubectl wait --for condition=Ready nodes --all --timeout 200s");
         let [db, web, near, far] =
             site.start_pods([("db", "n1"), ("web", "n2"), ("near", "n1"), ("far", "n2")]);
-        let listener = Listener::new(&db.namespace, OPEN);
+        let listener = Listener::of(&db, OPEN);
         [&web, &near, &far]
             .iter()
             .for_each(|pod| listener.wait_for(&pod.namespace, &db.address));
@@ -125,10 +126,7 @@ impl Shop {
     /// Checks that the policy of the guide holds, after enough traffic to earn a shortcut past the bridge.
     fn check(&self) {
         let (db, web) = (&self.db, &self.web);
-        let (open, shut) = (
-            Listener::new(&db.namespace, OPEN),
-            Listener::new(&db.namespace, SHUT),
-        );
+        let (open, shut) = (Listener::of(db, OPEN), Listener::of(db, SHUT));
         open.wait_for(&web.namespace, &db.address);
         for stranger in &self.strangers {
             // Connections that the isolated pod opens get their replies.
@@ -148,7 +146,7 @@ impl Shop {
         let listener = self
             .db
             .namespace
-            .within(|| std::net::TcpListener::bind(("0.0.0.0", OPEN)));
+            .within(|| std::net::TcpListener::bind(("::", OPEN)));
         let _listener = listener.expect("the port is free");
         for (from, words) in [
             ("default/web", "The probes get there and back."),
@@ -158,8 +156,8 @@ impl Shop {
             ),
         ] {
             wait_for(words, || {
-                let said =
-                    self.site.nodes[0].weft(&["explain", from, "default/db", "--port", "5432"]);
+                let question = ["explain", from, "default/db", "--port", "5432", "--ipv6"];
+                let said = self.site.nodes[0].weft(&question[..self.site.by_family(5, 6)]);
                 said.out
                     .contains(words)
                     .then_some(())
@@ -369,12 +367,20 @@ fn a_cluster_with_policies_passes_its_scenarios() {
         ("second_interface", Shop::check_second_interface),
         ("static_pod", Shop::check_static_pod_without_mirror),
         ("reused_address", Shop::check_reused_address),
-        ("truth_tables", |shop| replay::check_sample(&shop.site)),
+        ("truth_tables", |shop| replay::check_sample(&shop.site, 12)),
         // It turns the fast datapath off.
         ("daemon_faults", Shop::check_faults),
         ("turning_policy_off", Shop::check_turning_off),
     ];
     scenarios::run(start, scenarios);
+}
+
+pub(super) fn no_pod_evades_the_policy_over_ipv6(site: &Rc<Site>) {
+    let shop = Shop::new(Rc::clone(site));
+    shop.isolate_db();
+    shop.check();
+    shop.check_explain();
+    shop.check_ipv6_evasions();
 }
 
 pub(super) fn no_encrypted_tunnel_skips_the_policy(site: &Rc<Site>) {

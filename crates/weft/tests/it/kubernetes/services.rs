@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read, Write};
-use std::net::{SocketAddr, TcpListener, TcpStream, UdpSocket};
+use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::thread;
 use std::time::Duration;
 
@@ -41,21 +41,27 @@ pub(super) struct Workload {
     pods: BTreeMap<&'static str, Pod>,
 }
 
-fn service(name: &str, number: usize, selector: &Value, policy: &str) -> Value {
+/// Returns the address of a Service in the family that the cluster's checks use, from the way IPv4 writes it.
+fn service_address(site: &Site, ipv4: &str) -> String {
+    site.by_family(ipv4.to_owned(), ipv4.replace("10.96.1.", "fd96::1:"))
+}
+
+fn service(site: &Site, name: &str, number: usize, selector: &Value, policy: &str) -> Value {
     let port = |protocol: &str| json!({"name": protocol.to_lowercase(), "protocol": protocol, "port": 80, "targetPort": PORT, "nodePort": 30000 + number});
     json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": name}, "spec": {"type": "NodePort", "selector": selector,
-        "clusterIP": format!("10.96.1.{number}"), "externalTrafficPolicy": policy, "ports": [port("TCP"), port("UDP")]}})
+        "clusterIP": service_address(site, &format!("10.96.1.{number}")), "ipFamilies": [site.by_family("IPv4", "IPv6")],
+         "externalTrafficPolicy": policy, "ports": [port("TCP"), port("UDP")]}})
 }
 
 fn serve(name: &'static str, namespace: &Namespace) {
     let bind = || {
         io::Result::Ok((
-            TcpListener::bind(("0.0.0.0", PORT))?,
-            UdpSocket::bind(("0.0.0.0", PORT))?,
+            TcpListener::bind(("::", PORT))?,
+            UdpSocket::bind(("::", PORT))?,
         ))
     };
     let (listener, socket) = namespace.within(bind).expect("the port is free");
-    let answer = move |client: SocketAddr| format!("{name} {}", client.ip());
+    let answer = move |client: SocketAddr| format!("{name} {}", client.ip().to_canonical());
     thread::spawn(move || {
         while let Ok((mut stream, client)) = listener.accept() {
             let _ = stream.write_all(answer(client).as_bytes());
@@ -68,8 +74,13 @@ fn serve(name: &'static str, namespace: &Namespace) {
     });
 }
 
-fn ask(from: &Namespace, protocol: &str, to: &str, payload: &[u8]) -> Result<String, String> {
-    let to: SocketAddr = to.parse().expect("an address");
+fn ask(
+    from: &Namespace,
+    protocol: &str,
+    (address, port): (&str, u16),
+    payload: &[u8],
+) -> Result<String, String> {
+    let to = SocketAddr::new(address.parse::<IpAddr>().expect("an address"), port);
     let exchange = || {
         let mut answer = [0; 64];
         let length = if protocol == "tcp" {
@@ -77,7 +88,7 @@ fn ask(from: &Namespace, protocol: &str, to: &str, payload: &[u8]) -> Result<Str
             stream.set_read_timeout(Some(TIMEOUT))?;
             stream.read(&mut answer)?
         } else {
-            let socket = UdpSocket::bind("0.0.0.0:0")?;
+            let socket = UdpSocket::bind("[::]:0")?;
             socket.connect(to)?;
             socket.set_read_timeout(Some(TIMEOUT))?;
             socket.send(payload)?;
@@ -92,8 +103,8 @@ impl Workload {
     pub(super) fn start(site: &Site) -> Self {
         site.run("kubectl wait --for condition=Ready nodes --all --timeout 200s");
         let mut objects = vec![
-            service("local", 9, &json!({"name": "b1"}), "Local"),
-            service("all", 8, &json!({"app": "all"}), "Cluster"),
+            service(site, "local", 9, &json!({"name": "b1"}), "Local"),
+            service(site, "all", 8, &json!({"app": "all"}), "Cluster"),
         ];
         for (number, (name, node)) in (1..).zip(PODS) {
             let mut pod = site.pod_object(name, node);
@@ -104,7 +115,7 @@ impl Workload {
             }
             objects.extend([
                 pod,
-                service(name, number, &json!({"name": name}), "Cluster"),
+                service(site, name, number, &json!({"name": name}), "Cluster"),
             ]);
         }
         site.create(&objects);
@@ -149,7 +160,7 @@ impl Workload {
         let mut hosts = site.nodes.iter().chain([&site.outside]);
         let host = hosts
             .find(|it| it.name() == name)
-            .map(|it| (&it.namespace, it.address(0)));
+            .map(|it| (&it.namespace, site.cluster.stack.address(it)));
         host.or_else(|| {
             self.pods
                 .get(name)
@@ -161,16 +172,17 @@ impl Workload {
         let (pod, outside) = (&self.pods["a1"].namespace, &site.outside.namespace);
         let address = |name: &str| {
             self.find(site, name)
-                .map_or_else(|| name.to_owned(), |it| it.1)
+                .map_or_else(|| service_address(site, name), |it| it.1)
         };
-        outside.ip(&["route", "replace", "10.32.0.0/12", "via", &address("n1")]);
+        let range = site.by_family("10.32.0.0/12", "fd32::a20:0/108");
+        outside.ip(&["route", "replace", range, "via", &address("n1")]);
         for line in CHECKS.lines().skip(1) {
             let mut words = line.split([' ', ':']).filter(|word| !word.is_empty());
             let [from, host, port, server, client] =
                 [(); 5].map(|()| words.next().expect("a column"));
             let (from, to) = (
                 self.find(site, from).expect("a client").0,
-                format!("{}:{port}", address(host)),
+                (&*address(host), port.parse().expect("a port")),
             );
             // Only traffic that stays within the pod network is encrypted.
             let payload: &[u8] = if client == "a1" { MARKER } else { b"?" };
@@ -179,7 +191,7 @@ impl Workload {
                 .filter(|it| *it == "tcp" || port != "9090")
             {
                 let what = format!("{line}, {protocol}, {mode}");
-                let answer = wait_for(&what, || ask(from, protocol, &to, payload));
+                let answer = wait_for(&what, || ask(from, protocol, to, payload));
                 let (name, seen) = answer.split_once(' ').expect("two words");
                 assert!(
                     name == server && (client == "*" || seen == address(client)),
@@ -187,23 +199,23 @@ impl Workload {
                 );
             }
         }
-        let without_pod = ask(outside, "tcp", &format!("{}:30009", address("n2")), b"");
+        let without_pod = ask(outside, "tcp", (&address("n2"), 30009), b"");
         assert!(
             without_pod.is_err(),
             "a Local node port answers without a pod"
         );
         let mut replicas = BTreeSet::new();
         wait_until("every replica answers", || {
-            replicas.extend(ask(pod, "tcp", "10.96.1.8:80", b"").map(|it| it[..2].to_owned()));
+            replicas.extend(
+                ask(pod, "tcp", (&address("10.96.1.8"), 80), b"").map(|it| it[..2].to_owned()),
+            );
             replicas.len() == PODS.len()
         });
         assert_eq!(site.run("kubectl logs a2"), "started\n");
-        assert_eq!(
-            pod.run(
-                "curl",
-                &["-skm10", "--noproxy", "*", "https://10.96.0.1/livez"]
-            ),
-            "ok"
-        );
+        let api = match site.cluster.stack {
+            Stack::Ipv6 => "https://[fd96::1]/livez",
+            Stack::Ipv4 | Stack::Dual => "https://10.96.0.1/livez",
+        };
+        assert_eq!(pod.run("curl", &["-skm10", "--noproxy", "*", api]), "ok");
     }
 }

@@ -13,7 +13,7 @@ impl Pod {
         self.address.parse().expect("an address")
     }
 
-    fn mac(&self) -> MacAddr {
+    pub(super) fn mac(&self) -> MacAddr {
         self.namespace.mac("eth0").parse().expect("a MAC address")
     }
 
@@ -37,7 +37,7 @@ impl Pod {
     }
 }
 
-fn inject(namespace: &Namespace, interface: &str, frame: &[u8]) {
+pub(super) fn inject(namespace: &Namespace, interface: &str, frame: &[u8]) {
     let index = namespace.index(interface);
     namespace
         .within(|| FrameSender::open(index, IPV4)?.send(frame))

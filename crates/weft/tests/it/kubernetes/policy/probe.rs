@@ -18,6 +18,16 @@ impl Listener {
         Self::at(namespace, "0.0.0.0", port)
     }
 
+    /// Listens in the address family of the pod's address.
+    pub(super) fn of(pod: &Pod, port: u16) -> Self {
+        let any = if pod.address.contains(':') {
+            "::"
+        } else {
+            "0.0.0.0"
+        };
+        Self::at(&pod.namespace, any, port)
+    }
+
     pub(super) fn at(namespace: &Namespace, address: &str, port: u16) -> Self {
         let socket = namespace
             .within(|| UdpSocket::bind((address, port)))

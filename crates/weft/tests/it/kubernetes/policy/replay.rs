@@ -8,9 +8,6 @@ use wire::Cidr;
 use super::*;
 use crate::netns_policy::tables::{self, State};
 
-/// One state in so many is replayed.
-const SAMPLE: usize = 12;
-
 /// Replaces each `ipBlock` by one that has the same pods, whose addresses here are not those of the file.
 fn translate(value: &mut Value, state: &State, pods: &[Pod]) {
     if let Some(block) = value.get_mut("ipBlock") {
@@ -33,7 +30,12 @@ fn translate(value: &mut Value, state: &State, pods: &[Pod]) {
             .iter()
             .zip(pods)
             .filter(|(pod, _)| !has(&block["cidr"], pod) || is_excepted(pod));
-        *block = json!({"cidr": "10.32.0.0/12", "except": Vec::from_iter(others.map(|(_, pod)| format!("{}/32", pod.address)))});
+        let (range, bits) = if pods[0].address.contains(':') {
+            ("fd32::a20:0/108", 128)
+        } else {
+            ("10.32.0.0/12", 32)
+        };
+        *block = json!({"cidr": range, "except": Vec::from_iter(others.map(|(_, pod)| format!("{}/{bits}", pod.address)))});
     } else if let Some(fields) = value.as_object_mut() {
         fields
             .values_mut()
@@ -91,14 +93,14 @@ fn wrong_verdicts(
         } else {
             socket2::Type::DGRAM
         };
-        let open = || socket2::Socket::new(socket2::Domain::IPV4, kind.nonblocking(), None);
+        let address = pods[probe.ends[1]].address.parse().expect("an address");
+        let to = std::net::SocketAddr::new(address, probe.port);
+        let open =
+            || socket2::Socket::new(socket2::Domain::for_address(to), kind.nonblocking(), None);
         let socket = pods[probe.ends[0]]
             .namespace
             .within(open)
             .expect("a socket");
-        let to: std::net::SocketAddr = format!("{}:{}", pods[probe.ends[1]].address, probe.port)
-            .parse()
-            .expect("an address");
         let result = match probe.protocol {
             "TCP" => socket.connect(&to.into()),
             _ => socket.send_to(&number.to_be_bytes(), &to.into()).map(drop),
@@ -151,17 +153,18 @@ fn patch_labels(state: &State, known: &mut BTreeMap<String, Value>) -> String {
     commands
 }
 
-/// Checks that the cluster gives the verdicts of the tables. The policies of the namespace `default` stay.
-pub(super) fn check_sample(site: &Site) {
+/// Checks that the cluster gives the verdicts of one state in `step`. The policies of the namespace `default` stay.
+pub(in super::super) fn check_sample(site: &Site, step: usize) {
     const DELETE: &str =
         "kubectl delete networkpolicies -A --field-selector metadata.namespace!=default";
     let Some(states) = tables::read() else { return };
     let pods = start_pods(site, &states[0]);
+    let any = site.by_family("0.0.0.0", "::");
     let ports = (0..pods.len()).flat_map(|pod| [(pod, 80), (pod, 81)]);
     let listeners = BTreeMap::from_iter(ports.map(|(pod, port)| {
         let socket = pods[pod]
             .namespace
-            .within(|| UdpSocket::bind(("0.0.0.0", port)))
+            .within(|| UdpSocket::bind((any, port)))
             .expect("the port is free");
         socket.set_nonblocking(true).expect("a socket");
         ((pod, port), socket)
@@ -171,7 +174,7 @@ pub(super) fn check_sample(site: &Site) {
     for state in states
         .iter()
         .filter(|it| names(it) == names(&states[0]))
-        .step_by(SAMPLE)
+        .step_by(step)
     {
         let patches = patch_labels(state, &mut labels);
         site.run(&format!("{patches}{DELETE}; wait"));
@@ -185,6 +188,9 @@ pub(super) fn check_sample(site: &Site) {
         if !policies.is_empty() {
             site.create(&policies);
         }
+        // Isolated pods must also be able to find each other.
+        pods.iter()
+            .for_each(|pod| drop(pod.namespace.ip(&["-6", "neighbour", "flush", "all"])));
         wait_for(&state.description, || {
             match &wrong_verdicts(state, &pods, &listeners)[..] {
                 [] => Ok(()),
