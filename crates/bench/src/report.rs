@@ -48,7 +48,7 @@ pub(crate) struct Options {
     rounds: u64,
     /// The binary of the previous release, for the table of latency under load
     #[arg(long, value_name = "PATH", value_parser = binary)]
-    before: PathBuf,
+    before: Option<PathBuf>,
     /// Replace docs/performance.md and docs/images/throughput.svg
     #[arg(long)]
     write: bool,
@@ -62,7 +62,11 @@ impl Benchmark for Options {
         let weaver = frame::weaver().ok_or("the report needs Weave Net")?;
         let wireguard_go = frame::peer_program("wireguard-go", "WEFT_PEER_WIREGUARD_GO");
         let wireguard_go = wireguard_go.ok_or("the report needs wireguard-go")?;
-        let mut values = describe_programs(testbed, &weaver, [&self.before, &wireguard_go])?;
+        let before = self
+            .before
+            .as_ref()
+            .ok_or("the report needs the previous release's binary: give it as --before PATH")?;
+        let mut values = describe_programs(testbed, &weaver, [before, &wireguard_go])?;
         let meter = Meter::new(Self::TESTBED, 1);
         let measured = typical::measure(testbed, &meter, self.rounds, SECONDS)?;
         values.extend(describe_throughput(&measured));
@@ -71,7 +75,7 @@ impl Benchmark for Options {
             testbed,
             &meter,
             self.rounds,
-            &self.before,
+            before,
         )?));
         let rounds = self.rounds.min(SHORT_ROUNDS_MAX);
         values.extend(measure_services(testbed, &meter, rounds)?);
