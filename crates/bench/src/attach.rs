@@ -24,6 +24,7 @@ use crate::table::{Column, Comparison, Ratio, Table};
 
 const IP: &str = "`ip` commands";
 const WEFT: &str = "Weft";
+const WITH_IPV6: &str = "Weft with IPv6";
 const BEFORE: &str = "weft before";
 
 const COLUMNS: &[Column] = &[
@@ -31,7 +32,7 @@ const COLUMNS: &[Column] = &[
     Column::new("All at once, ms", 0).ratio(Ratio::Of("the time for all at once")),
 ];
 
-const COMPARISONS: [Comparison; 2] = [
+const COMPARISONS: [Comparison; 3] = [
     Comparison {
         words: "Weft to the `ip` commands",
         weft: WEFT,
@@ -41,6 +42,11 @@ const COMPARISONS: [Comparison; 2] = [
         words: "Weft to the --before binary",
         weft: WEFT,
         other: BEFORE,
+    },
+    Comparison {
+        words: "Weft with IPv6 to Weft without",
+        weft: WITH_IPV6,
+        other: WEFT,
     },
 ];
 
@@ -55,6 +61,9 @@ pub(crate) struct Options {
     /// Measure a second Weft binary in the same rounds
     #[arg(long, value_name = "PATH", value_parser = binary)]
     before: Option<PathBuf>,
+    /// Also measure Weft with an IPv6 prefix
+    #[arg(long)]
+    ipv6: bool,
 }
 
 impl Benchmark for Options {
@@ -83,6 +92,7 @@ pub(crate) fn for_report(testbed: &Testbed, rounds: u64, count: u64) -> Outcome<
         rounds,
         count,
         before: None,
+        ipv6: false,
     }
     .table(testbed)
 }
@@ -98,11 +108,18 @@ impl Options {
             host.set_program(before);
             rows.push((BEFORE, host));
         }
+        if self.ipv6 {
+            rows.push((WITH_IPV6, testbed.host("ipv6", 1)?));
+        }
         let bridged = &rows[0].1.namespace;
         bridged.try_ip(&["link", "add", "weave", "type", "bridge"])?;
         bridged.try_ip(&["link", "set", "weave", "up"])?;
-        for (_, host) in &rows[1..] {
-            output(&mut host.launch_command(&["--ipalloc-init", "consensus=1"]))?;
+        for (name, host) in &rows[1..] {
+            let prefix = (*name == WITH_IPV6).then_some(crate::ipv6::PREFIX);
+            output(
+                host.launch_command(&["--ipalloc-init", "consensus=1"])
+                    .args(prefix),
+            )?;
         }
         let names: Vec<_> = rows.iter().map(|(name, _)| *name).collect();
         let mut table = Table::new(COLUMNS, &names);

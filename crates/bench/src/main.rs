@@ -17,6 +17,7 @@ mod guard;
 mod histories;
 mod idle_cost;
 mod ipam;
+mod ipv6;
 mod machine;
 mod meter;
 mod network_policy;
@@ -61,6 +62,8 @@ enum Command {
     ContainerStart(Invocation<container_start::Options>),
     /// Time to attach one container and many at once, beside `ip` commands
     Attach(Invocation<attach::Options>),
+    /// TCP throughput over IPv6 beside IPv4
+    Ipv6(Invocation<ipv6::Options>),
     /// Time of CNI's ADD plus DEL, beside the reference plugins `bridge` and `host-local`
     Cni(Invocation<cni::Options>),
     /// CPU time to list 1,000 endpoints, and time to delete them in a garbage collection
@@ -112,6 +115,7 @@ fn main() -> ExitCode {
         Command::Profile(invocation) => invocation.run(),
         Command::ContainerStart(invocation) => invocation.run(),
         Command::Attach(invocation) => invocation.run(),
+        Command::Ipv6(invocation) => invocation.run(),
         Command::Cni(invocation) => invocation.run(),
         Command::Endpoints(invocation) => invocation.run(),
         Command::Policy(invocation) => invocation.run(),
