@@ -6,6 +6,7 @@
 //! a dedicated thread.
 
 mod checks;
+mod families;
 mod ipv6;
 mod surroundings;
 mod watch;
@@ -32,7 +33,7 @@ use crate::base::clock;
 use crate::base::store::{Store, StoreError};
 use crate::base::task::Tasks;
 
-pub(crate) use ipv6::Families;
+pub(crate) use families::Families;
 pub(crate) use surroundings::{BridgeSource, HostBridges, follow};
 use watch::Heard;
 pub use watch::watch;

@@ -4,11 +4,22 @@
 //! `~ipv6.PREFIX.DOMAIN`, which Weave Net relays like any other. The tilde sorts last, so that peers which do not know
 //! markers still answer a PTR query with the real name.
 
+use std::collections::BTreeSet;
+use std::net::Ipv4Addr;
+
 use wire::Ipv6Prefix;
 
 use crate::Hostname;
 
 const FIRST_LABEL: &str = "~ipv6.";
+
+/// Which of this peer's addresses exist in IPv6.
+#[derive(Debug)]
+pub(crate) struct Markers {
+    pub(crate) prefix: Option<Ipv6Prefix>,
+    pub(crate) name: Option<Hostname>,
+    pub(crate) addresses: BTreeSet<Ipv4Addr>,
+}
 
 /// Returns the name of the markers for a prefix, unless the domain is too long for it.
 pub(crate) fn marker_name(prefix: Ipv6Prefix, domain: &Hostname) -> Option<Hostname> {

@@ -23,7 +23,7 @@ use wire::PeerName;
 use wire::nameserver;
 
 use crate::clock::Clock;
-use crate::marker::is_marker;
+use crate::marker::{Markers, is_marker};
 use crate::origin_table::{EntryKey, OriginTable, Revision, Secs};
 use crate::{
     AddError, AddName, Hostname, NamesCounts, NamesOutput, NamesSnapshot, RemoveNames, RetainNames,
@@ -131,7 +131,7 @@ pub struct Registry {
     /// The names of each suspended container. They are not live in our table, so peers do not know them.
     suspended: BTreeMap<Arc<str>, BTreeSet<Registration>>,
     /// Absent until the daemon has read its interfaces.
-    markers: Option<markers::Markers>,
+    markers: Option<Markers>,
     outputs: VecDeque<NamesOutput>,
     /// Whether it was logged lately that there is no more room.
     logged_full: bool,

@@ -2,12 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use linux::overlap::route_overlapping_prefix;
 use report::health::{Condition, Kind};
-use wire::{Cidr, IpFamilies, Ipv6Prefix};
+use wire::{Cidr, Ipv6Prefix};
 
 use super::{Host, HostError};
 
@@ -15,41 +13,6 @@ use super::{Host, HostError};
 const LAST_PREFIX: &str = "ipv6_prefix";
 /// The bridge's link-local address is this, which ends in "weft", followed by an exposed IPv4 address.
 const LINK_LOCAL: Ipv6Addr = Ipv6Addr::new(0xfe80, 0, 0, 0, 0x7765, 0x6674, 0, 0);
-
-/// The configured address families, and whether the host can provide them. Clones share state.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct Families {
-    pub(crate) configured: IpFamilies,
-    is_ipv6_off: Arc<AtomicBool>,
-}
-
-impl Families {
-    pub(super) fn new(configured: IpFamilies) -> Self {
-        Self {
-            configured,
-            ..Self::default()
-        }
-    }
-
-    /// Returns the families that new containers get.
-    pub(crate) fn available(&self) -> IpFamilies {
-        if self.configured.has_ipv4() && self.is_ipv6_off() {
-            IpFamilies::Ipv4
-        } else {
-            self.configured
-        }
-    }
-
-    /// Returns the prefix of the bridge's IPv6 addresses, if it has any.
-    pub(crate) fn bridge_prefix(&self) -> Option<Ipv6Prefix> {
-        self.configured.prefix().filter(|_| !self.is_ipv6_off())
-    }
-
-    /// Returns whether there is a prefix, but IPv6 is off on the bridge.
-    pub(crate) fn is_ipv6_off(&self) -> bool {
-        self.is_ipv6_off.load(Ordering::Relaxed)
-    }
-}
 
 impl Host {
     /// Fails if the prefix is new and overlaps a route. A route that came later must not keep the daemon from restarting.
@@ -114,7 +77,7 @@ impl Host {
             let is_on = linux::sysctl::has_ipv6(bridge)
                 || matches!(linux::bridge::existing_mac(bridge), Ok(None))
                     && linux::sysctl::has_ipv6("default");
-            self.families.is_ipv6_off.store(!is_on, Ordering::Relaxed);
+            self.families.set_ipv6_off(!is_on);
         }
         self.kernel.ipv6_prefix = self.families.bridge_prefix();
         self.desired.exposed = with_derived(&self.exposed, self.kernel.ipv6_prefix);

@@ -1,23 +1,12 @@
 //! Keeps this peer's [IPv6 markers](crate::marker) in step with its names and with the addresses on its interfaces.
 
 use std::collections::BTreeSet;
-use std::net::Ipv4Addr;
 use std::time::Instant;
 
-use wire::Ipv6Prefix;
-
 use super::Registry;
-use crate::marker::{is_marker, marker_name};
+use crate::SetIpv6Addresses;
+use crate::marker::{Markers, is_marker, marker_name};
 use crate::origin_table::{EntryKey, Revision};
-use crate::{Hostname, SetIpv6Addresses};
-
-/// Which of this peer's addresses exist in IPv6.
-#[derive(Debug)]
-pub(super) struct Markers {
-    pub(super) prefix: Option<Ipv6Prefix>,
-    name: Option<Hostname>,
-    addresses: BTreeSet<Ipv4Addr>,
-}
 
 impl Markers {
     /// Returns the marker that one of our entries calls for.
