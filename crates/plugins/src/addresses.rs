@@ -105,6 +105,14 @@ mod tests {
         );
         let outside = requested(&["10.32.1.0/24"], &["10.32.2.5"]).unwrap_err();
         assert!(outside.contains("(10.32.1.0/24)"), "{outside}");
-        assert!(requested(&[], &["fd00::1"]).unwrap_err().contains("IPv4"));
+        assert_eq!(
+            requested(&[], &["fd32::a20:5"]).unwrap(),
+            "ip:fd32::a20:5/108"
+        );
+        assert!(
+            requested(&[], &["fd00::1"])
+                .unwrap_err()
+                .contains("outside")
+        );
     }
 }

@@ -73,6 +73,6 @@ fn an_ipv6_only_cluster_passes_its_scenarios() {
     });
     scenarios::run(
         || start(Stack::Ipv6, "IPv6 only"),
-        &[SCENARIOS, &[update]].concat(),
+        &[&[update], SCENARIOS].concat(),
     );
 }
