@@ -409,13 +409,18 @@ impl Sandbox {
         // Update the desired state first, so that the reconciler does not restore the addresses.
         let known = containers.by_port_index(port.index);
         let mut desired = known.as_ref().map(Container::lock);
+        let given = Vec::from_iter(desired.iter().flat_map(|it| it.addresses()).copied());
         if let Some(desired) = &mut desired {
             desired.remove_addresses(addresses);
         }
         let mut present = self.inner.addresses(&link)?;
         let is_meant = |cidr: &&Cidr| {
             let mut meant = addresses.iter();
-            meant.any(|meant| cidr.stands_for(meant.address()))
+            // A container may have added an IPv6 address of the same form itself.
+            meant.any(|meant| {
+                cidr.address() == meant.address()
+                    || given.contains(cidr) && cidr.stands_for(meant.address())
+            })
         };
         let mut removed = Vec::new();
         for cidr in present.iter().filter(is_meant) {

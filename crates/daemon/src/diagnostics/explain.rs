@@ -45,6 +45,10 @@ pub(crate) enum ExplainError {
         "{0} is outside {1}: over IPv6, only paths between containers and exposed hosts can be explained"
     )]
     OutsidePrefix(Ipv6Addr, Ipv6Prefix),
+    #[error(
+        "{0} has no IPv6 address from Weft: it is outside the network, or was attached without --ipv6-prefix"
+    )]
+    Ipv4Only(Ipv4Addr),
     #[error(transparent)]
     Stopped(#[from] Stopped),
 }
@@ -113,6 +117,7 @@ pub(crate) async fn explain(
     match or_former(to, &request.to) {
         Ok(to) => {
             let found = inquiry.locate(pair(&from, &to)?).await;
+            inquiry.ensure_family(&found).await?;
             let (path, name) = tokio::join!(
                 inquiry.path(&found, request.port),
                 inquiry.test_registered_name(&found, &request.to)
@@ -173,8 +178,30 @@ impl Inquiry<'_> {
         addresses.map(|it| in_family(it, self.prefix))
     }
 
+    /// Fails if an end was not found by its IPv6 address because it has none.
+    async fn ensure_family(&self, found: &Found) -> Result<(), ExplainError> {
+        for end in (0..2).filter(|end| self.prefix.is_some() && found.holder(*end).is_none()) {
+            let address = found.addresses[end];
+            if expected_host(&self.node, address).is_none()
+                || self
+                    .locate_in(None, found.addresses)
+                    .await
+                    .holder(end)
+                    .is_some()
+            {
+                return Err(ExplainError::Ipv4Only(address));
+            }
+        }
+        Ok(())
+    }
+
     /// Asks the peers which of them have these addresses.
     async fn locate(&self, addresses: [Ipv4Addr; 2]) -> Found {
+        self.locate_in(self.prefix, addresses).await
+    }
+
+    /// Does the same for the addresses that are derived with a prefix.
+    async fn locate_in(&self, prefix: Option<Ipv6Prefix>, addresses: [Ipv4Addr; 2]) -> Found {
         let Self { peers, node, .. } = self;
         let expected = addresses.map(|address| expected_host(node, address));
         let others = node.mesh.peers.iter().map(|peer| peer.name).take(ASKED_MAX);
@@ -182,7 +209,7 @@ impl Inquiry<'_> {
             .chain([peers.us])
             .chain(expected.iter().flatten().map(|it| it.0))
             .collect();
-        let actual = self.in_family(addresses);
+        let actual = addresses.map(|it| in_family(it, prefix));
         let locate =
             |peer| async move { (peer, peers.ask(peer, Query::Locate(actual), TIMEOUT).await) };
         let replies: Replies = join_all(asked.into_iter().map(locate))

@@ -36,7 +36,7 @@ pub(crate) enum WantedError {
     Subnet(#[from] SubnetError),
     /// An IPv6 address or subnet that no IPv4 one leads to.
     #[error(
-        "invalid IPv6 address {0}: use an address in {1}, with 96 plus the prefix length of its IPv4 subnet"
+        "invalid IPv6 address {0}: use an address in {1}, with 96 plus the prefix length of its IPv4 subnet, as /108 for /12"
     )]
     NotDerived(Cidr, Ipv6Prefix),
 }
@@ -49,6 +49,8 @@ impl Wanted {
         {
             Some((cidr, prefix)) => prefix
                 .ipv4_cidr(cidr)
+                // The length of the prefix itself is an easy mistake, and would mean all of IPv4.
+                .filter(|it| it.prefix_len() > 0)
                 .map(|it| it.to_string())
                 .ok_or(WantedError::NotDerived(cidr, prefix)),
             None => Ok(text.to_owned()),

@@ -104,7 +104,10 @@ impl Restorer {
         for id in self.records.ids().await {
             records.extend(self.records.get(&id).await.map(|record| (id, record)));
         }
-        let exposed = self.host.call(|host| Ok(host.exposed())).await?;
+        let (exposed, has_had_prefix) = self
+            .host
+            .call(|host| Ok((host.exposed(), host.has_had_prefix()?)))
+            .await?;
         let (veths, families) = (self.veths.clone(), self.host.families.configured);
         let (mut in_use, left_out) = task::run_blocking(move || {
             let (mut in_use, mut left_out) = (Vec::new(), 0);
@@ -116,9 +119,10 @@ impl Restorer {
                 let given = believed.iter().filter(|cidr| remembered.contains(cidr));
                 let given: Vec<Cidr> = given.copied().map(Cidr::from).collect();
                 let is_given = |cidr: &Cidr| {
-                    given
-                        .iter()
-                        .any(|it| it == cidr || cidr.is_ipv6() && cidr.stands_for(it.address()))
+                    given.iter().any(|it| {
+                        it == cidr
+                            || has_had_prefix && cidr.is_ipv6() && cidr.stands_for(it.address())
+                    })
                 };
                 let addresses =
                     Vec::from_iter(attachment.addresses.iter().copied().filter(is_given));

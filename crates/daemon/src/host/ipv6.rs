@@ -32,6 +32,12 @@ impl Host {
         Ok(())
     }
 
+    /// Returns whether any container can have an IPv6 address from Weft.
+    pub(crate) fn has_had_prefix(&self) -> Result<bool, HostError> {
+        let recorded: Option<String> = self.store.get(LAST_PREFIX)?;
+        Ok(recorded.is_some() || self.families.configured.prefix().is_some())
+    }
+
     fn last_prefix(&self) -> Result<Option<Ipv6Prefix>, HostError> {
         let text: Option<String> = self.store.get(LAST_PREFIX)?;
         Ok(text.and_then(|it| it.parse().ok()))

@@ -116,6 +116,7 @@ async fn explain(State(app): Shared, body: Body<Request>) -> Answer<Explanation>
             error @ (ExplainError::Unknown(_)
             | ExplainError::Same(_)
             | ExplainError::NoIpv6
+            | ExplainError::Ipv4Only(_)
             | ExplainError::OutsidePrefix(..)),
         ) => Err(Refusal::bad(error.to_string())),
     }

@@ -64,6 +64,8 @@ pub(crate) struct HandoverState<'d> {
     pub(crate) name: PeerName,
     pub(crate) offer: Option<PathOffer>,
     pub(crate) password: Option<Password>,
+    /// Whether containers get IPv6 addresses.
+    pub(crate) has_ipv6: bool,
     pub(crate) lock: &'d Lock,
     pub(crate) store: &'d Store,
     pub(crate) plane: &'d Plane,
@@ -156,7 +158,12 @@ impl<'d> HandoverState<'d> {
             .propose(self.name, self.offer, self.lock, &served, &mut first);
         self.plane.hand_over(&mut first);
         let mut reply = successor.exchange(&first, PREPARING_MAX).await?;
-        let keeps_lanes = reply.reader().record.take().unwrap_or(false);
+        let mut abilities = reply.reader().record;
+        let [keeps_lanes, knows_ipv6] = [(); 2].map(|()| abilities.take().unwrap_or(false));
+        ensure!(
+            knows_ipv6 || !self.has_ipv6,
+            "that release would leave the host's IPv6 addresses without their firewall rules: remove ipv6-prefix and run 'weft reload' first"
+        );
 
         *paused = Some(self.commands.pause().await);
         let frozen = frozen.insert(self.freeze().await?);

@@ -136,6 +136,14 @@ fn a_reload_adds_changes_and_removes_the_prefix() {
     let before = kernel();
     assert!(!a.weft(&["status"]).ok().contains("IPv6") && !before.contains("fd32"));
 
+    // Weft did not derive this address, so it stays.
+    old.attach(&["10.32.0.7/12"]);
+    old.namespace
+        .ip(&["address", "add", "fd00::a20:7/112", "dev", "ethwe"]);
+    a.weft(&["reload"]).ok();
+    old.detach(&["10.32.0.7/12"]);
+    assert!(old.namespace.ip(&["address"]).contains("fd00::a20:7"));
+
     a.namespace
         .ip(&["route", "add", "fd99::/48", "dev", "eth0"]);
     for (prefix, words) in [
@@ -154,6 +162,15 @@ fn a_reload_adds_changes_and_removes_the_prefix() {
     wait_over(&b, "settings-differ");
     assert!(!kernel().contains("fd33"));
     let new = attached(&lab, &a, 3);
+    for address in ["10.32.0.1", "192.0.2.1"] {
+        let answer = a.weft(&["explain", "10.32.0.3", address, "--ipv6"]);
+        assert!(
+            answer
+                .err
+                .contains(&format!("{address} has no IPv6 address")),
+            "{answer:?}"
+        );
+    }
     names::name(&old, WEB);
     names::name(&new, WEB);
     names::wait_answer(
@@ -202,11 +219,13 @@ fn ipv4_works_where_a_host_or_a_container_has_no_ipv6() {
         "{answer:?}"
     );
     wait_ping(&without.namespace, "10.32.0.1");
-    let outside = first.weft("attach", &["fd33::1/108"]);
-    assert!(
-        outside.code != 0 && outside.err.contains("fd32::"),
-        "{outside:?}"
-    );
+    for address in ["fd33::1/108", "fd32::a20:5/96"] {
+        let refused = first.weft("attach", &[address]);
+        assert!(
+            refused.code != 0 && refused.err.contains("an address in fd32::/96"),
+            "{refused:?}"
+        );
+    }
 }
 
 #[test]
@@ -341,6 +360,20 @@ fn the_previous_release_relays_ipv6_and_its_records() {
     hosts[1].set_program(&previous);
     hosts[1].launch(&["--dns-listen-address=127.0.0.1:53"]);
     check_relay(&lab, &hosts, "127.0.0.1");
+
+    // That release would not guard the host's IPv6 addresses, so a rollback needs a reload without the prefix.
+    let host = lab.host("back");
+    host.launch(&[]);
+    reload_with(&host, "ipv6-prefix = 'fd32::/96'").ok();
+    std::fs::remove_file(host.path("state").join("weft.toml")).expect("it exists");
+    host.set_program(&previous);
+    let refused = host.weft(&["upgrade"]);
+    assert!(
+        refused.code != 0 && refused.err.contains("'weft reload' first"),
+        "{refused:?}"
+    );
+    host.weft(&["reload"]).ok();
+    host.weft(&["upgrade"]).ok();
 }
 
 #[test]

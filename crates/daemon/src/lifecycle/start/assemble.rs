@@ -156,6 +156,7 @@ pub(super) async fn run(
         name,
         offer: taken.offer,
         password: config.mesh.password.clone(),
+        has_ipv6: config.host.families.prefix().is_some(),
         lock: &lock,
         store: &store,
         plane: &plane,

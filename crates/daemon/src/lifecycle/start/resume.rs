@@ -171,10 +171,10 @@ fn take_unsaved(contents: &mut FdMessageReader<'_>, store: &Store) {
 }
 
 /// Asks the old daemon for the next handover message, and waits for it. The request says that this daemon reads the
-/// sockets of the bulk lanes; that of an earlier release is empty.
+/// sockets of the bulk lanes, and that it knows IPv6; that of an earlier release is empty.
 fn ask(channel: &UnixStream) -> anyhow::Result<ReceivedFdMessage> {
     let mut request = FdMessage::default();
-    request.record.put(&true);
+    request.record.put(&true).put(&true);
     let next = request
         .send(channel)
         .and_then(|()| ReceivedFdMessage::receive(channel));
