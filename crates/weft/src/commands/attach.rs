@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use api::v1::{
     Addresses, AttachRequest, Attachment, ClaimRequest, DetachRequest, ExposeRequest, HideRequest,
-    Target,
+    Status, Target,
 };
 use wire::{Cidr, Ipv6Prefix};
 
@@ -253,6 +253,18 @@ fn refuse_bare(client: &Client, addresses: &[String]) -> Outcome {
         return Ok(());
     };
     let program = client.program;
+    let ipv6_range = || {
+        client
+            .get_json::<Status>("/v1/status")
+            .ok()?
+            .ipam?
+            .ipv6_range
+    };
+    if address.is_ipv6() && ipv6_range().is_none() {
+        let message =
+            format!("{program}: address {text} is IPv6; only IPv4 addresses are supported");
+        return Err(Failure::exit(1, message));
+    }
     let default = client.get_if_there("/ipinfo/defaultsubnet")?;
     let default = default.and_then(|subnet| subnet.trim().parse::<Cidr>().ok());
     let default = default.filter(|subnet| subnet.contains(address) && !text.starts_with("net:"));
@@ -261,9 +273,9 @@ fn refuse_bare(client: &Client, addresses: &[String]) -> Outcome {
             "add the prefix length of the default subnet: {text}/{}",
             subnet.prefix_len()
         ),
-        None if address.is_ipv6() => format!(
-            "with --ipv6-prefix, add 96 plus the prefix length of its IPv4 subnet, as in {text}/108"
-        ),
+        None if address.is_ipv6() => {
+            format!("add 96 plus the prefix length of its IPv4 subnet, as in {text}/108")
+        }
         None => format!("add the prefix length of its subnet, as in {text}/24"),
     };
     let hint = hints::line(&hint);

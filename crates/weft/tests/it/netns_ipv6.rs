@@ -7,7 +7,7 @@ use std::time::Duration;
 use lab::cni::{self, Attachment, Plugins};
 use lab::host::{Container, Host};
 use lab::namespace::Namespace;
-use lab::polling::wait_until;
+use lab::polling::{wait_for, wait_until};
 use lab::traffic::{assert_no_pings, ping, transfer, wait_ping};
 use lab::troubles::{wait_over, wait_trouble};
 use lab::weave::{WeavePeer, find_weaver};
@@ -133,6 +133,9 @@ fn a_reload_adds_changes_and_removes_the_prefix() {
         a.shell("ip -6 address show dev weave; nft -s list ruleset")
             .ok()
     };
+    wait_until("the rule for the peer's ports", || {
+        kernel().contains(&b.address(0))
+    });
     let before = kernel();
     assert!(!a.weft(&["status"]).ok().contains("IPv6") && !before.contains("fd32"));
 
@@ -187,7 +190,12 @@ fn a_reload_adds_changes_and_removes_the_prefix() {
     reload_with(&a, "ipv6-prefix = 'fd32::/96'\nno-aaaa = true").ok();
     wait_aaaa(&b, WEB, &[]);
     reload_with(&a, "").ok();
-    wait_until("the host to be as before", || kernel() == before);
+    wait_for("the host to be as before", || {
+        let now = kernel();
+        (now == before)
+            .then_some(())
+            .ok_or(format!("{before}\n{now}"))
+    });
     wait_ping(&remote.namespace, &derived(3));
 }
 
@@ -228,6 +236,31 @@ fn ipv4_works_where_a_host_or_a_container_has_no_ipv6() {
     }
 }
 
+/// Sends a router advertisement with this lifetime.
+fn advertise(router: &Namespace, seconds: u8) {
+    let mac: MacAddr = router.mac("eth0").parse().expect("a MAC address");
+    let addresses = [mac.link_local(), Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1)];
+    let message = [134, 0, 0, 0, 64, 0, 0, seconds, 0, 0, 0, 0, 0, 0, 0, 0];
+    let packet = ipv6_packet(addresses, &[], 58, &message);
+    let frame = frame(mac, MacAddr([0x33, 0x33, 0, 0, 0, 1]), IPV6, &packet);
+    let index = router.index("eth0");
+    router
+        .within(|| FrameSender::open(index, IPV6)?.send(&frame))
+        .expect("it is sent");
+}
+
+/// Adds a container with its host as the gateway, and returns the plugin's result.
+fn add_by_cni(container: &Container) -> String {
+    let attachment = Attachment {
+        container: "pod".to_owned(),
+        netns: lab::netns::path(container.namespace.name()),
+    };
+    let plugins = Plugins::new(container.host(), None).expect("they are linked");
+    let mut add = plugins.command("weave-net", "ADD", Some(&attachment));
+    let config = r#"{"cniVersion": "1.1.0", "name": "weave", "type": "weave-net"}"#;
+    cni::call(&mut add, config).expect("the plugin starts").ok()
+}
+
 #[test]
 fn a_gateway_keeps_its_advertised_route_and_guards_its_ports() {
     let Some(lab) = Lab::plain() else { return };
@@ -238,29 +271,13 @@ fn a_gateway_keeps_its_advertised_route_and_guards_its_ports() {
         .ip(&["address", "add", "2001:db8::1/128", "dev", "lo"]);
     // Otherwise its neighbour advertisements would say that it is no router.
     router.shell("sysctl net.ipv6.conf.all.forwarding=1").ok();
-    let mac: MacAddr = router.namespace.mac("eth0").parse().expect("a MAC address");
-    let addresses = [mac.link_local(), Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1)];
-    let advertise = |seconds: u8| {
-        let packet = ipv6_packet(
-            addresses,
-            &[],
-            58,
-            &[134, 0, 0, 0, 64, 0, 0, seconds, 0, 0, 0, 0, 0, 0, 0, 0],
-        );
-        let frame = frame(mac, MacAddr([0x33, 0x33, 0, 0, 0, 1]), IPV6, &packet);
-        let index = router.namespace.index("eth0");
-        router
-            .namespace
-            .within(|| FrameSender::open(index, IPV6)?.send(&frame))
-            .expect("it is sent");
-    };
     let has_route = || {
         a.namespace
             .ip(&["-6", "route", "show", "default"])
             .contains("proto ra")
     };
     wait_until("the route", || {
-        advertise(255);
+        advertise(&router.namespace, 255);
         has_route()
     });
     a.shell("ip6tables -P FORWARD DROP").ok();
@@ -288,29 +305,11 @@ fn a_gateway_keeps_its_advertised_route_and_guards_its_ports() {
     assert_no_pings(&unexposed.namespace, "fd77::1");
     a.weft(&["expose", "10.32.0.9/12"]).ok();
     let container = lab.container(&a, "pod");
-    let attachment = Attachment {
-        container: "pod".to_owned(),
-        netns: lab::netns::path(container.namespace.name()),
-    };
-    let mut add = Plugins::new(&a, None).expect("they are linked").command(
-        "weave-net",
-        "ADD",
-        Some(&attachment),
-    );
-    let added = cni::call(
-        &mut add,
-        r#"{"cniVersion": "1.1.0", "name": "weave", "type": "weave-net"}"#,
-    );
-    assert!(
-        added
-            .expect("the plugin starts")
-            .ok()
-            .contains("fd32::a20:9")
-    );
+    assert!(add_by_cni(&container).contains("fd32::a20:9"));
     assert!(has_route());
     wait_ping(&container.namespace, "2001:db8::1");
     for (seconds, is_there) in [(0, false), (255, true)] {
-        advertise(seconds);
+        advertise(&router.namespace, seconds);
         wait_until("the advertisement to count", || has_route() == is_there);
     }
 

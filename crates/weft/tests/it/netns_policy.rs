@@ -226,7 +226,7 @@ fn translate_blocks(value: &mut Value, prefix: Ipv6Prefix) {
         Value::Object(fields) => fields
             .values_mut()
             .for_each(|it| translate_blocks(it, prefix)),
-        _ => {}
+        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {}
     }
 }
 
