@@ -119,6 +119,17 @@ fn records_follow_the_interface_and_an_address_can_move() {
     wait_ping(&client.namespace, &address);
 }
 
+/// On a host without a prefix, a detach leaves an address that only looks derived.
+fn check_own_address_stays(container: &Container) {
+    container.attach(&["10.32.0.7/12"]);
+    container
+        .namespace
+        .ip(&["address", "add", "fd00::a20:7/112", "dev", "ethwe"]);
+    container.host().weft(&["reload"]).ok();
+    container.detach(&["10.32.0.7/12"]);
+    assert!(container.namespace.ip(&["address"]).contains("fd00::a20:7"));
+}
+
 #[test]
 fn a_reload_adds_changes_and_removes_the_prefix() {
     let Some(lab) = Lab::plain() else { return };
@@ -139,13 +150,7 @@ fn a_reload_adds_changes_and_removes_the_prefix() {
     let before = kernel();
     assert!(!a.weft(&["status"]).ok().contains("IPv6") && !before.contains("fd32"));
 
-    // Weft did not derive this address, so it stays.
-    old.attach(&["10.32.0.7/12"]);
-    old.namespace
-        .ip(&["address", "add", "fd00::a20:7/112", "dev", "ethwe"]);
-    a.weft(&["reload"]).ok();
-    old.detach(&["10.32.0.7/12"]);
-    assert!(old.namespace.ip(&["address"]).contains("fd00::a20:7"));
+    check_own_address_stays(&old);
 
     a.namespace
         .ip(&["route", "add", "fd99::/48", "dev", "eth0"]);
@@ -194,7 +199,7 @@ fn a_reload_adds_changes_and_removes_the_prefix() {
         let now = kernel();
         (now == before)
             .then_some(())
-            .ok_or(format!("{before}\n{now}"))
+            .ok_or_else(|| format!("{before}\n{now}"))
     });
     wait_ping(&remote.namespace, &derived(3));
 }
