@@ -95,7 +95,7 @@ impl Benchmark for Options {
     fn measure(&self, testbed: &Testbed) -> Outcome<()> {
         let pairs = [
             Pair::start(testbed, "plain", None)?,
-            Pair::start(testbed, "sealed", Some(lab::PASSWORD))?,
+            Pair::start(testbed, "encrypted", Some(lab::PASSWORD))?,
         ];
         let mut table = Table::new(COLUMNS, &FAMILIES.map(|it| it.0));
         // Round 0 waits for the tunnels, and does not count.
