@@ -63,7 +63,16 @@ impl DeltaQueue {
 
 impl Gossip<'_> {
     /// Starts a new connection: sends our own entry if the peer may lack it, and on the dialling end a digest.
+    ///
+    /// A restarted peer is also told the version that its earlier run reached, and continues above it. Otherwise the old
+    /// entry would win on hosts that still have it, until a comparison of digests takes it back to the peer.
     pub(super) fn greet(&mut self, id: LinkId, is_news: bool) {
+        let source = self.source_of(id);
+        let earlier = self.topology.take_lost_neighbour(source.name);
+        if let Some(earlier) = earlier.filter(|it| it.uid != source.uid && it.version > 0) {
+            let (complete, entries) = (None, vec![earlier]);
+            self.send_delta_message(id, &TopologyMessage::Have { complete, entries });
+        }
         if is_news {
             self.queue_changes(
                 id,

@@ -1,7 +1,7 @@
 //! Owns the peer table, and schedules what depends on it: route calculation, announcements of our entry, and garbage
 //! collection of peers.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
@@ -10,6 +10,7 @@ use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 use tracing::info;
 use wire::PeerName;
+use wire::delta::KnownEntry;
 
 use super::outputs::Outputs;
 use crate::MeshOutput;
@@ -32,6 +33,9 @@ const SPARSE_ROUTES_INTERVAL: Duration = Duration::from_millis(500);
 /// How long after its first connection a peer waits for the whole table before it claims a short id anyway.
 const CLAIM_DELAY_MAX: Duration = Duration::from_secs(3);
 
+/// How many lost neighbours have the version of their entry remembered.
+const LOST_NEIGHBOURS_MAX: usize = 256;
+
 /// The peer table, the routes derived from it, and their timers.
 pub(super) struct Topology {
     pub(super) peers: PeerTable,
@@ -50,6 +54,8 @@ pub(super) struct Topology {
     pub(super) is_sparse: bool,
     /// For the next review: some peers of a majority that was forgotten, and where they listen.
     pub(super) lost_majority: Vec<(PeerName, SocketAddr)>,
+    /// The last known versions of the entries of lost neighbours, oldest first.
+    lost_neighbours: VecDeque<KnownEntry>,
     /// Peers whose entries go with the next announcement of ours.
     announced: BTreeSet<PeerName>,
     /// Whether another peer may have our short id without our knowing.
@@ -80,7 +86,7 @@ impl Topology {
             routes_planned_at: None,
             is_sparse: false,
             lost_majority: Vec::new(),
-
+            lost_neighbours: VecDeque::new(),
             announced: BTreeSet::new(),
             is_short_id_unchecked: false,
             has_new_claim: false,
@@ -219,6 +225,23 @@ impl Topology {
         let mut names = std::mem::take(&mut self.announced);
         names.insert(self.peers.own_name());
         names
+    }
+
+    /// Remembers the version of a lost neighbour's entry, which is about to be forgotten here but not yet elsewhere.
+    pub(super) fn note_lost_neighbour(&mut self, name: PeerName) {
+        self.take_lost_neighbour(name);
+        if self.lost_neighbours.len() == LOST_NEIGHBOURS_MAX {
+            self.lost_neighbours.pop_front();
+        }
+        let entry = self.peers.get(name).map(|it| (it.uid, it.version));
+        let entry = entry.map(|(uid, version)| KnownEntry { name, uid, version });
+        self.lost_neighbours.extend(entry);
+    }
+
+    /// Removes and returns what [`Self::note_lost_neighbour`] remembered.
+    pub(super) fn take_lost_neighbour(&mut self, name: PeerName) -> Option<KnownEntry> {
+        let at = self.lost_neighbours.iter().position(|it| it.name == name)?;
+        self.lost_neighbours.remove(at)
     }
 
     /// Schedules the garbage collection of unreachable peers.

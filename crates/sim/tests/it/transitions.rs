@@ -6,6 +6,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use sim::plan::{Fault, Plan};
+use sim::registries::plan::Named;
 use sim::scale::Crowd;
 use sim::world::mac;
 use wire::PeerName;
@@ -111,5 +112,43 @@ fn in_a_sparse_mesh_hosts_that_talk_lose_nothing_while_another_joins_and_leaves(
         vec![Fault::Leave(69)],
     ] {
         assert_undisturbed(&mut crowd, &fault, 1..7, false);
+    }
+}
+
+/// A far host may still have the topology entry of a restarted peer's earlier run, whose version is as high as that of the
+/// new one. If that entry won, the peer's old names would count as current.
+#[test]
+fn the_entry_of_a_restarted_host_replaces_that_of_its_earlier_run_at_once() {
+    let old = Named {
+        hostname: "old",
+        container: 0,
+        address: 0,
+    };
+    for down_ms in (100..2500).step_by(100) {
+        let mut plan = sim::scale::plan(3);
+        for (site, peers) in plan.sites.iter_mut().zip([&[1][..], &[], &[1]]) {
+            (site.discovery, site.launch_peers) = (false, peers.iter().copied().collect());
+        }
+        let mut world = sim::world::World::new(&plan, sim::plan::Setting::seeded(down_ms), None);
+        world.run_until(Duration::from_secs(10)).unwrap();
+        world.befall(&Fault::AddName(0, old.clone())).unwrap();
+        world.run_until(Duration::from_secs(20)).unwrap();
+        assert_eq!(world.hosts[2].names.names().count(), 1);
+
+        let down = Duration::from_millis(down_ms);
+        world.befall(&Fault::Suspend(2)).unwrap();
+        world.befall(&Fault::Kill(0)).unwrap();
+        world.hosts[0].alive.clear();
+        world.schedule(down, Fault::Restart(0));
+        world.schedule(down - Duration::from_millis(50), Fault::Resume(2));
+        // The old names are served for three more seconds.
+        let restarted = world.now() + down;
+        world.run_until(restarted + Duration::from_secs(5)).unwrap();
+        while world.now() < restarted + Duration::from_secs(15) {
+            let served = world.hosts.iter().map(|host| host.names.names().count());
+            assert_eq!(served.sum::<usize>(), 0, "down for {down_ms} ms");
+            let next = world.now() + Duration::from_millis(10);
+            world.run_until(next).unwrap();
+        }
     }
 }

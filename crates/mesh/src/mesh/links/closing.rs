@@ -182,6 +182,7 @@ impl Links<'_> {
         info!(%conn, "connection deleted");
         topology.request_routes(now);
         if ready.listing.is_listed {
+            topology.note_lost_neighbour(remote);
             topology.peers.unpin(remote);
             self.unlist(remote, now);
             self.note_loss(id, &link, now);
