@@ -18,8 +18,9 @@ const SERIES_MAX: usize = 256;
 /// How many policies a log line names.
 const POLICIES_SHOWN: usize = 3;
 
-pub(crate) fn isolated_prefix(direction: Direction) -> String {
-    format!("weft {direction}")
+pub(crate) fn isolated_prefix(direction: Direction, is_audited: bool) -> String {
+    let mode = if is_audited { " audit" } else { "" };
+    format!("weft{mode} {direction}")
 }
 
 pub(crate) fn forged_prefix(port: &str) -> String {
@@ -33,6 +34,8 @@ pub enum Blocked {
     Connection {
         /// The direction in which the pod is isolated.
         direction: Direction,
+        /// Whether the pod is only audited, so that the packet has passed.
+        is_audited: bool,
         /// The protocol.
         protocol: Protocol,
         /// The source.
@@ -50,9 +53,10 @@ impl Blocked {
         if let Some(port) = prefix.strip_prefix(&forged_prefix("")) {
             return Some(Self::Frame(port.to_owned()));
         }
-        let direction = Direction::BOTH
+        let mut kinds = Direction::BOTH
             .into_iter()
-            .find(|it| isolated_prefix(*it) == prefix)?;
+            .flat_map(|it| [(it, false), (it, true)]);
+        let (direction, is_audited) = kinds.find(|it| isolated_prefix(it.0, it.1) == prefix)?;
         let (addresses, number, transport) = split(packet)?;
         let protocol = match number {
             // Of SYN and ACK, only SYN is set.
@@ -66,6 +70,7 @@ impl Blocked {
             [0, 1].map(|end| SocketAddr::new(addresses[end], u16::from_be_bytes(ports[end])));
         Some(Self::Connection {
             direction,
+            is_audited,
             protocol,
             from,
             to,
@@ -81,6 +86,7 @@ impl Blocked {
                 protocol,
                 from,
                 to,
+                ..
             } => (direction, protocol, from, to),
             Self::Frame(port) => {
                 let name = pods
@@ -146,9 +152,15 @@ fn split(packet: &[u8]) -> Option<([IpAddr; 2], u8, &[u8])> {
 pub struct Counters(pub BTreeMap<(Protocol, Option<u16>), u64>);
 
 impl Counters {
-    /// Counts a packet, if it is a connection.
+    /// Counts a packet, if it is a connection that was dropped.
     pub fn count(&mut self, blocked: &Blocked) {
-        if let Blocked::Connection { protocol, to, .. } = blocked {
+        if let Blocked::Connection {
+            protocol,
+            to,
+            is_audited: false,
+            ..
+        } = blocked
+        {
             let has_room =
                 self.0.len() < SERIES_MAX || self.0.contains_key(&(*protocol, Some(to.port())));
             *self

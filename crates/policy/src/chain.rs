@@ -124,8 +124,9 @@ impl PolicyChain {
                 }
                 blocks = merged(blocks);
             }
-            let name = self.add_blocks(&blocks, is_ipv6);
+            let (name, set) = block_set(&blocks, is_ipv6);
             matches.push(lookup(field, &name, is_ipv6));
+            self.blocks.insert(name, set);
         }
         matches
     }
@@ -140,35 +141,36 @@ impl PolicyChain {
             .collect()
     }
 
-    fn add_blocks(&mut self, blocks: &[Addresses], is_ipv6: bool) -> Name {
-        let ends = blocks.iter().map(|range| [*range.start(), *range.end()]);
-        let (name, kind, elements) = if is_ipv6 {
-            let ranges =
-                ends.map(|ends| Element::Ipv6Range(Arc::new(ends.map(Ipv6Addr::from_bits))));
-            ("blocks6", SetKind::Ipv6Ranges, ranges.collect())
-        } else {
-            let ranges = ends
-                .map(|[first, last]| Element::Range((first as u32).into(), (last as u32).into()));
-            ("blocks", SetKind::Ranges, ranges.collect())
-        };
-        let (name, elements) = (name_of(name, &blocks), Arc::new(elements));
-        self.blocks
-            .insert(Arc::clone(&name), Set { kind, elements });
-        name
-    }
-
     fn add(&mut self, group: Group) -> Name {
-        let name = name_of(
-            if group.port.is_some() {
-                "ports"
-            } else {
-                "pods"
-            },
-            &group,
-        );
+        let name = group_name(&group);
         self.groups.insert(Arc::clone(&name), Arc::new(group));
         name
     }
+}
+
+/// Returns the set that has these addresses, and its name.
+pub(crate) fn block_set(blocks: &[Addresses], is_ipv6: bool) -> (Name, Set) {
+    let ends = blocks.iter().map(|range| [*range.start(), *range.end()]);
+    let (name, kind, elements) = if is_ipv6 {
+        let ranges = ends.map(|ends| Element::Ipv6Range(Arc::new(ends.map(Ipv6Addr::from_bits))));
+        ("blocks6", SetKind::Ipv6Ranges, ranges.collect())
+    } else {
+        let ranges =
+            ends.map(|[first, last]| Element::Range((first as u32).into(), (last as u32).into()));
+        ("blocks", SetKind::Ranges, ranges.collect())
+    };
+    let elements = Arc::new(elements);
+    (name_of(name, &blocks), Set { kind, elements })
+}
+
+/// Returns the name of a group's set.
+pub(crate) fn group_name(group: &Group) -> Name {
+    let kind = if group.port.is_some() {
+        "ports"
+    } else {
+        "pods"
+    };
+    name_of(kind, group)
 }
 
 fn lookup(field: &str, set: &str, is_ipv6: bool) -> Match {

@@ -122,10 +122,10 @@ pub struct Counts {
 }
 
 /// The chains of one policy that local pods call, and how many calls there are.
-struct Demand<'a> {
-    key: &'a str,
-    chains: Vec<&'a PolicyChain>,
-    calls: usize,
+pub(crate) struct Demand<'a> {
+    pub(crate) key: &'a str,
+    pub(crate) chains: Vec<&'a PolicyChain>,
+    pub(crate) calls: usize,
 }
 
 impl Compiler {
@@ -436,13 +436,14 @@ impl Compiler {
             interface,
             is_known: pod.is_some(),
             is_exempt: pod.is_some_and(|pod| exemptions.any(|it| it.covers(pod))),
+            is_audited: false,
             isolation,
         }
     }
 }
 
 /// Returns why a policy that does not fit on a node allows nothing there.
-pub(crate) fn no_room() -> String {
+pub fn no_room() -> String {
     format!(
         "with it, this node would need more than {NODE_RULES_MAX} rules, {NODE_SETS_MAX} sets or {NODE_ELEMENTS_MAX} addresses in sets"
     )
@@ -504,7 +505,7 @@ impl Demand<'_> {
 
 /// Adds the chains and sets of the policies that fit, and returns the others. The smallest come first, so that one huge
 /// policy does not close the pods of other namespaces.
-fn add_policies(
+pub(crate) fn add_policies(
     ruleset: &mut Ruleset,
     directory: &mut Directory,
     demands: Vec<Demand<'_>>,

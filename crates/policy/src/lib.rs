@@ -1,4 +1,4 @@
-//! Kubernetes NetworkPolicy without I/O (docs/internals/network-policy.md).
+//! Kubernetes NetworkPolicy without I/O (docs/internals/network-policy.md). [`containers`] builds on the same parts.
 //!
 //! ```text
 //!  pods, namespaces ─► directory: which pod has an address, and the members of each selector ─┐
@@ -13,6 +13,7 @@
 pub mod blocked;
 mod chain;
 mod compiler;
+pub mod containers;
 mod directory;
 pub mod explain;
 mod labels;
@@ -27,11 +28,11 @@ mod settings;
 mod spec;
 mod tables;
 
-pub use compiler::{Compiled, Compiler, Counts};
+pub use compiler::{Compiled, Compiler, Counts, no_room};
 pub use local::{Interface, LocalPod, PodName};
 pub use nodes::NodeAddresses;
 pub use object::{Labels, Pod, Protocol};
-pub use ruleset::{Ruleset, SPARE_TABLE, TABLE};
+pub use ruleset::{Ruleset, SPARE_TABLE, TABLE, TimedElement};
 pub use settings::{Exemption, Settings};
 pub use spec::{Direction, Policy};
 pub use tables::closed;

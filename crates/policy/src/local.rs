@@ -57,6 +57,8 @@ pub struct LocalPod {
     pub is_known: bool,
     /// Whether it may use other addresses than its own.
     pub is_exempt: bool,
+    /// Whether the connections that no policy allows are logged and pass.
+    pub is_audited: bool,
     /// The directions in which it is isolated, each with the isolating policies as `NAMESPACE/NAME`.
     pub isolation: BTreeMap<Direction, Vec<String>>,
 }
@@ -82,7 +84,8 @@ impl LocalPod {
         cidrs.map(|cidr| cidr.address()).collect()
     }
 
+    /// Returns whether packets in a direction are dropped unless a policy allows them.
     pub(crate) fn is_isolated(&self, direction: Direction) -> bool {
-        self.isolation.contains_key(&direction)
+        self.isolation.contains_key(&direction) && !self.is_audited
     }
 }

@@ -33,6 +33,15 @@ impl Protocol {
         all.find(|it| it.keyword().eq_ignore_ascii_case(name))
     }
 
+    /// Returns its number in an IP header.
+    pub const fn number(self) -> u8 {
+        match self {
+            Self::Tcp => 6,
+            Self::Udp => 17,
+            Self::Sctp => 132,
+        }
+    }
+
     /// Returns its name in nftables and in metrics.
     pub const fn keyword(self) -> &'static str {
         match self {
@@ -71,6 +80,18 @@ pub(crate) struct NamedPort {
 }
 
 impl Pod {
+    /// Returns a pod that has only labels, in the namespace without a name. It stands for a container with DNS names.
+    pub(crate) fn with_labels(labels: Labels) -> Self {
+        Self {
+            names: "/".into(),
+            ends: [0, 1, 1],
+            labels: labels.into(),
+            address: None,
+            is_terminating: false,
+            named_ports: Box::default(),
+        }
+    }
+
     /// Returns `NAMESPACE/NAME`.
     pub fn key(&self) -> &str {
         &self.names[..self.ends[1] as usize]

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Write as _};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
+use std::time::Duration;
 
 use sha2::{Digest, Sha256};
 use wire::Ipv6Prefix;
@@ -34,7 +35,7 @@ pub(crate) type Elements = Arc<BTreeSet<Element>>;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Chain {
-    /// The hook and priority of a base chain.
+    /// The type, hook and priority of a base chain.
     pub(crate) hook: Option<&'static str>,
     pub(crate) rules: Arc<Vec<String>>,
 }
@@ -58,6 +59,41 @@ pub(crate) enum SetKind {
     DerivedServices(Ipv6Prefix),
     Ipv6Ranges,
     ChainsByIpv6Address,
+    /// Addresses that expire. They are no part of a ruleset, but [`TimedElement`]s.
+    Timed {
+        is_ipv6: bool,
+    },
+}
+
+/// An address that stays in a set of the table `inet` for a limited time.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct TimedElement {
+    /// The name of the set.
+    pub set: Arc<str>,
+    /// The address.
+    pub address: IpAddr,
+    /// How long it stays.
+    pub timeout: Duration,
+}
+
+impl TimedElement {
+    /// Returns the commands that add elements to the table of this name.
+    pub fn commands(all: &[Self], table: &str) -> String {
+        let commands = all
+            .chunk_by(|one, other| one.set == other.set)
+            .map(|elements| {
+                let texts = elements.iter().map(|it| {
+                    let address = match it.address {
+                        IpAddr::V4(address) => address.to_string(),
+                        IpAddr::V6(address) => plain(address),
+                    };
+                    format!("{address} timeout {}s", it.timeout.as_secs())
+                });
+                let (set, list) = (&elements[0].set, Vec::from_iter(texts).join(", "));
+                format!("add element inet {table} {set} {{ {list} }}\n")
+            });
+        commands.collect()
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -110,6 +146,8 @@ impl SetKind {
             Self::DerivedServices(_) => ("set", "type ipv6_addr . inet_service;"),
             Self::Ipv6Ranges => ("set", "type ipv6_addr; flags interval;"),
             Self::ChainsByIpv6Address => ("map", "type ipv6_addr : verdict;"),
+            Self::Timed { is_ipv6: false } => ("set", "type ipv4_addr; flags timeout;"),
+            Self::Timed { is_ipv6: true } => ("set", "type ipv6_addr; flags timeout;"),
         }
     }
 }
@@ -178,9 +216,7 @@ impl Table {
     /// Emits the commands in an order in which nothing refers to what does not exist.
     fn render(&self, old: &Self, emit: &mut dyn FnMut(&str, fmt::Arguments<'_>)) {
         for (name, chain) in missing(&self.chains, &old.chains) {
-            let hook = chain
-                .hook
-                .map(|it| format!(" {{ type filter hook {it}; }}"));
+            let hook = chain.hook.map(|it| format!(" {{ type {it}; }}"));
             emit(
                 "add chain",
                 format_args!("{name}{}", hook.unwrap_or_default()),

@@ -66,6 +66,15 @@ impl From<SelectorSpec> for Selector {
 }
 
 impl Selector {
+    /// Returns the selector of all that have a label, whatever its value.
+    pub(crate) fn with_label(key: &str) -> Self {
+        Self(vec![Requirement {
+            key: key.to_owned(),
+            values: None,
+            is_negated: false,
+        }])
+    }
+
     pub(crate) fn matches(&self, labels: &PackedLabels) -> bool {
         self.0.iter().all(|it| {
             let is_listed = |value: &str| it.values.as_ref().is_none_or(|all| all.contains(value));

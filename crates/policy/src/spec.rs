@@ -94,6 +94,22 @@ pub(crate) enum Ports {
 }
 
 impl Peers {
+    pub(crate) fn of_pods(pods: PodPeer) -> Self {
+        Self {
+            pods: [pods].into(),
+            blocks: Default::default(),
+        }
+    }
+
+    /// Returns the addresses in some subnets, of which there is at most one for each family.
+    pub(crate) fn of_blocks(subnets: impl IntoIterator<Item = Cidr>) -> Self {
+        let mut peers = Self::default();
+        for subnet in subnets {
+            peers.blocks[usize::from(subnet.is_ipv6())] = vec![addresses_of(subnet)];
+        }
+        peers
+    }
+
     pub(crate) fn blocks(&self, is_ipv6: bool) -> &[Addresses] {
         &self.blocks[usize::from(is_ipv6)]
     }
@@ -230,6 +246,22 @@ impl Policy {
             ingress: types.contains(&Direction::Ingress).then_some(ingress),
             egress: types.contains(&Direction::Egress).then_some(egress),
             problem,
+        }
+    }
+
+    /// Returns a policy that has only these rules, for the caller to apply to whom it is meant for.
+    pub(crate) fn of_rules(key: String, direction: Direction, rules: Vec<Rule>) -> Self {
+        let (ingress, egress) = match direction {
+            Direction::Ingress => (Some(rules), None),
+            Direction::Egress => (None, Some(rules)),
+        };
+        Self {
+            key,
+            namespace: String::new(),
+            pods: Selector::default(),
+            ingress,
+            egress,
+            problem: None,
         }
     }
 

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use wire::{Cidr, Ipv6Prefix};
 
 use crate::blocked::{LOG_GROUP, PACKETS_PER_SECOND_MAX, forged_prefix, isolated_prefix};
-use crate::local::{Interface, LocalPod};
+use crate::local::{Interface, LocalPod, PodName};
 use crate::ruleset::{
     Chain, Element, Name, Ruleset, Set, SetKind, Table, ipv6_name, name_of, quoted,
 };
@@ -19,7 +19,7 @@ use crate::spec::{Direction, addresses_of};
 const ESTABLISHED: &str = "ct state established,related accept";
 /// Every socket receives this group without joining it, so it is treated as a broadcast, except for IGMP.
 const ALL_HOSTS: &str = "ip daddr 224.0.0.1 ip protocol != 2 counter drop";
-const DROP: &str = "counter drop";
+pub(crate) const DROP: &str = "counter drop";
 
 /// Returns the ruleset in which isolated pods get no new connections. It needs nothing from the API server.
 pub fn closed<'a>(
@@ -44,9 +44,45 @@ pub(crate) struct Layout {
 }
 
 impl Layout {
-    /// Returns the parts that exist without any pod.
-    pub(crate) fn new(settings: &Settings, has_bridge_netfilter: bool) -> Self {
+    /// Returns the verdict maps, and the bridge's base chains that use them.
+    pub(crate) fn empty(prefix: Option<Ipv6Prefix>, has_bridge_netfilter: bool) -> Self {
         let (mut inet, mut bridge) = (Table::default(), Table::default());
+        for direction in Direction::BOTH.map(|it| it.to_string()) {
+            inet.set(direction.as_str().into(), SetKind::ChainsByAddress);
+            if prefix.is_some() {
+                inet.set(ipv6_name(&direction), SetKind::ChainsByIpv6Address);
+            }
+        }
+        for (chain, hook, map, field) in [
+            (
+                "prerouting",
+                "filter hook prerouting priority -300",
+                "from_pod",
+                "iifname",
+            ),
+            (
+                "postrouting",
+                "filter hook postrouting priority 0",
+                "to_pod",
+                "oifname",
+            ),
+        ] {
+            bridge.set(map.into(), SetKind::ChainsByPort);
+            bridge.chain(chain, Some(hook), [format!("{field} vmap @{map}")]);
+        }
+        Self {
+            ruleset: Ruleset { inet, bridge },
+            has_bridge_netfilter,
+            prefix,
+            keys: BTreeSet::new(),
+        }
+    }
+
+    /// Returns the parts that exist on a Kubernetes node without any pod.
+    pub(crate) fn new(settings: &Settings, has_bridge_netfilter: bool) -> Self {
+        let prefix = settings.families.prefix();
+        let mut layout = Self::empty(prefix, has_bridge_netfilter);
+        let Ruleset { inet, bridge } = &mut layout.ruleset;
         let verdict = if settings.allows_multicast {
             "accept"
         } else {
@@ -54,7 +90,6 @@ impl Layout {
         };
         let multicast = format!("ip daddr 224.0.0.0/4 {verdict}");
         let to_many = ["ip daddr @broadcasts counter drop", ALL_HOSTS, &multicast];
-        let prefix = settings.families.prefix();
         let to_many_ipv6 = Vec::from_iter(prefix.into_iter().flat_map(|_| ipv6::to_many(verdict)));
         let rules = to_many.iter().map(|rule| ("ip", *rule));
         let rules = rules.chain(to_many_ipv6.iter().map(|rule| ("ip6", rule.as_str())));
@@ -64,41 +99,12 @@ impl Layout {
             None,
             rules.map(|(family, rule)| format!("ether type {family} {rule}")),
         );
-        for direction in Direction::BOTH.into_iter().filter(|_| prefix.is_some()) {
-            let (kind, elements) = (SetKind::ChainsByIpv6Address, Arc::default());
-            inet.sets
-                .insert(ipv6_name(&direction.to_string()), Set { kind, elements });
+        add_base_chains(inet, settings);
+        for table in [inet, bridge] {
+            table.set("broadcasts".into(), SetKind::Addresses);
+            table.insert("broadcasts", Element::Address(Ipv4Addr::BROADCAST));
         }
-        add_base_chains(&mut inet, &mut bridge, settings);
-        for (table, maps, kind) in [
-            (&mut inet, ["egress", "ingress"], SetKind::ChainsByAddress),
-            (&mut bridge, ["from_pod", "to_pod"], SetKind::ChainsByPort),
-        ] {
-            let elements = Arc::default;
-            table.sets.extend(maps.map(|name| {
-                (
-                    name.into(),
-                    Set {
-                        kind,
-                        elements: elements(),
-                    },
-                )
-            }));
-            let elements = Arc::new([Element::Address(Ipv4Addr::BROADCAST)].into());
-            table.sets.insert(
-                "broadcasts".into(),
-                Set {
-                    kind: SetKind::Addresses,
-                    elements,
-                },
-            );
-        }
-        Self {
-            ruleset: Ruleset { inet, bridge },
-            has_bridge_netfilter,
-            prefix,
-            keys: BTreeSet::new(),
-        }
+        layout
     }
 
     /// Adds the chains of a pod's interface. `own` has the addresses of all its interfaces, and `calls` returns the rules that
@@ -109,20 +115,43 @@ impl Layout {
         own: &BTreeSet<Ipv4Addr>,
         calls: impl Fn(Direction) -> Vec<String>,
     ) {
-        let Interface {
-            port, addresses, ..
-        } = &pod.interface;
-        for cidr in addresses.iter().filter(|cidr| cidr.prefix_len() < 31) {
+        for cidr in pod
+            .interface
+            .addresses
+            .iter()
+            .filter(|cidr| cidr.prefix_len() < 31)
+        {
             let broadcast = Element::Address(Ipv4Addr::from(*addresses_of(*cidr).end() as u32));
             self.ruleset.inet.insert("broadcasts", broadcast.clone());
             self.ruleset.bridge.insert("broadcasts", broadcast);
         }
+        let to_many = ["jump to_many".to_owned()];
+        let calls = |direction| {
+            let first = to_many
+                .iter()
+                .filter(|_| direction == Direction::Egress && !pod.is_audited);
+            first.cloned().chain(calls(direction)).collect()
+        };
+        self.add_interface(pod, own, calls, &to_many);
+    }
+
+    /// Like [`add_pod`](Self::add_pod), for any interface. `to_many` has the bridge's rules for the broadcasts and multicasts
+    /// that it receives while its ingress is isolated.
+    pub(crate) fn add_interface(
+        &mut self,
+        pod: &LocalPod,
+        own: &BTreeSet<Ipv4Addr>,
+        calls: impl Fn(Direction) -> Vec<String>,
+        to_many: &[String],
+    ) {
+        let Interface {
+            port, addresses, ..
+        } = &pod.interface;
         let derived = self
             .prefix
             .map(|prefix| Vec::from_iter(own.iter().map(|it| prefix.address(*it))));
         let derived = derived.as_deref();
-        let identity = (pod.interface.pod.as_ref().map(|it| &it.uid), port);
-        let name = |prefix: &str| name_of(prefix, &identity);
+        let name = |prefix: &str| chain_name(prefix, pod.interface.pod.as_ref(), port);
         for &direction in pod.isolation.keys() {
             let chain = name(&format!("{direction}_pod"));
             let rules = policy_rules(pod, (own, derived), direction, calls(direction));
@@ -156,7 +185,7 @@ impl Layout {
                     Some(sender_rules(pod, own, derived))
                 },
                 pod.is_isolated(Direction::Ingress)
-                    .then(|| receiver_rules(pod, own, derived)),
+                    .then(|| receiver_rules(pod, (own, derived), to_many)),
             )
         } else {
             (Some(vec![DROP.to_owned()]), Some(vec![DROP.to_owned()]))
@@ -179,8 +208,44 @@ impl Layout {
     }
 }
 
-/// Each direction has base chains of its own, because `accept` ends only one base chain.
-fn add_base_chains(inet: &mut Table, bridge: &mut Table, settings: &Settings) {
+/// Returns the name of one of the chains of an interface.
+pub(crate) fn chain_name(prefix: &str, pod: Option<&PodName>, port: &str) -> Name {
+    name_of(prefix, &(pod.map(|it| &it.uid), port))
+}
+
+/// Returns the rules that lead new connections to the chains of their pods.
+pub(crate) fn dispatch(condition: &str, field: &str, map: &str, has_ipv6: bool) -> Vec<String> {
+    let ipv4 = [
+        ESTABLISHED.to_owned(),
+        format!("{condition}ip {field} vmap @{map}"),
+    ];
+    let ipv6 = [
+        ipv6::NEIGHBOUR_DISCOVERY.to_owned(),
+        format!("{condition}ip6 {field} vmap @{}", ipv6_name(map)),
+    ];
+    ipv4.into_iter()
+        .chain(ipv6.into_iter().filter(|_| has_ipv6))
+        .collect()
+}
+
+/// Adds the base chains for packets between two interfaces, beginning with the rules that drop `forged` ones. Each direction
+/// has its own, because `accept` ends only one base chain.
+pub(crate) fn add_forward_chains(inet: &mut Table, forged: Vec<String>, has_ipv6: bool) {
+    inet.chain(
+        "egress_forward",
+        Some("filter hook forward priority -6"),
+        forged
+            .into_iter()
+            .chain(dispatch("", "saddr", "egress", has_ipv6)),
+    );
+    inet.chain(
+        "ingress_forward",
+        Some("filter hook forward priority -5"),
+        dispatch("", "daddr", "ingress", has_ipv6),
+    );
+}
+
+fn add_base_chains(inet: &mut Table, settings: &Settings) {
     let (name, range) = (&settings.bridge, Cidr::from(settings.range).network());
     let forged = |family, range: Cidr| {
         format!("iifname != \"{name}\" oifname \"{name}\" {family} saddr {range} {DROP}")
@@ -192,47 +257,19 @@ fn add_base_chains(inet: &mut Table, bridge: &mut Table, settings: &Settings) {
     let forged = [forged("ip", range)]
         .into_iter()
         .chain(ipv6_range.map(|it| forged("ip6", it)));
-    // Returns the rules that lead new connections to the chains of their pods.
-    let dispatch = |condition: &str, field: &str, map: &str| {
-        let ipv4 = [
-            ESTABLISHED.to_owned(),
-            format!("{condition}ip {field} vmap @{map}"),
-        ];
-        let ipv6 = [
-            ipv6::NEIGHBOUR_DISCOVERY.to_owned(),
-            format!("{condition}ip6 {field} vmap @{}", ipv6_name(map)),
-        ];
-        ipv4.into_iter()
-            .chain(ipv6.into_iter().filter(|_| ipv6_range.is_some()))
-    };
-    let egress = || dispatch("", "saddr", "egress");
-    inet.chain(
-        "egress_forward",
-        Some("forward priority -6"),
-        forged.chain(egress()),
-    );
-    inet.chain(
-        "ingress_forward",
-        Some("forward priority -5"),
-        dispatch("", "daddr", "ingress"),
-    );
+    let has_ipv6 = ipv6_range.is_some();
+    add_forward_chains(inet, forged.collect(), has_ipv6);
     // IPVS sends the packets of Services through the output hook, with their sender's address.
     let relayed = format!("oifname \"{name}\" fib saddr type != local ");
-    inet.chain("egress_output", Some("output priority -6"), egress());
+    inet.chain(
+        "egress_output",
+        Some("filter hook output priority -6"),
+        dispatch("", "saddr", "egress", has_ipv6),
+    );
     inet.chain(
         "ingress_output",
-        Some("output priority -5"),
-        dispatch(&relayed, "daddr", "ingress"),
-    );
-    bridge.chain(
-        "prerouting",
-        Some("prerouting priority -300"),
-        ["iifname vmap @from_pod"],
-    );
-    bridge.chain(
-        "postrouting",
-        Some("postrouting priority 0"),
-        ["oifname vmap @to_pod"],
+        Some("filter hook output priority -5"),
+        dispatch(&relayed, "daddr", "ingress", has_ipv6),
     );
 }
 
@@ -243,9 +280,9 @@ fn policy_rules(
     direction: Direction,
     calls: Vec<String>,
 ) -> Vec<String> {
-    let (other_end, to_many) = match direction {
-        Direction::Ingress => ("saddr", None),
-        Direction::Egress => ("daddr", Some("jump to_many".to_owned())),
+    let other_end = match direction {
+        Direction::Ingress => "saddr",
+        Direction::Egress => "daddr",
     };
     // A pod always reaches itself, also through a Service.
     let itself = addresses
@@ -259,14 +296,15 @@ fn policy_rules(
     );
     let log = format!(
         "limit rate {PACKETS_PER_SECOND_MAX}/second burst {PACKETS_PER_SECOND_MAX} packets log prefix {} group {LOG_GROUP}",
-        quoted(&isolated_prefix(direction))
+        quoted(&isolated_prefix(direction, pod.is_audited))
     );
-    let drop = format!("{DROP} comment {}", quoted(&pod.name()));
-    itself
-        .chain(to_many)
-        .chain(calls)
-        .chain([log, drop])
-        .collect()
+    let verdict = if pod.is_audited {
+        "counter accept"
+    } else {
+        DROP
+    };
+    let last = format!("{verdict} comment {}", quoted(&pod.name()));
+    itself.chain(calls).chain([log, last]).collect()
 }
 
 /// Returns the rules that let a pod send only with its own addresses. `ether type` does not match behind a VLAN tag.
@@ -305,8 +343,8 @@ fn sender_rules(
 /// Returns the rules that give a pod with ingress isolation only the packets that its policies have seen.
 fn receiver_rules(
     pod: &LocalPod,
-    addresses: &BTreeSet<Ipv4Addr>,
-    derived: Option<&[Ipv6Addr]>,
+    (addresses, derived): (&BTreeSet<Ipv4Addr>, Option<&[Ipv6Addr]>),
+    to_many: &[String],
 ) -> Vec<String> {
     let own = addresses
         .iter()
@@ -316,15 +354,21 @@ fn receiver_rules(
         .into_iter()
         .chain(derived.map(|_| "ether type ip6 accept"));
     let others = others.filter(|_| pod.is_exempt);
-    let rest = ["ether type arp accept", "jump to_many"]
+    let rest = ["ether type arp accept"]
         .into_iter()
+        .chain(to_many.iter().map(String::as_str))
         .chain(others);
     let drop = format!("{DROP} comment {}", quoted(&pod.name()));
     own.chain(rest.map(str::to_owned)).chain([drop]).collect()
 }
 
 impl Table {
-    fn chain(
+    fn set(&mut self, name: Name, kind: SetKind) {
+        let elements = Arc::default();
+        self.sets.insert(name, Set { kind, elements });
+    }
+
+    pub(crate) fn chain(
         &mut self,
         name: &str,
         hook: Option<&'static str>,
@@ -341,7 +385,7 @@ impl Table {
     }
 
     fn insert(&mut self, set: &str, element: Element) {
-        let set = self.sets.get_mut(set).expect("`Layout::new` declares it");
+        let set = self.sets.get_mut(set).expect("the layout declares it");
         Arc::make_mut(&mut set.elements).insert(element);
     }
 }

@@ -1,0 +1,382 @@
+//! Compiles the rules of one host's containers with the chains and sets that NetworkPolicies use.
+
+mod hooks;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::sync::Arc;
+
+use wire::ethernet::MacAddr;
+use wire::{IpFamilies, Ipv4Cidr, Ipv6Prefix};
+
+use super::internet::Internet;
+use super::learned::LearnedSet;
+use super::names::Names;
+use super::options::Options;
+use super::published::{self, PublishedPort, Publisher};
+use super::rule::{Pattern, Peer, Rule};
+use crate::chain::{PolicyChain, group_name};
+use crate::compiler::{Demand, add_policies};
+use crate::directory::{Directory, Group};
+use crate::local::{Interface, LocalPod};
+use crate::nodes::Bridges;
+use crate::object::{Labels, Pod};
+use crate::ruleset::{Name, Ruleset, Set, SetKind};
+use crate::selector::Selector;
+use crate::spec::{self, Direction, Namespaces, Peers, PodPeer, Policy, Ports};
+use crate::tables::{Layout, chain_name};
+
+const MULTICAST: [&str; 2] = ["224.0.0.0/4", "ff00::/8"];
+
+/// How one host enforces the rules of containers.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Settings {
+    /// The name of the bridge, without quotation marks.
+    pub bridge: String,
+    /// The range that addresses are allocated from, unless allocation is off.
+    pub range: Option<Ipv4Cidr>,
+    /// The address families of the containers.
+    pub families: IpFamilies,
+}
+
+/// The interface of a container on this host.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Member {
+    /// The name of its bridge port.
+    pub port: String,
+    /// A number that tells it from an earlier interface with that port.
+    pub serial: u64,
+    /// Its MAC address.
+    pub mac: MacAddr,
+    /// The addresses that it was given.
+    pub addresses: Vec<Ipv4Cidr>,
+    /// The id of its network namespace. Linux sends from the address of any interface there.
+    pub netns_id: Option<i32>,
+    /// Its rules.
+    pub options: Arc<Options>,
+    /// Its published ports.
+    pub published: Vec<PublishedPort>,
+    /// Whether it has this host as its default gateway.
+    pub has_default_route: bool,
+}
+
+/// The result of a compilation.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Compiled {
+    /// What the kernel should have.
+    pub ruleset: Ruleset,
+    /// The ports of the containers whose names and subnets allow nothing, because the host has no room for them.
+    pub crowded_out: BTreeSet<String>,
+}
+
+/// The names of the network, and the sets that the rules of this host need.
+#[derive(Debug)]
+pub struct Compiler {
+    settings: Settings,
+    /// Call [`follow_names`](Self::follow_names) after a change.
+    pub names: Names,
+    directory: Directory,
+    internet: Internet,
+}
+
+impl Member {
+    /// Returns the sets of its domain rules.
+    pub fn learned_sets(&self) -> BTreeSet<LearnedSet> {
+        let patterns = self.options.all_rules().filter_map(Rule::domain);
+        patterns.map(|it| LearnedSet::new(self, it)).collect()
+    }
+
+    /// Returns the patterns of the container names in its rules, each with the name of its set in nftables.
+    pub fn name_sets(&self) -> impl Iterator<Item = (&Pattern, Name)> {
+        let patterns = self.options.all_rules().filter_map(Rule::name);
+        patterns.map(|pattern| {
+            let peers = Some([peer_of(pattern)].into());
+            (pattern, group_name(&Group { peers, port: None }))
+        })
+    }
+
+    fn as_local(&self) -> LocalPod {
+        let directions = Direction::BOTH.into_iter();
+        let isolated = directions.filter(|it| self.options.rules(*it).is_some());
+        LocalPod {
+            interface: Interface {
+                pod: None,
+                port: self.port.clone(),
+                mac: Some(self.mac),
+                addresses: self.addresses.clone(),
+            },
+            is_known: true,
+            is_exempt: self.options.is_unbound,
+            is_audited: self.options.is_audited,
+            isolation: isolated.map(|it| (it, Vec::new())).collect(),
+        }
+    }
+}
+
+/// Returns the chain in the table `inet` that exists while the container at a bridge port has rules in a direction.
+pub fn isolation_chain(port: &str, direction: Direction) -> Name {
+    chain_name(&format!("{direction}_pod"), None, port)
+}
+
+impl Compiler {
+    /// Returns a compiler that knows no name.
+    pub fn new(settings: Settings) -> Self {
+        let own = settings.range.into_iter().map(Into::into);
+        let own = Vec::from_iter(own.chain(settings.families.prefix().map(|it| it.network())));
+        Self {
+            internet: Internet::without(&own),
+            settings,
+            names: Names::default(),
+            directory: Directory::default(),
+        }
+    }
+
+    /// Returns the settings.
+    pub const fn settings(&self) -> &Settings {
+        &self.settings
+    }
+
+    /// Returns whether a domain rule can allow an address: a public one, of a family that containers have.
+    pub fn is_public(&self, address: IpAddr) -> bool {
+        self.internet.contains(address)
+            && (address.is_ipv4() || self.settings.families.prefix().is_some())
+    }
+
+    /// Brings the sets up to date with the names. Returns whether that concerns one of the containers, and the addresses that
+    /// no longer have a name that their rules mention.
+    pub fn follow_names<'a>(
+        &mut self,
+        members: impl Iterator<Item = &'a Member>,
+    ) -> (bool, BTreeSet<Ipv4Addr>) {
+        let (changed, mut vacated) = (self.names.take_changed(), BTreeSet::new());
+        let rules = members
+            .take_while(|_| !changed.is_empty())
+            .flat_map(|it| it.options.all_rules());
+        let patterns = BTreeSet::from_iter(rules.filter_map(Rule::name));
+        let mut is_relevant = false;
+        for (address, lost) in changed {
+            let labels = labels_of(self.names.of(address));
+            let before = self.directory.holder_of(address);
+            for pattern in &patterns {
+                let had = before.is_some_and(|it| it.labels.get(pattern.as_str()).is_some());
+                let has = labels.contains_key(pattern.as_str());
+                is_relevant |= had != has;
+                if !has && lost.iter().any(|name| pattern.matches(name)) {
+                    vacated.insert(address);
+                }
+            }
+            let holder = (!labels.is_empty()).then(|| Arc::new(Pod::with_labels(labels)));
+            self.directory.set_holder(address, holder);
+        }
+        (is_relevant, vacated)
+    }
+
+    /// Compiles the rules for these interfaces. Containers may always ask Weft's DNS server at `dns_addresses`. Unless it
+    /// `can_enforce` them, those with rules are cut off.
+    pub fn compile(
+        &mut self,
+        members: &[&Member],
+        dns_addresses: &[SocketAddr],
+        can_enforce: bool,
+    ) -> Compiled {
+        let prefix = self.settings.families.prefix();
+        let mut layout = Layout::empty(prefix, can_enforce);
+        hooks::add(
+            &mut layout.ruleset.inet,
+            &self.settings,
+            &self.internet,
+            dns_addresses,
+        );
+        let chains = chains_of(members, prefix);
+        let demands = chains.iter().filter_map(|(key, (chain, calls))| {
+            let (chains, calls) = (vec![chain.as_ref()?], *calls);
+            Some(Demand { key, chains, calls })
+        });
+        let no_room = add_policies(&mut layout.ruleset, &mut self.directory, demands.collect());
+        let mut crowded_out = BTreeSet::new();
+        for member in members {
+            let calls = |direction| {
+                let rules = member.options.rules(direction).unwrap_or_default();
+                let key = key_of(direction, rules);
+                let chain = chains.get(&key).and_then(|it| it.0.as_ref());
+                let call = chain
+                    .filter(|_| !no_room.contains(&key))
+                    .map(|it| it.call.clone());
+                let public = rules
+                    .iter()
+                    .flat_map(|it| self.public_rules(member, direction, it));
+                call.into_iter().chain(public).collect()
+            };
+            layout.add_interface(
+                &member.as_local(),
+                &own_addresses(member, members),
+                calls,
+                &group_rules(member),
+            );
+            for set in member.learned_sets() {
+                for is_ipv6 in [false].into_iter().chain(prefix.map(|_| true)) {
+                    let (kind, elements) = (SetKind::Timed { is_ipv6 }, Arc::default());
+                    layout
+                        .ruleset
+                        .inet
+                        .sets
+                        .insert(set.name(is_ipv6), Set { kind, elements });
+                }
+            }
+            let has_no_room = |of| {
+                member
+                    .options
+                    .rules(of)
+                    .is_some_and(|it| no_room.contains(&key_of(of, it)))
+            };
+            crowded_out.extend(
+                Direction::BOTH
+                    .into_iter()
+                    .any(has_no_room)
+                    .then(|| member.port.clone()),
+            );
+        }
+        let publishers = Vec::from_iter(members.iter().filter_map(|it| publisher(it)));
+        published::add_chains(
+            &mut layout.ruleset.inet,
+            &self.settings.bridge,
+            prefix,
+            &publishers,
+        );
+        Compiled {
+            ruleset: layout.ruleset,
+            crowded_out,
+        }
+    }
+
+    /// Returns the nftables rules for a rule that allows only public addresses.
+    fn public_rules(&self, member: &Member, direction: Direction, rule: &Rule) -> Vec<String> {
+        let (ports, jump) = (rule.port_match(), hooks::public_chain(direction));
+        match &rule.peer {
+            Peer::Internet => vec![format!("{ports}jump {jump}")],
+            Peer::Domain(pattern) => {
+                let set = LearnedSet::new(member, pattern);
+                let ipv6 = self.settings.families.prefix().map(|_| ("ip6", true));
+                let families = [("ip", false)].into_iter().chain(ipv6);
+                let rule = |(family, is_ipv6)| {
+                    format!("{ports}{family} daddr @{} jump {jump}", set.name(is_ipv6))
+                };
+                families.map(rule).collect()
+            }
+            Peer::Name(_) | Peer::Block(_) | Peer::Multicast | Peer::Any => Vec::new(),
+        }
+    }
+}
+
+/// Returns the chains that containers need, each with the number of its callers. Equal rules share one.
+fn chains_of(
+    members: &[&Member],
+    prefix: Option<Ipv6Prefix>,
+) -> BTreeMap<String, (Option<PolicyChain>, usize)> {
+    let mut chains = BTreeMap::<String, (Option<PolicyChain>, usize)>::new();
+    for (member, direction) in members
+        .iter()
+        .flat_map(|it| Direction::BOTH.map(|of| (it, of)))
+    {
+        if let Some(rules) = member.options.rules(direction) {
+            let new = |key: &String| {
+                let policy = policy_of(key, direction, rules);
+                (
+                    PolicyChain::new(&policy, direction, &Bridges::new(), prefix),
+                    0,
+                )
+            };
+            chains
+                .entry(key_of(direction, rules))
+                .or_insert_with_key(new)
+                .1 += 1;
+        }
+    }
+    chains
+}
+
+/// Returns one label for each pattern that stands for one of these names.
+fn labels_of<'a>(names: impl Iterator<Item = &'a str>) -> Labels {
+    let patterns = names.flat_map(|name| {
+        let wildcards = name
+            .match_indices('.')
+            .map(|(at, _)| format!("*{}", &name[at..]));
+        wildcards.chain([name.to_owned()])
+    });
+    patterns.map(|it| (it, String::new())).collect()
+}
+
+fn peer_of(pattern: &Pattern) -> PodPeer {
+    PodPeer {
+        namespaces: Namespaces::Named(String::new()),
+        pods: Selector::with_label(pattern.as_str()),
+    }
+}
+
+fn key_of(direction: Direction, rules: &[Rule]) -> String {
+    rules
+        .iter()
+        .fold(direction.to_string(), |key, rule| format!("{key} {rule}"))
+}
+
+/// Returns the policy for those of the rules that a NetworkPolicy can express.
+fn policy_of(key: &str, direction: Direction, rules: &[Rule]) -> Policy {
+    let rules = rules.iter().filter_map(|rule| {
+        let peers = match &rule.peer {
+            Peer::Any => None,
+            Peer::Name(pattern) => Some(Peers::of_pods(peer_of(pattern))),
+            Peer::Block(cidr) => Some(Peers::of_blocks([*cidr])),
+            Peer::Multicast if direction == Direction::Egress => Some(Peers::of_blocks(
+                MULTICAST.iter().filter_map(|it| it.parse().ok()),
+            )),
+            Peer::Multicast | Peer::Internet | Peer::Domain(_) => return None,
+        };
+        let ports = rule
+            .ports
+            .clone()
+            .map(|(protocol, range)| Ports::Range(protocol, range));
+        let ports = Vec::from_iter(ports);
+        Some(spec::Rule { peers, ports })
+    });
+    Policy::of_rules(key.to_owned(), direction, rules.collect())
+}
+
+/// Returns the bridge's rules for the broadcasts and multicasts that a container with ingress rules receives.
+fn group_rules(member: &Member) -> Vec<String> {
+    let rules = member.options.rules(Direction::Ingress).unwrap_or_default();
+    let accepted = rules.iter().flat_map(|rule| {
+        let conditions = match rule.peer {
+            Peer::Multicast => vec![
+                format!("ether type ip ip daddr {}", MULTICAST[0]),
+                format!("ether type ip6 ip6 daddr {}", MULTICAST[1]),
+            ],
+            Peer::Any => vec!["meta pkttype { broadcast, multicast }".to_owned()],
+            Peer::Name(_) | Peer::Domain(_) | Peer::Block(_) | Peer::Internet => Vec::new(),
+        };
+        conditions
+            .into_iter()
+            .map(|it| format!("{it} {}accept", rule.port_match()))
+    });
+    accepted.collect()
+}
+
+fn own_addresses(member: &Member, all: &[&Member]) -> BTreeSet<Ipv4Addr> {
+    let is_sibling = |it: &&&Member| member.netns_id.is_some() && it.netns_id == member.netns_id;
+    let siblings = all.iter().filter(is_sibling).copied().chain([member]);
+    siblings
+        .flat_map(|it| &it.addresses)
+        .map(Ipv4Cidr::address)
+        .collect()
+}
+
+fn publisher(member: &Member) -> Option<Publisher<'_>> {
+    let address = member
+        .addresses
+        .first()
+        .filter(|_| !member.published.is_empty())?;
+    Some(Publisher {
+        address: address.address(),
+        ports: &member.published,
+        has_default_route: member.has_default_route,
+    })
+}

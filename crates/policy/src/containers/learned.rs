@@ -1,0 +1,141 @@
+//! The addresses that containers have learned from DNS responses for their domain rules.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::time::{Duration, Instant};
+
+use super::compiler::Member;
+use super::rule::Pattern;
+use crate::ruleset::{Name, TimedElement, ipv6_name, name_of};
+
+/// Programs keep addresses for longer than their TTL.
+const LIFETIME_MIN: Duration = Duration::from_secs(600);
+const LIFETIME_MAX: Duration = Duration::from_secs(86_400);
+/// The time that an element gets on top, so that repeated queries cause at most one write in that time.
+const MARGIN: Duration = Duration::from_secs(60);
+/// The most addresses of one container.
+const ADDRESSES_MAX: usize = 4096;
+
+/// The container has learned as many addresses as it may.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct TooManyAddresses;
+
+impl std::fmt::Display for TooManyAddresses {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(
+            f,
+            "it has learned {ADDRESSES_MAX} addresses, which is the limit"
+        )
+    }
+}
+
+/// The set of one domain pattern of one interface. The next interface with its name or address gets another.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct LearnedSet(Name);
+
+impl LearnedSet {
+    pub(super) fn new(member: &Member, pattern: &Pattern) -> Self {
+        Self(name_of(
+            "learned",
+            &(&member.port, member.serial, pattern.as_str()),
+        ))
+    }
+
+    /// Returns its name in nftables for one address family.
+    pub fn name(&self, is_ipv6: bool) -> Name {
+        if is_ipv6 {
+            ipv6_name(&self.0)
+        } else {
+            Name::clone(&self.0)
+        }
+    }
+}
+
+/// A copy of the sets in the kernel.
+#[derive(Debug, Default)]
+pub struct Learned(BTreeMap<LearnedSet, BTreeMap<IpAddr, Instant>>);
+
+impl Learned {
+    /// Returns what must be written before a container gets a response with these addresses for a name, and the timeout.
+    pub fn missing(
+        &mut self,
+        member: &Member,
+        (name, addresses, ttl): (&str, &[IpAddr], Duration),
+        now: Instant,
+    ) -> Result<(Vec<(LearnedSet, IpAddr)>, Duration), TooManyAddresses> {
+        let lifetime = ttl.clamp(LIFETIME_MIN, LIFETIME_MAX);
+        let (mut missing, mut added) = (BTreeSet::new(), 0);
+        for set in member
+            .options
+            .domains_of(name)
+            .map(|it| LearnedSet::new(member, it))
+        {
+            for address in addresses {
+                let expiry = self.0.get(&set).and_then(|it| it.get(address));
+                if expiry.is_none_or(|it| *it < now + lifetime)
+                    && missing.insert((set.clone(), *address))
+                {
+                    added += usize::from(expiry.is_none_or(|it| *it <= now));
+                }
+            }
+        }
+        if added > 0 {
+            for set in member.learned_sets() {
+                self.0
+                    .entry(set)
+                    .or_default()
+                    .retain(|_, expiry| *expiry + MARGIN > now);
+            }
+            if self.count(member, now) + added > ADDRESSES_MAX {
+                return Err(TooManyAddresses);
+            }
+        }
+        Ok((Vec::from_iter(missing), lifetime + MARGIN))
+    }
+
+    /// Records an element that the kernel has.
+    pub fn insert(&mut self, set: LearnedSet, address: IpAddr, expiry: Instant) {
+        self.0.entry(set).or_default().insert(address, expiry);
+    }
+
+    /// Returns whether an element was written before. The kernel may have it a moment longer than its expiry says.
+    pub fn was_written(&self, set: &LearnedSet, address: IpAddr) -> bool {
+        self.0.get(set).is_some_and(|it| it.contains_key(&address))
+    }
+
+    /// Returns whether a container has learned an address for one of its patterns.
+    pub fn has(&self, member: &Member, pattern: &Pattern, address: IpAddr, now: Instant) -> bool {
+        let set = self.0.get(&LearnedSet::new(member, pattern));
+        set.and_then(|it| it.get(&address))
+            .is_some_and(|it| *it > now)
+    }
+
+    /// Returns how many addresses a container has learned.
+    pub fn count(&self, member: &Member, now: Instant) -> usize {
+        let sets = member
+            .learned_sets()
+            .into_iter()
+            .filter_map(|it| self.0.get(&it));
+        sets.flat_map(BTreeMap::values)
+            .filter(|it| **it > now)
+            .count()
+    }
+
+    /// Forgets the sets of all other containers.
+    pub fn retain<'a>(&mut self, members: impl Iterator<Item = &'a Member>) {
+        let kept = BTreeSet::from_iter(members.flat_map(Member::learned_sets));
+        self.0.retain(|set, _| kept.contains(set));
+    }
+
+    /// Returns all elements with the time that they have left, for tables that are loaded anew.
+    pub fn elements(&self, now: Instant) -> Vec<TimedElement> {
+        let all = self.0.iter().flat_map(|(set, addresses)| {
+            addresses.iter().map(move |(address, expiry)| TimedElement {
+                set: set.name(address.is_ipv6()),
+                address: *address,
+                timeout: expiry.saturating_duration_since(now),
+            })
+        });
+        all.filter(|it| it.timeout.as_secs() > 0).collect()
+    }
+}

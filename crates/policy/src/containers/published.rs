@@ -1,0 +1,170 @@
+//! Published ports: ports of the host that lead to a container.
+
+use std::fmt;
+use std::net::{IpAddr, Ipv4Addr};
+use std::ops::RangeInclusive;
+
+use wire::Ipv6Prefix;
+
+use super::rule::range_text;
+use crate::object::Protocol;
+use crate::ruleset::Table;
+
+/// The most nftables rules that the ports of one container may need in one address family.
+const RULES_MAX: usize = 1024;
+
+/// Consecutive ports of the host that lead to as many of a container.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PublishedPort {
+    /// The protocol.
+    pub protocol: Protocol,
+    /// The host's address. An unspecified one stands for all of its family, and none for all of both.
+    pub host_address: Option<IpAddr>,
+    /// The host's ports.
+    pub host_ports: RangeInclusive<u16>,
+    /// The container's first port.
+    pub port: u16,
+}
+
+impl fmt::Display for PublishedPort {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.host_address {
+            Some(IpAddr::V4(address)) => write!(f, "{address}:")?,
+            Some(IpAddr::V6(address)) => write!(f, "[{address}]:")?,
+            None => {}
+        }
+        let last = self
+            .port
+            .saturating_add(self.host_ports.end() - self.host_ports.start());
+        let (outer, inner) = (
+            range_text(&self.host_ports),
+            range_text(&(self.port..=last)),
+        );
+        write!(f, "{outer}->{inner}/{}", self.protocol.keyword())
+    }
+}
+
+/// Checks that ports are valid, and few enough for one container.
+pub fn check_published(all: &[PublishedPort]) -> Result<(), String> {
+    for port in all {
+        let (first, last) = (*port.host_ports.start(), *port.host_ports.end());
+        if first == 0
+            || first > last
+            || port.port == 0
+            || port.port.checked_add(last - first).is_none()
+        {
+            return Err("a published port must be from 1 to 65535".to_owned());
+        }
+    }
+    if all.iter().map(|it| it.translations().len()).sum::<usize>() > RULES_MAX {
+        return Err(format!("a container can publish at most {RULES_MAX} ports"));
+    }
+    Ok(())
+}
+
+impl PublishedPort {
+    /// Returns whether a connection could be meant for both.
+    pub fn overlaps(&self, other: &Self) -> bool {
+        let shares_address =
+            self.host_address
+                .zip(other.host_address)
+                .is_none_or(|(one, other)| {
+                    one == other
+                        || one.is_ipv6() == other.is_ipv6()
+                            && (one.is_unspecified() || other.is_unspecified())
+                });
+        self.protocol == other.protocol
+            && shares_address
+            && self.host_ports.start() <= other.host_ports.end()
+            && other.host_ports.start() <= self.host_ports.end()
+    }
+
+    /// Returns the host's ports for each rule, with the container's port unless that has the same number.
+    fn translations(&self) -> Vec<(RangeInclusive<u16>, Option<u16>)> {
+        if *self.host_ports.start() == self.port {
+            return vec![(self.host_ports.clone(), None)];
+        }
+        let pairs = self.host_ports.clone().zip(self.port..=u16::MAX);
+        pairs
+            .map(|(outer, inner)| (outer..=outer, Some(inner)))
+            .collect()
+    }
+
+    fn rules(&self, container: IpAddr) -> Vec<String> {
+        let (family, target) = match container {
+            IpAddr::V4(address) => ("ip", address.to_string()),
+            IpAddr::V6(address) => ("ip6", format!("[{address}]")),
+        };
+        let destination = match self.host_address {
+            Some(address) if address.is_ipv6() != container.is_ipv6() => return Vec::new(),
+            Some(address) if !address.is_unspecified() => format!("{family} daddr {address} "),
+            Some(_) | None => String::new(),
+        };
+        let rules = self.translations().into_iter().map(|(ports, inner)| {
+            let (protocol, ports) = (self.protocol.keyword(), range_text(&ports));
+            let target = inner.map_or_else(|| container.to_string(), |it| format!("{target}:{it}"));
+            format!("{destination}{protocol} dport {ports} dnat {family} to {target}")
+        });
+        rules.collect()
+    }
+}
+
+/// The published ports of one container.
+pub(super) struct Publisher<'a> {
+    pub(super) address: Ipv4Addr,
+    pub(super) ports: &'a [PublishedPort],
+    /// Whether the container's replies to any address come back through this host.
+    pub(super) has_default_route: bool,
+}
+
+/// Adds the chains that translate addresses. They come after those of Docker and Podman, whose own networks take precedence.
+pub(super) fn add_chains(
+    table: &mut Table,
+    bridge: &str,
+    prefix: Option<Ipv6Prefix>,
+    publishers: &[Publisher<'_>],
+) {
+    if publishers.is_empty() {
+        return;
+    }
+    let (mut destinations, mut sources) = (Vec::new(), Vec::new());
+    for publisher in publishers {
+        let derived = prefix.map(|it| IpAddr::V6(it.address(publisher.address)));
+        for address in [publisher.address.into()].into_iter().chain(derived) {
+            destinations.extend(publisher.ports.iter().flat_map(|it| it.rules(address)));
+            let family = if address.is_ipv6() { "ip6" } else { "ip" };
+            let to = format!("{family} daddr {address}");
+            sources.push(format!("{to} {family} saddr {address} masquerade"));
+            sources.push(format!("{to} fib saddr type local masquerade"));
+            // Only the first translation counts, so this one keeps the client's address from being masqueraded.
+            let kept = format!("{to} snat {family} to {family} saddr");
+            sources.extend(publisher.has_default_route.then_some(kept));
+        }
+    }
+    table.chain("published", None, destinations);
+    table.chain("published_sources", None, sources);
+    // Packets from ::1 cannot be routed, and other machines must not reach a port that is published on 127.0.0.1.
+    let local = "fib daddr type local jump published";
+    table.chain(
+        "published_prerouting",
+        Some("nat hook prerouting priority -90"),
+        ["ip daddr 127.0.0.0/8 return", "ip6 daddr ::1 return", local],
+    );
+    table.chain(
+        "published_output",
+        Some("nat hook output priority -90"),
+        ["ip6 daddr ::1 return", local],
+    );
+    table.chain(
+        "published_postrouting",
+        Some("nat hook postrouting priority 98"),
+        ["ct status dnat jump published_sources"],
+    );
+    // Connections to 127.0.0.1 need `route_localnet` on the bridge, which would also let containers use such addresses.
+    table.chain(
+        "loopback_guard",
+        Some("filter hook prerouting priority -300"),
+        ["saddr", "daddr"]
+            .map(|end| format!("iifname \"{bridge}\" ip {end} 127.0.0.0/8 counter drop")),
+    );
+}

@@ -1,0 +1,225 @@
+//! One rule of a container: `PEER` or `PEER:PORT[-PORT][/PROTOCOL]`.
+
+use std::fmt;
+use std::net::{Ipv4Addr, Ipv6Addr};
+use std::ops::RangeInclusive;
+
+use wire::Cidr;
+
+use crate::object::Protocol;
+use crate::spec::Direction;
+
+/// The limits of a DNS name (RFC 1035).
+const NAME_BYTES_MAX: usize = 253;
+const LABEL_BYTES_MAX: usize = 63;
+
+/// Connections that a container allows.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Rule {
+    /// The rule as its user wrote it.
+    text: String,
+    pub(super) peer: Peer,
+    /// The destination ports; every protocol if absent.
+    pub(super) ports: Option<(Protocol, RangeInclusive<u16>)>,
+}
+
+/// The other end of a connection.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Peer {
+    /// The addresses that have such a name in Weft's DNS.
+    Name(Pattern),
+    /// The addresses that the container was given for such a name outside Weft's domain.
+    Domain(Pattern),
+    Block(Cidr),
+    Internet,
+    Multicast,
+    Any,
+}
+
+/// A DNS name in lower case and without the final dot. With `*.` in front, it stands for all names below it.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Pattern(String);
+
+impl Pattern {
+    /// Returns whether it stands for a name, which must be in lower case and without the final dot.
+    pub fn matches(&self, name: &str) -> bool {
+        match self.0.strip_prefix('*') {
+            Some(suffix) => name.len() > suffix.len() && name.ends_with(suffix),
+            None => name == self.0,
+        }
+    }
+
+    /// Returns its text.
+    pub fn as_str(&self) -> &str {
+        &self.0
+    }
+}
+
+impl fmt::Display for Rule {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.text)
+    }
+}
+
+impl Rule {
+    /// Parses a rule. `domain` is that of Weft's DNS, in lower case and without the final dot, unless DNS is off.
+    pub(super) fn parse(
+        text: &str,
+        direction: Direction,
+        domain: Option<&str>,
+    ) -> Result<Self, String> {
+        if text.contains(',') {
+            return Err("separate rules by spaces, and repeat the peer for each port".to_owned());
+        }
+        let (peer, ports) = match text.strip_prefix('[') {
+            Some(rest) => {
+                let (block, rest) = rest.split_once(']').ok_or("the closing ] is missing")?;
+                let ports = (!rest.is_empty()).then(|| rest.strip_prefix(':').unwrap_or(""));
+                (parse_ipv6_block(block)?, ports)
+            }
+            None if text.matches(':').count() > 1 => {
+                return Err(
+                    "give one port or range, and put an IPv6 address in brackets, as in [2001:db8::/32]:443".to_owned(),
+                );
+            }
+            None => {
+                let (peer, ports) = text
+                    .split_once(':')
+                    .map_or((text, None), |it| (it.0, Some(it.1)));
+                (
+                    parse_peer(&peer.to_ascii_lowercase(), direction, domain)?,
+                    ports,
+                )
+            }
+        };
+        Ok(Self {
+            text: text.to_owned(),
+            peer,
+            ports: ports.map(parse_ports).transpose()?,
+        })
+    }
+
+    /// Returns the domain names whose addresses it allows, if it is such a rule.
+    pub const fn domain(&self) -> Option<&Pattern> {
+        if let Peer::Domain(pattern) = &self.peer {
+            return Some(pattern);
+        }
+        None
+    }
+
+    /// Returns the container names that it allows, if it is such a rule.
+    pub const fn name(&self) -> Option<&Pattern> {
+        if let Peer::Name(pattern) = &self.peer {
+            return Some(pattern);
+        }
+        None
+    }
+
+    /// Returns the condition for its ports in an nftables rule, with a space behind it.
+    pub(super) fn port_match(&self) -> String {
+        match &self.ports {
+            Some((protocol, range)) => {
+                format!("{} dport {} ", protocol.keyword(), range_text(range))
+            }
+            None => String::new(),
+        }
+    }
+}
+
+pub(super) fn range_text(range: &RangeInclusive<u16>) -> String {
+    if range.start() == range.end() {
+        return range.start().to_string();
+    }
+    format!("{}-{}", range.start(), range.end())
+}
+
+fn parse_peer(text: &str, direction: Direction, domain: Option<&str>) -> Result<Peer, String> {
+    match text {
+        "any" => return Ok(Peer::Any),
+        "internet" => return Ok(Peer::Internet),
+        "multicast" => return Ok(Peer::Multicast),
+        "none" => return Err("none must stand alone, without a port or other rules".to_owned()),
+        "" | "*" => return Err("name the peer, or write any".to_owned()),
+        _ => {}
+    }
+    if text
+        .bytes()
+        .all(|it| it.is_ascii_digit() || b"./".contains(&it))
+    {
+        return parse_ipv4_block(text);
+    }
+    if text.contains('/') {
+        return Err("write PEER or PEER:PORT[/udp], such as db:5432".to_owned());
+    }
+    let name = text.strip_suffix('.').unwrap_or(text);
+    let bare = name.strip_prefix("*.").unwrap_or(name);
+    let is_of_label = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
+    let is_label =
+        |it: &str| (1..=LABEL_BYTES_MAX).contains(&it.len()) && it.bytes().all(is_of_label);
+    if name.len() > NAME_BYTES_MAX || !bare.split('.').all(is_label) {
+        return Err(
+            "a name has only letters, digits, - and _ between its dots, and may begin with *."
+                .to_owned(),
+        );
+    }
+    let domain = domain.ok_or("names need Weft's DNS, which is off: launch without --no-dns")?;
+    if bare
+        .strip_suffix(domain)
+        .is_some_and(|it| it.is_empty() || it.ends_with('.'))
+    {
+        return Ok(Peer::Name(Pattern(name.to_owned())));
+    }
+    match (bare.contains('.'), bare == name, direction) {
+        (false, true, _) => Ok(Peer::Name(Pattern(format!("{name}.{domain}")))),
+        (true, _, Direction::Egress) => Ok(Peer::Domain(Pattern(name.to_owned()))),
+        (false, false, _) => Err(format!(
+            "a wildcard needs two labels behind it; for containers write {name}.{domain}"
+        )),
+        (true, _, Direction::Ingress) => Err(format!(
+            "outside names work only for egress; for a container write {name}.{domain}"
+        )),
+    }
+}
+
+fn parse_ipv4_block(text: &str) -> Result<Peer, String> {
+    let whole = text
+        .parse::<Ipv4Addr>()
+        .ok()
+        .and_then(|it| Cidr::new(it.into(), 32));
+    let cidr = whole.or_else(|| text.parse().ok());
+    block(cidr.ok_or("write a peer, such as db:5432, 192.0.2.7 or 192.0.2.0/24")?)
+}
+
+fn parse_ipv6_block(text: &str) -> Result<Peer, String> {
+    let whole = text
+        .parse::<Ipv6Addr>()
+        .ok()
+        .and_then(|it| Cidr::new(it.into(), 128));
+    let cidr = whole.or_else(|| text.parse().ok()).filter(Cidr::is_ipv6);
+    block(cidr.ok_or("brackets are for an IPv6 address or subnet, as in [2001:db8::/32]")?)
+}
+
+/// Refuses an address with a prefix length, because it may have been meant as one address.
+fn block(cidr: Cidr) -> Result<Peer, String> {
+    if cidr.network() != cidr {
+        let (subnet, address) = (cidr.network(), cidr.address());
+        return Err(format!(
+            "write {subnet} for the subnet, or {address} for one address"
+        ));
+    }
+    Ok(Peer::Block(cidr))
+}
+
+pub(super) fn parse_ports(text: &str) -> Result<(Protocol, RangeInclusive<u16>), String> {
+    let (numbers, protocol) = text.split_once('/').unwrap_or((text, "tcp"));
+    let protocol = Protocol::named(protocol).ok_or("the protocol must be tcp, udp or sctp")?;
+    let (first, last) = numbers.split_once('-').unwrap_or((numbers, numbers));
+    let number = |text: &str| {
+        let is_plain = text.bytes().all(|it| it.is_ascii_digit());
+        text.parse::<u16>().ok().filter(|it| is_plain && *it > 0)
+    };
+    match (number(first), number(last)) {
+        (Some(first), Some(last)) if first <= last => Ok((protocol, first..=last)),
+        _ => Err("a port is a number from 1 to 65535, or a range such as 8000-8099".to_owned()),
+    }
+}

@@ -1,0 +1,298 @@
+//! Tests of the options, names and compiler for containers. `netns_container_policy.rs` tests them with packets.
+
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
+use wire::IpFamilies;
+use wire::ethernet::MacAddr;
+
+use super::*;
+use crate::{Direction, Protocol, TABLE};
+
+const WEB: Ipv4Addr = Ipv4Addr::new(10, 32, 0, 2);
+
+#[expect(
+    clippy::disallowed_methods,
+    reason = "an `Instant` has no other source"
+)]
+fn start() -> Instant {
+    Instant::now()
+}
+
+fn options(key: &str, value: &str) -> Result<Options, String> {
+    Options::parse(
+        &[(key.to_owned(), value.to_owned())].into(),
+        Some("weave.local"),
+    )
+}
+
+fn member(options: Options) -> Member {
+    Member {
+        port: "vethwepl1".to_owned(),
+        serial: 1,
+        mac: MacAddr([2, 0, 0, 0, 0, 1]),
+        addresses: vec!["10.32.0.1/12".parse().unwrap()],
+        netns_id: None,
+        options: Arc::new(options),
+        published: Vec::new(),
+        has_default_route: true,
+    }
+}
+
+fn compiler() -> Compiler {
+    Compiler::new(Settings {
+        bridge: "weave".to_owned(),
+        range: Some("44.0.0.0/12".parse().unwrap()),
+        families: IpFamilies::DualStack("2001:db8:1::/96".parse().unwrap()),
+    })
+}
+
+#[test]
+fn a_mistake_is_refused_with_its_fix() {
+    for (value, fix) in [
+        ("db:80,443", "separate rules by spaces"),
+        ("5432", "write a peer"),
+        ("db:", "a port is a number"),
+        ("db:+80", "a port is a number"),
+        ("db:90-80", "a port is a number"),
+        ("db:65536", "a port is a number"),
+        ("db:53/dns", "tcp, udp or sctp"),
+        ("db/udp", "PEER:PORT"),
+        ("https://github.com", "tcp, udp or sctp"),
+        ("10.1.2.3/8", "write 10.0.0.0/8 for the subnet, or 10.1.2.3"),
+        ("10.1.2.300", "write a peer"),
+        ("2001:db8::1", "brackets"),
+        ("[10.0.0.1]", "brackets are for"),
+        ("[::1", "closing ]"),
+        ("[::1]80", "a port is a number"),
+        ("*.com", "two labels"),
+        ("*", "write any"),
+        ("git*.com", "may begin with *."),
+        ("a..b", "between its dots"),
+        ("none db", "stand alone"),
+        (" ", "write none"),
+        (&"a ".repeat(257), "more than 256 rules"),
+    ] {
+        let error = options(EGRESS, value).unwrap_err();
+        assert!(error.contains(fix), "{value}: {error}");
+    }
+    assert!(
+        options(INGRESS, "my.app")
+            .unwrap_err()
+            .contains("write my.app.weave.local")
+    );
+    assert!(options(AUDIT, "yes").unwrap_err().contains("true or false"));
+    let without_dns = Options::parse(&[(EGRESS.to_owned(), "db".to_owned())].into(), None);
+    assert!(without_dns.unwrap_err().contains("--no-dns"));
+}
+
+#[test]
+fn a_name_that_resembles_a_key_is_not_ignored() {
+    let select = |name: &str, value: &str, are_labels| {
+        select_keys([(name.to_owned(), value.to_owned())], are_labels).map(|it| it.len())
+    };
+    for name in ["weft.egres", "Weft.Egress", "wetf.egress", "weft-egress"] {
+        assert!(
+            select(name, "none", true)
+                .unwrap_err()
+                .contains("write weft.egress"),
+            "{name}"
+        );
+    }
+    for name in ["ingress", "weft.dns.require-healthy"] {
+        assert!(
+            select(name, "x", false).is_err() && select(name, "x", true) == Ok(0),
+            "{name}"
+        );
+    }
+    assert_eq!(
+        [select(EGRESS, "", true), select(EGRESS, "", false)],
+        [Ok(0), Ok(1)]
+    );
+}
+
+/// Whatever is accepted becomes rules in which users' text has no effect.
+#[test]
+fn random_text_is_refused_or_stays_text() {
+    let pieces = [
+        "db",
+        "*.",
+        "a.b",
+        ".weave.local",
+        ":",
+        "80",
+        "-",
+        "/udp",
+        "/8",
+        "[",
+        "]",
+        "::",
+        "10.0.0.0",
+        " ",
+        " ",
+        "any",
+        "internet",
+        "multicast",
+        "\"",
+        ";",
+        "\n",
+        "}",
+        "é",
+        "#",
+    ];
+    let (mut rng, mut accepted) = (StdRng::seed_from_u64(92), 0);
+    for _ in 0..20_000 {
+        let count = rng.random_range(1..6);
+        let text = String::from_iter((0..count).map(|_| pieces[rng.random_range(0..pieces.len())]));
+        let Ok(parsed) = options([INGRESS, EGRESS][count % 2], &text) else {
+            continue;
+        };
+        accepted += 1;
+        let script = compiler()
+            .compile(&[&member(parsed)], &[], true)
+            .ruleset
+            .replacement(TABLE);
+        for line in script.lines().filter(|it| it.starts_with("add rule")) {
+            assert!(
+                line.is_ascii() && !line.contains([';', '#']) && line.matches('"').count() % 2 == 0,
+                "{text:?}: {line}"
+            );
+        }
+    }
+    assert!(accepted > 1000, "{accepted}");
+}
+
+#[test]
+fn the_internet_has_no_private_address_and_none_of_the_containers() {
+    let compiler = compiler();
+    for address in [
+        "1.1.1.1",
+        "100.63.255.255",
+        "172.32.0.0",
+        "44.16.0.0",
+        "223.255.255.255",
+        "2606:4700::1",
+    ] {
+        assert!(compiler.is_public(address.parse().unwrap()), "{address}");
+    }
+    let others = "0.0.0.0 10.0.0.1 100.64.0.1 127.0.0.1 169.254.169.254 172.31.0.1 192.168.0.1 224.0.0.1 255.255.255.255 44.0.0.1 \
+                  ::1 fd00::1 fe80::1 ff02::1 ::ffff:10.0.0.1 64:ff9b::a00:1 2001:db8:1::1";
+    for address in others.split_whitespace() {
+        assert!(!compiler.is_public(address.parse().unwrap()), "{address}");
+    }
+}
+
+#[test]
+fn hidden_names_count_for_ten_seconds_and_only_a_new_holder_ends_connections() {
+    let (db, start) = (member(options(INGRESS, "web").unwrap()), start());
+    let step = |compiler: &mut Compiler, secs| {
+        let now = start + Duration::from_secs(secs);
+        compiler.names.handle_timeout(now);
+        let (_, vacated) = compiler.follow_names([&db].into_iter());
+        let verdict = compiler.verdict(
+            (&db, Direction::Ingress),
+            Other::OnBridge(WEB.into()),
+            &Learned::default(),
+            now,
+        );
+        let is_allowed = !verdict.unwrap().matching.is_empty();
+        let script = compiler
+            .compile(&[&db], &[], true)
+            .ruleset
+            .replacement(TABLE);
+        assert_eq!(script.contains("{ 10.32.0.2 }"), is_allowed);
+        (is_allowed, vacated.contains(&WEB))
+    };
+    for (returning, expected) in [("web", (true, false)), ("other", (false, true))] {
+        let mut compiler = compiler();
+        compiler.names.add(WEB, "web.weave.local".to_owned(), start);
+        assert_eq!(step(&mut compiler, 0), (true, false));
+        compiler.names.hide(WEB, "web.weave.local", start);
+        assert_eq!(
+            [9, 10].map(|it| step(&mut compiler, it)),
+            [(true, false), (false, false)]
+        );
+        // The names of a container can return one by one.
+        compiler.names.add(
+            WEB,
+            "alias.weave.local".to_owned(),
+            start + Duration::from_secs(60),
+        );
+        assert_eq!(step(&mut compiler, 60), (false, false));
+        compiler.names.add(
+            WEB,
+            format!("{returning}.weave.local"),
+            start + Duration::from_secs(61),
+        );
+        assert_eq!(step(&mut compiler, 63), expected);
+        compiler.names.remove(WEB, "web.weave.local");
+        assert_eq!(step(&mut compiler, 64), (false, expected.0));
+    }
+}
+
+#[test]
+fn a_learned_address_is_written_again_only_when_its_time_runs_short() {
+    let (job, start) = (
+        member(options(EGRESS, "*.example.com:443 *.example.com:80").unwrap()),
+        start(),
+    );
+    let (mut learned, address) = (Learned::default(), [1, 1, 1, 1].into());
+    for (secs, ttl, expected) in [
+        (0, 5, Some(660)),
+        (59, 5, None),
+        (61, 5, Some(660)),
+        (62, 3600, Some(3660)),
+        (63, 1 << 30, Some(86_460)),
+    ] {
+        let now = start + Duration::from_secs(secs);
+        let (missing, timeout) = learned
+            .missing(
+                &job,
+                ("a.example.com", &[address], Duration::from_secs(ttl)),
+                now,
+            )
+            .unwrap();
+        assert_eq!(
+            (missing.len() == 1).then_some(timeout.as_secs()),
+            expected,
+            "{secs}"
+        );
+        missing
+            .into_iter()
+            .for_each(|(set, address)| learned.insert(set, address, now + timeout));
+    }
+    assert_eq!(learned.count(&job, start + Duration::from_secs(90_000)), 0);
+}
+
+#[test]
+fn published_ports_conflict_only_if_a_connection_could_mean_both() {
+    let port = |address: &str, first, last| PublishedPort {
+        protocol: Protocol::Tcp,
+        host_address: address.parse().ok(),
+        host_ports: first..=last,
+        port: 80,
+    };
+    let own = port("192.0.2.1", 80, 82);
+    for (address, first, expected) in [
+        ("", 82, true),
+        ("", 83, false),
+        ("0.0.0.0", 80, true),
+        ("::", 80, false),
+        ("127.0.0.1", 80, false),
+    ] {
+        assert_eq!(
+            own.overlaps(&port(address, first, 90)),
+            expected,
+            "{address} {first}"
+        );
+    }
+    assert!(check_published(&[port("", 80, 20_000)]).is_ok());
+    assert!(
+        check_published(&[port("", 81, 20_000)])
+            .unwrap_err()
+            .contains("at most 1024")
+    );
+}
