@@ -3,6 +3,7 @@
 use std::net::Ipv4Addr;
 
 use crate::Hostname;
+use crate::marker::{HELD_LABEL, is_marker};
 
 /// A live name with one of its addresses. If several containers have the same pair, it is reported once for each.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -13,6 +14,17 @@ pub struct AddressRecord {
     pub address: Ipv4Addr,
 }
 
+impl AddressRecord {
+    /// Returns the name for which network policy counts it, in lower case and without the final dot.
+    pub fn policy_name(&self) -> Option<&str> {
+        let name = self.hostname.folded().trim_end_matches('.');
+        match name.strip_prefix(HELD_LABEL) {
+            None if is_marker(&self.hostname) => None,
+            held => held.or(Some(name)),
+        }
+    }
+}
+
 /// An update of the live address records.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ZoneChange {
@@ -20,4 +32,6 @@ pub enum ZoneChange {
     Added(AddressRecord),
     /// Remove this A record, which was added earlier, from the zone.
     Removed(AddressRecord),
+    /// Like `Removed`, but because its peer cannot be reached. The container may still have the name.
+    Hidden(AddressRecord),
 }

@@ -25,7 +25,7 @@ pub mod zone;
 pub use change::{AddressRecord, ZoneChange};
 pub use clock::ClockSkew;
 pub use hostname::{BadHostname, Hostname};
-pub use message::{Lookup, LookupError, Transport};
+pub use message::{Lookup, LookupError, Transport, screen};
 pub use output::{CAPABILITY, CHANNEL, NamesOutput, WEFT_CHANNEL};
 pub use registry::{
     ENTRIES_MAX, MeshView, NamesConfig, PEER_ENTRIES_MAX, Registry, UNREACHABLE_ENTRIES_MAX,

@@ -2,7 +2,7 @@
 //!
 //! An entry has room only for an IPv4 address. Its owner therefore registers that address once more, under the name
 //! `~ipv6.PREFIX.DOMAIN`, which Weave Net relays like any other. The tilde sorts last, so that peers which do not know
-//! markers still answer a PTR query with the real name.
+//! markers still answer a PTR query with the real name. The names of suspended containers are markers too: `~held.NAME`.
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
@@ -12,6 +12,7 @@ use wire::Ipv6Prefix;
 use crate::Hostname;
 
 const FIRST_LABEL: &str = "~ipv6.";
+pub(crate) const HELD_LABEL: &str = "~held.";
 
 /// Which of this peer's addresses exist in IPv6.
 #[derive(Debug)]
@@ -31,7 +32,17 @@ pub(crate) fn marker_name(prefix: Ipv6Prefix, domain: &Hostname) -> Option<Hostn
     .ok()
 }
 
-/// Returns whether a name is that of a marker, for any prefix.
+/// Returns the name of the marker for a suspended name, unless that is too long.
+pub(crate) fn held_name(name: &Hostname) -> Option<Hostname> {
+    Hostname::parse(&format!("{HELD_LABEL}{}", name.folded())).ok()
+}
+
+/// Returns whether a name is that of the marker for a suspended name.
+pub(crate) fn is_held(name: &Hostname) -> bool {
+    name.folded().starts_with(HELD_LABEL)
+}
+
+/// Returns whether a name is that of any marker.
 pub(crate) fn is_marker(name: &Hostname) -> bool {
-    name.folded().starts_with(FIRST_LABEL)
+    name.folded().starts_with(FIRST_LABEL) || is_held(name)
 }

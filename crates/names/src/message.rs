@@ -3,6 +3,7 @@
 
 mod lookup;
 mod relay;
+pub mod screen;
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 

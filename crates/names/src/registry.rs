@@ -9,6 +9,7 @@
 mod compare;
 mod gossip;
 mod handover;
+mod held;
 mod markers;
 mod restarts;
 mod suspend;
@@ -64,6 +65,8 @@ pub struct NamesConfig {
     pub domain: Hostname,
     /// The wall-clock time at start, since the Unix epoch.
     pub unix_time: Duration,
+    /// Whether the names of suspended containers are published for network policy.
+    pub publishes_held: bool,
 }
 
 /// The facts about the mesh that the registry needs.
@@ -130,6 +133,7 @@ pub struct Registry {
     manual: BTreeSet<Registration>,
     /// The names of each suspended container. They are not live in our table, so peers do not know them.
     suspended: BTreeMap<Arc<str>, BTreeSet<Registration>>,
+    publishes_held: bool,
     /// Absent until the daemon has read its interfaces.
     markers: Option<Markers>,
     outputs: VecDeque<NamesOutput>,
@@ -178,7 +182,11 @@ struct Deferred {
 impl Registry {
     /// Creates an empty registry.
     pub fn new(us: PeerName, config: NamesConfig, now: Instant) -> Self {
-        let NamesConfig { domain, unix_time } = config;
+        let NamesConfig {
+            domain,
+            unix_time,
+            publishes_held,
+        } = config;
         Self {
             us,
             domain,
@@ -198,6 +206,7 @@ impl Registry {
             changes: Vec::new(),
             manual: BTreeSet::new(),
             suspended: BTreeMap::new(),
+            publishes_held,
             markers: None,
             outputs: VecDeque::new(),
             logged_full: false,
@@ -237,6 +246,10 @@ impl Registry {
         };
         if self.add_suspended(&key)? || self.tables[&self.us].table.is_live(&key) {
             self.remember(&key, is_manual);
+            if self.suspended.contains_key(&key.container) {
+                self.update_held(now);
+                self.finish(now);
+            }
             return Ok(());
         }
         let own = &self.tables[&self.us].table;
@@ -277,6 +290,7 @@ impl Registry {
                 && address.is_none_or(|address| address == key.address)
         };
         let count = self.delete_suspended(is_meant) + self.delete_own(is_meant, now).len();
+        self.update_held(now);
         if count > 0 {
             let shown = |text: Option<String>| text.unwrap_or_else(|| "*".to_owned());
             self.log(format_args!(
@@ -321,6 +335,7 @@ impl Registry {
     pub fn handle_container_gone(&mut self, container: &str, now: Instant) {
         self.delete_suspended(|key| *key.container == *container);
         self.suspended.remove(container);
+        self.update_held(now);
         for key in self.delete_own(|key| *key.container == *container, now) {
             let EntryKey {
                 hostname, address, ..
@@ -369,7 +384,7 @@ impl Registry {
             match held.hidden_since {
                 None if incarnation == 0 => {
                     let names = held.table.address_records();
-                    self.changes.extend(names.map(ZoneChange::Removed));
+                    self.changes.extend(names.map(ZoneChange::Hidden));
                     held.hidden_since = Some(secs);
                     info!("[nameserver {us}] peer {name} gone");
                 }

@@ -84,9 +84,11 @@ impl Zone {
     pub fn apply(&mut self, change: ZoneChange) {
         match change {
             ZoneChange::Added(live) if is_marker(&live.hostname) => self.mark(&live, 1),
-            ZoneChange::Removed(live) if is_marker(&live.hostname) => self.mark(&live, -1),
+            ZoneChange::Removed(live) | ZoneChange::Hidden(live) if is_marker(&live.hostname) => {
+                self.mark(&live, -1)
+            }
             ZoneChange::Added(live) => self.add(live),
-            ZoneChange::Removed(live) => self.remove(live),
+            ZoneChange::Removed(live) | ZoneChange::Hidden(live) => self.remove(live),
         }
     }
 

@@ -46,6 +46,7 @@ impl Story {
         let config = NamesConfig {
             domain: Hostname::parse("weave.local").unwrap(),
             unix_time: Duration::from_secs(NOON.cast_unsigned()),
+            publishes_held: false,
         };
         let mut story = Self {
             registry: Registry::new(peer(1), config, now),
@@ -89,7 +90,7 @@ impl Story {
                             ZoneChange::Added(live) => {
                                 format!("+{} {}", live.hostname, live.address)
                             }
-                            ZoneChange::Removed(live) => {
+                            ZoneChange::Removed(live) | ZoneChange::Hidden(live) => {
                                 format!("-{} {}", live.hostname, live.address)
                             }
                         }));

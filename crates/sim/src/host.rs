@@ -278,6 +278,7 @@ impl Host {
         config.names = site.names.map(|ahead_secs| NamesConfig {
             domain: Hostname::parse(DOMAIN).expect("a domain"),
             unix_time: Duration::from_secs((NOON + ahead_secs).cast_unsigned()),
+            publishes_held: false,
         });
         config
     }

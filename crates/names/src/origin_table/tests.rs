@@ -31,7 +31,7 @@ fn merge_all<'a>(
         if let MergeOutcome::Newer(Some(change)) = table.merge(key.clone(), *told, 1) {
             match change {
                 ZoneChange::Added(live) => names.push(live),
-                ZoneChange::Removed(live) => {
+                ZoneChange::Removed(live) | ZoneChange::Hidden(live) => {
                     let at = names.iter().position(|name| *name == live);
                     names.swap_remove(at.expect("it had come"));
                 }

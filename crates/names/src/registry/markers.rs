@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use super::Registry;
 use crate::SetIpv6Addresses;
-use crate::marker::{Markers, is_marker, marker_name};
+use crate::marker::{Markers, is_held, is_marker, marker_name};
 use crate::origin_table::{EntryKey, Revision};
 
 impl Markers {
@@ -39,19 +39,19 @@ impl Registry {
 
     /// Adds the marker that a new entry of ours calls for.
     pub(super) fn add_marker(&mut self, entry: &EntryKey, now: Instant) {
+        if let Some(marker) = self.markers.as_ref().and_then(|it| it.of(entry)) {
+            self.revive(marker, now);
+        }
+    }
+
+    /// Makes a marker live, unless it is.
+    pub(super) fn revive(&mut self, marker: EntryKey, now: Instant) {
         let own = &self.tables[&self.us].table;
-        let marker = self.markers.as_ref().and_then(|it| it.of(entry));
-        if let Some(marker) = marker.filter(|it| !own.is_live(it)) {
+        if !own.is_live(&marker) {
             let dead = own.get(&marker);
             let version = dead.map_or(self.version_floor, |it| it.revision.version + 1);
-            self.change_own(
-                marker,
-                Revision {
-                    version,
-                    tombstone: 0,
-                },
-                now,
-            );
+            let tombstone = 0;
+            self.change_own(marker, Revision { version, tombstone }, now);
         }
     }
 
@@ -68,7 +68,8 @@ impl Registry {
             .live()
             .filter_map(|(entry, _)| Some((markers.of(entry)?, entry.clone())));
         let (wanted, entries): (BTreeSet<EntryKey>, Vec<EntryKey>) = named.unzip();
-        self.tombstone_own(|key| is_marker(&key.hostname) && !wanted.contains(key), now);
+        let is_of_ipv6 = |key: &EntryKey| is_marker(&key.hostname) && !is_held(&key.hostname);
+        self.tombstone_own(|key| is_of_ipv6(key) && !wanted.contains(key), now);
         entries.iter().for_each(|entry| self.add_marker(entry, now));
     }
 }

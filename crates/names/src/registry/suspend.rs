@@ -23,12 +23,15 @@ impl Registry {
                     tracing::warn!(container, "cannot register a name again: {refusal}");
                 }
             }
+            self.update_held(now);
+            self.finish(now);
         } else if !self.suspended.contains_key(container) {
             let is_meant =
                 |key: &EntryKey| *key.container == *container && !is_marker(&key.hostname);
             let live = self.tables[&self.us].table.live().map(|(key, _)| key);
             let names = live.filter(|key| is_meant(key)).map(registration).collect();
             self.suspended.insert(container.into(), names);
+            self.update_held(now);
             self.delete_own(is_meant, now);
             self.log(format_args!("suspending the names of {container}"));
             self.finish(now);

@@ -20,7 +20,8 @@ impl Book {
         for change in changes {
             match change {
                 ZoneChange::Added(live) => *self.0.entry(live).or_default() += 1,
-                ZoneChange::Removed(live) => match self.0.get_mut(&live) {
+                ZoneChange::Removed(live) | ZoneChange::Hidden(live) => match self.0.get_mut(&live)
+                {
                     Some(1) => {
                         self.0.remove(&live);
                     }

@@ -306,6 +306,7 @@ impl<'a> World<'a> {
             let config = NamesConfig {
                 domain: Hostname::parse(DOMAIN).expect("a domain"),
                 unix_time: self.unix_time(n),
+                publishes_held: false,
             };
             Table::Weft(Box::new(Registry::new(name, config, now)))
         };

@@ -13,6 +13,7 @@ pub(super) fn naming(n: u8, is_weft: bool) -> Config {
     config.names = Some(NamesConfig {
         domain: Hostname::parse("weave.local").unwrap(),
         unix_time: Duration::from_secs(1_700_000_000),
+        publishes_held: false,
     });
     config
 }
@@ -31,7 +32,7 @@ impl Pair {
         let changes = std::mem::take(&mut self.names[n]);
         let changes = changes.into_iter().map(|change| match change {
             ZoneChange::Added(live) => format!("+{}", live.hostname),
-            ZoneChange::Removed(live) => format!("-{}", live.hostname),
+            ZoneChange::Removed(live) | ZoneChange::Hidden(live) => format!("-{}", live.hostname),
         });
         changes.collect()
     }
