@@ -48,6 +48,17 @@ pub struct Attached {
     pub mtu_bytes: u32,
 }
 
+/// An interface that is about to get addresses.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Placeholder {
+    /// The name of the host's end of the veth pair.
+    pub port: String,
+    /// The MAC address of the container interface.
+    pub mac: MacAddr,
+    /// Whether it is down and has no address yet.
+    pub is_bare: bool,
+}
+
 /// The result of detaching addresses from a container's interface.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Detached {
@@ -199,7 +210,7 @@ impl Sandbox {
             Ok(attached) => {
                 desired.add_addresses(&attached.addresses);
                 desired.update_options(config);
-                if config.tag.as_ref().is_some_and(IfaliasTag::is_managed) {
+                if config.mac.is_some() || config.tag.as_ref().is_some_and(IfaliasTag::is_managed) {
                     desired.pin_port_and_mac(&attached.port, attached.mac);
                 }
             }
@@ -244,24 +255,29 @@ impl Sandbox {
     }
 
     /// Creates the interface, if missing, for an endpoint that is waiting for an address: attached to the bridge, but
-    /// down. [`attach`](Self::attach) completes it.
+    /// down. [`attach`](Self::attach) completes it. Returns the interface, also one that was complete already.
     pub fn create_placeholder(
         &mut self,
         containers: &Containers,
         config: &AttachConfig,
-    ) -> Result<(), AttachError> {
+    ) -> Result<Placeholder, AttachError> {
         let _changing = containers.begin_change(VethNames::host_ends(config)?);
         let mut host = Netlink::open()?;
         let bridge = require_bridge(&mut host, &config.bridge)?;
         let (pair, created) = self.find_or_create(&mut host, &bridge, config)?;
+        let placeholder = Placeholder {
+            port: pair.port.name.clone(),
+            mac: pair.inner.mac.ok_or(AttachError::LinkNotFound)?,
+            is_bare: created,
+        };
         if !created {
-            return Ok(());
+            return Ok(placeholder);
         }
         let plugged = plug_port(&mut host, &bridge, &pair.port, config);
         if plugged.is_err() {
             host.delete_link(&pair.port)?;
         }
-        Ok(plugged?)
+        Ok(plugged.map(|()| placeholder)?)
     }
 
     /// Removes the interface if it is still a placeholder: down and without addresses.

@@ -56,6 +56,11 @@ impl LibnetworkVeth {
             .count())
     }
 
+    /// Returns the name of the host's end.
+    pub fn port_name(&self) -> &str {
+        &self.port
+    }
+
     /// Returns the name of the container's end before Docker Engine moves it.
     pub fn container_end_name(&self) -> &str {
         &self.guest

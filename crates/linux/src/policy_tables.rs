@@ -1,10 +1,13 @@
 //! Loads the two nftables tables that enforce network policy, and notices when another program changes them.
 
 use std::io;
+use std::net::IpAddr;
 use std::os::fd::{AsFd, OwnedFd};
+use std::time::Duration;
 
-use policy::{Ruleset, SPARE_TABLE, TABLE};
+use policy::{Ruleset, SPARE_TABLE, TABLE, TimedElement};
 
+use crate::netlink::nftables::{Nftables, Transaction};
 use crate::netlink::{self, Watch};
 use crate::nft::{self, NftError};
 
@@ -53,6 +56,15 @@ impl PolicyTables {
     /// Loads a ruleset into the network policy tables, atomically. Only the differences are sent, if the present
     /// content is known.
     pub fn load(&mut self, ruleset: &Ruleset) -> Result<(), NftError> {
+        self.load_with(ruleset, Vec::new)
+    }
+
+    /// Like [`load`](Self::load). If the tables are replaced, their sets get the `timed` elements again.
+    pub fn load_with(
+        &mut self,
+        ruleset: &Ruleset,
+        timed: impl FnOnce() -> Vec<TimedElement>,
+    ) -> Result<(), NftError> {
         if self.is_intact()
             && let Content::Loaded(old) = std::mem::replace(&mut self.content, Content::Unknown)
         {
@@ -64,17 +76,47 @@ impl PolicyTables {
                 }
             }
         }
-        let (replacement, removal) = (ruleset.replacement(TABLE), Ruleset::removal(SPARE_TABLE));
+        let timed = timed();
+        let whole = |table| ruleset.replacement(table) + &TimedElement::commands(&timed, table);
+        let (replacement, removal) = (whole(TABLE), Ruleset::removal(SPARE_TABLE));
         if !has_rules() {
             return self.run(&[replacement + &removal], None, ruleset);
         }
         // While a table is replaced, a packet can meet the new base chain before it has rules, and the old one after it
         // has lost them. So a copy filters meanwhile.
-        self.run(
-            &[ruleset.replacement(SPARE_TABLE), replacement, removal],
-            None,
-            ruleset,
-        )
+        self.run(&[whole(SPARE_TABLE), replacement, removal], None, ruleset)
+    }
+
+    /// Adds elements that expire, in one transaction. It uses netlink, which is much faster than `nft`. Each comes with whether
+    /// the set may have it already, which needs a deletion and so waits for an RCU grace period.
+    pub fn add_timed(&mut self, elements: &[(TimedElement, bool)]) -> io::Result<()> {
+        let table = format!("inet {TABLE}");
+        let mut transaction = Transaction::new(&table)?;
+        for (
+            TimedElement {
+                set,
+                address,
+                timeout,
+            },
+            may_exist,
+        ) in elements
+        {
+            let key = match address {
+                IpAddr::V4(address) => address.octets().to_vec(),
+                IpAddr::V6(address) => address.octets().to_vec(),
+            };
+            transaction.add_timed_element(set, &key, *timeout);
+            if *may_exist {
+                transaction.set_element(set, &key, false);
+                transaction.add_timed_element(set, &key, *timeout);
+            }
+        }
+        self.is_intact();
+        let committed = transaction.commit();
+        if self.transactions() != Some(usize::from(committed.is_ok())) {
+            self.content = Content::Unknown;
+        }
+        committed
     }
 
     /// Runs transactions that build on the `old` content, if that is given.
@@ -113,6 +155,22 @@ impl PolicyTables {
             seen.extend(changes.policy_transactions);
         }
     }
+}
+
+/// Returns the addresses in a set of the table `inet`, each with the time that it has left. A missing set has none.
+pub fn addresses_in(set: &str) -> io::Result<Vec<(IpAddr, Option<Duration>)>> {
+    let elements = Nftables::open()?.elements(&format!("inet {TABLE}"), set)?;
+    let addresses = elements.into_iter().filter_map(|it| {
+        let ipv4 = <[u8; 4]>::try_from(&*it.key).map(IpAddr::from);
+        let address = ipv4.or_else(|_| <[u8; 16]>::try_from(&*it.key).map(IpAddr::from));
+        Some((address.ok()?, it.expires_in))
+    });
+    Ok(addresses.collect())
+}
+
+/// Returns whether the table `inet` has a chain with rules.
+pub fn has_chain(chain: &str) -> bool {
+    netlink::rule_count(&format!("inet {TABLE}"), chain).is_ok_and(|count| count > 0)
 }
 
 fn has_rules() -> bool {

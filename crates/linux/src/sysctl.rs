@@ -144,6 +144,11 @@ fn number(path: &str) -> Option<u64> {
     text.trim().parse().ok()
 }
 
+/// Sets whether packets with addresses in 127.0.0.0/8 may be routed through an interface.
+pub fn set_route_localnet(interface: &str, is_on: bool) {
+    set("ipv4/conf", interface, "route_localnet", is_on.into());
+}
+
 /// Returns whether bridges can pass packets to netfilter, which needs the module `br_netfilter`.
 pub fn has_bridge_netfilter() -> bool {
     std::path::Path::new("/proc/sys/net/bridge/bridge-nf-call-iptables").exists()

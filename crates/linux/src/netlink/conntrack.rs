@@ -30,6 +30,10 @@ const FILTER: u16 = 25;
 const TUPLE_IP: u16 = 1;
 const IP_SOURCE: u16 = 1;
 const IPV6_SOURCE: u16 = 3;
+/// `CTA_TUPLE_PROTO`, `CTA_PROTO_NUM` and `CTA_PROTO_DST_PORT`.
+const TUPLE_PROTOCOL: u16 = 2;
+const PROTOCOL_NUMBER: u16 = 1;
+const DESTINATION_PORT: u16 = 3;
 /// `CTA_FILTER_FLAG_CTA_IP_SRC`.
 const BY_SOURCE: u32 = 1;
 
@@ -55,6 +59,22 @@ pub fn delete_entries_between(
     })
 }
 
+/// Deletes the entries of the UDP flows to some ports. A flow that began before its port was published would not be
+/// translated for as long as it lasts.
+pub fn delete_udp_entries_to(has_port: &dyn Fn(u16) -> bool) -> io::Result<()> {
+    let is_meant = |entry: &[u8]| {
+        let transport = [TUPLE_ORIGINAL, TUPLE_PROTOCOL]
+            .into_iter()
+            .try_fold(entry, find)?;
+        let port = u16::from_be_bytes(*find(transport, DESTINATION_PORT)?.first_chunk()?);
+        Some(find(transport, PROTOCOL_NUMBER)? == [libc::IPPROTO_UDP as u8] && has_port(port))
+    };
+    let mut headers = [HEADER, HEADER_IPV6]
+        .into_iter()
+        .filter(|_| !is_table_empty());
+    headers.try_for_each(|it| delete_listed(it, &[], &|entry| is_meant(entry) == Some(true)))
+}
+
 /// `is_peer` gets the other end as an IPv4 address, or `None` for an IPv6 address outside the prefix.
 fn delete_entries(
     addresses: &BTreeSet<Ipv4Addr>,
@@ -68,7 +88,11 @@ fn delete_entries(
         IpAddr::V4(address) => Some(address),
         IpAddr::V6(address) => prefix?.ipv4_address(address),
     };
-    let is_meant = |[one, other]: [IpAddr; 2]| {
+    let is_meant = |entry: &[u8]| {
+        let Some((one, other)) = source(entry, TUPLE_ORIGINAL).zip(source(entry, TUPLE_REPLY))
+        else {
+            return false;
+        };
         let has = |own, peer| {
             ipv4(own).is_some_and(|own| addresses.contains(&own)) && is_peer(ipv4(peer))
         };
@@ -95,11 +119,22 @@ fn is_table_empty() -> bool {
     count.is_err() || count.is_ok_and(|count| count.trim() == "0")
 }
 
-/// Lists the entries that pass a filter, and deletes those for whose two source addresses `is_meant` holds.
+/// Returns the source address in one tuple of an entry.
+fn source(entry: &[u8], tuple: u16) -> Option<IpAddr> {
+    let all = [tuple, TUPLE_IP].into_iter().try_fold(entry, find)?;
+    match find(all, IP_SOURCE) {
+        Some(bytes) => <[u8; 4]>::try_from(bytes).ok().map(IpAddr::from),
+        None => <[u8; 16]>::try_from(find(all, IPV6_SOURCE)?)
+            .ok()
+            .map(IpAddr::from),
+    }
+}
+
+/// Lists the entries that pass a filter, and deletes those for whose attributes `is_meant` holds.
 fn delete_listed(
     header: [u8; 4],
     filter: &[Bytes],
-    is_meant: &dyn Fn([IpAddr; 2]) -> bool,
+    is_meant: &dyn Fn(&[u8]) -> bool,
 ) -> io::Result<()> {
     let mut keys = Vec::new();
     exchange(
@@ -108,19 +143,8 @@ fn delete_listed(
         &joined(&header, filter),
         |entry| {
             let entry = entry.get(header.len()..).unwrap_or_default();
-            let source = |tuple| {
-                let all = [tuple, TUPLE_IP].into_iter().try_fold(entry, find)?;
-                match find(all, IP_SOURCE) {
-                    Some(bytes) => <[u8; 4]>::try_from(bytes).ok().map(IpAddr::from),
-                    None => <[u8; 16]>::try_from(find(all, IPV6_SOURCE)?)
-                        .ok()
-                        .map(IpAddr::from),
-                }
-            };
             // A request without a tuple would delete every entry.
-            if source(TUPLE_ORIGINAL)
-                .zip(source(TUPLE_REPLY))
-                .is_some_and(|ends| is_meant(ends.into()))
+            if is_meant(entry)
                 && let Some(tuple) = find(entry, TUPLE_ORIGINAL)
             {
                 let others = attributes(entry).filter(|(kind, _)| [ID, ZONE].contains(kind));

@@ -2,6 +2,7 @@
 //! packets, and encodes the matches of Weft's rules as `nft` would.
 
 use std::net::IpAddr;
+use std::time::Duration;
 
 use wire::Cidr;
 
@@ -55,6 +56,8 @@ pub(crate) struct SetElement {
     pub(crate) key: Vec<u8>,
     /// The verdict that the key maps to, if the element is in a verdict map.
     pub(crate) verdict: Option<Verdict>,
+    /// The time that it has left, if it has a timeout.
+    pub(crate) expires_in: Option<Duration>,
 }
 
 /// Decodes the netlink attributes that list a rule's expressions.
@@ -102,8 +105,20 @@ impl SetElement {
         nest(kind, &[nest(LIST_ELEMENT, &[constant(ELEMENT_KEY, key)])])
     }
 
+    /// Like [`encode_key`](Self::encode_key), for an element that expires.
+    pub(super) fn encode_timed(kind: u16, key: &[u8], timeout: Duration) -> Bytes {
+        let millis = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX);
+        let parts = [
+            constant(ELEMENT_KEY, key),
+            attribute(ELEMENT_TIMEOUT, &millis.to_be_bytes()),
+        ];
+        nest(kind, &[nest(LIST_ELEMENT, &parts)])
+    }
+
     pub(super) fn parse(all: &[u8]) -> Self {
+        let millis = find(all, ELEMENT_EXPIRATION).and_then(|it| it.first_chunk());
         Self {
+            expires_in: millis.map(|it| Duration::from_millis(u64::from_be_bytes(*it))),
             key: value(all, ELEMENT_KEY).unwrap_or_default(),
             verdict: verdict(all, ELEMENT_DATA),
         }
@@ -277,6 +292,8 @@ const VERDICT_CODE: u16 = 1;
 const VERDICT_CHAIN: u16 = 2;
 const ELEMENT_KEY: u16 = 1;
 const ELEMENT_DATA: u16 = 2;
+const ELEMENT_TIMEOUT: u16 = 4;
+const ELEMENT_EXPIRATION: u16 = 5;
 /// `NFT_REG_*`.
 const VERDICT_REGISTER: u32 = 0;
 const REGISTER: u32 = 1;

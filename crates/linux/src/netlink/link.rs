@@ -62,6 +62,17 @@ impl Netlink {
         )
     }
 
+    /// Returns all links in the namespace with this id, without entering it.
+    pub fn links_in(&mut self, netns_id: i32) -> Result<Vec<Link>, LinkError> {
+        let mut message = query();
+        message.attributes.push(LinkAttribute::IfNetnsId(netns_id));
+        self.dump(
+            &RouteNetlinkMessage::GetLink(message),
+            "list links",
+            link_of,
+        )
+    }
+
     /// The link of that name, if there is one.
     pub fn link(&mut self, name: &str) -> Result<Option<Link>, LinkError> {
         check_name(name)?;
@@ -189,6 +200,17 @@ impl Netlink {
             InfoBridge::NfCallIp6Tables(true),
             "set nf_call_ip6tables of",
         )
+    }
+
+    /// Clears both of those options.
+    pub fn clear_netfilter_calls(&mut self, bridge: &Link) -> Result<(), LinkError> {
+        let options = [
+            InfoBridge::NfCallIpTables(false),
+            InfoBridge::NfCallIp6Tables(false),
+        ];
+        options
+            .into_iter()
+            .try_for_each(|it| self.set_bridge(bridge, it, "clear nf_call_iptables of"))
     }
 
     fn set_bridge(

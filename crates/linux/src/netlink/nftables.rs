@@ -4,6 +4,7 @@
 //! sets.
 
 use std::io;
+use std::time::Duration;
 
 use netlink_packet_core::{
     NLM_F_ACK, NLM_F_APPEND, NLM_F_CREATE, NLM_F_DUMP, NLM_F_DUMP_INTR, NLM_F_REQUEST, NLMSG_DONE,
@@ -108,6 +109,16 @@ impl<'t> Transaction<'t> {
             DELETE_ELEMENTS
         };
         self.push(kind, 0, vec![text(ELEMENTS_SET, set), list]);
+    }
+
+    /// Adds an element that expires. Kernels before 6.12 leave the timeout of an existing one as it is.
+    pub(crate) fn add_timed_element(&mut self, set: &str, key: &[u8], timeout: Duration) {
+        let list = SetElement::encode_timed(ELEMENTS_LIST, key, timeout);
+        self.push(
+            NEW_ELEMENTS,
+            NLM_F_CREATE,
+            vec![text(ELEMENTS_SET, set), list],
+        );
     }
 
     /// Adds a rule that accepts the packets that meet all `matches`. It goes before the rule with the handle `next`, or
