@@ -53,6 +53,9 @@ pub struct AttachRequest {
     /// If present, a Docker container's `/etc/hosts` is rewritten, with these further `NAME:ADDRESS` entries.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hosts: Option<Vec<String>>,
+    /// The options of network policy, such as `weft.ingress`. An interface keeps those that are not given again.
+    #[serde(default, skip_serializing_if = "std::collections::BTreeMap::is_empty")]
+    pub policy: std::collections::BTreeMap<String, String>,
 }
 
 /// A request to make another bridge part of the network, and its response.

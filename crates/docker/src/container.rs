@@ -3,10 +3,12 @@
 use std::collections::BTreeMap;
 
 use serde::Deserialize;
+use serde::de::IgnoredAny;
 
-use crate::PROGRAM;
 use crate::membership::{self, Exclusion};
 use crate::naming::{FOLLOWS_NAME_LABEL, Naming, SHORT_ID_CHARS};
+use crate::ports::{self, Binding, HostPort};
+use crate::{DIRECTORY, PROGRAM};
 
 /// A container with this label is in DNS only while its health check passes.
 pub const HEALTH_LABEL: &str = "weft.dns.require-healthy";
@@ -40,6 +42,16 @@ pub struct Container {
     pub is_healthy: Option<bool>,
     /// Whether its user has turned IPv6 off with `--sysctl`.
     pub disables_ipv6: bool,
+    /// Whether the proxy has created it. An image can have the wait program's entry point, but not its mount.
+    pub is_from_proxy: bool,
+    /// The id of its image.
+    pub image: String,
+    /// The ports that it publishes.
+    pub ports: Vec<Binding>,
+    /// Its `--dns` options.
+    pub dns_servers: Vec<String>,
+    /// The file that Docker Engine mounts as its `/etc/resolv.conf`.
+    pub resolv_conf_path: String,
     labels: BTreeMap<String, String>,
     network_mode: String,
     variables: Vec<String>,
@@ -58,6 +70,9 @@ pub struct Endpoint {
     /// The IPv4 address, which may be empty.
     #[serde(rename = "IPAddress")]
     pub address: String,
+    /// The options for the network's driver.
+    #[serde(rename = "DriverOpts")]
+    pub options: Option<BTreeMap<String, String>>,
     #[serde(rename = "Aliases")]
     aliases: Option<Vec<String>>,
 }
@@ -90,6 +105,8 @@ struct Described {
     host_config: HostConfig,
     hosts_path: Option<String>,
     hostname_path: Option<String>,
+    resolv_conf_path: Option<String>,
+    image: Option<String>,
     network_settings: Option<NetworkSettings>,
 }
 
@@ -109,6 +126,7 @@ struct Config {
     labels: Option<BTreeMap<String, String>>,
     env: Option<Vec<String>>,
     entrypoint: Option<Vec<String>>,
+    exposed_ports: Option<BTreeMap<String, IgnoredAny>>,
 }
 
 #[derive(Default, Deserialize)]
@@ -118,6 +136,10 @@ struct HostConfig {
     extra_hosts: Option<Vec<String>>,
     links: Option<Vec<String>>,
     sysctls: Option<BTreeMap<String, String>>,
+    binds: Option<Vec<String>>,
+    dns: Option<Vec<String>>,
+    port_bindings: Option<BTreeMap<String, Option<Vec<HostPort>>>>,
+    publish_all_ports: bool,
 }
 
 impl Container {
@@ -129,8 +151,22 @@ impl Container {
         let mut sysctls = told.host_config.sysctls.iter().flatten();
         let disables_ipv6 =
             sysctls.any(|(name, value)| name.ends_with("disable_ipv6") && value != "0");
+        let waits = entrypoint.first().is_some_and(|first| first == PROGRAM);
+        let mut binds = told.host_config.binds.iter().flatten();
+        let exposed = told
+            .config
+            .exposed_ports
+            .filter(|_| told.host_config.publish_all_ports);
         Ok(Self {
             disables_ipv6,
+            is_from_proxy: waits && binds.any(|it| it.contains(&format!(":{DIRECTORY}:ro"))),
+            image: told.image.unwrap_or_default(),
+            ports: ports::bindings(
+                told.host_config.port_bindings.unwrap_or_default(),
+                exposed.unwrap_or_default(),
+            ),
+            dns_servers: told.host_config.dns.unwrap_or_default(),
+            resolv_conf_path: told.resolv_conf_path.unwrap_or_default(),
             id: told.id,
             name: told.name.trim_start_matches('/').to_owned(),
             pid: Some(told.state.pid).filter(|pid| told.state.running && *pid != 0),
@@ -138,7 +174,7 @@ impl Container {
             domain: told.config.domainname,
             extra_hosts: told.host_config.extra_hosts.unwrap_or_default(),
             hosts_path: told.hosts_path.unwrap_or_default(),
-            waits: entrypoint.first().is_some_and(|first| first == PROGRAM),
+            waits,
             links: told.host_config.links.unwrap_or_default(),
             hostname_path: told.hostname_path.unwrap_or_default(),
             endpoints: networks.unwrap_or_default().into_values().collect(),
@@ -154,6 +190,16 @@ impl Container {
         self.variables
             .iter()
             .find_map(|text| text.strip_prefix(name))
+    }
+
+    /// Returns the value of a label.
+    pub fn label(&self, name: &str) -> Option<&str> {
+        self.labels.get(name).map(String::as_str)
+    }
+
+    /// Returns whether it gets no network from Docker Engine.
+    pub fn has_no_docker_network(&self) -> bool {
+        self.network_mode == "none"
     }
 
     /// Returns whether it uses the network namespace of the host or of another container.

@@ -19,6 +19,7 @@ pub mod membership;
 pub mod naming;
 pub mod network;
 pub mod object;
+pub mod ports;
 pub mod rewrite;
 
 /// The program that containers wait by, as containers see it.

@@ -97,6 +97,8 @@ pub struct Pod {
 pub struct PairUser {
     /// The container's id, under which the pair's DNS names are registered.
     pub container: String,
+    /// The container's name.
+    pub name: String,
     /// The address that has those names.
     pub address: IpAddr,
 }

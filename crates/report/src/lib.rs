@@ -11,6 +11,7 @@ pub mod hosts;
 pub mod loss;
 pub mod ping;
 pub mod policy;
+mod policy_containers;
 mod relays;
 pub mod status;
 pub mod table;

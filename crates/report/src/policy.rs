@@ -2,10 +2,14 @@
 
 use api::v1::policy::{End, Explanation, Finding, Pod, Status};
 
+use crate::policy_containers;
 use crate::table::table;
 
 /// Formats the summary of a node, and its pods as a table whose lines have at most `width_max` characters.
 pub fn status(status: &Status, width_max: usize) -> String {
+    if let Some(containers) = &status.containers {
+        return policy_containers::status(status, containers, width_max);
+    }
     let state = match (&status.error, status.current) {
         (Some(error), _) => format!("failing: {error}"),
         (None, true) => "enforcing".to_owned(),
@@ -89,8 +93,9 @@ pub fn explanation(explanation: &Explanation) -> String {
         from,
         to,
         current,
+        ..
     } = explanation;
-    let name = |end: &End| match (&end.pod, &end.node) {
+    let name = |end: &End| match (end.pod.as_ref().or(end.container.as_ref()), &end.node) {
         (Some(pod), _) => format!("{pod} ({})", end.address),
         (None, Some(node)) => format!("node {node} ({})", end.address),
         (None, None) => end.address.clone(),
@@ -102,6 +107,10 @@ pub fn explanation(explanation: &Explanation) -> String {
         (None, false) => ": blocked on all ports".to_owned(),
     };
     let mut lines = vec![format!("{} -> {}{verdict}", name(from), name(to))];
+    if explanation.of_containers {
+        lines.extend(policy_containers::reasons(explanation));
+        return lines.join("\n") + "\n";
+    }
     if from.address == to.address {
         lines.push("  no policy keeps a pod from reaching itself".to_owned());
     } else if *own_node {

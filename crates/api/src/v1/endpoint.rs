@@ -1,5 +1,8 @@
 //! The types of `/v1/endpoints`, through which container runtimes other than Docker manage their endpoints.
 
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
 use serde::{Deserialize, Serialize};
 
 /// The value of [`AddRequest::gateway`] that makes this host the gateway.
@@ -73,6 +76,33 @@ pub struct AddRequest {
     /// Whether to wait for each address without the limit of five seconds.
     #[serde(default)]
     pub wait: bool,
+    /// The options of network policy, such as `weft.ingress`.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub policy: BTreeMap<String, String>,
+    /// The ports to publish. A daemon without `--policy` only warns of them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub ports: Vec<PublishedPort>,
+}
+
+/// Ports of the host that lead to a container.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct PublishedPort {
+    /// `tcp`, `udp` or `sctp`.
+    pub protocol: String,
+    /// The host's address; all addresses of both families if absent.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub host_address: Option<IpAddr>,
+    /// The host's port, or 0 for any free one.
+    pub host_port: u16,
+    /// If present, the first free port from `host_port` up to this one is taken.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub host_port_max: Option<u16>,
+    /// The container's port.
+    pub port: u16,
+    /// How many ports follow on both sides.
+    #[serde(default)]
+    pub more: u16,
 }
 
 /// A Kubernetes pod.

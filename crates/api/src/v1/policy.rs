@@ -1,5 +1,7 @@
 //! The types of the routes under `/v1/policy`. Pods and policies are named `NAMESPACE/NAME`.
 
+use std::net::IpAddr;
+
 use serde::{Deserialize, Serialize};
 
 /// The route of [`Status`].
@@ -35,6 +37,56 @@ pub struct Status {
     pub pods: Vec<Pod>,
     /// The policies of those pods that allow nothing because they cannot be enforced.
     pub problems: Vec<Problem>,
+    /// The containers of this host, if it enforces their rules and not NetworkPolicies.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub containers: Option<Vec<Container>>,
+}
+
+/// The interface of a container on this host.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Container {
+    /// Its name.
+    pub name: String,
+    /// Its addresses.
+    pub addresses: Vec<String>,
+    /// Its ingress rules; absent if that direction is open.
+    pub ingress: Option<Vec<String>>,
+    /// The same for egress.
+    pub egress: Option<Vec<String>>,
+    /// Whether forbidden connections are only logged.
+    pub audit: bool,
+    /// Whether it may use other addresses than its own.
+    pub unbound: bool,
+    /// Its published ports, such as `8080->80/tcp`.
+    pub ports: Vec<String>,
+    /// How many addresses it has learned for its domain rules.
+    pub learned: usize,
+}
+
+/// Asks a host what the rules of one of its containers allow.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RulesQuestion {
+    /// The container's address.
+    pub address: IpAddr,
+    /// Whether the container is the one that connects.
+    pub egress: bool,
+    /// The other end: an address, or a domain name.
+    pub other: String,
+}
+
+/// The reply to a [`RulesQuestion`].
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RulesReply {
+    /// Whether the host enforces the rules of containers.
+    pub enforces: bool,
+    /// The container that has the address, if the host has one.
+    pub container: Option<Container>,
+    /// Whether the other end is the host itself.
+    pub own_host: bool,
+    /// The rules that name the other end.
+    pub matching: Vec<String>,
+    /// What those allow: IP protocol numbers, or 0 for all, each with its first and last port.
+    pub ports: Vec<(u8, u16, u16)>,
 }
 
 /// A pod of this node.
@@ -64,7 +116,7 @@ pub struct Problem {
 }
 
 /// What the policies say about one connection.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Explanation {
     /// The destination port, such as `80/TCP`, if one was given.
     pub port: Option<String>,
@@ -77,19 +129,31 @@ pub struct Explanation {
     pub from: End,
     /// The destination, with its ingress policies.
     pub to: End,
-    /// Whether the daemon's copy of the cluster is up to date.
+    /// Whether the daemon's copy of the cluster is up to date. For containers, whether the hosts of both ends have answered.
     pub current: bool,
+    /// Whether it is about the rules of containers, and not about NetworkPolicies.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub of_containers: bool,
+    /// What else the user should know.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub notes: Vec<String>,
 }
 
 /// One end of a connection.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct End {
     /// The pod, if the end is one.
     pub pod: Option<String>,
     /// The Node, if the end is one.
     #[serde(default)]
     pub node: Option<String>,
-    /// Its address.
+    /// The container, if the end is one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub container: Option<String>,
+    /// Whether what its policies forbid is only logged.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub audit: bool,
+    /// Its address, or the domain name that was asked about.
     pub address: String,
     /// The policies that isolate it.
     pub policies: Vec<Finding>,

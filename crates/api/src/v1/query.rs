@@ -58,6 +58,8 @@ pub enum Query {
     Summary,
     /// Which of its pods have these addresses. The reply is a list of [`PodAddress`].
     Pods(Vec<Ipv4Addr>),
+    /// What the rules of one of its containers allow. The reply is a [`RulesReply`](super::policy::RulesReply).
+    Rules(super::policy::RulesQuestion),
 }
 
 /// An address of a Kubernetes pod, with the names that its runtime gave.

@@ -31,6 +31,7 @@ pub struct Image {
     env: Option<Vec<String>>,
     working_dir: Option<String>,
     volumes: Option<Object>,
+    labels: Option<BTreeMap<String, String>>,
 }
 
 /// A rewritten request for a container that joins the network.
@@ -54,6 +55,11 @@ pub fn add_warning(response: &[u8], warning: String) -> Option<Vec<u8>> {
 }
 
 impl Image {
+    /// Returns the value of a label.
+    pub fn label(&self, name: &str) -> Option<&str> {
+        self.labels.as_ref()?.get(name).map(String::as_str)
+    }
+
     /// Parses Docker Engine's description of an image.
     pub fn parse(json: &[u8]) -> Result<Self, serde_json::Error> {
         #[derive(Deserialize)]
@@ -103,6 +109,36 @@ impl Creation {
             .chain(further)
             .map(str::to_owned)
             .collect())
+    }
+
+    /// Returns the labels that the request gives.
+    pub fn labels(&self) -> Result<BTreeMap<String, String>, WrongType> {
+        let labels = self.body.object("Labels")?;
+        let values = labels
+            .keys()
+            .map(|name| Ok((name.to_owned(), labels.text(name)?)));
+        values.collect()
+    }
+
+    /// Gives an empty value to those of these labels that the request lacks, so that the image's does not apply.
+    pub fn mask_labels<'a>(
+        &mut self,
+        names: impl IntoIterator<Item = &'a str>,
+    ) -> Result<(), WrongType> {
+        let mut labels = self.body.object("Labels")?;
+        for name in names {
+            if !labels.has(name) {
+                labels.set(name, &"");
+                self.body.set("Labels", &labels);
+            }
+        }
+        Ok(())
+    }
+
+    /// Takes the container off Docker's default bridge, so that it has only the interface that Weft attaches.
+    pub fn leave_docker_network(&mut self) {
+        self.host_config.set("NetworkMode", &"none");
+        self.body.set("NetworkingConfig", &Object::default());
     }
 
     /// Returns the containers of `--volumes-from`.

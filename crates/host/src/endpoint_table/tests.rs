@@ -70,6 +70,7 @@ fn random_event(dice: &mut Dice) -> TableEvent {
             id(owner),
             "0a1b".to_owned(),
             is_set.then(|| PairUser {
+                name: String::new(),
                 container: container.to_owned(),
                 address,
             }),

@@ -273,6 +273,18 @@ pub(super) fn policy(evidence: &Evidence, stretch: usize, side: usize) -> Option
     let policy = evidence.policy.as_ref()?;
     let (end, direction) = [(&policy.from, "egress"), (&policy.to, "ingress")][side];
     let step = |detail| Some(draft(stretch, "policy", &end.address, detail));
+    if end.container.is_some() && !policy.own_node {
+        let passes = end.audit || end.policies.iter().all(|it| it.allows);
+        let step = step(format!(
+            "{direction} is {}",
+            crate::policy_containers::side(end)
+        ))?;
+        return Some(if passes {
+            step.verified()
+        } else {
+            step.failing(None)
+        });
+    }
     let pod = end.pod.as_ref()?;
     if policy.own_node {
         return step(format!("no policy separates {pod} from its own node")).map(Draft::verified);
@@ -303,7 +315,13 @@ fn bridge(evidence: &Evidence, stretch: usize, end: usize, way: &str) -> Option<
     let host = host.as_ref()?;
     let mut sides = evidence.policy.iter().flat_map(|it| [&it.from, &it.to]);
     let guess = if evidence.port.is_none() && sides.any(|side| !side.policies.is_empty()) {
-        "a NetworkPolicy allows only certain ports, and so no ICMP; use --port".to_owned()
+        let is_of_containers = evidence.policy.as_ref().is_some_and(|it| it.of_containers);
+        let what = if is_of_containers {
+            "a container's rule"
+        } else {
+            "a NetworkPolicy"
+        };
+        format!("{what} allows only certain ports, and so no ICMP; use --port")
     } else if let Some(trouble) = troubles
         .iter()
         .find(|it| it.id.starts_with("firewall-") || it.id.starts_with("bridge-"))

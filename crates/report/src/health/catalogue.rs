@@ -143,10 +143,19 @@ catalogue! {
         "check that the runtime uses the directories given as --cni-bin-dir and --cni-conf-dir, and then delete the pod";
     /// The rules of network policy are not in the kernel as they should be.
     PolicyRulesFailed, "policy-rules-failed", Critical,
-        "fix the cause; until then this node refuses new pods that need these rules";
+        "fix the cause; until then this host refuses new pods and containers that need these rules";
     /// A NetworkPolicy cannot be enforced, so it allows nothing.
     PolicyNotEnforced, "policy-not-enforced", Warning,
         "correct the policy or make it smaller; until then it isolates its pods and allows nothing";
+    /// A container with rules has a way around them.
+    PolicyBypassed, "policy-bypassed", Warning,
+        "start the container again with Weft as its only network, and on a Docker network with the options of 'weft dns-args'";
+    /// A container has rules in a place where Weft does not read them.
+    PolicyLabelIgnored, "policy-label-ignored", Warning,
+        "the container is open; give the rules as options of its Weft network, or create it through Weft's proxy";
+    /// A host's containers can forge the addresses that rules rely on.
+    PolicyPeerUnbound, "policy-peer-unbound", Warning,
+        "launch Weft with --policy on that host, or run 'weft acknowledge policy-peer-unbound' if you trust its containers";
     /// Two hosts have different passphrases.
     PassphraseWrong, "passphrase-wrong", Warning,
         "if that host belongs to this network, give both the same passphrase; if it was expelled or is unknown, never give it the passphrase, but stop or block it, or run 'weft acknowledge passphrase-wrong'";
