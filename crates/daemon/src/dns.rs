@@ -11,6 +11,7 @@
 
 mod feed;
 mod listen_address;
+mod screen;
 mod server;
 mod streams;
 
@@ -33,6 +34,7 @@ use crate::base::random;
 use crate::base::task::{Task, Tasks};
 use crate::cluster::driver::NamesReader;
 use feed::Feed;
+pub(crate) use screen::{Release, Screen};
 
 /// The capacity of the queue of listener changes for the TCP task.
 const PLACES_MAX: usize = 2 * listen_address::EXPOSED_MAX + 8;
@@ -159,11 +161,14 @@ pub struct Dns {
     _streams: Arc<Task>,
 }
 
-/// Starts the server with the `known` names, unless DNS is disabled. Also returns the callback for name changes.
-pub fn start(
+/// The names that a server knows from the start, and its hook for network policy.
+type Initial = (Vec<ZoneChange>, Option<Arc<dyn Screen>>);
+
+/// Starts the server, unless DNS is disabled. Also returns the callback for name changes.
+pub(crate) fn start(
     options: Option<DnsOptions>,
     sockets: Option<Sockets>,
-    known: Vec<ZoneChange>,
+    initial: Initial,
     host: &HostOptions,
     tasks: &Tasks,
 ) -> anyhow::Result<(Option<Dns>, NamesReader)> {
@@ -175,7 +180,7 @@ pub fn start(
     let dns = Dns::start(
         options,
         sockets,
-        known,
+        initial,
         (bridges, host.families.prefix()),
         tasks,
     )?;
@@ -187,7 +192,7 @@ impl Dns {
     fn start(
         options: DnsOptions,
         sockets: Option<Sockets>,
-        known: Vec<ZoneChange>,
+        (known, screen): Initial,
         (bridges, ipv6_prefix): ([String; 2], Option<Ipv6Prefix>),
         tasks: &Tasks,
     ) -> anyhow::Result<Self> {
@@ -203,6 +208,7 @@ impl Dns {
             domain: options.domain.clone(),
             ttl_secs: options.ttl_secs,
             patience,
+            screen,
             seeds: [random::bytes()?, random::bytes()?],
         };
         let dns = Self {

@@ -1,5 +1,6 @@
 //! Network policy: keeps the rules of this host's endpoints in the kernel (docs/internals/network-policy.md). The
-//! endpoint table supplies the interfaces, and a runtime the pods, namespaces and policies.
+//! endpoint table supplies the interfaces, and a runtime the pods, namespaces and policies. Outside Kubernetes, `containers`
+//! does the same for the rules that containers state themselves.
 //!
 //! ```text
 //!  runtime ─► inbox ───────┐
@@ -10,9 +11,11 @@
 
 mod admit;
 mod blocked;
+mod containers;
 mod enforcer;
 pub(crate) mod inbox;
 mod lookup;
+mod packet_log;
 pub(crate) mod routes;
 mod saved;
 
@@ -36,6 +39,7 @@ use crate::base::task::{self, Task, Tasks};
 use crate::cluster::driver::Handle;
 use crate::endpoint::Endpoints;
 use crate::status::model::PolicyCounters;
+pub(crate) use containers::ContainerPolicy;
 use enforcer::{Enforcer, View};
 use inbox::{Inbox, Mail};
 use saved::Saved;
@@ -93,9 +97,13 @@ impl Policies {
         tasks: &Tasks,
     ) -> [Task; 3] {
         let own = || Arc::clone(self);
+        let reporter = own();
         [
             tasks.keep("network policy", own().enforce(endpoints)),
-            tasks.spawn("blocked connections", own().report_blocked()),
+            tasks.spawn(
+                "blocked connections",
+                packet_log::listen(move |blocked| reporter.report(&blocked)),
+            ),
             tasks.spawn("looking up pods", own().look_up(driver)),
         ]
     }

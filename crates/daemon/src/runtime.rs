@@ -14,6 +14,7 @@ use crate::base::config::Config;
 use crate::base::task::{Task, Tasks};
 use crate::endpoint::{Admission, Runtime};
 use crate::host::BridgeSource;
+use crate::policy::ContainerPolicy;
 use crate::status::model::RuntimeSource;
 pub(crate) use context::Context;
 use docker::DockerRuntime;
@@ -23,6 +24,8 @@ use kubernetes::Kubernetes;
 pub(crate) struct Runtimes {
     docker: Option<DockerRuntime>,
     pub(crate) kubernetes: Option<Arc<Kubernetes>>,
+    /// The enforcement of the rules that their containers have, outside Kubernetes. It is set once the state is open.
+    pub(crate) policy: Option<Arc<ContainerPolicy>>,
 }
 
 impl Runtimes {
@@ -31,6 +34,7 @@ impl Runtimes {
         Ok(Self {
             docker: DockerRuntime::new(config, tasks)?,
             kubernetes: Kubernetes::new(config)?,
+            policy: None,
         })
     }
 
@@ -50,9 +54,12 @@ impl Runtimes {
             .collect()
     }
 
-    /// Returns who loads the rules of new pods, if NetworkPolicies are enforced.
+    /// Returns who loads the rules of new containers and pods, if network policy is enforced.
     pub(crate) fn for_admission(&self) -> Option<Arc<dyn Admission>> {
-        Some(self.kubernetes.as_ref()?.policies()?.clone())
+        match &self.policy {
+            Some(policy) => policy.for_admission(),
+            None => Some(self.kubernetes.as_ref()?.policies()?.clone()),
+        }
     }
 
     /// Returns the runtimes that have bridges of their own.
@@ -73,6 +80,7 @@ impl Runtimes {
             .iter()
             .map(DockerRuntime::for_status)
             .chain(kubernetes)
+            .chain(self.policy.iter().map(ContainerPolicy::for_status))
             .collect()
     }
 
@@ -83,7 +91,7 @@ impl Runtimes {
             .as_ref()
             .and_then(|it| it.policies().cloned());
         DockerRuntime::routes(self.docker.as_ref())
-            .merge(crate::policy::routes::routes(policies))
+            .merge(crate::policy::routes::routes(policies, self.policy.clone()))
             .merge(
                 self.kubernetes
                     .as_ref()
@@ -95,6 +103,10 @@ impl Runtimes {
     /// Starts serving, for as long as the returned tasks live.
     pub(crate) async fn start(self, context: &Context) -> anyhow::Result<Vec<Task>> {
         let mut tasks = Vec::from_iter(self.kubernetes.iter().flat_map(|it| it.start(context)));
+        if let Some(policy) = &self.policy {
+            let services = (context.endpoints.clone(), context.dns.clone());
+            tasks.extend(policy.start(services, context.driver.clone(), &context.tasks));
+        }
         if let Some(docker) = self.docker {
             tasks.extend(docker.start(context).await?);
         }

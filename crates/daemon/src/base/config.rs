@@ -296,6 +296,8 @@ pub struct HostOptions {
     pub mac_table_size: Option<u32>,
     /// Whether connections to published ports keep their client's address.
     pub keeps_clients: bool,
+    /// Whether the rules of containers are enforced.
+    pub enforces_policy: bool,
     /// Whether kernel WireGuard is used if it is available.
     pub kernel_wireguard: bool,
     /// The number of queues of the data plane's port. Each has its own threads.

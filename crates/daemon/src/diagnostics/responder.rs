@@ -152,6 +152,7 @@ impl Responder {
                     .ok(),
             ),
             Query::Pods(addresses) => serde_json::to_value(self.status.pods_at(&addresses)?),
+            Query::Rules(question) => serde_json::to_value(self.status.rules_of(&question).await),
             Query::Absence(notice) => {
                 self.merge_absence(&notice);
                 return Some(true.into());

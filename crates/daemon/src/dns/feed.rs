@@ -33,6 +33,8 @@ pub(super) enum News {
     },
     /// A TCP exchange with an upstream resolver ended.
     Exchanged(ExchangeId, Option<Vec<u8>>),
+    /// Network policy has decided whether the response that waits under this number may be sent.
+    Released(u64, bool),
 }
 
 /// The pending messages. Changes are bounded by the number of live names; queries and exchanges are limited by their

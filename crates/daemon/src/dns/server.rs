@@ -15,6 +15,7 @@ use std::time::{Duration, Instant};
 use linux::cmsg::UdpPeer;
 use linux::datagrams::{RecvBatch, SendBatch, ServerSocket};
 use names::answer::{QueryAction, Responder};
+use names::screen::{no_such_name, server_failure};
 use names::upstream::{DnsClient, DnsForwarder, ForwarderOutput, ServerHealth, UpstreamSocketId};
 use names::zone::Zone;
 use names::{Hostname, Transport, ZoneChange};
@@ -23,6 +24,7 @@ use rustix::net::{AddressFamily, SocketFlags, SocketType, connect, socket_with};
 use tokio::sync::{mpsc, oneshot};
 
 use super::feed::{Feed, News};
+use super::screen::Screen;
 use super::streams::Exchange;
 use super::{Dns, Shared, Tally, change_shown};
 use crate::base::clock;
@@ -46,6 +48,7 @@ pub(super) struct Config {
     pub(super) domain: Hostname,
     pub(super) ttl_secs: u32,
     pub(super) patience: Duration,
+    pub(super) screen: Option<Arc<dyn Screen>>,
     pub(super) seeds: [[u8; 32]; 2],
 }
 
@@ -54,8 +57,8 @@ pub(super) struct Config {
 enum ReplyTo {
     /// A UDP client, and the listening socket to reply from.
     Datagram { place: u64, to: UdpPeer },
-    /// The TCP client that waits under this ID.
-    Stream(u64),
+    /// The TCP client that waits under this ID, and its address.
+    Stream(u64, IpAddr),
 }
 
 /// A listening UDP socket.
@@ -107,6 +110,10 @@ struct Server {
     /// The TCP clients that wait for an upstream response.
     streams: HashMap<u64, oneshot::Sender<Vec<u8>>>,
     streams_seen: u64,
+    screen: Option<Arc<dyn Screen>>,
+    /// The responses that wait for network policy, which limits their number.
+    held: HashMap<u64, (ReplyTo, Vec<u8>)>,
+    held_seen: u64,
     inbox: RecvBatch,
     /// The queries of the current batch to forward: the index of each, and its client's response size limit.
     forwarded: Vec<(usize, usize)>,
@@ -136,6 +143,7 @@ pub(super) fn start(
             domain,
             ttl_secs,
             patience,
+            screen,
             seeds: [answers, questions],
         } = config;
         let server = Server {
@@ -154,6 +162,9 @@ pub(super) fn start(
             ports: HashMap::new(),
             streams: HashMap::new(),
             streams_seen: 0,
+            screen,
+            held: HashMap::new(),
+            held_seen: 0,
             inbox: RecvBatch::new(BATCH, QUESTION_BYTES_MAX),
             forwarded: Vec::new(),
             heard: RecvBatch::new(ANSWERS, usize::from(u16::MAX)),
@@ -243,6 +254,18 @@ impl Server {
                     let answer = answer.as_deref();
                     self.upstream.handle_tcp_response(exchange, answer, now);
                 }
+                News::Released(number, may_pass) => {
+                    if let Some((to, response)) = self.held.remove(&number) {
+                        self.reply(
+                            to,
+                            if may_pass {
+                                response
+                            } else {
+                                server_failure(&response)
+                            },
+                        );
+                    }
+                }
             }
         }
     }
@@ -275,6 +298,7 @@ impl Server {
             forwarded,
             upstream,
             tally,
+            screen,
             ..
         } = self;
         let Some(place) = places.iter_mut().find(|place| place.number == number) else {
@@ -291,6 +315,11 @@ impl Server {
             };
             match answerer.answer(zone, message, Transport::Datagram) {
                 QueryAction::Reply(reply) => place.outbox.push(from, reply),
+                QueryAction::Forward { .. }
+                    if is_refused(screen.as_deref(), from.address.ip(), message) =>
+                {
+                    place.outbox.push(from, &no_such_name(message));
+                }
                 QueryAction::Forward { limit } => forwarded.push((at, limit)),
                 QueryAction::Ignore => {}
             }
@@ -326,6 +355,10 @@ impl Server {
                 // The client may have disconnected.
                 let _ = reply.send(answer.to_vec());
             }
+            QueryAction::Forward { .. } if is_refused(self.screen.as_deref(), from, message) => {
+                // The client may have disconnected.
+                let _ = reply.send(no_such_name(message));
+            }
             QueryAction::Forward { limit } => {
                 self.streams_seen += 1;
                 self.streams.insert(self.streams_seen, reply);
@@ -333,7 +366,7 @@ impl Server {
                     address: from,
                     transport: Transport::Stream,
                     limit,
-                    reply_to: ReplyTo::Stream(self.streams_seen),
+                    reply_to: ReplyTo::Stream(self.streams_seen, from),
                 };
                 self.upstream.handle_query(asker, message, now);
             }
@@ -413,7 +446,7 @@ impl Server {
                     self.upstream.handle_tcp_response(id, None, now);
                 }
             }
-            ForwarderOutput::Reply { to, message } => self.reply(to, message),
+            ForwarderOutput::Reply { to, message } => self.relay(to, message),
             ForwarderOutput::ConditionChanged { server, condition } => {
                 notice(server, condition);
                 self.show_upstream();
@@ -452,6 +485,25 @@ impl Server {
         Ok(socket)
     }
 
+    /// Sends an upstream resolver's response, after network policy has allowed the addresses in it.
+    fn relay(&mut self, to: ReplyTo, response: Vec<u8>) {
+        let client = match &to {
+            ReplyTo::Datagram { to, .. } => to.address.ip(),
+            ReplyTo::Stream(_, client) => *client,
+        };
+        let Some(screen) = &self.screen else {
+            return self.reply(to, response);
+        };
+        let Some(resolved) = screen.to_learn(client, &response) else {
+            return self.reply(to, response);
+        };
+        self.held_seen += 1;
+        let (feed, number) = (Arc::clone(&self.feed), self.held_seen);
+        self.held.insert(number, (to, response));
+        let release = move |may_pass| feed.tell_news(News::Released(number, may_pass));
+        screen.learn(client, resolved, Box::new(release));
+    }
+
     fn reply(&mut self, to: ReplyTo, message: Vec<u8>) {
         match to {
             ReplyTo::Datagram { place: number, to } => {
@@ -460,7 +512,7 @@ impl Server {
                     place.outbox.push(to, &message);
                 }
             }
-            ReplyTo::Stream(number) => {
+            ReplyTo::Stream(number, _) => {
                 if let Some(reply) = self.streams.remove(&number) {
                     // The client may have disconnected.
                     let _ = reply.send(message);
@@ -491,6 +543,10 @@ impl Place {
             tracing::debug!(%error, "an answer was not sent");
         }
     }
+}
+
+fn is_refused(screen: Option<&dyn Screen>, client: IpAddr, query: &[u8]) -> bool {
+    screen.is_some_and(|it| !it.forwards(client, query))
 }
 
 fn notice(server: SocketAddr, condition: ServerHealth) {

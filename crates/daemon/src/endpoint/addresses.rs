@@ -89,6 +89,12 @@ pub(crate) enum AddressError {
     /// Address allocation is off.
     #[error("IP address allocation must be enabled to use 'net:'")]
     NotEnabled,
+    /// The options of network policy are invalid, or this host does not enforce them.
+    #[error("{0}")]
+    InvalidPolicy(String),
+    /// Network policy has refused the interface.
+    #[error("{0}")]
+    NotAdmitted(String),
     /// An operation on this host failed.
     #[error(transparent)]
     Host(#[from] HostError),
@@ -104,7 +110,12 @@ impl AddressError {
             Self::Refused(refusal) | Self::PeersMissing(refusal, _) => Some(refusal.code()),
             Self::Cancelled => Some(Refusal::Cancelled.code()),
             Self::NotEnabled => Some(Refusal::Disabled.code()),
-            Self::Busy | Self::OtherPrefix { .. } | Self::Host(_) | Self::Stopped(_) => None,
+            Self::Busy
+            | Self::OtherPrefix { .. }
+            | Self::InvalidPolicy(_)
+            | Self::NotAdmitted(_)
+            | Self::Host(_)
+            | Self::Stopped(_) => None,
         }
     }
 }

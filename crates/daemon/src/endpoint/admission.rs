@@ -1,15 +1,33 @@
 //! The hook by which network policy accepts or refuses a new interface, whichever runtime asked for it.
 
 use std::pin::Pin;
+use std::sync::Arc;
 
+use api::v1::endpoint::PublishedPort;
 use host::{EndpointId, Pod};
-use wire::Cidr;
+use policy::containers::Keys;
 use wire::ethernet::MacAddr;
+use wire::{Cidr, Ipv4Cidr};
+
+use super::addresses::AddressError;
 
 /// A pending decision, or the reason for a refusal.
 pub(crate) type Admitted<'a> = Pin<Box<dyn Future<Output = Result<(), String>> + Send + 'a>>;
 
-/// An interface that was just set up, with the values that Weft gave it. Its container may have changed them since.
+/// Why a host refuses the options of network policy.
+const POLICY_OFF: &str = "the container has options of network policy, which this host does not enforce: launch Weft with \
+     --policy, or on Kubernetes use a NetworkPolicy";
+
+/// What a container asks of network policy.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Confinement {
+    /// Its options, such as `weft.ingress`.
+    pub(crate) keys: Keys,
+    /// The ports to publish.
+    pub(crate) ports: Vec<PublishedPort>,
+}
+
+/// An interface that is about to get addresses, with the values that Weft gives it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Candidate {
     pub(crate) id: EndpointId,
@@ -18,10 +36,64 @@ pub(crate) struct Candidate {
     pub(crate) port: String,
     pub(crate) mac: MacAddr,
     pub(crate) addresses: Vec<Cidr>,
+    /// Whether it has no address so far.
+    pub(crate) is_new: bool,
+    pub(crate) confinement: Confinement,
+    /// Whether it gets this host as its default gateway.
+    pub(crate) has_default_route: bool,
 }
 
-/// Loads the rules of a new interface. Its runtime gets no answer before that, and the interface is removed after a refusal.
+/// Loads the rules of a new interface. The interface stays down until then, and is removed after a refusal.
 pub(crate) trait Admission: Send + Sync {
     /// Returns once the rules for this interface, if it needs any, are in the kernel.
     fn admit(&self, candidate: Candidate) -> Admitted<'_>;
+
+    /// Returns whether it enforces the options of containers, and not NetworkPolicies.
+    fn is_for_containers(&self) -> bool {
+        false
+    }
+
+    /// Returns the addresses of the container at a bridge port, if it has rules.
+    fn isolated_addresses(&self, _port: &str) -> Option<Vec<Ipv4Cidr>> {
+        None
+    }
+
+    /// Checks the options of a container, and returns whether they restrict a direction.
+    fn check(&self, _keys: &Keys) -> Result<bool, String> {
+        Err(POLICY_OFF.to_owned())
+    }
+}
+
+/// The [`Admission`] of this daemon, if it has one; cheap to clone.
+#[derive(Clone, Default)]
+pub(super) struct Gate(pub(super) Option<Arc<dyn Admission>>);
+
+impl Gate {
+    /// Returns whether the options of containers are enforced.
+    pub(super) fn is_for_containers(&self) -> bool {
+        self.0.as_ref().is_some_and(|it| it.is_for_containers())
+    }
+
+    /// Like [`Admission::check`]. No options are always valid.
+    pub(super) fn check(&self, keys: &Keys) -> Result<bool, AddressError> {
+        match &self.0 {
+            _ if keys.is_empty() => Ok(false),
+            Some(admission) => admission.check(keys),
+            None => Err(POLICY_OFF.to_owned()),
+        }
+        .map_err(AddressError::InvalidPolicy)
+    }
+
+    /// Like [`Admission::admit`], and logs a refusal.
+    pub(super) async fn admit(&self, candidate: Candidate) -> Result<(), AddressError> {
+        let Some(admission) = &self.0 else {
+            return Ok(());
+        };
+        let pod = candidate.pod.clone();
+        admission.admit(candidate).await.map_err(|why| {
+            let (namespace, pod) = pod.map(|pod| (pod.namespace, pod.name)).unzip();
+            tracing::warn!(namespace, pod, "{why}");
+            AddressError::NotAdmitted(why)
+        })
+    }
 }

@@ -13,8 +13,10 @@ use wire::ethernet::MacAddr;
 use wire::{Cidr, Ipv4Cidr};
 
 use super::addresses::AddressError;
+use super::admission::{Candidate, Confinement};
 use super::names::{Adding, NameOwner};
 use super::operation::Operation;
+use super::record::Record;
 use super::request::Interface;
 use super::reservations::{PairError, new_id};
 use super::routing::Routing;
@@ -26,13 +28,21 @@ use crate::base::task;
 use crate::host::HostError;
 
 impl Endpoints {
-    /// Creates a pair and returns its MAC address. `is_reserved` says whether its address comes from Weft's allocator.
+    /// Creates a pair and returns its MAC address. `is_reserved` says whether its address comes from Weft's allocator. The
+    /// ports are published only for a container with rules. The runtime gives any other a second interface for them.
     pub(crate) async fn create_pair(
         &self,
         pair: &str,
         (cidr, is_reserved): (Option<Ipv4Cidr>, bool),
         mac: Option<MacAddr>,
+        mut confinement: Confinement,
     ) -> Result<MacAddr, PairError> {
+        let has_rules = self.check_policy(&confinement.keys)?;
+        if has_rules {
+            self.route_pair(cidr, is_reserved).await?;
+        } else {
+            confinement.ports.clear();
+        }
         let id = match cidr.filter(|_| is_reserved) {
             Some(cidr) => self.reservation_for_pair(cidr).await?,
             None => new_id()?,
@@ -42,11 +52,69 @@ impl Endpoints {
             cidr,
             mac,
         };
-        let mut created = self.workers.run(&id, create).await?;
-        created.cidrs.extend(cidr);
-        let undo = Operation::DeletePair(pair.to_owned());
-        self.admit(&id, None, &created, undo).await?;
-        Ok(created.interface.ok_or(AttachError::LinkNotFound)?.mac)
+        let created = self.workers.run(&id, create).await?;
+        let interface = created.interface.ok_or(AttachError::LinkNotFound)?;
+        let candidate = Candidate {
+            id: id.clone(),
+            pod: None,
+            port: interface.host_name,
+            mac: interface.mac,
+            addresses: cidr.into_iter().map(Cidr::from).collect(),
+            is_new: true,
+            confinement,
+            has_default_route: has_rules,
+        };
+        if let Err(refusal) = self.steps.gate.admit(candidate).await {
+            self.workers
+                .run(&id, Operation::DeletePair(pair.to_owned()))
+                .await?;
+            return Err(refusal.into());
+        }
+        Ok(interface.mac)
+    }
+
+    /// Returns the gateways of a pair, which has some only if its container has rules.
+    pub(crate) async fn routing_of_pair(
+        &self,
+        pair: &LibnetworkVeth,
+    ) -> Result<Routing, AddressError> {
+        let admission = self.steps.gate.0.as_ref();
+        match admission.and_then(|it| it.isolated_addresses(pair.port_name())) {
+            Some(addresses) => self.route_pair(addresses.first().copied(), false).await,
+            None => Ok(Routing::default()),
+        }
+    }
+
+    /// Makes this host the gateway of a pair. Beside another allocator, Weft cannot choose an address for that.
+    async fn route_pair(
+        &self,
+        cidr: Option<Ipv4Cidr>,
+        is_reserved: bool,
+    ) -> Result<Routing, AddressError> {
+        let (record, allocated) = (Record::through_host(), cidr.as_slice());
+        let addresses = self.families().available().addresses(allocated);
+        let (_, exposed) = self.bridge().await?;
+        if is_reserved
+            || Routing::new(&record, &addresses, &exposed)
+                .gateway
+                .is_some()
+        {
+            let (routing, warnings) = self
+                .steps
+                .prepare_routing(&record, allocated, &addresses)
+                .await?;
+            warnings
+                .iter()
+                .for_each(|warning| tracing::warn!("{warning}"));
+            if routing.gateway.is_some() {
+                return Ok(routing);
+            }
+        }
+        Err(AddressError::InvalidPolicy(
+            "a container with rules needs this host as its gateway: give the host an address in the network's subnet with \
+             'weft expose ADDRESS'"
+                .to_owned(),
+        ))
     }
 
     /// Records that the runtime gives a pair's container a route for multicast.

@@ -1,8 +1,9 @@
-//! What network policy reads from the endpoint table: the pods' interfaces, and which of them have ended.
+//! What network policy reads from the endpoint table: the interfaces of pods and containers, and which of them have ended.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
-use host::{CNI, EndpointId};
+use host::{CNI, EndpointId, Entry};
 use linux::port_monitor::Reading;
 use policy::{Interface, PodName};
 
@@ -36,6 +37,18 @@ impl Endpoints {
                 (entry.pod.is_some() || is_from_weave).then(|| (id.to_string(), interface))
             });
             interfaces.collect()
+        }))
+    }
+
+    /// Returns all entries, with their ports as the kernel has them now, unless those cannot be read. Blocks.
+    pub(crate) fn entries(&self) -> Option<BTreeMap<EndpointId, Arc<Entry>>> {
+        let table = &self.steps.table;
+        table.sync(Reading::Cheap).ok()?;
+        Some(table.read(|table| {
+            table
+                .entries()
+                .map(|it| (it.id.clone(), Arc::clone(it)))
+                .collect()
         }))
     }
 

@@ -19,6 +19,19 @@ pub(crate) struct Record {
 }
 
 impl Record {
+    /// Returns the routing of a container that has rules but no record. A default route that it has already stays in force.
+    pub(super) fn through_host() -> Self {
+        Self {
+            gateway: Some(Gateway::Host),
+            routes: vec![Route {
+                destination: "0.0.0.0/0".to_owned(),
+                metric: Some(200),
+                ..Route::default()
+            }],
+            ..Self::default()
+        }
+    }
+
     /// Returns the pod as the table has it.
     pub(super) fn pod(&self) -> Option<host::Pod> {
         self.pod.clone().map(|pod| host::Pod {

@@ -1,6 +1,6 @@
 //! The requests and results of the endpoint service.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
@@ -11,6 +11,7 @@ use wire::ethernet::MacAddr;
 use wire::{Cidr, Ipv4Cidr};
 
 use super::addresses::Wanted;
+use super::admission::Confinement;
 use super::record::{Gateway, Record};
 use super::routing::Routing;
 use super::runtime::{Container, OwnNames};
@@ -48,6 +49,8 @@ pub(crate) struct Target {
     pub(crate) names: Option<OwnNames>,
     /// See [`Inspected::enables_ipv6`](super::Inspected::enables_ipv6).
     pub(crate) enables_ipv6: bool,
+    /// What the container's configuration asks of network policy, whoever attaches it.
+    pub(crate) confinement: Confinement,
 }
 
 impl Target {
@@ -59,6 +62,7 @@ impl Target {
             interface: DEFAULT_INTERFACE.to_owned(),
             names: None,
             enables_ipv6: false,
+            confinement: Confinement::default(),
         }
     }
 }
@@ -82,6 +86,8 @@ pub(crate) struct Request {
     pub(crate) hairpin: bool,
     /// What is stored for an endpoint with a `ManagedId`.
     pub(crate) record: Option<Record>,
+    /// What it asks of network policy.
+    pub(crate) confinement: Confinement,
 }
 
 impl Request {
@@ -97,14 +103,18 @@ impl Request {
             mtu_bytes: None,
             hairpin: true,
             record: None,
+            confinement: Confinement {
+                keys: BTreeMap::new(),
+                ports: Vec::new(),
+            },
         }
     }
 
     /// Returns which free address is allocated. Runtimes replace containers quickly, and others may still send to the old
     /// one, so their addresses rest.
-    pub(super) fn order(&self) -> Order {
+    pub(super) fn order(&self, otherwise: Order) -> Order {
         let Some(record) = &self.record else {
-            return Order::Lowest;
+            return otherwise;
         };
         let except = match record.gateway {
             Some(Gateway::Address(address)) => Some(address),

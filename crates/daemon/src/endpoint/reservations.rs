@@ -40,7 +40,7 @@ impl Endpoints {
                 self.ask(Allocate {
                     ident: id.to_string(),
                     subnet,
-                    order: ipam::Order::Lowest,
+                    order: self.steps.default_order(),
                     is_container: true,
                     wait: WaitPolicy::Short,
                 })

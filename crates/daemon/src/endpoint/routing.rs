@@ -77,6 +77,16 @@ impl Routing {
         self
     }
 
+    /// Returns whether it has a default route through its gateway.
+    pub(super) fn has_default_route(&self) -> bool {
+        let mut routes = self.routes.iter();
+        routes.any(|it| {
+            it.destination.prefix_len() == 0
+                && it.gateway.is_some()
+                && it.gateway == self.gateway.map(IpAddr::V4)
+        })
+    }
+
     /// Drops what belongs to a family that an interface with these addresses lacks.
     pub(super) fn keep_families_of(&mut self, addresses: &[Cidr]) {
         let has_ipv6 = addresses.iter().any(Cidr::is_ipv6);

@@ -8,6 +8,8 @@ use std::time::Duration;
 
 use host::{DOCKER, EndpointId, InvalidId, ManagedId};
 
+use super::admission::Confinement;
+
 /// A pending answer of a runtime.
 pub(crate) type Answer<'a, T> = Pin<Box<dyn Future<Output = Result<T, RuntimeError>> + Send + 'a>>;
 
@@ -65,6 +67,8 @@ pub(crate) struct Inspected {
     pub(crate) names: OwnNames,
     /// Whether IPv6 is to be turned on for its interface, because its runtime turns it off unasked.
     pub(crate) enables_ipv6: bool,
+    /// What its configuration asks of network policy.
+    pub(crate) confinement: Confinement,
 }
 
 /// The DNS names that a container has by its configuration, as opposed to those from `dns-add`.

@@ -87,6 +87,7 @@ impl OpenSandbox {
             interface,
             names,
             enables_ipv6,
+            confinement: _,
         } = target;
         let requested = container
             .as_ref()
@@ -182,6 +183,7 @@ mod tests {
     fn the_namespace_of_the_daemon_itself_is_not_entered() {
         let veths = Veths {
             bridge: "no-such-bridge".to_owned(),
+            pins_macs: false,
             containers: linux::sandbox_reconcile::Containers::default(),
         };
         let own = Target::bare(Sandbox::Process(std::process::id()));

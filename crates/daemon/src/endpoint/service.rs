@@ -5,18 +5,18 @@ use std::net::Ipv4Addr;
 use std::os::fd::AsFd;
 use std::sync::Arc;
 
-use host::{EndpointId, IfaliasTag, Placement, Pod};
+use host::{EndpointId, IfaliasTag, Placement};
 use ipam::{Ask, Refusal, WaitPolicy};
 use linux::netlink::Netlink;
+use policy::containers::Keys;
 use wire::Cidr;
 
 use super::addresses::{AddressError, Wanted};
-use super::admission::{Admission, Candidate};
+use super::admission::{Admission, Gate};
 use super::expiry;
 use super::gc::GarbageCollector;
 use super::gc_handle::GcHandle;
 use super::operation::Operation;
-use super::record::Record;
 use super::refresh::{Refresh, interface_of};
 use super::request::{Endpoint, EndpointResult, Request, Sandbox, Target};
 use super::restore::{Adopted, Restorer};
@@ -41,7 +41,6 @@ const RETRIES_MAX: usize = 3;
 pub(crate) struct Endpoints {
     pub(super) steps: Steps,
     pub(super) workers: Workers,
-    admission: Option<Arc<dyn Admission>>,
     pub(super) runtimes: Runtimes,
 }
 
@@ -52,8 +51,6 @@ pub(crate) enum EndpointError {
     Target(#[from] TargetError),
     #[error(transparent)]
     Address(#[from] AddressError),
-    #[error("{prefix}: {0}", prefix = api::v1::policy::NOT_ADMITTED)]
-    NotAdmitted(String),
 }
 
 /// The endpoint that a target means, whether or not it exists.
@@ -78,7 +75,14 @@ impl Endpoints {
     ) -> (Self, GarbageCollector) {
         let (gc, reports) = GcHandle::new();
         let plugged = host.plugged();
-        let steps = Steps::new(driver, host, (dns.is_some(), dns), store, gc);
+        let steps = Steps::new(
+            driver,
+            host,
+            (dns.is_some(), dns),
+            store,
+            gc,
+            Gate(admission),
+        );
         let workers = Workers::new(steps.clone(), tasks.clone());
         let collector = GarbageCollector {
             steps: steps.clone(),
@@ -89,7 +93,6 @@ impl Endpoints {
         let service = Self {
             steps,
             workers,
-            admission,
             runtimes: Runtimes(runtimes.into()),
         };
         (service, collector)
@@ -203,56 +206,32 @@ impl Endpoints {
     pub(crate) async fn add(
         &self,
         target: &Target,
-        request: Request,
+        mut request: Request,
     ) -> Result<EndpointResult, EndpointError> {
+        let given = std::mem::replace(&mut request.confinement, target.confinement.clone());
+        request.confinement.keys.extend(given.keys);
+        request.confinement.ports.extend(given.ports);
+        self.check_policy(&request.confinement.keys)?;
         let mut retries = 0..RETRIES_MAX;
         loop {
             let sandbox = self.enter(target).await?;
             let id = sandbox.tag.id();
             let attach = Operation::Attach(Arc::clone(&sandbox), request.clone());
-            let added = match self.run(&id, attach).await {
-                Err(AddressError::Host(error)) if error.is_taken() && retries.next().is_some() => {
-                    continue;
-                }
-                result => result?,
-            };
-            let undo = match id.managed() {
-                Some(_) => Operation::Delete,
-                None => Operation::Detach(
-                    sandbox,
-                    added.cidrs.iter().copied().map(Wanted::Exactly).collect(),
-                ),
-            };
-            let pod = request.record.as_ref().and_then(Record::pod);
-            return self.admit(&id, pod, &added, undo).await.map(|()| added);
+            match self.run(&id, attach).await {
+                Err(AddressError::Host(error)) if error.is_taken() && retries.next().is_some() => {}
+                result => return Ok(result?),
+            }
         }
     }
 
-    /// Has the rules of a new interface loaded. After a refusal, the endpoint's worker runs `undo`.
-    pub(super) async fn admit(
-        &self,
-        id: &EndpointId,
-        pod: Option<Pod>,
-        added: &EndpointResult,
-        undo: Operation,
-    ) -> Result<(), EndpointError> {
-        let (Some(admission), Some(interface)) = (&self.admission, &added.interface) else {
-            return Ok(());
-        };
-        let candidate = Candidate {
-            id: id.clone(),
-            pod: pod.clone(),
-            port: interface.host_name.clone(),
-            mac: interface.mac,
-            addresses: added.cidrs.iter().copied().map(Cidr::from).collect(),
-        };
-        let Err(why) = admission.admit(candidate).await else {
-            return Ok(());
-        };
-        let (namespace, pod) = pod.map(|pod| (pod.namespace, pod.name)).unzip();
-        tracing::warn!(namespace, pod, "{}: {why}", api::v1::policy::NOT_ADMITTED);
-        self.workers.run(id, undo).await?;
-        Err(EndpointError::NotAdmitted(why))
+    /// Checks the options of network policy for a container, and returns whether they restrict a direction.
+    pub(crate) fn check_policy(&self, keys: &Keys) -> Result<bool, AddressError> {
+        self.steps.gate.check(keys)
+    }
+
+    /// Returns whether the options of network policy are enforced.
+    pub(crate) fn enforces_policy(&self) -> bool {
+        self.steps.gate.is_for_containers()
     }
 
     /// Allocates addresses for a later [`add`](Self::add). Until then the interface exists but is down.
@@ -439,6 +418,7 @@ impl Endpoints {
         Ok(Target {
             names: Some(found.names),
             enables_ipv6: found.enables_ipv6,
+            confinement: found.confinement,
             container: Some(found.container),
             ..Target::bare(Sandbox::Process(pid))
         })
@@ -511,7 +491,7 @@ impl Endpoints {
 }
 
 /// Names a container by its id, and a bare namespace as the user gave it.
-fn display_name(tag: &IfaliasTag) -> String {
+pub(crate) fn display_name(tag: &IfaliasTag) -> String {
     if tag.id().runtime().is_some() {
         return tag.ident().to_owned();
     }

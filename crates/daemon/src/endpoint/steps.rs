@@ -9,11 +9,13 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use host::{EndpointId, Outcome, Step};
+use ipam::Order;
 use names::SetIpv6Addresses;
 use tokio::sync::{Mutex, Notify, Semaphore};
 use wire::{Cidr, Ipv6Prefix, embedded_ipv4};
 
 use super::addresses::{AddressError, Allocator};
+use super::admission::Gate;
 use super::gc_handle::GcHandle;
 use super::names::Names;
 use super::operation::Operation;
@@ -25,7 +27,7 @@ use crate::base::store::Store;
 use crate::base::task;
 use crate::cluster::driver::Handle;
 use crate::dns::Dns;
-use crate::host::{HostError, HostHandle};
+use crate::host::HostHandle;
 
 /// The most containers whose interfaces are changed concurrently.
 const PLUGGED_AT_ONCE: usize = 8;
@@ -58,7 +60,7 @@ impl Performed {
     }
 
     /// The addresses could not be put in place, and the interface has only those that are `present`.
-    fn not_configured(error: HostError, present: &[Cidr]) -> Self {
+    fn not_configured(error: impl Into<AddressError>, present: &[Cidr]) -> Self {
         let present = present.iter().map(|cidr| embedded_ipv4(cidr.address()));
         Self::failed(Outcome::NotConfigured(present.collect()), error.into())
     }
@@ -76,6 +78,7 @@ pub(super) struct Steps {
     /// Absent with `--no-dns`.
     pub(super) dns: Option<Dns>,
     pub(super) gc: GcHandle,
+    pub(super) gate: Gate,
     /// What the name table was last told about IPv6.
     pub(super) published_ipv6: Arc<Mutex<Option<SetIpv6Addresses>>>,
     turns: Arc<Semaphore>,
@@ -89,6 +92,7 @@ impl Steps {
         (has_names, dns): (bool, Option<Dns>),
         store: Arc<Store>,
         gc: GcHandle,
+        gate: Gate,
     ) -> Self {
         let table = Table::new(&host);
         Self {
@@ -96,6 +100,7 @@ impl Steps {
             veths: Veths {
                 bridge: host.bridge().to_owned(),
                 containers: host.containers().clone(),
+                pins_macs: gate.is_for_containers(),
             },
             host,
             names: Names::new(driver, has_names, Arc::clone(&store), table.clone()),
@@ -103,6 +108,7 @@ impl Steps {
             table,
             dns,
             gc,
+            gate,
             published_ipv6: Arc::default(),
             turns: Arc::new(Semaphore::new(PLUGGED_AT_ONCE)),
         }
@@ -165,6 +171,16 @@ impl Steps {
             interface,
             ..Outcome::Ran(unused).into()
         })
+    }
+
+    /// Returns which free address is allocated unless a request says otherwise. Rules know a container by its address, and other
+    /// hosts learn of its end with a delay, so with network policy all addresses rest.
+    pub(super) fn default_order(&self) -> Order {
+        if self.gate.is_for_containers() {
+            Order::LongestFree { except: None }
+        } else {
+            Order::Lowest
+        }
     }
 
     /// Runs blocking work, with a limit on concurrency.

@@ -172,6 +172,11 @@ impl Changes {
         self.0.recv().await
     }
 
+    /// Skips the changes so far.
+    pub(crate) fn skip_pending(&mut self) {
+        self.0 = self.0.resubscribe();
+    }
+
     /// Like [`next`](Self::next), for a change that adds or removes an address.
     pub(crate) async fn next_of_addresses(&mut self) -> Result<Arc<EntryChange>, RecvError> {
         loop {

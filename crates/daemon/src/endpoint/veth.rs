@@ -5,6 +5,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
 use host::{DEFAULT_INTERFACE, EndpointId, IfaliasTag, ManagedId};
+use linux::attach::Placeholder;
 use linux::attach_config::{AttachConfig, PORT_PREFIX};
 use linux::attachments::{Attachment, find_attachments};
 use linux::netlink::{Link, LinkProperty, Netlink};
@@ -29,6 +30,8 @@ pub(super) struct Veths {
     pub(super) bridge: String,
     /// The desired configuration of each container's interface.
     pub(super) containers: Containers,
+    /// Whether every interface that is created again keeps its MAC address, by which network policy knows it.
+    pub(super) pins_macs: bool,
 }
 
 impl Veths {
@@ -65,8 +68,8 @@ impl Veths {
         })
     }
 
-    /// Creates a placeholder interface in a sandbox that waits for its address.
-    pub(super) fn announce(&self, sandbox: &OpenSandbox) -> Result<(), HostError> {
+    /// Creates a placeholder interface in a sandbox that waits for its address or its rules.
+    pub(super) fn announce(&self, sandbox: &OpenSandbox) -> Result<Placeholder, HostError> {
         let config = self.config(sandbox);
         Ok(sandbox
             .lock()
@@ -203,7 +206,7 @@ impl Veths {
             interface: own.interface().unwrap_or(DEFAULT_INTERFACE).to_owned(),
             bridge: self.bridge.clone(),
             // An interface that is created again keeps what its runtime asked for.
-            mac: label.is_managed().then_some(attachment.mac),
+            mac: (label.is_managed() || self.pins_macs).then_some(attachment.mac),
             mtu_bytes: label.is_managed().then_some(attachment.mtu_bytes),
             enables_ipv6: addresses.iter().any(Cidr::is_ipv6),
             addresses,

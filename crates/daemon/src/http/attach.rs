@@ -20,8 +20,8 @@ use super::error::{Answer, Body, Refusal};
 use super::state::{Api, Shared};
 use super::text::failure;
 use crate::endpoint::{
-    ADDRESSES_MAX, AddressError, Endpoint, EndpointResult, Endpoints, Request, Sandbox, Target,
-    TargetError, Wanted,
+    ADDRESSES_MAX, AddressError, Confinement, Endpoint, EndpointResult, Endpoints, Request,
+    Sandbox, Target, TargetError, Wanted,
 };
 
 /// How many characters of a container id are shown.
@@ -61,6 +61,10 @@ async fn attach(State(app): Shared, body: Body<AttachRequest>) -> Answer<Address
     let request = Request {
         multicast_route: body.multicast,
         register_hostname: !body.without_dns,
+        confinement: Confinement {
+            keys: body.policy,
+            ports: Vec::new(),
+        },
         ..request(&app, &body.addresses, body.wait)?
     };
     if let Some(entries) = &body.hosts {

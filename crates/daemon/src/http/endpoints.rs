@@ -19,8 +19,8 @@ use super::descriptor::Passed;
 use super::error::{Answer, Body, Refusal};
 use super::state::{Api, Shared};
 use crate::endpoint::{
-    AddressError, CallersNetns, Container, Endpoint, EndpointResult, Gateway, Interface, Sandbox,
-    Target,
+    AddressError, CallersNetns, Confinement, Container, Endpoint, EndpointResult, Gateway,
+    Interface, Sandbox, Target,
 };
 use crate::status::metrics::cni::Operation;
 
@@ -96,6 +96,7 @@ async fn add_endpoint(
                 interface: body.id.interface,
                 names: None,
                 enables_ipv6: false,
+                confinement: Confinement::default(),
             };
             app.endpoints.add(&target, request).await?
         }

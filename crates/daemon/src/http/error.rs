@@ -102,6 +102,8 @@ impl From<AddressError> for Refusal {
             AddressError::Refused(_) | AddressError::Busy => {
                 Self::new(StatusCode::SERVICE_UNAVAILABLE, text).hint(Kind::AddressPending.remedy())
             }
+            AddressError::InvalidPolicy(_) => Self::bad(text),
+            AddressError::NotAdmitted(_) => Self::unavailable(text),
             AddressError::Cancelled | AddressError::Stopped(_) => {
                 Self::new(StatusCode::SERVICE_UNAVAILABLE, text)
             }
@@ -116,7 +118,6 @@ impl From<EndpointError> for Refusal {
         match error {
             EndpointError::Target(error) => error.into(),
             EndpointError::Address(error) => error.into(),
-            EndpointError::NotAdmitted(_) => Self::unavailable(error.to_string()),
         }
     }
 }

@@ -111,6 +111,8 @@ fn refusal(error: &AddressError, action: &str) -> Response {
         AddressError::Refused(_)
         | AddressError::PeersMissing(..)
         | AddressError::Busy
+        | AddressError::InvalidPolicy(_)
+        | AddressError::NotAdmitted(_)
         | AddressError::Host(_)
         | AddressError::Stopped(_) => failure(503, error),
     };

@@ -66,6 +66,7 @@ pub(crate) struct HandoverState<'d> {
     pub(crate) password: Option<Password>,
     /// Whether containers get IPv6 addresses.
     pub(crate) has_ipv6: bool,
+    pub(crate) policy: Option<std::sync::Arc<crate::policy::ContainerPolicy>>,
     pub(crate) lock: &'d Lock,
     pub(crate) store: &'d Store,
     pub(crate) plane: &'d Plane,
@@ -159,10 +160,15 @@ impl<'d> HandoverState<'d> {
         self.plane.hand_over(&mut first);
         let mut reply = successor.exchange(&first, PREPARING_MAX).await?;
         let mut abilities = reply.reader().record;
-        let [keeps_lanes, knows_ipv6] = [(); 2].map(|()| abilities.take().unwrap_or(false));
+        let [keeps_lanes, knows_ipv6, enforces_policy] =
+            [(); 3].map(|()| abilities.take().unwrap_or(false));
         ensure!(
             knows_ipv6 || !self.has_ipv6,
             "that release would leave the host's IPv6 addresses without their firewall rules: remove ipv6-prefix and run 'weft reload' first"
+        );
+        ensure!(
+            enforces_policy || !self.policy.as_ref().is_some_and(|it| it.is_needed()),
+            "containers have rules or published ports, which need --policy: keep that setting, or stop the containers that 'weft status policy' shows with them"
         );
 
         *paused = Some(self.commands.pause().await);

@@ -238,7 +238,7 @@ impl Guest {
         let cidr = Ipv4Cidr::new(address, 24).expect("a prefix length");
         self.pair_address = Some(cidr);
         endpoints
-            .create_pair(&self.name, (Some(cidr), true), None)
+            .create_pair(&self.name, (Some(cidr), true), None, Default::default())
             .await?;
         let (guest, namespace) = (format!("vethwg{}", self.name), self.namespace.name());
         site.namespace.ip(&[
@@ -259,6 +259,7 @@ impl Guest {
     pub(super) async fn report(&self, endpoints: &Endpoints) {
         if let Some(cidr) = self.pair_address {
             let user = PairUser {
+                name: String::new(),
                 container: self.name.clone(),
                 address: cidr.address().into(),
             };

@@ -3,6 +3,7 @@
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
+use api::v1::policy::NOT_ADMITTED;
 use policy::{Interface, PodName};
 use tokio::time::sleep;
 use wire::Cidr;
@@ -25,7 +26,7 @@ enum Attempt {
 
 impl Admission for Policies {
     fn admit(&self, candidate: Candidate) -> Admitted<'_> {
-        Box::pin(async move {
+        let admitted = async move {
             // NetworkPolicies apply to pods alone.
             let (Some(id), Some(pod)) = (candidate.id.managed(), candidate.pod) else {
                 return Ok(());
@@ -61,12 +62,17 @@ impl Admission for Policies {
                 }
                 sleep(POLL_PERIOD).await;
             }
-            // The pod's kernel may have answered packets before the rules were there, which would count as established.
+            // Connections of the address's last holder would count as established.
             let addresses: Vec<Ipv4Addr> =
                 interface.addresses.iter().map(|it| it.address()).collect();
             let prefix = self.settings.families.prefix();
             task::run_blocking(move || forget_connections(&addresses, prefix)).await;
             Ok(())
+        };
+        Box::pin(async {
+            admitted
+                .await
+                .map_err(|why| format!("{NOT_ADMITTED}: {why}"))
         })
     }
 }

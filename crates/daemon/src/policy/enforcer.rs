@@ -86,6 +86,7 @@ impl Enforcer {
                     interface,
                     is_known: false,
                     is_exempt: false,
+                    is_audited: false,
                     isolation,
                 });
             }

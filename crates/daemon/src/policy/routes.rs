@@ -11,11 +11,12 @@ use policy::explain::Side;
 use policy::{Direction, LocalPod};
 use serde::Deserialize;
 
-use super::Policies;
+use super::{ContainerPolicy, Policies};
 use crate::base::sync::locked;
 use crate::http::Refusal;
 
-type Shared = State<Option<Arc<Policies>>>;
+/// What enforces NetworkPolicies, and what enforces the rules of containers. A daemon has at most one of them.
+type Shared = State<(Option<Arc<Policies>>, Option<Arc<ContainerPolicy>>)>;
 
 #[derive(Deserialize)]
 struct Question {
@@ -24,21 +25,29 @@ struct Question {
     port: Option<String>,
 }
 
-/// Returns the routes. Without `policies`, they say that none are enforced.
-pub(crate) fn routes(policies: Option<Arc<Policies>>) -> Router {
+/// Returns the routes. Without either argument, they say that no policy is enforced.
+pub(crate) fn routes(
+    policies: Option<Arc<Policies>>,
+    containers: Option<Arc<ContainerPolicy>>,
+) -> Router {
     Router::new()
         .route(STATUS_ROUTE, get(status))
         .route(EXPLAIN_ROUTE, get(explain))
-        .with_state(policies)
+        .with_state((policies, containers))
 }
 
-fn enforced(State(policies): Shared) -> Result<Arc<Policies>, Refusal> {
+fn enforced(State((policies, _)): Shared) -> Result<Arc<Policies>, Refusal> {
     policies.ok_or_else(|| {
-        Refusal::bad("this daemon does not enforce NetworkPolicies: only 'weft kube' does, unless EXPECT_NPC is 0")
+        Refusal::bad("this daemon enforces no network policy: launch it with --policy for the rules of containers; 'weft kube' enforces NetworkPolicies, unless EXPECT_NPC is 0")
     })
 }
 
 async fn status(shared: Shared) -> Result<Json<v1::Status>, Refusal> {
+    if let Some(containers) = &shared.1
+        && let Some(status) = containers.status().await
+    {
+        return Ok(Json(status));
+    }
     let policies = enforced(shared)?;
     let view = policies.view();
     let mut pods = Vec::from_iter(
@@ -63,6 +72,7 @@ async fn status(shared: Shared) -> Result<Json<v1::Status>, Refusal> {
         problems: problems
             .map(|(policy, reason)| v1::Problem { policy, reason })
             .collect(),
+        containers: None,
     }))
 }
 
@@ -82,10 +92,16 @@ async fn explain(
     shared: Shared,
     question: Result<Query<Question>, QueryRejection>,
 ) -> Result<Json<v1::Explanation>, Refusal> {
-    let policies = enforced(shared)?;
     let Query(Question { from, to, port }) =
         question.map_err(|error| Refusal::bad(error.body_text()))?;
-    explanation(policies, [from, to], port).await
+    if let Some(containers) = shared.1.as_ref().filter(|it| it.is_on) {
+        return containers
+            .explain([from, to], port)
+            .await
+            .map(Json)
+            .map_err(Refusal::bad);
+    }
+    explanation(enforced(shared)?, [from, to], port).await
 }
 
 /// Returns what the policies say about a connection between two pods or addresses.
@@ -118,6 +134,7 @@ pub(crate) async fn explanation(
         from: end(answer.egress),
         to: end(answer.ingress),
         current: is_complete && policies.is_current(),
+        ..v1::Explanation::default()
     }))
 }
 
@@ -140,5 +157,6 @@ fn end(
         node,
         address: address.to_string(),
         policies: findings.collect(),
+        ..v1::End::default()
     }
 }

@@ -136,6 +136,7 @@ impl Record {
             },
             is_known: self.known,
             is_exempt: self.exempt,
+            is_audited: false,
             isolation: isolation
                 .into_iter()
                 .filter_map(|(direction, policies)| Some((direction, policies?)))

@@ -7,6 +7,7 @@ mod containers;
 mod hosts_file;
 pub mod libnetwork;
 mod offer;
+mod policy_options;
 mod process;
 pub mod proxy;
 mod proxy_access;
@@ -56,6 +57,7 @@ impl DockerRuntime {
                 docker: client.clone(),
                 domain: domain.trim_end_matches('.').to_owned(),
                 naming: config.proxy.as_ref().and_then(|proxy| proxy.names.clone()),
+                findings: Arc::default(),
             }),
             client,
             proxy: None,
@@ -100,6 +102,7 @@ impl DockerRuntime {
 
     fn services(&self) -> Services {
         Services {
+            findings: Arc::clone(&self.containers.findings),
             proxy_addresses: self.proxy.as_ref().map(proxy::Bound::addresses),
             proxy_ports: self.proxy.as_ref().and_then(proxy::Bound::tcp_ports),
             offer: self.libnetwork.as_ref().map(libnetwork::Bound::offer),
@@ -153,9 +156,15 @@ impl DockerRuntime {
             .flatten();
         let (endpoints, tasks) = (context.endpoints.clone(), context.tasks.clone());
         kept.extend(
-            Reconciler::new(self.containers, endpoints, proxy, plugin, tasks)
-                .start()
-                .await,
+            Reconciler::new(
+                self.containers,
+                (endpoints, context.dns.clone()),
+                proxy,
+                plugin,
+                tasks,
+            )
+            .start()
+            .await,
         );
         Ok(kept)
     }
@@ -172,6 +181,7 @@ async fn remove_network(network: Option<Arc<DefaultNetwork>>) -> Answer<Guests> 
 /// The proxy and the drivers as the status shows them. Each is absent if it is off.
 #[derive(Default)]
 struct Services {
+    findings: Arc<policy_options::Findings>,
     proxy_addresses: Option<Vec<String>>,
     proxy_ports: Option<TcpPorts>,
     offer: Option<Arc<Offer>>,
@@ -189,6 +199,7 @@ impl RuntimeSource for Services {
         self.proxy_ports
             .iter()
             .filter_map(TcpPorts::condition)
+            .chain(self.findings.conditions())
             .chain(
                 self.programs
                     .as_ref()

@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use api::v1::hosts::Acknowledge;
-use api::v1::policy::Explanation;
+use api::v1::policy::{Explanation, RulesQuestion, RulesReply};
 use api::v1::query::PodAddress;
 use names::NamesSnapshot;
 use report::health::Condition;
@@ -155,7 +155,7 @@ impl Collector {
         .await)
     }
 
-    /// Returns what the NetworkPolicies say about a connection, if they are enforced and know both ends.
+    /// Returns what network policy says about a connection, if it is enforced and knows both ends.
     pub(crate) async fn explain_policy(
         &self,
         ends: [&str; 2],
@@ -165,6 +165,19 @@ impl Collector {
         runtimes
             .find_map(|it| it.explain_policy(ends.map(str::to_owned), port.clone()))?
             .await
+    }
+
+    /// Says what the rules of one of this host's containers allow.
+    pub(crate) async fn rules_of(&self, question: &RulesQuestion) -> RulesReply {
+        match self
+            .sources
+            .runtimes
+            .iter()
+            .find_map(|it| it.rules_of(question))
+        {
+            Some(reply) => reply.await,
+            None => RulesReply::default(),
+        }
     }
 
     /// Returns those of the addresses that pods of this host have. `None` if no runtime can tell.

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use api::v1::policy::Explanation;
+use api::v1::policy::{Explanation, RulesQuestion, RulesReply};
 use futures_util::future::BoxFuture;
 use ipam::snapshot::IpamCounts;
 use mesh::status::TargetCounts;
@@ -91,8 +91,10 @@ pub(crate) struct RuntimeStatus {
     pub(crate) proxy: Option<Vec<String>>,
     /// The Docker network plugin.
     pub(crate) plugin: Option<api::report::Plugin>,
-    /// Absent unless NetworkPolicies are enforced.
+    /// Absent unless network policy is enforced.
     pub(crate) policy: Option<PolicyCounters>,
+    /// Whether a container has a rule that names other containers.
+    pub(crate) trusts_names: bool,
 }
 
 /// The counters of network policy.
@@ -164,6 +166,11 @@ pub(crate) trait RuntimeSource: Send + Sync {
         _ends: [String; 2],
         _port: Option<String>,
     ) -> Option<BoxFuture<'static, Option<Explanation>>> {
+        None
+    }
+
+    /// Says what the rules of a container allow, if those of containers are enforced.
+    fn rules_of(&self, _question: &RulesQuestion) -> Option<BoxFuture<'static, RulesReply>> {
         None
     }
 
@@ -365,6 +372,9 @@ impl Sources {
         let reaches_anybody = self.records.absences().reaches_anybody();
         found.extend(absences::conditions(&absent, reaches_anybody));
         found.extend(self.records.profiles().conditions(now));
+        if self.runtimes().trusts_names {
+            found.extend(self.records.profiles().without_policy());
+        }
         found.extend(locked(&self.underlay).conditions.iter().cloned());
         found.extend(super::loss::conditions(node, now));
         found.extend(conditions::of_node(node));

@@ -20,6 +20,9 @@ const ATTEMPTS_MAX: u8 = 4;
 /// How long an address must be on two hosts. For a moment, one that moves can seem to be.
 const DUPLICATE_TIME: Duration = Duration::from_secs(5);
 
+/// The setting of a host whose containers can send only from their own addresses.
+const POLICY: &str = "policy";
+
 /// What is known of one other peer.
 #[derive(Debug, Default)]
 struct Other {
@@ -79,9 +82,11 @@ impl Profiles {
             .families
             .prefix()
             .map(|it| ("ipv6-prefix".to_owned(), it.to_string()));
+        let has_policy = config.kubernetes.is_none() && config.host.enforces_policy;
+        let policy = has_policy.then(|| (POLICY.to_owned(), "on".to_owned()));
         Self {
             own: Profile {
-                settings: settings.into_iter().chain(prefix).collect(),
+                settings: settings.into_iter().chain(prefix).chain(policy).collect(),
                 addresses: Vec::new(),
             },
             ..Self::default()
@@ -179,6 +184,20 @@ impl Profiles {
             found.push(Condition::new(Kind::AddressDuplicate, evidence).about(address));
         }
         found
+    }
+
+    /// Returns the condition for the peers that run without `--policy`, or that do not answer at all, as Weave Net does.
+    pub(super) fn without_policy(&self) -> Option<Condition> {
+        let unbound = self.others.values().filter(|it| {
+            let is_known = !it.profile.settings.is_empty() || it.attempts >= ATTEMPTS_MAX;
+            is_known && !it.profile.settings.contains_key(POLICY)
+        });
+        let hosts = Vec::from_iter(unbound.map(|it| it.label.as_str()));
+        (!hosts.is_empty()).then(|| {
+            let hosts = report::hosts::some_of(&hosts);
+            let evidence = format!("rules on this host trust container names, but containers on {hosts} can send from any address");
+            Condition::new(Kind::PolicyPeerUnbound, evidence)
+        })
     }
 
     fn conflicts_with(&self, theirs: &Profile) -> bool {

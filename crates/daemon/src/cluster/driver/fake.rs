@@ -253,6 +253,7 @@ pub(super) fn config(us: PeerName, n: u8, init: Init) -> node::Config {
     config.names = Some(NamesConfig {
         domain: Hostname::parse("weave.local").expect("a name"),
         unix_time: clock::unix_time(),
+        publishes_held: false,
     });
     config
 }

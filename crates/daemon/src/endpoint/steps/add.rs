@@ -6,14 +6,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use host::{EndpointId, Outcome, Placement, TableEvent};
+use linux::attach::Placeholder;
 use tokio::sync::Notify;
 use wire::{Cidr, Ipv4Cidr};
 
 use super::{Performed, Steps};
 use crate::endpoint::addresses::{AddressError, Owner, Wanted, refuse_other_prefix};
+use crate::endpoint::admission::Candidate;
 use crate::endpoint::names::Adding;
 use crate::endpoint::operation::Operation;
+use crate::endpoint::record::{Gateway, Record};
 use crate::endpoint::request::Request;
+use crate::endpoint::routing::Routing;
 use crate::endpoint::sandbox::OpenSandbox;
 use crate::endpoint::veth::Veths;
 use crate::host::{Host, HostError};
@@ -23,6 +27,7 @@ const ANNOUNCED_AFTER: Duration = Duration::from_millis(300);
 /// The delay before a failed attempt to create the placeholder is repeated.
 const ANNOUNCED_AGAIN: Duration = Duration::from_secs(2);
 const NO_IPV6: &str = "the container has no IPv6 address, because its sysctl disable_ipv6 is set or its MTU is below 1280";
+const NO_PORTS: &str = "Weft does not publish ports without --policy: they work only if the container also has a network such as podman";
 
 impl Steps {
     /// Allocates the `nth` address of a request.
@@ -50,7 +55,7 @@ impl Steps {
             self.records.stage(id, request.record.as_ref()).await;
         }
         let owner = Owner::new(id.clone(), operation.ends_with_owner());
-        let wanted = (request.addresses[nth], request.order());
+        let wanted = (request.addresses[nth], request.order(self.default_order()));
         let mut granted = pin!(self.allocator.grant(&owner, wanted, request.wait, is_over));
         let mut pause = ANNOUNCED_AFTER;
         let answer = loop {
@@ -61,7 +66,7 @@ impl Steps {
                 break granted.await;
             };
             match self.announce(sandbox).await {
-                Ok(()) => break granted.await,
+                Ok(_) => break granted.await,
                 Err(error) if error.is_death() => {}
                 Err(error) => {
                     let who = &sandbox.tag;
@@ -176,17 +181,19 @@ impl Steps {
             families.with_ipv4()
         }
         .addresses(allocated);
-        let (routing, of_routing) = match &request.record {
-            Some(record) => match self.prepare_routing(record, allocated, &addresses).await {
-                Ok(prepared) => prepared,
-                Err(error) => {
-                    self.withdraw(sandbox).await;
-                    return Performed::failed(Outcome::NotConfigured(Vec::new()), error);
-                }
-            },
-            None => Default::default(),
+        let mut request = request.clone();
+        let prepared = self
+            .prepare(sandbox, &mut request, allocated, &addresses)
+            .await;
+        let (veths, sandbox) = (self.veths.clone(), Arc::clone(sandbox));
+        let (routing, of_routing) = match prepared {
+            Ok(prepared) => prepared,
+            Err(error) => {
+                self.withdraw(&sandbox).await;
+                let present = self.in_turn(move || veths.addresses(&sandbox)).await;
+                return Performed::not_configured(error, &present);
+            }
         };
-        let (veths, sandbox, request) = (self.veths.clone(), Arc::clone(sandbox), request.clone());
         let attach = move || {
             let attached = veths.overlaps(&addresses).and_then(|mut warnings| {
                 let interface = veths.attach(&sandbox, &addresses, &request, routing)?;
@@ -209,6 +216,44 @@ impl Steps {
         self.in_turn(attach).await
     }
 
+    /// Prepares the routing of an interface, and has its rules loaded while it is still down. Returns warnings too.
+    async fn prepare(
+        &self,
+        sandbox: &Arc<OpenSandbox>,
+        request: &mut Request,
+        allocated: &[Ipv4Cidr],
+        addresses: &[Cidr],
+    ) -> Result<(Routing, Vec<String>), AddressError> {
+        let has_rules = self.gate.check(&request.confinement.keys)?;
+        let record = request
+            .record
+            .clone()
+            .or_else(|| has_rules.then(Record::through_host));
+        let (routing, mut warnings) = match &record {
+            Some(record) => self.prepare_routing(record, allocated, addresses).await?,
+            None => Default::default(),
+        };
+        if !request.confinement.ports.is_empty() && !self.gate.is_for_containers() {
+            warnings.push(NO_PORTS.to_owned());
+        }
+        if self.gate.0.is_some() {
+            let Placeholder { port, mac, is_bare } = self.announce(sandbox).await?;
+            let candidate = Candidate {
+                id: sandbox.tag.id(),
+                pod: record.as_ref().and_then(Record::pod),
+                port,
+                mac: *request.mac.get_or_insert(mac),
+                addresses: allocated.iter().copied().map(Cidr::from).collect(),
+                is_new: is_bare,
+                confinement: request.confinement.clone(),
+                has_default_route: routing.has_default_route()
+                    && record.is_some_and(|it| it.gateway == Some(Gateway::Host)),
+            };
+            self.gate.admit(candidate).await?;
+        }
+        Ok((routing, warnings))
+    }
+
     async fn expose(&self, cidrs: &[Ipv4Cidr], masquerade: bool) -> Performed {
         let cidrs = cidrs.to_vec();
         let expose = move |host: &mut Host| {
@@ -226,7 +271,7 @@ impl Steps {
 
     /// Gives a sandbox that waits for an address an interface that is down. The program that waits in the container
     /// then knows that the request is in progress (docs/protocol/docker.md B).
-    async fn announce(&self, sandbox: &Arc<OpenSandbox>) -> Result<(), HostError> {
+    async fn announce(&self, sandbox: &Arc<OpenSandbox>) -> Result<Placeholder, HostError> {
         let (veths, sandbox) = (self.veths.clone(), Arc::clone(sandbox));
         self.in_turn(move || veths.announce(&sandbox)).await
     }

@@ -22,7 +22,14 @@ fn workers(has_quorum: bool) -> Workers {
     let store = Store::open(scratch.path()).expect("an empty directory");
     let store = Arc::new(store);
     let (driver, gc) = (fake::alone(has_quorum), GcHandle::new().0);
-    let steps = Steps::new(driver, HostHandle::ended(), (true, None), store, gc);
+    let steps = Steps::new(
+        driver,
+        HostHandle::ended(),
+        (true, None),
+        store,
+        gc,
+        Default::default(),
+    );
     Workers::new(steps, Tasks::default())
 }
 

@@ -2,9 +2,10 @@
 
 use api::v1::endpoint::{AddRequest, HOST_GATEWAY, Pod};
 use names::Hostname;
+use policy::containers::select_keys;
 use wire::ethernet::MacAddr;
 
-use crate::endpoint::{Gateway, Record, Request, parse_gateway, parse_route};
+use crate::endpoint::{Confinement, Gateway, Record, Request, parse_gateway, parse_route};
 use crate::http::attach::request;
 use crate::http::error::Refusal;
 use crate::http::state::Api;
@@ -46,6 +47,10 @@ pub(super) fn parse(app: &Api, body: &AddRequest) -> Result<Request, Refusal> {
             routes: body.routes.clone(),
             namespace: None,
         }),
+        confinement: Confinement {
+            keys: select_keys(body.policy.clone(), false).map_err(Refusal::bad)?,
+            ports: body.ports.clone(),
+        },
         ..request(app, &body.addresses, body.wait)?
     })
 }
@@ -63,6 +68,9 @@ fn mistake(app: &Api, body: &AddRequest, aliases: usize) -> Option<String> {
         "mac and multicast need an interface: give netns".to_owned()
     } else if !has_interface && needs_interface {
         "an MTU, routes and the host as gateway need an interface: give netns".to_owned()
+    } else if !has_interface && (!body.policy.is_empty() || !body.ports.is_empty()) {
+        "network policy and published ports need an interface of Weft's, and not only its addresses"
+            .to_owned()
     } else if body.mtu_bytes.is_some_and(|bytes| bytes < MTU_BYTES_MIN) {
         format!("invalid MTU: use at least {MTU_BYTES_MIN}")
     } else if body.bridge.as_ref().is_some_and(|name| *name != app.bridge) {

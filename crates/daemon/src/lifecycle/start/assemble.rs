@@ -10,6 +10,7 @@ use std::sync::Arc;
 use anyhow::Context as _;
 use api::v1::query::AbsenceCause;
 use linux::inherited;
+use names::ZoneChange;
 use plane::Plane;
 use tokio::sync::{mpsc, watch};
 use wire::{LinkId, PeerName};
@@ -26,7 +27,7 @@ use crate::base::passphrase;
 use crate::base::restart::{forget_launch, forget_user_stop, is_stopped_by_user, mark_launch};
 use crate::base::store::{self, Lock, Store};
 use crate::base::task::{Task, Tasks};
-use crate::cluster::driver::{Driver, Handle};
+use crate::cluster::driver::{Driver, Handle, NamesReader};
 use crate::cluster::former_neighbours;
 use crate::cluster::links::{self, LinkEvent, Links};
 use crate::cluster::passphrases::Follower;
@@ -40,6 +41,7 @@ use crate::lifecycle::handover::{
     self, Client, HandoverListener, HandoverState, RestartOnlySettings,
 };
 use crate::lifecycle::kubernetes::{Next, end_for_restart};
+use crate::policy::ContainerPolicy;
 use crate::runtime::kubernetes::Kubernetes;
 use crate::runtime::{self, Runtimes};
 use crate::status::collector::Collector;
@@ -102,7 +104,7 @@ pub(super) async fn run(
         store,
         listeners,
         dns_sockets,
-        runtimes,
+        mut runtimes,
         taken,
     } = resources;
     let _store = StoreGuard(Arc::clone(&store));
@@ -112,13 +114,9 @@ pub(super) async fn run(
     let host = HostHandle::start(taken.host, tasks)?;
     let links = open_links(config, resumed.links, tasks)?;
     let link_events = links.0.events();
-    let (dns, names) = dns::start(
-        config.dns.clone(),
-        dns_sockets,
-        resumed.names,
-        &config.host,
-        tasks,
-    )?;
+    let policy = ContainerPolicy::new(config, &store)?;
+    runtimes.policy.clone_from(&policy);
+    let (dns, names) = start_dns(config, dns_sockets, resumed.names, policy.as_ref(), tasks)?;
     let name = node.name();
     let (driver, handle) = Driver::new(
         node,
@@ -157,6 +155,7 @@ pub(super) async fn run(
         offer: taken.offer,
         password: config.mesh.password.clone(),
         has_ipv6: config.host.families.prefix().is_some(),
+        policy,
         lock: &lock,
         store: &store,
         plane: &plane,
@@ -164,6 +163,23 @@ pub(super) async fn run(
         commands: &api.commands,
     };
     run_until_stopped(config, &api, &state, resumed.client, stop, tasks).await
+}
+
+/// Starts the DNS server with the `known` names. Returns it, and the reader that passes changes to it and to network policy.
+fn start_dns(
+    config: &Config,
+    sockets: Option<dns::Sockets>,
+    known: Vec<ZoneChange>,
+    policy: Option<&Arc<ContainerPolicy>>,
+    tasks: &Tasks,
+) -> anyhow::Result<(Option<Dns>, NamesReader)> {
+    let (options, screen) = (config.dns.clone(), policy.map(|it| it.for_dns()));
+    let copy = policy.map(|it| (it, known.clone()));
+    let (dns, names) = dns::start(options, sockets, (known, screen), &config.host, tasks)?;
+    Ok(match copy {
+        Some((policy, known)) => (dns, policy.follow_names(&known, names)),
+        None => (dns, names),
+    })
 }
 
 /// Kubernetes names all peers, so it needs no others.

@@ -69,6 +69,7 @@ pub(super) fn add_services(
     node.names = config.dns.as_ref().map(|dns| NamesConfig {
         domain: dns.domain.clone(),
         unix_time: clock::unix_time(),
+        publishes_held: config.host.enforces_policy,
     });
     Ok(())
 }
@@ -77,14 +78,15 @@ pub(super) fn host_config(config: &Config, name: PeerName) -> HostConfig {
     let Config {
         mesh, host, http, ..
     } = config;
+    let is_filtered = config.kubernetes.is_some() || host.enforces_policy;
     HostConfig {
         bridge: host::Bridge {
             name: host.bridge.clone(),
             mac: MacAddr(name.to_bytes()),
             mtu_bytes: host.mtu_bytes,
             gso_max_bytes: data_plane::gso_max_bytes(mesh, host),
-            calls_iptables: config.kubernetes.is_some(),
-            calls_ip6tables: config.kubernetes.is_some() && host.families.prefix().is_some(),
+            calls_iptables: is_filtered,
+            calls_ip6tables: is_filtered && host.families.prefix().is_some(),
         },
         families: host.families,
         ports: guarded_ports(mesh, host, http),

@@ -97,7 +97,7 @@ impl Origin for Handover<'_> {
         if let Some(offer) = offer {
             encrypted_paths::make(&mut node_config, offer);
         }
-        let mut second = ask(&self.channel)?;
+        let mut second = ask(&self.channel, config.host.enforces_policy)?;
         let store = Arc::new(Store::open(&host.state_dir)?);
         take_unsaved(&mut second.reader(), &store);
         encryption::remember(mesh, &store)?;
@@ -171,10 +171,11 @@ fn take_unsaved(contents: &mut FdMessageReader<'_>, store: &Store) {
 }
 
 /// Asks the old daemon for the next handover message, and waits for it. The request says that this daemon reads the
-/// sockets of the bulk lanes, and that it knows IPv6; that of an earlier release is empty.
-fn ask(channel: &UnixStream) -> anyhow::Result<ReceivedFdMessage> {
+/// sockets of the bulk lanes, that it knows IPv6, and whether it enforces the rules of containers. That of an earlier
+/// release is shorter.
+fn ask(channel: &UnixStream, enforces_policy: bool) -> anyhow::Result<ReceivedFdMessage> {
     let mut request = FdMessage::default();
-    request.record.put(&true).put(&true);
+    request.record.put(&true).put(&true).put(&enforces_policy);
     let next = request
         .send(channel)
         .and_then(|()| ReceivedFdMessage::receive(channel));
@@ -222,7 +223,8 @@ fn take_place(
     mut successor: Successor,
     table: &Arc<ForwardingTable>,
 ) -> anyhow::Result<(Arc<Plane>, Option<Client>)> {
-    let mut last = ask(channel)?;
+    // The old daemon reads only the first request.
+    let mut last = ask(channel, false)?;
     let mut last = last.reader();
     let went_on = last
         .record

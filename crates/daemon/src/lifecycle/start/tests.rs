@@ -51,6 +51,7 @@ fn host(directory: &Path) -> HostOptions {
         arp_answers: true,
         mac_table_size: None,
         keeps_clients: false,
+        enforces_policy: false,
         queues: 1,
         docker_address: None,
         host_root: "/".into(),

@@ -2,12 +2,14 @@
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
+use std::sync::Arc;
 
 use docker::container::{Container as Described, Endpoint};
 use docker::naming::Naming;
 use host::DOCKER;
 
 use super::client::{Docker, DockerError};
+use super::policy_options::{Findings, confinement};
 use super::{hosts_file, process};
 use crate::endpoint::{Answer, Container, Inspected, OwnNames, Runtime, RuntimeError};
 
@@ -18,6 +20,7 @@ pub(super) struct Containers {
     pub(super) domain: String,
     /// How the proxy derives host names, if it does.
     pub(super) naming: Option<Naming>,
+    pub(super) findings: Arc<Findings>,
 }
 
 impl Containers {
@@ -53,6 +56,7 @@ impl Runtime for Containers {
                 enables_ipv6: !found.disables_ipv6,
                 is_visible: process::visible_pid(&found).await.is_some(),
                 names: self.names(&found, None),
+                confinement: confinement(&self.docker, &found).await?,
                 container: Container {
                     runtime: DOCKER.to_owned(),
                     network: String::new(),
@@ -111,6 +115,7 @@ mod tests {
                 docker,
                 domain: String::new(),
                 naming: None,
+                findings: Arc::default(),
             };
             let found = containers.inspect("web").await.expect("it exists");
             assert!(!found.is_visible, "process 42 is not in that container");

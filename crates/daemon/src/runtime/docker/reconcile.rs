@@ -26,6 +26,7 @@ use super::libnetwork::Plugin;
 use super::process;
 use super::proxy::Proxy;
 use crate::base::task::{self, Task, Tasks};
+use crate::dns::Dns;
 use crate::endpoint::{Endpoints, Refresh};
 
 /// The interval between passes over everything. The first one after a subscription comes sooner, for what was in progress.
@@ -43,6 +44,7 @@ const INSPECTIONS_MAX: usize = 16;
 pub(super) struct Reconciler {
     containers: Arc<Containers>,
     endpoints: Endpoints,
+    dns: Option<Dns>,
     proxy: Option<Proxy>,
     plugin: Option<Arc<Plugin>>,
     tasks: Tasks,
@@ -71,7 +73,7 @@ struct Following {
 impl Reconciler {
     pub(super) fn new(
         containers: Arc<Containers>,
-        endpoints: Endpoints,
+        (endpoints, dns): (Endpoints, Option<Dns>),
         proxy: Option<Proxy>,
         plugin: Option<Arc<Plugin>>,
         tasks: Tasks,
@@ -79,6 +81,7 @@ impl Reconciler {
         Self {
             containers,
             endpoints,
+            dns,
             proxy,
             plugin,
             tasks,
@@ -176,6 +179,7 @@ impl Reconciler {
             self.request_pass(id.clone(), state.cause, state.starting.clone());
         }
         self.plugin.iter().for_each(|plugin| plugin.request_pass());
+        self.containers.findings.retain(|id| running.contains(id));
         (state.running, state.cause, state.starting) = (running, Cause::Change, None);
     }
 
@@ -211,12 +215,9 @@ impl Reconciler {
     }
 
     async fn report(&self, id: String, event: LivenessEvent) {
-        if let Some(proxy) = self
-            .proxy
-            .as_ref()
-            .filter(|_| event != LivenessEvent::Started)
-        {
-            proxy.forget(&id);
+        if event != LivenessEvent::Started {
+            self.proxy.iter().for_each(|proxy| proxy.forget(&id));
+            self.containers.findings.forget(&id);
         }
         self.endpoints.gc().event(DOCKER, id, event).await;
     }
@@ -255,7 +256,11 @@ impl Reconciler {
     async fn pass(&self, id: &str, has_started: bool) -> Result<(), DockerError> {
         let permit = self.inspections.acquire().await;
         let container = self.containers.docker.inspect(id).await?;
-        if container.pid.is_none() || container.shares_network() {
+        let findings = &self.containers.findings;
+        if container.pid.is_none() {
+            return Ok(());
+        } else if container.shares_network() {
+            findings.check(&container, &[], None).await;
             return Ok(());
         }
         if has_started && container.requires_health() && container.is_healthy.is_none() {
@@ -268,6 +273,13 @@ impl Reconciler {
             proxy.reconcile(&container, has_started).await;
         }
         let has_new_pair = self.name_pairs(&container).await;
+        findings
+            .check(
+                &container,
+                &self.endpoints.pair_addresses(id),
+                self.dns.as_ref(),
+            )
+            .await;
         let Some(pid) = process::visible_pid(&container).await else {
             return Ok(());
         };
@@ -301,6 +313,7 @@ impl Reconciler {
             };
             let user = PairUser {
                 container: container.id.clone(),
+                name: container.name.clone(),
                 address,
             };
             let names = self.containers.names(container, Some(endpoint));

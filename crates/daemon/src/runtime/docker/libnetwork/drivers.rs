@@ -119,6 +119,11 @@ impl Plugin {
 
     fn create_network(&self, request: &CreateNetwork) -> Answer {
         let (is_multicast, unknown) = request.multicast().map_err(Complaint::Refused)?;
+        if let Some(option) = unknown.iter().find(|it| it.starts_with("weft.")) {
+            return Err(Complaint::Refused(format!(
+                "{option:?} is no option of a network: give it to each container, as --network name=NETWORK,driver-opt=OPTION=VALUE"
+            )));
+        }
         for option in unknown {
             tracing::warn!(network = request.network, "unrecognized option {option:?}");
         }
@@ -178,6 +183,7 @@ impl Plugin {
     }
 
     async fn create_endpoint(&self, kind: Kind, request: CreateEndpoint) -> Answer {
+        let confinement = request.confinement().map_err(Complaint::Refused)?;
         let Some(interface) = request.interface else {
             let error = "Not supported: creating an interface from within CreateEndpoint";
             return Err(Complaint::refused(error));
@@ -192,7 +198,12 @@ impl Plugin {
         let address: Option<Ipv4Cidr> = interface.address.parse().ok();
         let created = self
             .endpoints
-            .create_pair(&request.endpoint, (address, kind == Kind::Mesh), given)
+            .create_pair(
+                &request.endpoint,
+                (address, kind == Kind::Mesh),
+                given,
+                confinement,
+            )
             .await;
         let mac = created.map_err(Complaint::refused)?;
         tracing::info!(
@@ -225,13 +236,19 @@ impl Plugin {
         if is_multicast {
             self.endpoints.note_multicast_route(&request.endpoint).await;
         }
+        // With a gateway, Docker Engine gives the container no second interface.
+        let routing = self
+            .endpoints
+            .routing_of_pair(&endpoint)
+            .await
+            .map_err(Complaint::refused)?;
         Ok(json!({
             "Err": "",
             "InterfaceName": {
                 "SrcName": endpoint.container_end_name(), "DstName": "", "DstPrefix": INSIDE_PREFIX
             },
-            "Gateway": "",
-            "GatewayIPv6": "",
+            "Gateway": routing.gateway.map(|it| it.to_string()).unwrap_or_default(),
+            "GatewayIPv6": routing.ipv6_gateway.map(|it| it.to_string()).unwrap_or_default(),
             "StaticRoutes": is_multicast.then_some(route),
             "DisableGatewayService": false
         }))

@@ -3,14 +3,20 @@
 use std::fmt;
 use std::net::Ipv4Addr;
 
+use docker::ports::DriverBinding;
+use policy::containers::select_keys;
 use serde::Deserialize;
 use serde_json::{Map, Value};
 use wire::Ipv4Cidr;
 
+use crate::endpoint::Confinement;
 use crate::runtime::docker::offer::MULTICAST;
+use crate::runtime::docker::policy_options::published;
 
 /// The key of the driver options that the user gave.
 const GENERIC: &str = "com.docker.network.generic";
+/// The key of the ports that a container publishes.
+const PORT_MAP: &str = "com.docker.network.portmap";
 /// The key of the option that says what an address is for.
 const PURPOSE: &str = "RequestAddressType";
 const GATEWAY: &str = "com.docker.network.gateway";
@@ -35,6 +41,43 @@ pub(super) struct CreateEndpoint {
     pub(super) endpoint: String,
     #[serde(rename = "Interface", default)]
     pub(super) interface: Option<Interface>,
+    /// The container's `driver-opt` options, beside those of Docker Engine.
+    #[serde(rename = "Options", default)]
+    options: Option<Map<String, Value>>,
+}
+
+impl CreateEndpoint {
+    /// Returns what the container asks of network policy.
+    pub(super) fn confinement(&self) -> Result<Confinement, String> {
+        let text = |value: &Value| {
+            value
+                .as_str()
+                .map_or_else(|| value.to_string(), str::to_owned)
+        };
+        let options = self.options.iter().flatten();
+        let keys = select_keys(
+            options.map(|(name, value)| (name.clone(), text(value))),
+            false,
+        )?;
+        let ports = self
+            .options
+            .as_ref()
+            .and_then(|all| all.get(PORT_MAP))
+            .filter(|_| !keys.is_empty());
+        let ports = ports
+            .map(Option::<Vec<DriverBinding>>::deserialize)
+            .transpose();
+        let ports = ports.map_err(|error| format!("cannot read the published ports: {error}"))?;
+        let ports = ports
+            .flatten()
+            .into_iter()
+            .flatten()
+            .map(|it| published(it.into()));
+        Ok(Confinement {
+            keys,
+            ports: ports.collect(),
+        })
+    }
 }
 
 /// The addresses that Docker Engine has already chosen for an interface. A missing one is empty.

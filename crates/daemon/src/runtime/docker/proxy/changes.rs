@@ -8,6 +8,7 @@ use docker::call::{Asked, Call};
 use docker::object::Object;
 use docker::rewrite::{self, Address, Creation, Image, Injection, Names, RewriteError};
 use host::EndpointId;
+use policy::containers::{KEYS, select_keys};
 use wire::Cidr;
 
 use super::joins::Joins;
@@ -96,7 +97,7 @@ impl Changes {
 
     async fn create(&self, name: &str, body: &[u8]) -> Result<Option<Vec<u8>>, Refusal> {
         let version = self.docker.version().await?;
-        let Some(creation) = Creation::parse(body, version).map_err(Refusal::failed)? else {
+        let Some(mut creation) = Creation::parse(body, version).map_err(Refusal::failed)? else {
             return Ok(None);
         };
         let image = creation.image().map_err(Refusal::failed)?;
@@ -106,6 +107,7 @@ impl Changes {
             described => Image::parse(&described?).map_err(Refusal::failed)?,
         };
         let mut injection = self.injection().await;
+        self.confine(&mut creation, &image, &injection)?;
         if creation.has_no_docker_network()
             && let Ok(addresses) = creation.addresses(&image, &injection)
             && let Some(names) = &mut injection.names
@@ -138,6 +140,38 @@ impl Changes {
             Err(RewriteError::NoCommand) => Ok(None),
             Err(error @ (RewriteError::Type(_) | RewriteError::Reserved(_))) => Err(error.into()),
         }
+    }
+
+    /// Checks the labels of network policy, keeps the image from setting any, and takes a container with rules off Docker's bridge.
+    fn confine(
+        &self,
+        creation: &mut Creation,
+        image: &Image,
+        injection: &Injection,
+    ) -> Result<(), Refusal> {
+        let refused = |words: String| Refusal { status: 400, words };
+        let keys =
+            select_keys(creation.labels().map_err(Refusal::failed)?, true).map_err(refused)?;
+        let has_rules = self
+            .endpoints
+            .check_policy(&keys)
+            .map_err(|it| refused(it.to_string()))?;
+        if let (Err(RewriteError::Alone(why)), Some(key)) =
+            (creation.addresses(image, injection), keys.keys().next())
+        {
+            return Err(refused(format!(
+                "the label {key} would have no effect, because {why}: on a Weft network, give it as \
+                 --network name=weave,driver-opt={key}=VALUE"
+            )));
+        }
+        let masked = KEYS
+            .into_iter()
+            .filter(|it| self.endpoints.enforces_policy() || image.label(it).is_some());
+        creation.mask_labels(masked).map_err(Refusal::failed)?;
+        if has_rules {
+            creation.leave_docker_network();
+        }
+        Ok(())
     }
 
     /// Returns the DNS server for a container that has no route beyond the subnets of the addresses that it asks for, or

@@ -386,7 +386,7 @@ fn has_ended(error: &EndpointError) -> bool {
             error,
             TargetError::NotRunning(_) | TargetError::Runtime(RuntimeError::NotFound(_))
         ),
-        EndpointError::Address(_) | EndpointError::NotAdmitted(_) => false,
+        EndpointError::Address(_) => false,
     }
 }
 

@@ -1,0 +1,233 @@
+//! Enforces the rules of containers outside Kubernetes, and publishes their ports (docs/internals/container-policy.md).
+//!
+//! ```text
+//!  DNS names ─► inbox ─────────┐
+//!  admission ──────────────────┼─► enforcer (one turn at a time, on a thread) ─► nftables, store
+//!  DNS responses ─► screen ────┤        └─► view ─► status, conditions, screen, log of blocked connections
+//!  endpoints, nftables ────────┘
+//! ```
+
+mod enforcer;
+mod explain;
+mod interfaces;
+mod ports;
+mod records;
+mod screen;
+mod status;
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use anyhow::Context as _;
+use names::ZoneChange;
+use policy::blocked::Counters;
+use policy::containers::{Keys, Options, Settings};
+use tokio::sync::{Notify, watch};
+use tokio::time::sleep;
+use wire::Ipv4Cidr;
+
+use crate::base::clock;
+use crate::base::config::Config;
+use crate::base::readiness::Readiness;
+use crate::base::store::Store;
+use crate::base::sync::locked;
+use crate::base::task::{self, Task, Tasks};
+use crate::cluster::driver::{Handle, NamesReader};
+use crate::dns::{Dns, Screen};
+use crate::endpoint::{Admission, Admitted, Candidate, Endpoints};
+use enforcer::{Enforcer, Refusal, View};
+use records::Records;
+use screen::DnsScreen;
+
+/// The interval between checks of what sends no notification, and between attempts after a failure.
+const CHECK_PERIOD: Duration = Duration::from_secs(1);
+/// The longest pause after a turn. It leaves time for new containers while names keep changing.
+const PAUSE_MAX: Duration = Duration::from_millis(200);
+/// How long a new container waits for what is temporary, such as the end of one that had its published port.
+const PATIENCE: Duration = Duration::from_secs(3);
+const POLL_PERIOD: Duration = Duration::from_millis(25);
+
+/// The enforcement of containers' rules on this host.
+pub(crate) struct ContainerPolicy {
+    /// Whether `--policy` is given. If not, it only keeps the containers cut off that an earlier daemon has isolated.
+    pub(super) is_on: bool,
+    settings: Settings,
+    /// The domain of Weft's DNS, as rules are parsed with it.
+    domain: Option<String>,
+    enforcer: Arc<tokio::sync::Mutex<Enforcer>>,
+    /// The changes of names that the enforcer has not taken yet.
+    inbox: Mutex<Vec<ZoneChange>>,
+    has_mail: Notify,
+    view: watch::Sender<Arc<View>>,
+    screen: Arc<DnsScreen>,
+    blocked: Mutex<Counters>,
+    /// Set when it starts.
+    driver: std::sync::OnceLock<Handle>,
+}
+
+impl ContainerPolicy {
+    /// Reads what the previous daemon has recorded, so that the DNS server knows the rules from its first query. Returns
+    /// `None` if policy is off and was off.
+    pub(crate) fn new(config: &Config, store: &Arc<Store>) -> anyhow::Result<Option<Arc<Self>>> {
+        let (is_on, records) = (config.host.enforces_policy, Records::new(Arc::clone(store)));
+        if config.kubernetes.is_some() || !is_on && !records.was_on() {
+            return Ok(None);
+        }
+        let range = config.ipam.as_ref().map(|ipam| ipam.universe);
+        let settings = Settings {
+            bridge: config.host.bridge.clone(),
+            range: range.map(|it| it.cidr(it.base())),
+            families: config.host.families,
+        };
+        let domain = config
+            .dns
+            .as_ref()
+            .map(|it| it.domain.folded().trim_end_matches('.').to_owned());
+        let enforcer = Enforcer::new(settings.clone(), domain.clone(), records, is_on)
+            .context("cannot read the rules of the containers")?;
+        let view = watch::Sender::new(enforcer.view());
+        Ok(Some(Arc::new(Self {
+            screen: Arc::new(DnsScreen::new(view.subscribe(), settings.families)),
+            is_on,
+            settings,
+            domain,
+            enforcer: Arc::new(enforcer.into()),
+            inbox: Mutex::default(),
+            has_mail: Notify::new(),
+            view,
+            blocked: Mutex::default(),
+            driver: std::sync::OnceLock::new(),
+        })))
+    }
+
+    /// Returns its hook for the DNS server.
+    pub(crate) fn for_dns(&self) -> Arc<dyn Screen> {
+        Arc::<DnsScreen>::clone(&self.screen)
+    }
+
+    /// Returns its hook for the endpoint service, unless it is off.
+    pub(crate) fn for_admission(self: &Arc<Self>) -> Option<Arc<dyn Admission>> {
+        self.is_on.then(|| Arc::clone(self) as _)
+    }
+
+    /// Takes the `known` names, and returns a reader that passes each change to it and to the `next` reader.
+    pub(crate) fn follow_names(
+        self: &Arc<Self>,
+        known: &[ZoneChange],
+        mut next: NamesReader,
+    ) -> NamesReader {
+        locked(&self.inbox).extend_from_slice(known);
+        let own = Arc::clone(self);
+        Box::new(move |changes| {
+            locked(&own.inbox).extend_from_slice(&changes);
+            own.has_mail.notify_one();
+            next(changes);
+        })
+    }
+
+    /// Returns whether a container has rules or published ports, which need a daemon with `--policy`.
+    pub(crate) fn is_needed(&self) -> bool {
+        let view = self.view();
+        let mut members = view.interfaces.iter().map(|it| &it.member);
+        self.is_on && members.any(|it| it.options.has_rules() || !it.published.is_empty())
+    }
+
+    /// Starts enforcing.
+    pub(crate) fn start(
+        self: &Arc<Self>,
+        (endpoints, dns): (Endpoints, Option<Dns>),
+        driver: Handle,
+        tasks: &Tasks,
+    ) -> Vec<Task> {
+        self.driver.get_or_init(|| driver);
+        let own = || Arc::clone(self);
+        let mut all = vec![tasks.keep("network policy", own().enforce(endpoints, dns))];
+        if self.is_on {
+            let reporter = own();
+            let blocked = super::packet_log::listen(move |blocked| reporter.report(&blocked));
+            all.push(tasks.spawn("blocked connections", blocked));
+            all.push(tasks.spawn("learning addresses", own().learn()));
+        }
+        all
+    }
+
+    async fn enforce(
+        self: Arc<Self>,
+        endpoints: Endpoints,
+        dns: Option<Dns>,
+    ) -> anyhow::Result<()> {
+        let mut changes = endpoints.subscribe();
+        let notifications = self.turn(|it| it.open(endpoints, dns)).await;
+        let notifications = notifications.context("watching nftables for network policy")?;
+        let notifications = Readiness::of(notifications)?;
+        loop {
+            let began = clock::now();
+            // One turn covers all changes so far.
+            changes.skip_pending();
+            let is_settled = self.turn(Enforcer::reconcile).await;
+            sleep((clock::now() - began).min(PAUSE_MAX)).await;
+            if is_settled {
+                tokio::select! {
+                    () = self.has_mail.notified() => {}
+                    _ = changes.next() => {}
+                    ready = notifications.wait() => ready?,
+                    () = sleep(CHECK_PERIOD) => {}
+                }
+            }
+        }
+    }
+
+    /// Brings the enforcer up to date with the names, runs `work` on a thread, and publishes the result.
+    async fn turn<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&mut Enforcer) -> T + Send + 'static,
+    ) -> T {
+        let mut enforcer = Arc::clone(&self.enforcer).lock_owned().await;
+        let (changes, view) = (std::mem::take(&mut *locked(&self.inbox)), self.view.clone());
+        task::run_blocking(move || {
+            enforcer.apply(changes);
+            let result = work(&mut enforcer);
+            view.send_replace(enforcer.view());
+            result
+        })
+        .await
+    }
+
+    fn view(&self) -> Arc<View> {
+        Arc::clone(&self.view.borrow())
+    }
+}
+
+impl Admission for ContainerPolicy {
+    fn admit(&self, candidate: Candidate) -> Admitted<'_> {
+        Box::pin(async move {
+            let deadline = clock::now() + PATIENCE;
+            loop {
+                let candidate = candidate.clone();
+                match self.turn(|it| it.admit(candidate)).await {
+                    Ok(()) => return Ok(()),
+                    Err(Refusal::ForNow(_)) if clock::now() < deadline => sleep(POLL_PERIOD).await,
+                    Err(Refusal::ForNow(why) | Refusal::ForGood(why)) => return Err(why),
+                }
+            }
+        })
+    }
+
+    fn is_for_containers(&self) -> bool {
+        true
+    }
+
+    fn isolated_addresses(&self, port: &str) -> Option<Vec<Ipv4Cidr>> {
+        let view = self.view();
+        let member = view
+            .interfaces
+            .iter()
+            .map(|it| &it.member)
+            .find(|it| it.port == port)?;
+        member.options.has_rules().then(|| member.addresses.clone())
+    }
+
+    fn check(&self, keys: &Keys) -> Result<bool, String> {
+        Options::parse(keys, self.domain.as_deref()).map(|it| it.has_rules())
+    }
+}

@@ -1,0 +1,378 @@
+//! `weft policy explain` for containers. Only a container's host knows its rules, so the host of each end is asked.
+
+use std::collections::BTreeSet;
+use std::net::{IpAddr, Ipv4Addr};
+use std::time::Duration;
+
+use api::v1::policy::{End, Explanation, Finding, RulesQuestion, RulesReply};
+use api::v1::query::Query;
+use futures_util::future::join_all;
+use linux::netlink::Netlink;
+use node::NodeSnapshot;
+use policy::containers::{EGRESS, INGRESS, Other, parse_port};
+use policy::{Direction, Protocol};
+use wire::quote::printable;
+use wire::{Cidr, PeerName};
+
+use super::ContainerPolicy;
+use super::enforcer::Enforcer;
+use crate::base::{clock, task};
+
+const REPLY_TIMEOUT: Duration = Duration::from_millis(1500);
+/// The most hosts that are asked about an address which neither a name nor the ring leads to.
+const ASKED_MAX: usize = 64;
+/// All protocols and ports, as [`RulesReply::ports`] has them.
+const EVERYTHING: (u8, u16, u16) = (0, 0, u16::MAX);
+
+/// What the user has named as one end.
+enum Named {
+    Address(IpAddr),
+    Domain(String),
+}
+
+/// What is known of one end.
+#[derive(Default)]
+struct Side {
+    reply: RulesReply,
+    /// Why its rules are not known or not enforced.
+    note: Option<String>,
+    is_silent: bool,
+}
+
+impl ContainerPolicy {
+    /// Explains a connection. An end is a DNS name, the name of a local container or an address, and the destination can be
+    /// an outside domain name. The error is for the user.
+    pub(in crate::policy) async fn explain(
+        &self,
+        words: [String; 2],
+        port: Option<String>,
+    ) -> Result<Explanation, String> {
+        let port = port.as_deref().map(parse_port).transpose()?;
+        let domain = self.domain.clone();
+        let (ends, mut notes) = self
+            .turn(move |it| it.resolve(&words, domain.as_deref()))
+            .await?;
+        let [from, to] = [0, 1].map(|end| self.side(&ends, end));
+        let (from, to) = tokio::join!(from, to);
+        let asked = port.map_or(EVERYTHING, |(protocol, number)| {
+            (protocol.number(), number, number)
+        });
+        let texts = ends.each_ref().map(Named::text);
+        let [(egress, open), (ingress, reachable)] = [(&from, 0), (&to, 1)]
+            .map(|(side, end)| describe(&side.reply, &texts[end], end == 0, asked));
+        let is_open = |span| reachable.iter().any(|it| shared(span, *it).is_some());
+        let own_node = to.reply.own_host;
+        notes.extend([&from, &to].into_iter().filter_map(|it| it.note.clone()));
+        notes.dedup();
+        Ok(Explanation {
+            port: port.map(|(protocol, number)| format!("{number}/{protocol}")),
+            allowed: texts[0] == texts[1] || own_node || open.into_iter().any(is_open),
+            own_node,
+            from: egress,
+            to: ingress,
+            current: !from.is_silent && !to.is_silent,
+            of_containers: true,
+            notes,
+        })
+    }
+
+    /// Says what the rules of a local container allow.
+    pub(super) async fn answer(&self, question: RulesQuestion) -> RulesReply {
+        self.turn(move |enforcer| enforcer.answer(&question)).await
+    }
+
+    async fn side(&self, ends: &[Named; 2], end: usize) -> Side {
+        let Named::Address(address) = ends[end] else {
+            return Side::default();
+        };
+        let question = RulesQuestion {
+            address,
+            egress: end == 0,
+            other: ends[1 - end].text(),
+        };
+        let reply = self.answer(question.clone()).await;
+        let allocation = self.settings.families.allocation_of(address);
+        let (None, Some(allocation), Some(driver)) =
+            (&reply.container, allocation, self.driver.get())
+        else {
+            return Side {
+                reply,
+                ..Side::default()
+            };
+        };
+        let Ok(snapshot) = driver.snapshot().await else {
+            return Side {
+                is_silent: true,
+                ..Side::default()
+            };
+        };
+        let (hosts, is_sure) = task::run_blocking(move || hosts_of(&snapshot, allocation)).await;
+        let ask = async |(peer, label): (PeerName, String)| {
+            let reply = tokio::time::timeout(
+                REPLY_TIMEOUT,
+                driver.query(peer, Query::Rules(question.clone())),
+            );
+            let reply = reply.await.ok().flatten();
+            (
+                label,
+                reply.and_then(|it| serde_json::from_value::<RulesReply>(it).ok()),
+            )
+        };
+        let mut side = Side::default();
+        for (host, reply) in join_all(hosts.into_iter().map(ask)).await {
+            match reply {
+                Some(reply) if reply.container.is_some() => {
+                    return Side {
+                        reply,
+                        ..Side::default()
+                    };
+                }
+                Some(reply) if is_sure && !reply.enforces => {
+                    side.note = Some(format!(
+                        "The host {host} runs without --policy, so its containers have no rules."
+                    ));
+                }
+                None if is_sure => {
+                    side.is_silent = true;
+                    side.note = Some(format!(
+                        "The host {host} did not say whether {address} has rules: it is unreachable, or runs Weave Net or an older Weft."
+                    ));
+                }
+                Some(_) | None => {}
+            }
+        }
+        side
+    }
+}
+
+impl Named {
+    fn text(&self) -> String {
+        match self {
+            Self::Address(address) => address.to_string(),
+            Self::Domain(name) => name.clone(),
+        }
+    }
+}
+
+impl Enforcer {
+    /// Returns the two ends in one address family, and a note for each name that has several addresses.
+    fn resolve(
+        &self,
+        words: &[String; 2],
+        domain: Option<&str>,
+    ) -> Result<([Named; 2], Vec<String>), String> {
+        let given = words.each_ref().map(|it| it.parse::<IpAddr>().ok());
+        let is_ipv6 = given.iter().flatten().any(IpAddr::is_ipv6);
+        if is_ipv6 && given.iter().flatten().any(IpAddr::is_ipv4) {
+            return Err("one end is an IPv4 address, and the other an IPv6 address".to_owned());
+        }
+        let prefix = self
+            .compiler
+            .settings()
+            .families
+            .prefix()
+            .filter(|_| is_ipv6);
+        if is_ipv6 && prefix.is_none() {
+            return Err("the containers have no IPv6 addresses: give an IPv4 address".to_owned());
+        }
+        let mut notes = Vec::new();
+        let mut resolve = |end: usize| {
+            if let Some(address) = given[end] {
+                return Ok(Named::Address(address));
+            }
+            let (word, shown) = (&words[end], printable(&words[end]));
+            let name = word.trim_end_matches('.').to_ascii_lowercase();
+            let is_inside = domain.is_some_and(|it| name.ends_with(&format!(".{it}")));
+            match self.addresses_of(word, &name, domain)[..] {
+                [] if end == 1 && name.contains('.') && !is_inside => {
+                    Ok(Named::Domain(printable(&name)))
+                }
+                [] => Err(format!(
+                    "no container is called {shown}: give a name from 'weft status dns', or an address"
+                )),
+                [first, ref others @ ..] => {
+                    let count = others.len() + 1;
+                    notes.extend((count > 1).then(|| {
+                        format!("{shown} has {count} addresses. This answer is for {first}.")
+                    }));
+                    Ok(Named::Address(wire::in_family(first, prefix)))
+                }
+            }
+        };
+        Ok(([resolve(0)?, resolve(1)?], notes))
+    }
+
+    fn addresses_of(&self, word: &str, name: &str, domain: Option<&str>) -> Vec<Ipv4Addr> {
+        let (names, qualified) = (
+            &self.compiler.names,
+            format!("{name}.{}", domain.unwrap_or_default()),
+        );
+        let found = Vec::from_iter(
+            names
+                .addresses_of(name)
+                .chain(names.addresses_of(&qualified)),
+        );
+        if !found.is_empty() {
+            return found;
+        }
+        let local = self
+            .interfaces
+            .values()
+            .filter(|it| it.name.strip_prefix("netns:").unwrap_or(&it.name) == word);
+        local
+            .flat_map(|it| &it.member.addresses)
+            .map(|it| it.address())
+            .collect()
+    }
+
+    fn answer(&self, question: &RulesQuestion) -> RulesReply {
+        let mut reply = RulesReply {
+            enforces: true,
+            ..RulesReply::default()
+        };
+        let Some(interface) = self.holder_of(question.address) else {
+            return reply;
+        };
+        let other = match question.other.parse() {
+            Ok(address) => self.locate(address),
+            Err(_) => Other::Domain(&question.other),
+        };
+        let direction = if question.egress {
+            Direction::Egress
+        } else {
+            Direction::Ingress
+        };
+        let verdict = self.compiler.verdict(
+            (&interface.member, direction),
+            other,
+            &self.learned,
+            clock::now(),
+        );
+        let verdict = verdict.unwrap_or_default();
+        (reply.matching, reply.ports) = (verdict.matching, verdict.ports);
+        reply.container = Some(self.describe(interface));
+        if let Other::Host(address) = other {
+            reply.own_host = !question.egress;
+            for server in self
+                .dns_addresses()
+                .iter()
+                .filter(|it| question.egress && it.ip() == address)
+            {
+                reply.matching.push("Weft's DNS server".to_owned());
+                reply.ports.extend(
+                    [Protocol::Tcp, Protocol::Udp]
+                        .map(|it| (it.number(), server.port(), server.port())),
+                );
+            }
+        }
+        reply
+    }
+
+    /// Returns where an address is, as the kernel's rules see it.
+    fn locate(&self, address: IpAddr) -> Other<'static> {
+        let own = |mut netlink: Netlink| {
+            let links = netlink
+                .links()?
+                .into_iter()
+                .filter(|it| it.master.is_none());
+            links
+                .map(|link| netlink.addresses(&link))
+                .collect::<Result<Vec<_>, _>>()
+        };
+        let own = Netlink::open().and_then(own).unwrap_or_default().concat();
+        let families = self.compiler.settings().families;
+        let mut subnets = self
+            .interfaces
+            .values()
+            .flat_map(|it| families.addresses(&it.member.addresses));
+        if own.iter().any(|it| it.address() == address) {
+            Other::Host(address)
+        } else if subnets.any(|it: Cidr| it.contains(address)) {
+            Other::OnBridge(address)
+        } else {
+            Other::Outside(address)
+        }
+    }
+}
+
+/// Returns the other hosts that may have an address, with their names, and whether its names or the ring lead to them.
+fn hosts_of(snapshot: &NodeSnapshot, address: Ipv4Addr) -> (Vec<(PeerName, String)>, bool) {
+    let node = snapshot.own_status(clock::now());
+    let entries = snapshot.names().map(|it| it.entries()).unwrap_or_default();
+    let named = entries
+        .iter()
+        .filter(|it| it.address == address && it.tombstone == 0);
+    let mut ring = node
+        .ipam
+        .iter()
+        .flat_map(|ipam| ipam.entries.iter().flatten());
+    let owner = ring.find(|entry| address.to_bits().wrapping_sub(entry.token) < entry.size);
+    let mut hosts = BTreeSet::from_iter(named.map(|it| it.origin).chain(owner.map(|it| it.peer)));
+    let is_sure = !hosts.is_empty();
+    if !is_sure && address.is_private() {
+        hosts.extend(snapshot.peers().filter(|it| it.2).map(|it| it.0));
+    }
+    hosts.remove(&node.mesh.name);
+    let label = |peer| {
+        let found = snapshot.peers().find(|it| it.0 == peer);
+        found.map_or_else(|| peer.to_string(), |it| printable(it.1))
+    };
+    (
+        hosts
+            .into_iter()
+            .take(ASKED_MAX)
+            .map(|it| (it, label(it)))
+            .collect(),
+        is_sure,
+    )
+}
+
+/// Returns the ports that two ranges share.
+fn shared(one: (u8, u16, u16), other: (u8, u16, u16)) -> Option<(u8, u16, u16)> {
+    let (first, last) = (one.1.max(other.1), one.2.min(other.2));
+    let has_protocol = one.0 == other.0 || one.0 == 0 || other.0 == 0;
+    (has_protocol && first <= last).then_some((one.0.max(other.0), first, last))
+}
+
+/// Returns what one end says, and the part of `asked` that it lets pass.
+fn describe(
+    reply: &RulesReply,
+    address: &str,
+    is_egress: bool,
+    asked: (u8, u16, u16),
+) -> (End, Vec<(u8, u16, u16)>) {
+    let container = reply.container.as_ref();
+    let rules = container.and_then(|it| {
+        if is_egress {
+            it.egress.as_ref()
+        } else {
+            it.ingress.as_ref()
+        }
+    });
+    let open = Vec::from_iter(reply.ports.iter().filter_map(|it| shared(*it, asked)));
+    let finding = rules.map(|rules| {
+        let rules = if rules.is_empty() {
+            "none".to_owned()
+        } else {
+            rules.join(" ")
+        };
+        Finding {
+            policy: printable(&format!(
+                "{}={rules}",
+                if is_egress { EGRESS } else { INGRESS }
+            )),
+            allows: !open.is_empty(),
+            ports: reply.matching.iter().map(|it| printable(it)).collect(),
+            problem: None,
+        }
+    });
+    let end = End {
+        container: container.map(|it| printable(&it.name)),
+        audit: container.is_some_and(|it| it.audit),
+        address: address.to_owned(),
+        policies: Vec::from_iter(finding),
+        ..End::default()
+    };
+    let passes_all = end.audit || end.policies.is_empty();
+    (end, if passes_all { vec![asked] } else { open })
+}

@@ -1,0 +1,219 @@
+//! The interfaces that have chains in the kernel, and how they follow the endpoint table. Every call blocks.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use host::{EndpointId, Entry, Placement, Port};
+use linux::host_ports::Reservation;
+use linux::netlink::Netlink;
+use policy::Direction;
+use policy::containers::{EGRESS, INGRESS, Member, Options, isolation_chain};
+use wire::{Cidr, Ipv4Cidr};
+
+use super::ports;
+use super::records::Record;
+use crate::base::random;
+use crate::endpoint::display_name;
+
+/// How long an admitted address counts before the endpoint table has it.
+const PENDING_TIME: Duration = Duration::from_secs(10);
+
+/// The interface of a container.
+#[derive(Debug)]
+pub(super) struct Interface {
+    pub(super) record: Record,
+    /// What the compiler gets.
+    pub(super) member: Member,
+    pub(super) id: EndpointId,
+    /// The name that users know it by.
+    pub(super) name: String,
+    /// The addresses that were admitted lately, each with the end of that period and whether the table has had it. The late
+    /// end of a container's previous run can take an address out of the table for a moment.
+    pending: BTreeMap<Ipv4Addr, (Instant, bool)>,
+    /// The sockets of its published ports, unless they are still to be bound.
+    pub(super) reservations: Option<Vec<Reservation>>,
+    /// The other interfaces in its namespace that lead past its rules.
+    pub(super) bypasses: Vec<String>,
+}
+
+impl Interface {
+    /// Creates the interface of a record. One whose options cannot be read is closed.
+    pub(super) fn new(port: String, record: Record, domain: Option<&str>) -> Self {
+        let options = Options::parse(&record.keys, domain).unwrap_or_else(|why| {
+            tracing::warn!(
+                port,
+                "a container is cut off, because its rules are no longer valid: {why}"
+            );
+            Options::closed()
+        });
+        Self {
+            member: Member {
+                serial: record.serial,
+                mac: record
+                    .mac
+                    .parse()
+                    .unwrap_or(wire::ethernet::MacAddr([0; 6])),
+                addresses: record
+                    .addresses
+                    .iter()
+                    .filter_map(|it| it.parse().ok())
+                    .collect(),
+                netns_id: None,
+                options: Arc::new(options),
+                published: ports::published(&record.ports),
+                has_default_route: record.has_default_route,
+                port: port.clone(),
+            },
+            id: EndpointId::parse(&record.endpoint),
+            name: port,
+            pending: BTreeMap::new(),
+            reservations: None,
+            bypasses: Vec::new(),
+            record,
+        }
+    }
+
+    /// Creates the interface for a port that was attached before policy was turned on, or by another program. Returns `None`
+    /// while it is not in use. If the kernel still isolates it, its record was lost, and it is closed.
+    pub(super) fn adopt(
+        entry: &Entry,
+        port: &Port,
+        taken: &BTreeSet<Ipv4Addr>,
+        is_first: bool,
+    ) -> Option<Self> {
+        let peer = port.peer.as_ref().filter(|_| port.is_on_bridge)?;
+        let addresses = entry
+            .placed(Placement::Interface)
+            .filter(|it| peer.addresses.contains(it));
+        let addresses = addresses
+            .filter_map(Cidr::ipv4)
+            .filter(|it| !taken.contains(&it.address()));
+        let addresses = Vec::from_iter(addresses.map(|it| it.to_string()));
+        let directions = [(INGRESS, Direction::Ingress), (EGRESS, Direction::Egress)].into_iter();
+        let closed = directions.filter(|(_, direction)| {
+            is_first && linux::policy_tables::has_chain(&isolation_chain(&port.name, *direction))
+        });
+        let keys = BTreeMap::from_iter(closed.map(|(key, _)| (key.to_owned(), "none".to_owned())));
+        if !keys.is_empty() {
+            let container = display_name(&port.tag);
+            tracing::warn!(
+                container,
+                "the rules of the container are lost, so they allow nothing: start it again"
+            );
+        } else if addresses.is_empty() {
+            return None;
+        }
+        let record = Record {
+            endpoint: entry.id.to_string(),
+            serial: new_serial(),
+            mac: peer.mac.to_string(),
+            addresses,
+            keys,
+            ..Record::default()
+        };
+        Some(Self::new(port.name.clone(), record, None))
+    }
+
+    /// Lets addresses count that are about to be assigned.
+    pub(super) fn expect(&mut self, addresses: &[Ipv4Cidr], now: Instant) {
+        self.pending.extend(
+            addresses
+                .iter()
+                .map(|it| (it.address(), (now + PENDING_TIME, false))),
+        );
+    }
+
+    /// Takes addresses away that another interface gets.
+    pub(super) fn give_up(&mut self, addresses: &[Ipv4Cidr]) -> bool {
+        let is_kept = |cidr: &Ipv4Cidr| addresses.iter().all(|it| it.address() != cidr.address());
+        let before = self.record.addresses.len();
+        self.record
+            .addresses
+            .retain(|it| it.parse().is_ok_and(|it| is_kept(&it)));
+        self.member.addresses.retain(is_kept);
+        self.record.addresses.len() < before
+    }
+
+    /// Follows the entry of its endpoint. Returns `false` if the interface has ended. One that was deleted while its
+    /// container lives has not, because it is created again.
+    pub(super) fn follow(&mut self, entry: Option<&Entry>, now: Instant) -> bool {
+        let port =
+            entry.and_then(|it| it.ports.values().find(|port| port.name == self.member.port));
+        let mut addresses = Vec::new();
+        self.record.addresses.retain(|text| {
+            let Ok(cidr) = text.parse::<Ipv4Cidr>() else {
+                return false;
+            };
+            let is_assigned = entry.is_some_and(|it| it.has_address(cidr.address().into()));
+            let pending = self.pending.get_mut(&cidr.address());
+            let is_expected = pending.map(|(until, was_assigned)| {
+                *was_assigned |= is_assigned;
+                !*was_assigned && now < *until && port.is_some()
+            });
+            addresses.extend((is_assigned || is_expected == Some(true)).then_some(cidr));
+            is_assigned || is_expected.is_some()
+        });
+        self.pending
+            .retain(|_, (until, was_assigned)| now < *until || !*was_assigned);
+        self.member.addresses = addresses;
+        if let Some((entry, port)) = entry.zip(port) {
+            self.member.netns_id = port.peer.as_ref().map(|it| it.netns_id);
+            self.name = name_of(entry, port);
+        }
+        if self.member.addresses.is_empty() && self.pending.is_empty() {
+            self.unpublish();
+        }
+        port.is_some() || !self.member.addresses.is_empty()
+    }
+
+    /// Releases its published ports.
+    pub(super) fn unpublish(&mut self) {
+        self.record.ports.clear();
+        self.member.published.clear();
+        self.reservations = None;
+    }
+
+    /// Binds the published ports again after a start of the daemon. Its predecessor may still hold them.
+    pub(super) fn reserve_ports(&mut self) {
+        if self.reservations.is_none() && ports::is_held_by_daemon(&self.id) {
+            let all = self.member.published.iter().map(ports::bind);
+            let all = all.collect::<Result<Vec<_>, _>>().ok();
+            self.reservations = all.map(|it| it.into_iter().flatten().collect());
+        }
+    }
+
+    /// Looks for other interfaces that leave its namespace. `isolated` has the MAC addresses of all that have rules.
+    pub(super) fn find_bypasses(&mut self, netlink: &mut Netlink, isolated: &BTreeSet<[u8; 6]>) {
+        let netns_id = self
+            .member
+            .netns_id
+            .filter(|_| self.member.options.has_rules());
+        let links = netns_id
+            .and_then(|id| netlink.links_in(id).ok())
+            .unwrap_or_default();
+        let leaving = links
+            .into_iter()
+            .filter(|it| it.up && it.peer_netns_id.is_some());
+        let leaving = leaving.filter(|it| it.mac.is_none_or(|mac| !isolated.contains(&mac.0)));
+        self.bypasses = leaving.map(|it| it.name).collect();
+    }
+}
+
+/// Returns a number for [`Record::serial`].
+pub(super) fn new_serial() -> u64 {
+    random::bytes().map(u64::from_le_bytes).unwrap_or_default()
+}
+
+/// The tag of an endpoint in a Docker network has only the id of its container, and Docker reports the name later.
+fn name_of(entry: &Entry, port: &Port) -> String {
+    if entry.id.runtime().is_none() {
+        return display_name(&port.tag);
+    }
+    let named = entry.users.values().next().map(|it| it.name.clone());
+    named.unwrap_or_else(|| match port.tag.called() {
+        "" => port.name.clone(),
+        called => called.to_owned(),
+    })
+}

@@ -1,0 +1,217 @@
+//! What the status, the health conditions and the log say about the rules of containers.
+
+use std::net::{IpAddr, Ipv4Addr};
+use std::sync::Arc;
+
+use api::v1::policy::{Container, Explanation, RulesQuestion, RulesReply, Status};
+use futures_util::future::BoxFuture;
+use policy::Direction;
+use policy::blocked::Blocked;
+use policy::containers::{EGRESS, INGRESS, UNBOUND};
+use report::health::{Condition, Kind};
+use wire::quote::printable;
+
+use super::ContainerPolicy;
+use super::enforcer::{Enforcer, NO_BRIDGE_NETFILTER, View};
+use super::interfaces::Interface;
+use crate::base::clock;
+use crate::base::log::{self, Cause};
+use crate::base::sync::locked;
+use crate::status::model::{PolicyCounters, RuntimeSource, RuntimeStatus};
+
+impl View {
+    /// Returns the name of the container that has an address, or else that address.
+    pub(super) fn name_of(&self, address: IpAddr) -> String {
+        let own = wire::embedded_ipv4(address.to_canonical());
+        let mut all = self.interfaces.iter();
+        let found = all.find(|it| it.member.addresses.iter().any(|it| it.address() == own));
+        found.map_or_else(|| address.to_string(), |it| printable(&it.name))
+    }
+}
+
+impl Enforcer {
+    pub(super) fn describe(&self, interface: &Interface) -> Container {
+        let member = &interface.member;
+        let rules = |direction| {
+            Some(
+                member
+                    .options
+                    .rules(direction)?
+                    .iter()
+                    .map(ToString::to_string)
+                    .collect(),
+            )
+        };
+        let addresses = self
+            .compiler
+            .settings()
+            .families
+            .addresses(&member.addresses);
+        Container {
+            name: printable(&interface.name),
+            addresses: addresses
+                .iter()
+                .map(|it| it.address().to_string())
+                .collect(),
+            ingress: rules(Direction::Ingress),
+            egress: rules(Direction::Egress),
+            audit: member.options.is_audited,
+            unbound: member.options.is_unbound,
+            ports: member.published.iter().map(ToString::to_string).collect(),
+            learned: self.learned.count(member, clock::now()),
+        }
+    }
+}
+
+impl ContainerPolicy {
+    /// Returns the answer of `GET /v1/policy`, unless policy is off and nothing is left of it.
+    pub(in crate::policy) async fn status(&self) -> Option<Status> {
+        let mut containers = self
+            .turn(|enforcer| {
+                enforcer.reconcile();
+                let used = enforcer
+                    .interfaces
+                    .values()
+                    .filter(|it| !it.member.addresses.is_empty());
+                Vec::from_iter(used.map(|it| enforcer.describe(it)))
+            })
+            .await;
+        containers.sort_by(|a, b| a.name.cmp(&b.name));
+        let view = self.view();
+        (self.is_on || !containers.is_empty()).then(|| Status {
+            current: true,
+            error: self.failure(&view),
+            rules: view.rules,
+            elements: view.elements,
+            blocked: locked(&self.blocked).0.values().sum(),
+            containers: Some(containers),
+            ..Status::default()
+        })
+    }
+
+    /// Returns why the rules do not work as they should.
+    fn failure(&self, view: &View) -> Option<String> {
+        if !self.is_on && !view.interfaces.is_empty() {
+            let names = Vec::from_iter(view.interfaces.iter().map(|it| printable(&it.name)));
+            let names = report::hosts::some_of(&Vec::from_iter(names.iter().map(String::as_str)));
+            return Some(format!(
+                "Weft was launched without --policy, so the containers with rules are cut off: {names}"
+            ));
+        }
+        let cut_off = view
+            .lacks_bridge_netfilter
+            .then(|| NO_BRIDGE_NETFILTER.to_owned());
+        view.error.clone().or(cut_off)
+    }
+
+    /// Counts and logs a packet that the rules have reported.
+    pub(super) fn report(&self, blocked: &Blocked) {
+        locked(&self.blocked).count(blocked);
+        let view = self.view();
+        let (source, line) = match blocked {
+            Blocked::Connection {
+                direction,
+                is_audited,
+                protocol,
+                from,
+                to,
+            } => {
+                let (own, key) = match direction {
+                    Direction::Egress => (from, EGRESS),
+                    Direction::Ingress => (to, INGRESS),
+                };
+                let (verdict, name) = (
+                    if *is_audited {
+                        "would be blocked"
+                    } else {
+                        "blocked"
+                    },
+                    view.name_of(own.ip()),
+                );
+                (
+                    from.ip(),
+                    format!(
+                        "{protocol} connection from {from} to {to} {verdict} by {key} of {name}"
+                    ),
+                )
+            }
+            Blocked::Frame(port) => {
+                let found = view.interfaces.iter().find(|it| it.member.port == *port);
+                let name = printable(found.map_or(port, |it| &it.name));
+                let line = format!(
+                    "the container {name} sent a frame with an address that is not its own, a VLAN tag or an unknown protocol, \
+                     which was dropped; if it routes or has a floating address, give it {UNBOUND}=true"
+                );
+                (Ipv4Addr::UNSPECIFIED.into(), line)
+            }
+        };
+        log::because_of(Cause::Remote(source, None), || tracing::warn!("{line}"));
+    }
+}
+
+/// The part of the status that [`ContainerPolicy`] provides.
+struct Source(Arc<ContainerPolicy>);
+
+impl ContainerPolicy {
+    pub(crate) fn for_status(self: &Arc<Self>) -> Arc<dyn RuntimeSource> {
+        Arc::new(Source(Arc::clone(self)))
+    }
+}
+
+impl RuntimeSource for Source {
+    fn describe(&self, status: &mut RuntimeStatus) {
+        let (Self(policy), view) = (self, self.0.view());
+        status.policy = policy.is_on.then(|| PolicyCounters {
+            blocked: locked(&policy.blocked).clone(),
+            errors: view.error_count,
+        });
+        let mut rules = view
+            .interfaces
+            .iter()
+            .flat_map(|it| it.member.options.all_rules());
+        status.trusts_names = policy.is_on && rules.any(|it| it.name().is_some());
+    }
+
+    fn conditions(&self) -> Vec<Condition> {
+        let view = self.0.view();
+        let failed = self.0.failure(&view);
+        let mut found =
+            Vec::from_iter(failed.map(|what| Condition::new(Kind::PolicyRulesFailed, what)));
+        for interface in &view.interfaces {
+            let name = printable(&interface.name);
+            if let Some(other) = interface.bypasses.first() {
+                let what = format!(
+                    "the container {name} has rules, but its interface {} leads past them",
+                    printable(other)
+                );
+                found.push(Condition::new(Kind::PolicyBypassed, what).about(&name));
+            }
+            if view.crowded_out.contains(&interface.member.port) {
+                let what = format!(
+                    "the rules of the container {name} cannot be enforced: {}",
+                    policy::no_room()
+                );
+                found.push(Condition::new(Kind::PolicyNotEnforced, what).about(&name));
+            }
+        }
+        found
+    }
+
+    fn explain_policy(
+        &self,
+        ends: [String; 2],
+        port: Option<String>,
+    ) -> Option<BoxFuture<'static, Option<Explanation>>> {
+        let policy = Arc::clone(&self.0);
+        policy
+            .is_on
+            .then(|| Box::pin(async move { policy.explain(ends, port).await.ok() }) as _)
+    }
+
+    fn rules_of(&self, question: &RulesQuestion) -> Option<BoxFuture<'static, RulesReply>> {
+        let (policy, question) = (Arc::clone(&self.0), question.clone());
+        policy
+            .is_on
+            .then(|| Box::pin(async move { policy.answer(question).await }) as _)
+    }
+}

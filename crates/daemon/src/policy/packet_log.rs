@@ -1,0 +1,38 @@
+//! Reads the packets that the rules report to their netfilter log group.
+
+use std::io;
+use std::os::fd::AsFd;
+use std::time::Duration;
+
+use linux::netlink::packet_log::PacketLog;
+use policy::blocked::{Blocked, LOG_GROUP, PACKET_BYTES};
+
+use crate::base::readiness::Readiness;
+
+/// The interval between attempts to listen, while another program does.
+const RETRY_PAUSE: Duration = Duration::from_secs(5);
+
+/// Passes each packet that the rules report to `report`, for ever.
+pub(super) async fn listen(report: impl Fn(Blocked)) {
+    let mut is_first = true;
+    loop {
+        let Err(error) = read_log(&report).await;
+        if std::mem::take(&mut is_first) {
+            tracing::warn!(%error, "blocked connections are not logged while netfilter log group {LOG_GROUP} is unavailable");
+        }
+        tokio::time::sleep(RETRY_PAUSE).await;
+    }
+}
+
+async fn read_log(report: &impl Fn(Blocked)) -> io::Result<std::convert::Infallible> {
+    let mut log = PacketLog::open(LOG_GROUP, PACKET_BYTES)?;
+    let readiness = Readiness::of(log.as_fd().try_clone_to_owned()?)?;
+    loop {
+        match log.read(|prefix, packet| Blocked::parse(prefix, packet).into_iter().for_each(report))
+        {
+            Ok(()) => tokio::task::yield_now().await,
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => readiness.wait().await?,
+            Err(error) => return Err(error),
+        }
+    }
+}

@@ -1,0 +1,147 @@
+//! The options of network policy on Docker's containers: where they count, and what keeps them from working.
+
+use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
+use std::sync::Mutex;
+
+use api::v1::endpoint::PublishedPort;
+use docker::container::Container;
+use docker::ports::Binding;
+use policy::containers::{KEYS, Keys, Options, UNBOUND};
+use report::health::{Condition, Kind};
+use wire::quote::printable;
+
+use super::client::{Docker, DockerError};
+use crate::base::sync::locked;
+use crate::base::task;
+use crate::dns::Dns;
+use crate::endpoint::Confinement;
+
+/// The size limit of a container's `resolv.conf`.
+const RESOLV_CONF_BYTES_MAX: usize = 64 << 10;
+
+/// Returns the labels of a container that are options of network policy.
+fn labels_of(container: &Container) -> Keys {
+    let labels = KEYS
+        .into_iter()
+        .filter_map(|key| Some((key, container.label(key)?)));
+    let given = labels.filter(|(_, value)| !value.is_empty());
+    given
+        .map(|(key, value)| (key.to_owned(), value.to_owned()))
+        .collect()
+}
+
+/// Returns what a container asks of network policy for the interface that Weft attaches. Labels count only if the proxy has
+/// created the container, because then they are not its image's.
+pub(super) async fn confinement(
+    docker: &Docker,
+    container: &Container,
+) -> Result<Confinement, DockerError> {
+    let mut keys = labels_of(container);
+    keys.retain(|_, _| container.is_from_proxy);
+    // The proxy of an earlier release has let the image's labels through.
+    if keys.contains_key(UNBOUND) {
+        let image = docker::rewrite::Image::parse(&docker.describe_image(&container.image).await?);
+        if image.is_ok_and(|it| it.label(UNBOUND).is_some_and(|it| !it.is_empty())) {
+            keys.remove(UNBOUND);
+        }
+    }
+    let publishes = !keys.is_empty() && container.has_no_docker_network();
+    let ports = container
+        .ports
+        .iter()
+        .filter(|_| publishes)
+        .cloned()
+        .map(published)
+        .collect();
+    Ok(Confinement { keys, ports })
+}
+
+pub(super) fn published(binding: Binding) -> PublishedPort {
+    let (first, last) = binding.host_ports;
+    PublishedPort {
+        protocol: binding.protocol,
+        host_address: binding.host_address,
+        host_port: first,
+        host_port_max: (last > first).then_some(last),
+        port: binding.port,
+        more: 0,
+    }
+}
+
+/// The health conditions of the running containers, by their ids.
+#[derive(Default)]
+pub(super) struct Findings(Mutex<BTreeMap<String, Vec<Condition>>>);
+
+impl Findings {
+    pub(super) fn conditions(&self) -> Vec<Condition> {
+        locked(&self.0).values().flatten().cloned().collect()
+    }
+
+    pub(super) fn forget(&self, id: &str) {
+        locked(&self.0).remove(id);
+    }
+
+    /// Forgets the containers that are not running. A check can end after its container.
+    pub(super) fn retain(&self, is_running: impl Fn(&String) -> bool) {
+        locked(&self.0).retain(|id, _| is_running(id));
+    }
+
+    /// Checks a running container, whose addresses on Weft's Docker networks are `own`.
+    pub(super) async fn check(&self, container: &Container, own: &[Ipv4Addr], dns: Option<&Dns>) {
+        let (name, mut found) = (printable(&container.name), Vec::new());
+        let mut ignored = |place: &str, keys: &Keys| {
+            let what = keys
+                .keys()
+                .next()
+                .map(|key| format!("the container {name} has {key} as {place}"));
+            found.extend(
+                what.map(|what| Condition::new(Kind::PolicyLabelIgnored, what).about(&name)),
+            );
+        };
+        if !container.is_from_proxy {
+            ignored(
+                "a label, but the proxy has not attached it",
+                &labels_of(container),
+            );
+        }
+        let mut is_screened = false;
+        for endpoint in &container.endpoints {
+            let mut keys = endpoint.options.clone().unwrap_or_default();
+            keys.retain(|key, _| KEYS.contains(&key.as_str()));
+            if endpoint.address.parse().is_ok_and(|it| own.contains(&it)) {
+                let domain = dns.map(|it| it.domain().folded().trim_end_matches('.'));
+                is_screened |=
+                    Options::parse(&keys, domain).is_ok_and(|it| !it.resolves_all_names());
+            } else {
+                ignored("an option of a network that is not Weft's", &keys);
+            }
+        }
+        if is_screened && uses_other_resolver(container, dns).await {
+            let what = format!(
+                "the container {name} has egress rules, but Docker sends its DNS queries to another server than Weft's"
+            );
+            found.push(Condition::new(Kind::PolicyBypassed, what).about(&name));
+        }
+        let mut all = locked(&self.0);
+        all.remove(&container.id);
+        all.extend((!found.is_empty()).then(|| (container.id.clone(), found)));
+    }
+}
+
+/// Docker's embedded resolver asks a server on the host's loopback interface from outside the container, where no rule applies.
+async fn uses_other_resolver(container: &Container, dns: Option<&Dns>) -> bool {
+    let own = dns.map(Dns::addresses).unwrap_or_default();
+    let is_own = |text: &str| own.iter().any(|it| text.parse() == Ok(it.ip()));
+    if !container.dns_servers.is_empty() {
+        return !container.dns_servers.iter().all(|it| is_own(it));
+    }
+    // Docker Engine may have a default of its own, which versions from 26 on name in a comment.
+    let path = std::path::PathBuf::from(&container.resolv_conf_path);
+    let text = task::run_blocking(move || linux::file::read(&path, RESOLV_CONF_BYTES_MAX)).await;
+    let text = String::from_utf8_lossy(&text.unwrap_or_default()).into_owned();
+    let servers = text
+        .lines()
+        .find_map(|it| it.strip_prefix("# ExtServers: ["));
+    !servers.is_some_and(|it| it.trim_end_matches(']').split(' ').all(is_own))
+}
