@@ -6,7 +6,7 @@ mod tests;
 
 use std::collections::BTreeMap;
 
-use api::v1::endpoint::{AddRequest, Endpoint, HOST_GATEWAY, Id, Route};
+use api::v1::endpoint::{AddRequest, Endpoint, HOST_GATEWAY, Id, PublishedPort, Route};
 use host::ManagedId;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -76,9 +76,21 @@ struct Input {
     #[serde(default)]
     container_name: String,
     #[serde(default, deserialize_with = "or_default")]
-    port_mappings: Vec<Value>,
+    port_mappings: Vec<PortMapping>,
     network: Network,
     network_options: ContainerOptions,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct PortMapping {
+    host_ip: String,
+    host_port: u16,
+    container_port: u16,
+    /// One or more protocols, separated by commas.
+    protocol: String,
+    /// The number of consecutive ports.
+    range: u16,
 }
 
 #[derive(Debug, Deserialize)]
@@ -218,19 +230,15 @@ impl Setup {
             mtu_bytes: options.mtu_bytes,
             bridge: given(&input.network.network_interface),
             multicast: true,
+            policy: container_options::of_policy(&input.network_options.options),
+            ports: input.published_ports()?,
             ..AddRequest::default()
         })
     }
 
-    /// Returns what the user should know. Every network of a container gets its ports, so they are no reason to fail.
+    /// Returns what the user should know.
     pub fn warning(&self) -> Option<String> {
-        let network = &self.input.network.name;
-        let ports = (!self.input.port_mappings.is_empty()).then(|| {
-            format!("the network {network} does not publish ports: they work only if the container also has a network such as podman")
-        });
-        let options = container_options::warning(&self.input.network_options.options);
-        let all = ports.into_iter().chain(options);
-        all.reduce(|first, second| format!("{first}; {second}"))
+        container_options::warning(&self.input.network_options.options)
     }
 
     /// Returns the status block for the daemon's response.
@@ -263,6 +271,27 @@ impl Setup {
 }
 
 impl Input {
+    fn published_ports(&self) -> Result<Vec<PublishedPort>, String> {
+        let mut ports = Vec::new();
+        for mapping in &self.port_mappings {
+            let host_address = Some(&mapping.host_ip)
+                .filter(|it| !it.is_empty())
+                .map(|it| it.parse());
+            let host_address = host_address.transpose().map_err(|_| {
+                format!("invalid address {} in --publish", quoted(&mapping.host_ip))
+            })?;
+            ports.extend(mapping.protocol.split(',').map(|protocol| PublishedPort {
+                protocol: protocol.to_owned(),
+                host_address,
+                host_port: mapping.host_port,
+                host_port_max: None,
+                port: mapping.container_port,
+                more: mapping.range.saturating_sub(1),
+            }));
+        }
+        Ok(ports)
+    }
+
     fn id(&self) -> Result<Id, String> {
         let id = Id {
             runtime: PODMAN.to_owned(),

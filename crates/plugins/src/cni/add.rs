@@ -1,5 +1,6 @@
 //! ADD: the request to the daemon, and the result for the runtime.
 
+use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
 use api::v1::endpoint::{AddRequest, Endpoint, HOST_GATEWAY, Id, Pod, Route};
@@ -31,6 +32,7 @@ pub struct Add {
     pod: Option<Pod>,
     name: Option<String>,
     names: Vec<String>,
+    policy: BTreeMap<String, String>,
     dns: Map<String, Value>,
     previous: Map<String, Value>,
 }
@@ -65,6 +67,7 @@ impl Add {
             pod: arguments.pod(),
             name: None,
             names: config::names(&given, &arguments)?,
+            policy: config::policy(&given)?,
             dns: Map::new(),
             previous: Map::new(),
             id,
@@ -145,6 +148,7 @@ impl Add {
             mtu_bytes: self.interface.mtu_bytes,
             hairpin: self.interface.hairpin,
             bridge: self.interface.bridge.clone(),
+            policy: self.policy.clone(),
             ..AddRequest::default()
         })
     }

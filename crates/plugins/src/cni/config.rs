@@ -184,6 +184,21 @@ pub(super) fn names(given: &Input, arguments: &Arguments) -> Result<Vec<String>,
     Ok(names)
 }
 
+/// Returns the options of network policy in `args.cni.labels`.
+pub(super) fn policy(given: &Input) -> Result<BTreeMap<String, String>, Error> {
+    #[derive(Deserialize)]
+    struct Label {
+        key: String,
+        value: String,
+    }
+    let labels: Vec<Label> = key(&given.json, "args.cni.labels")?;
+    // Without a prefix, a label is somebody else's.
+    let own = labels
+        .into_iter()
+        .filter(|it| it.key.contains('.') && crate::input::is_of_policy(&it.key));
+    Ok(own.map(|it| (it.key, it.value)).collect())
+}
+
 pub(super) fn invalid(message: String) -> Error {
     Error::new(Code::InvalidConfig, message)
 }
