@@ -9,6 +9,7 @@ pub(crate) mod explain;
 pub(crate) mod log;
 pub(crate) mod names;
 pub(crate) mod ping;
+pub(crate) mod policy;
 pub(crate) mod proxy;
 pub(crate) mod verbs;
 pub(crate) mod wireguard;

@@ -256,6 +256,7 @@ impl<'a> Options<'a> {
             fastdp: fastdp()? && !flags.no_fastdp && mtu(flags)? <= FASTDP_MTU_BYTES_MAX,
             kernel_wireguard: kernel_wireguard()?,
             keeps_clients: flags.no_masq_local,
+            enforces_policy: self.args.policy.for_containers,
             arp_answers: !flags.no_arp_answers,
             mac_table_size: flags.mac_table_size.map(mac_table_size).transpose()?,
             queues: queues()?,

@@ -129,7 +129,7 @@ fn run(client: Client, verb: Verb, given: &Given) -> Outcome {
             Some(ConfigAction::Schema) => settings::schema(&client),
         },
         Verb::SetupCni(args) => plugin::install::setup_cni(&client, &args),
-        Verb::Policy(args) => kubernetes::policy::explain(&client, &args),
+        Verb::Policy(args) => commands::policy::explain(&client, &args),
         Verb::Kube(args) => kubernetes::kube(&client, &args),
         Verb::Ipv6Prefix => attach::ipv6_prefix(&client),
         Verb::Prime => verbs::prime(&client),

@@ -10,6 +10,7 @@ mod diagnosis;
 mod ignored;
 pub(crate) mod kube;
 pub(crate) mod parse;
+pub(crate) mod policy;
 mod setup;
 
 use std::path::PathBuf;
@@ -121,7 +122,9 @@ Examples:
     weft kube manifest --replace --image IMAGE | kubectl replace -f -";
 const POLICY_EXAMPLES: &str = "\
 Examples:
-  weft policy explain shop/web shop/db 5432
+  weft policy explain web db 5432
+  weft policy explain job api.github.com 443
+  weft policy explain shop/web shop/db 5432    pods in Kubernetes
   weft policy explain shop/web 192.0.2.7 53/udp
   weft policy explain shop/web shop/db         the ports that are allowed between them";
 const TAKEOVER_EXAMPLES: &str = "\
@@ -265,9 +268,9 @@ pub(crate) enum Verb {
     /// Print the manifest for Kubernetes, or run as the pod of its DaemonSet.
     #[command(after_help = KUBE_EXAMPLES)]
     Kube(Box<kube::KubeArgs>),
-    /// Say which NetworkPolicies allow or block a connection between two pods.
+    /// Say which rules allow or block a connection between two containers or pods.
     #[command(after_help = POLICY_EXAMPLES)]
-    Policy(kube::PolicyArgs),
+    Policy(policy::PolicyArgs),
     /// Run a userspace WireGuard interface, to be configured with `wg`, `ip` or `wg-quick`.
     #[command(after_help = WG_EXAMPLES)]
     Wg(WgArgs),
@@ -465,6 +468,8 @@ pub(crate) struct AttachArgs {
     pub(crate) no_multicast_route: bool,
     #[command(flatten)]
     pub(crate) names: AttachNameFlags,
+    #[command(flatten, next_help_heading = "Network policy")]
+    pub(crate) policy: policy::AttachPolicyFlags,
 }
 
 /// What `attach` is to do about names.
@@ -596,7 +601,7 @@ pub(crate) enum Section {
     Ipam,
     /// All peers of the network and their connections.
     Peers,
-    /// NetworkPolicies, and how they isolate the pods of this node.
+    /// The rules and published ports of the containers on this host, or the NetworkPolicies of its pods.
     Policy,
     /// Peers that this host was told to connect to.
     Targets,

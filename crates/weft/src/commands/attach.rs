@@ -22,7 +22,12 @@ pub(crate) fn attach(client: &Client, args: AttachArgs) -> Outcome {
     let names = args.names;
     let (target, addresses) = target_and_addresses(&args.target, args.words)?;
     warn_of_reserved(&addresses);
+    let policy = args.policy.keys();
+    if !policy.is_empty() {
+        super::policy::require_enforcement(client)?;
+    }
     let request = AttachRequest {
+        policy,
         target,
         addresses,
         multicast: !args.no_multicast_route,

@@ -138,7 +138,7 @@ pub(crate) fn status(client: &Client, args: &StatusArgs) -> Outcome {
         Some(Section::Peers) => "/status/peers",
         Some(Section::Ipam) => "/status/ipam",
         Some(Section::Dns) => "/status/dns",
-        Some(Section::Policy) => return crate::kubernetes::policy::status(client, args.wide),
+        Some(Section::Policy) => return super::policy::status(client, args.wide),
     };
     if client.json {
         return status_json(client, args.section);

@@ -1,20 +1,11 @@
-//! Network policy: its flags, `weft status policy` and `weft policy explain` (docs/network-policy.md).
+//! The flags of NetworkPolicies (docs/network-policy.md).
 
-use anyhow::{Context, anyhow};
-use api::client::encode_form;
-use api::v1::policy::{EXPLAIN_ROUTE, Explanation, STATUS_ROUTE, Status};
+use anyhow::anyhow;
 use daemon::base::config::Config;
 use policy::{Exemption, Settings};
-use serde::de::DeserializeOwned;
 
-use crate::base::error::{Failure, Outcome};
 use crate::cli::args::daemon::PolicyFlags;
-use crate::cli::args::kube::{PolicyAction, PolicyArgs};
 use crate::cli::args::parse::Given;
-use crate::client::Client;
-
-/// The width of the table of pods, without `--wide`.
-const WIDTH: usize = 120;
 
 /// Returns how the daemon of this node is to enforce policies, if it is.
 pub(super) fn settings(
@@ -41,40 +32,4 @@ pub(super) fn exemptions(flags: &PolicyFlags) -> anyhow::Result<Vec<Exemption>> 
             .map_err(|why| anyhow!("invalid --policy-exempt {text:?}: {why}"))
     };
     flags.policy_exempt.iter().map(parse).collect()
-}
-
-pub(crate) fn status(client: &Client, is_wide: bool) -> Outcome {
-    let status: Status = get(client, STATUS_ROUTE)?;
-    client.say(
-        &status,
-        &report::policy::status(&status, if is_wide { usize::MAX } else { WIDTH }),
-    )
-}
-
-pub(crate) fn explain(client: &Client, args: &PolicyArgs) -> Outcome {
-    let PolicyArgs {
-        action: PolicyAction::Explain,
-        from,
-        to,
-        port,
-    } = args;
-    let port = port.as_deref().map(|port| ("port", port));
-    let query = encode_form(
-        [("from", from.as_str()), ("to", to.as_str())]
-            .into_iter()
-            .chain(port),
-    );
-    let explanation: Explanation = get(
-        &client.waiting("the policies"),
-        &format!("{EXPLAIN_ROUTE}?{query}"),
-    )?;
-    client.say(&explanation, &report::policy::explanation(&explanation))
-}
-
-fn get<T: DeserializeOwned>(client: &Client, path: &str) -> Result<T, Failure> {
-    let answer = client.exchange("GET", path, None, None)?;
-    if answer.status == 404 {
-        return Err(anyhow!("the daemon is Weave Net, or a Weft without network policy").into());
-    }
-    Ok(serde_json::from_str(&client.served(answer)?).context("reading the daemon's answer")?)
 }

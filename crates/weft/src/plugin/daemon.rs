@@ -58,7 +58,19 @@ pub(super) fn add(request: &AddRequest, netns: Option<&Netns>) -> Result<Endpoin
         netns_inode: netns.map(|netns| netns.identity().inode()),
         ..request.clone()
     };
-    let added: Endpoint = post("/v1/endpoints/add", &request, netns, Wait::ForStart)?;
+    let send = |request: &AddRequest| post("/v1/endpoints/add", request, netns, Wait::ForStart);
+    let added: Endpoint = match send(&request) {
+        // A daemon of an earlier release publishes no ports, which another network of the container may do.
+        Err(error) if error.to_string().contains("unknown field `ports`") => {
+            let ports = Vec::new();
+            send(&AddRequest { ports, ..request })
+        }
+        Err(error) if error.to_string().contains("unknown field `policy`") => Err(Error::Refused(
+            "the running daemon is too old for the options of network policy: run 'weft upgrade'"
+                .to_owned(),
+        )),
+        sent => sent,
+    }?;
     for warning in &added.warnings {
         eprintln!("weft: {warning}");
     }

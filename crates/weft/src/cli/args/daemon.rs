@@ -55,7 +55,7 @@ pub(crate) struct DaemonArgs {
     pub(crate) proxy: ProxyFlags,
     #[command(flatten, next_help_heading = "Docker networks")]
     pub(crate) plugin: PluginFlags,
-    #[command(flatten, next_help_heading = "Network policy (only in Kubernetes)")]
+    #[command(flatten, next_help_heading = "Network policy")]
     pub(crate) policy: PolicyFlags,
     #[command(flatten, next_help_heading = "API")]
     pub(crate) api: ApiFlags,
@@ -317,19 +317,22 @@ pub(crate) struct PluginFlags {
     pub(crate) plugin_v2_multicast: bool,
 }
 
-/// The enforcement of NetworkPolicies (docs/network-policy.md).
+/// The enforcement of containers' rules (docs/container-policy.md) and of NetworkPolicies (docs/network-policy.md).
 #[derive(Args)]
 pub(crate) struct PolicyFlags {
+    /// Enforce the weft.ingress and weft.egress rules of containers, and let each send only from its own addresses; not for Kubernetes.
+    #[arg(long = "policy", id = "policy")]
+    pub(crate) for_containers: bool,
     /// Enforce NetworkPolicies; 'weft kube' sets this unless EXPECT_NPC is 0.
     #[arg(long)]
     pub(crate) expect_npc: bool,
-    /// Let isolated pods send and receive multicast; --allow-mcast=false blocks it [default: true].
+    /// In Kubernetes, let isolated pods send and receive multicast; --allow-mcast=false blocks it [default: true].
     #[arg(long)]
     pub(crate) allow_mcast: bool,
-    /// Let the pods of a namespace, or those with a label, use other addresses than their own; can be repeated [default: none].
+    /// In Kubernetes, let the pods of a namespace, or those with a label, use other addresses than their own; can be repeated [default: none].
     #[arg(long, value_name = "NAMESPACE[:KEY=VALUE]")]
     pub(crate) policy_exempt: Vec<String>,
-    /// Address that serves only the metrics of network policy; empty disables it.
+    /// In Kubernetes, the address that serves only the metrics of network policy; empty disables it.
     #[arg(long, value_name = "ADDRESS", default_value = "0.0.0.0:6781")]
     pub(crate) npc_metrics_addr: String,
 }

@@ -1,4 +1,4 @@
-//! Arguments of `kube` and `policy` (docs/kubernetes.md, docs/network-policy.md).
+//! Arguments of `kube` (docs/kubernetes.md).
 
 use clap::{Args, ValueEnum};
 
@@ -61,26 +61,4 @@ pub(crate) struct ManifestFlags {
     /// Read Weave Net's saved DaemonSet from standard input, and print one that returns the nodes to it.
     #[arg(long)]
     pub(crate) undo: bool,
-}
-
-#[derive(Args)]
-pub(crate) struct PolicyArgs {
-    /// What to do.
-    #[arg(value_enum)]
-    pub(crate) action: PolicyAction,
-    /// The pod that connects, as NAMESPACE/NAME, or an address.
-    #[arg(value_name = "SOURCE")]
-    pub(crate) from: String,
-    /// The pod or address that it connects to.
-    #[arg(value_name = "DESTINATION")]
-    pub(crate) to: String,
-    /// Destination port, a number or a name, optionally with /udp or /sctp [default: any].
-    #[arg(value_name = "PORT")]
-    pub(crate) port: Option<String>,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub(crate) enum PolicyAction {
-    /// Name the policies that allow the connection, or those that isolate its pods.
-    Explain,
 }

@@ -1,0 +1,63 @@
+//! `weft status policy` and `weft policy explain` (docs/container-policy.md, docs/network-policy.md).
+
+use anyhow::{Context, anyhow};
+use api::client::encode_form;
+use api::v1::policy::{EXPLAIN_ROUTE, Explanation, STATUS_ROUTE, Status};
+use serde::de::DeserializeOwned;
+
+use crate::base::error::{Failure, Outcome};
+use crate::cli::args::policy::{PolicyAction, PolicyArgs};
+use crate::client::Client;
+
+/// The width of the table of containers or pods, without `--wide`.
+const WIDTH: usize = 120;
+
+/// Fails unless the daemon enforces the rules of containers. One of an earlier release would ignore them in a request.
+pub(super) fn require_enforcement(client: &Client) -> Outcome {
+    let answer = client.exchange("GET", STATUS_ROUTE, None, None)?;
+    if answer.status == 403 {
+        client.served(answer)?;
+    } else if serde_json::from_str::<Status>(&answer.body).is_ok_and(|it| it.containers.is_some()) {
+        return Ok(());
+    }
+    Err(
+        anyhow!("the daemon does not enforce the rules of containers: launch it with --policy")
+            .into(),
+    )
+}
+
+pub(crate) fn status(client: &Client, is_wide: bool) -> Outcome {
+    let status: Status = get(client, STATUS_ROUTE)?;
+    client.say(
+        &status,
+        &report::policy::status(&status, if is_wide { usize::MAX } else { WIDTH }),
+    )
+}
+
+pub(crate) fn explain(client: &Client, args: &PolicyArgs) -> Outcome {
+    let PolicyArgs {
+        action: PolicyAction::Explain,
+        from,
+        to,
+        port,
+    } = args;
+    let port = port.as_deref().map(|port| ("port", port));
+    let query = encode_form(
+        [("from", from.as_str()), ("to", to.as_str())]
+            .into_iter()
+            .chain(port),
+    );
+    let explanation: Explanation = get(
+        &client.waiting("the policies"),
+        &format!("{EXPLAIN_ROUTE}?{query}"),
+    )?;
+    client.say(&explanation, &report::policy::explanation(&explanation))
+}
+
+fn get<T: DeserializeOwned>(client: &Client, path: &str) -> Result<T, Failure> {
+    let answer = client.exchange("GET", path, None, None)?;
+    if answer.status == 404 {
+        return Err(anyhow!("the daemon is Weave Net, or a Weft without network policy").into());
+    }
+    Ok(serde_json::from_str(&client.served(answer)?).context("reading the daemon's answer")?)
+}
