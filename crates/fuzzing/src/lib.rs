@@ -7,6 +7,7 @@
 #![forbid(unsafe_code)]
 
 pub mod cni;
+pub mod container_rules;
 pub mod database;
 pub mod datapath;
 mod frames;
@@ -39,8 +40,9 @@ pub mod tunnel;
 pub type Target = (&'static str, fn(&[u8]));
 
 /// Every target there is.
-pub const TARGETS: [Target; 25] = [
+pub const TARGETS: [Target; 26] = [
     ("cni", cni::run),
+    ("container_rules", container_rules::run),
     ("database", database::run),
     ("datapath", datapath::run),
     ("framing", framing::run),

@@ -81,6 +81,7 @@ impl Scene {
         let config = NamesConfig {
             domain: Hostname::parse("d.").expect("a domain"),
             unix_time: Duration::from_secs(NOON.cast_unsigned()),
+            publishes_held: false,
         };
         Self {
             registry: Registry::new(name(0), config, now),
@@ -220,7 +221,7 @@ impl Scene {
     fn note(&mut self, change: ZoneChange) {
         match change {
             ZoneChange::Added(live) => *self.living.entry(live).or_default() += 1,
-            ZoneChange::Removed(live) => {
+            ZoneChange::Removed(live) | ZoneChange::Hidden(live) => {
                 let count = self.living.get_mut(&live).expect("it had come");
                 *count -= 1;
                 if *count == 0 {
