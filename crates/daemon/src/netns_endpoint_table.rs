@@ -187,6 +187,12 @@ fn a_listing_shows_at_once_what_a_container_has_changed_and_that_it_has_ended() 
                 usize::from(is_managed)
             );
             drop(held);
+            // A closed socket keeps its namespace for an RCU grace period.
+            let mut netlink = linux::netlink::Netlink::open().expect("a socket");
+            lab::polling::wait_until("the end of the namespace", || {
+                let id = listed.netns_id.expect("it has an id");
+                !netlink.has_netns(id).expect("an answer")
+            });
             assert_eq!(endpoints.list().await.expect("a list"), [], "{kind:?}");
         }
     });
