@@ -16,7 +16,6 @@ use crate::ruleset::{
 use crate::settings::Settings;
 use crate::spec::{Direction, addresses_of};
 
-const ESTABLISHED: &str = "ct state established,related accept";
 /// Every socket receives this group without joining it, so it is treated as a broadcast, except for IGMP.
 const ALL_HOSTS: &str = "ip daddr 224.0.0.1 ip protocol != 2 counter drop";
 pub(crate) const DROP: &str = "counter drop";
@@ -215,8 +214,10 @@ pub(crate) fn chain_name(prefix: &str, pod: Option<&PodName>, port: &str) -> Nam
 
 /// Returns the rules that lead new connections to the chains of their pods.
 pub(crate) fn dispatch(condition: &str, field: &str, map: &str, has_ipv6: bool) -> Vec<String> {
+    // An ICMP error is related to any flow that it quotes, so the sender's chain decides about it.
+    let related = if field == "daddr" { ",related" } else { "" };
     let ipv4 = [
-        ESTABLISHED.to_owned(),
+        format!("ct state established{related} accept"),
         format!("{condition}ip {field} vmap @{map}"),
     ];
     let ipv6 = [
@@ -284,16 +285,21 @@ fn policy_rules(
         Direction::Ingress => "saddr",
         Direction::Egress => "daddr",
     };
-    // A pod always reaches itself, also through a Service.
-    let itself = addresses
-        .iter()
-        .map(|address| format!("ip {other_end} {address} accept"));
-    let itself = itself.chain(
-        derived
-            .into_iter()
-            .flatten()
-            .map(|address| format!("ip6 {other_end} {address} accept")),
-    );
+    let ipv4 = addresses.iter().map(|it| ("ip", it.to_string()));
+    let ipv6 = derived.into_iter().flatten();
+    let mut own = Vec::new();
+    for (family, address) in ipv4.chain(ipv6.map(|it| ("ip6", it.to_string()))) {
+        // A pod always reaches itself, also through a Service.
+        own.push(format!("{family} {other_end} {address} accept"));
+        if direction == Direction::Egress && !pod.is_exempt {
+            own.extend(["original", "reply"].map(|tuple| {
+                format!("ct state related ct {tuple} {family} saddr {address} accept")
+            }));
+        }
+    }
+    if direction == Direction::Egress && pod.is_exempt {
+        own.push("ct state related accept".to_owned());
+    }
     let log = format!(
         "limit rate {PACKETS_PER_SECOND_MAX}/second burst {PACKETS_PER_SECOND_MAX} packets log prefix {} group {LOG_GROUP}",
         quoted(&isolated_prefix(direction, pod.is_audited))
@@ -304,7 +310,7 @@ fn policy_rules(
         DROP
     };
     let last = format!("{verdict} comment {}", quoted(&pod.name()));
-    itself.chain(calls).chain([log, last]).collect()
+    [own, calls, vec![log, last]].concat()
 }
 
 /// Returns the rules that let a pod send only with its own addresses. `ether type` does not match behind a VLAN tag.

@@ -51,6 +51,10 @@ fn row(container: &Container) -> Vec<String> {
         Some(rules) => rules.join(" "),
     };
     let notes = [
+        container
+            .bypasses
+            .first()
+            .map(|it| format!("bypassed by {it}")),
         container.audit.then(|| "audit".to_owned()),
         container.unbound.then(|| "unbound".to_owned()),
         (container.learned > 0).then(|| format!("{} learned", container.learned)),

@@ -61,6 +61,8 @@ pub struct Container {
     pub ports: Vec<String>,
     /// How many addresses it has learned for its domain rules.
     pub learned: usize,
+    /// Its other interfaces, which lead past its rules.
+    pub bypasses: Vec<String>,
 }
 
 /// Asks a host what the rules of one of its containers allow.

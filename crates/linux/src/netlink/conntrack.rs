@@ -30,9 +30,10 @@ const FILTER: u16 = 25;
 const TUPLE_IP: u16 = 1;
 const IP_SOURCE: u16 = 1;
 const IPV6_SOURCE: u16 = 3;
-/// `CTA_TUPLE_PROTO`, `CTA_PROTO_NUM` and `CTA_PROTO_DST_PORT`.
+/// `CTA_TUPLE_PROTO`, `CTA_PROTO_NUM`, `CTA_PROTO_SRC_PORT` and `CTA_PROTO_DST_PORT`.
 const TUPLE_PROTOCOL: u16 = 2;
 const PROTOCOL_NUMBER: u16 = 1;
+const SOURCE_PORT: u16 = 2;
 const DESTINATION_PORT: u16 = 3;
 /// `CTA_FILTER_FLAG_CTA_IP_SRC`.
 const BY_SOURCE: u32 = 1;
@@ -73,6 +74,39 @@ pub fn delete_udp_entries_to(has_port: &dyn Fn(u16) -> bool) -> io::Result<()> {
         .into_iter()
         .filter(|_| !is_table_empty());
     headers.try_for_each(|it| delete_listed(it, &[], &|entry| is_meant(entry) == Some(true)))
+}
+
+/// A tracked connection, with its destination after any translation.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Connection {
+    /// The end that sent the first packet.
+    pub client: IpAddr,
+    /// The other end.
+    pub server: IpAddr,
+    /// The protocol's number.
+    pub protocol: u8,
+    /// The server's port, or 0 if the protocol has none.
+    pub port: u16,
+}
+
+/// Deletes the entries of the connections for which `is_meant` holds.
+pub fn delete_entries_where(is_meant: &dyn Fn(Connection) -> bool) -> io::Result<()> {
+    let parse = |entry: &[u8]| {
+        let transport = [TUPLE_REPLY, TUPLE_PROTOCOL]
+            .into_iter()
+            .try_fold(entry, find)?;
+        let port = find(transport, SOURCE_PORT).and_then(<[u8]>::first_chunk);
+        Some(Connection {
+            client: source(entry, TUPLE_ORIGINAL)?,
+            server: source(entry, TUPLE_REPLY)?,
+            protocol: *find(transport, PROTOCOL_NUMBER)?.first()?,
+            port: port.map_or(0, |it| u16::from_be_bytes(*it)),
+        })
+    };
+    let mut headers = [HEADER, HEADER_IPV6]
+        .into_iter()
+        .filter(|_| !is_table_empty());
+    headers.try_for_each(|it| delete_listed(it, &[], &|entry| parse(entry).is_some_and(is_meant)))
 }
 
 /// `is_peer` gets the other end as an IPv4 address, or `None` for an IPv6 address outside the prefix.

@@ -30,6 +30,8 @@ struct Hidden {
     names: BTreeSet<String>,
     phase: Phase,
     until: Instant,
+    /// Whether the names come from the sets of the previous daemon. Their deletion may have been missed.
+    is_inherited: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -65,10 +67,17 @@ impl Names {
     }
 
     /// Lets an address that has no name yet count as matching a pattern for ten seconds, as it did for the previous daemon.
+    /// Unless it has such a name by then, it has lost it.
     pub fn inherit(&mut self, address: Ipv4Addr, pattern: &Pattern, now: Instant) {
-        if !self.live.contains_key(&address) {
-            self.keep(address, pattern.as_str(), now);
+        let name = pattern.as_str();
+        if self.live.contains_key(&address) {
+            let lost = self.changed.entry(address).or_default();
+            lost.insert(name.to_owned());
+            return;
         }
+        self.keep(address, name, now);
+        let hidden = self.hidden.entry(address);
+        hidden.and_modify(|it| it.is_inherited = true);
     }
 
     /// Returns when [`handle_timeout`](Self::handle_timeout) has something to do.
@@ -79,14 +88,15 @@ impl Names {
     /// Ends the phases of hidden names whose time is over.
     pub fn handle_timeout(&mut self, now: Instant) {
         while let Some(&(at, address)) = self.deadlines.first().filter(|(at, _)| *at <= now) {
-            if self.hidden[&address].phase == Phase::Counting {
+            let hidden = &self.hidden[&address];
+            if hidden.phase == Phase::Counting && !hidden.is_inherited {
                 self.enter(address, Phase::Remembered, now + REMEMBERED_FOR);
                 self.changed.entry(address).or_default();
                 continue;
             }
             self.deadlines.remove(&(at, address));
             let hidden = self.hidden.remove(&address);
-            if let Some(hidden) = hidden.filter(|it| it.phase == Phase::Returning) {
+            if let Some(hidden) = hidden.filter(|it| it.phase != Phase::Remembered) {
                 self.changed
                     .entry(address)
                     .or_default()
@@ -139,9 +149,11 @@ impl Names {
             names: BTreeSet::new(),
             phase: Phase::Counting,
             until: now,
+            is_inherited: false,
         });
         if hidden.phase != Phase::Counting {
             hidden.names.clear();
+            hidden.is_inherited = false;
         }
         hidden.names.insert(name.to_owned());
         self.changed.entry(address).or_default();

@@ -71,6 +71,11 @@ impl Rule {
         if text.contains(',') {
             return Err("separate rules by spaces, and repeat the peer for each port".to_owned());
         }
+        if text.contains("://") {
+            return Err(
+                "write a name and a port instead of a URL, such as github.com:443".to_owned(),
+            );
+        }
         let (peer, ports) = match text.strip_prefix('[') {
             Some(rest) => {
                 let (block, rest) = rest.split_once(']').ok_or("the closing ] is missing")?;

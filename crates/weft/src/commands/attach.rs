@@ -36,13 +36,18 @@ pub(crate) fn attach(client: &Client, args: AttachArgs) -> Outcome {
         without_dns: names.without_dns,
         hosts: (names.rewrite_hosts || !names.add_host.is_empty()).then_some(names.add_host),
     };
-    change(
+    let mut answer = request_change(
         client,
         ADDRESSES,
         "/v1/attach",
         &request,
         &request.addresses,
-    )
+    )?;
+    if !request.policy.is_empty() {
+        let warning = super::policy::bypass_warning(client, &answer.addresses);
+        answer.warnings.extend(warning);
+    }
+    show_change(client, answer)
 }
 
 pub(crate) fn detach(client: &Client, args: DetachArgs) -> Outcome {
@@ -296,8 +301,24 @@ fn change(
     request: &impl serde::Serialize,
     asked: &[String],
 ) -> Outcome {
+    show_change(
+        client,
+        request_change(client, awaited, path, request, asked)?,
+    )
+}
+
+fn request_change(
+    client: &Client,
+    awaited: &'static str,
+    path: &str,
+    request: &impl serde::Serialize,
+    asked: &[String],
+) -> Result<Addresses, Failure> {
     refuse_bare(client, asked)?;
-    let mut answer: Addresses = client.waiting(awaited).post_json(path, request)?;
+    client.waiting(awaited).post_json(path, request)
+}
+
+fn show_change(client: &Client, mut answer: Addresses) -> Outcome {
     hide_derived(client, &mut answer.addresses);
     for warning in &answer.warnings {
         eprintln!("WARNING: {warning}");

@@ -26,6 +26,18 @@ pub(super) fn require_enforcement(client: &Client) -> Outcome {
     )
 }
 
+/// Returns a warning if the container with these addresses has an interface that leads past its rules.
+pub(super) fn bypass_warning(client: &Client, cidrs: &[String]) -> Option<String> {
+    let address = cidrs.first()?.split('/').next()?;
+    let containers = get::<Status>(client, STATUS_ROUTE).ok()?.containers?;
+    let mut all = containers.iter();
+    let container = all.find(|it| it.addresses.iter().any(|it| it == address))?;
+    let other = container.bypasses.first()?;
+    Some(format!(
+        "the rules do not apply to the container's other interface {other}, so it is not isolated"
+    ))
+}
+
 pub(crate) fn status(client: &Client, is_wide: bool) -> Outcome {
     let status: Status = get(client, STATUS_ROUTE)?;
     client.say(

@@ -2,6 +2,7 @@
 
 mod admit;
 mod learn;
+mod recheck;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -199,7 +200,7 @@ impl Enforcer {
         if self.slow_at <= clock::now() {
             self.slow_at = clock::now() + SLOW_PERIOD;
             self.inputs.take_if(|_| self.view.error.is_some());
-            self.find_bypasses();
+            self.find_bypasses(true);
         }
         if self.is_on {
             self.interfaces
@@ -259,16 +260,16 @@ impl Enforcer {
         true
     }
 
-    fn find_bypasses(&mut self) {
-        let members = self.interfaces.values().map(|it| &it.member);
-        let isolated = BTreeSet::from_iter(
-            members
-                .filter(|it| it.options.has_rules())
-                .map(|it| it.mac.0),
-        );
+    /// Looks for ways past the rules of all containers, or only of those that were admitted since the last search.
+    pub(super) fn find_bypasses(&mut self, of_all: bool) {
+        let all = self.interfaces.values();
+        let isolated = all.filter(|it| it.member.options.has_rules());
+        let isolated = isolated.map(|it| it.current_mac.unwrap_or(it.member.mac).0);
+        let isolated = BTreeSet::from_iter(isolated);
         if let Ok(mut netlink) = Netlink::open() {
             self.interfaces
                 .values_mut()
+                .filter(|it| of_all || !it.is_examined)
                 .for_each(|it| it.find_bypasses(&mut netlink, &isolated));
         }
     }
@@ -314,8 +315,11 @@ impl Enforcer {
         if is_lost {
             tracing::warn!("another program changed the rules of network policy; restoring them");
         }
-        let is_settled =
-            !(is_lost || is_renamed || self.inputs.as_ref() != Some(&inputs)) || self.load(inputs);
+        let is_stale = is_lost || is_renamed || self.inputs.as_ref() != Some(&inputs);
+        let is_settled = !is_stale || self.load(inputs);
+        if is_stale && !is_intact && self.view.error.is_none() {
+            self.recheck_connections();
+        }
         self.show();
         self.forget_vacated();
         is_settled

@@ -11,8 +11,8 @@ use linux::netlink::Netlink;
 use node::NodeSnapshot;
 use policy::containers::{EGRESS, INGRESS, Other, parse_port};
 use policy::{Direction, Protocol};
+use wire::PeerName;
 use wire::quote::printable;
-use wire::{Cidr, PeerName};
 
 use super::ContainerPolicy;
 use super::enforcer::Enforcer;
@@ -234,7 +234,7 @@ impl Enforcer {
             return reply;
         };
         let other = match question.other.parse() {
-            Ok(address) => self.locate(address),
+            Ok(address) => self.locator()(address),
             Err(_) => Other::Domain(&question.other),
         };
         let direction = if question.egress {
@@ -268,8 +268,8 @@ impl Enforcer {
         reply
     }
 
-    /// Returns where an address is, as the kernel's rules see it.
-    fn locate(&self, address: IpAddr) -> Other<'static> {
+    /// Returns a function that says where an address is, as the kernel's rules see it.
+    pub(super) fn locator(&self) -> impl Fn(IpAddr) -> Other<'static> {
         let own = |mut netlink: Netlink| {
             let links = netlink
                 .links()?
@@ -281,16 +281,17 @@ impl Enforcer {
         };
         let own = Netlink::open().and_then(own).unwrap_or_default().concat();
         let families = self.compiler.settings().families;
-        let mut subnets = self
-            .interfaces
-            .values()
-            .flat_map(|it| families.addresses(&it.member.addresses));
-        if own.iter().any(|it| it.address() == address) {
-            Other::Host(address)
-        } else if subnets.any(|it: Cidr| it.contains(address)) {
-            Other::OnBridge(address)
-        } else {
-            Other::Outside(address)
+        let interfaces = self.interfaces.values();
+        let addresses = interfaces.flat_map(|it| families.addresses(&it.member.addresses));
+        let subnets = BTreeSet::from_iter(addresses.map(|it| it.network()));
+        move |address| {
+            if own.iter().any(|it| it.address() == address) {
+                Other::Host(address)
+            } else if subnets.iter().any(|it| it.contains(address)) {
+                Other::OnBridge(address)
+            } else {
+                Other::Outside(address)
+            }
         }
     }
 }

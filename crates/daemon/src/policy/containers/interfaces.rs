@@ -36,6 +36,10 @@ pub(super) struct Interface {
     pub(super) reservations: Option<Vec<Reservation>>,
     /// The other interfaces in its namespace that lead past its rules.
     pub(super) bypasses: Vec<String>,
+    /// Whether `bypasses` was determined after its last admission.
+    pub(super) is_examined: bool,
+    /// The MAC address that it has now, which the container may have changed.
+    pub(super) current_mac: Option<wire::ethernet::MacAddr>,
 }
 
 impl Interface {
@@ -71,6 +75,8 @@ impl Interface {
             pending: BTreeMap::new(),
             reservations: None,
             bypasses: Vec::new(),
+            is_examined: false,
+            current_mac: None,
             record,
         }
     }
@@ -118,6 +124,7 @@ impl Interface {
 
     /// Lets addresses count that are about to be assigned.
     pub(super) fn expect(&mut self, addresses: &[Ipv4Cidr], now: Instant) {
+        self.is_examined = false;
         self.pending.extend(
             addresses
                 .iter()
@@ -160,6 +167,7 @@ impl Interface {
         self.member.addresses = addresses;
         if let Some((entry, port)) = entry.zip(port) {
             self.member.netns_id = port.peer.as_ref().map(|it| it.netns_id);
+            self.current_mac = port.peer.as_ref().map(|it| it.mac);
             self.name = name_of(entry, port);
         }
         if self.member.addresses.is_empty() && self.pending.is_empty() {
@@ -197,6 +205,7 @@ impl Interface {
             .into_iter()
             .filter(|it| it.up && it.peer_netns_id.is_some());
         let leaving = leaving.filter(|it| it.mac.is_none_or(|mac| !isolated.contains(&mac.0)));
+        self.is_examined = true;
         self.bypasses = leaving.map(|it| it.name).collect();
     }
 }

@@ -59,6 +59,7 @@ impl Enforcer {
             unbound: member.options.is_unbound,
             ports: member.published.iter().map(ToString::to_string).collect(),
             learned: self.learned.count(member, clock::now()),
+            bypasses: interface.bypasses.iter().map(|it| printable(it)).collect(),
         }
     }
 }
@@ -69,6 +70,7 @@ impl ContainerPolicy {
         let mut containers = self
             .turn(|enforcer| {
                 enforcer.reconcile();
+                enforcer.find_bypasses(false);
                 let used = enforcer
                     .interfaces
                     .values()

@@ -29,10 +29,10 @@ pub(crate) enum PolicyAction {
 pub(crate) struct AttachPolicyFlags {
     /// Allow only these connections to the container, such as 'web:5432 backup:5432', none or any [default: unchanged].
     #[arg(long, value_name = "RULES")]
-    ingress: Option<String>,
+    ingress: Vec<String>,
     /// Allow only these connections from the container, such as 'db:5432 *.github.com:443' [default: unchanged].
     #[arg(long, value_name = "RULES")]
-    egress: Option<String>,
+    egress: Vec<String>,
     /// Only log what the rules forbid; --audit=false enforces them [default: unchanged].
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     audit: Option<bool>,
@@ -45,9 +45,11 @@ impl AttachPolicyFlags {
     /// Returns the options that the flags stand for.
     pub(crate) fn keys(self) -> Keys {
         let [audit, unbound] = [self.audit, self.unbound].map(|it| Some(it?.to_string()));
+        let [ingress, egress] =
+            [self.ingress, self.egress].map(|it| (!it.is_empty()).then(|| it.join(" ")));
         let all = [
-            (INGRESS, self.ingress),
-            (EGRESS, self.egress),
+            (INGRESS, ingress),
+            (EGRESS, egress),
             (AUDIT, audit),
             (UNBOUND, unbound),
         ];
