@@ -9,8 +9,15 @@ use lab::namespace::next_id;
 use lab::polling::wait_for;
 use lab::{Lab, PASSWORD};
 
+use crate::netns_container_policy::site::{Outside, PUBLIC};
+
 /// Commands that change nothing, and may be repeated until gossip has arrived.
-const QUERIES: [&str; 3] = ["weft status", "weft dns-lookup", "ping -c"];
+const QUERIES: [&str; 4] = [
+    "weft status",
+    "weft policy explain",
+    "weft dns-lookup",
+    "ping -c",
+];
 
 /// Two hosts, and the shell that a reader has open on each.
 struct Site {
@@ -22,14 +29,25 @@ struct Site {
     namespace: String,
     _engines: [Engine; 2],
     hosts: [Rc<Host>; 2],
+    outside: Option<Outside>,
     _lab: Lab,
 }
 
 impl Site {
     fn new(number: u8) -> Option<Self> {
+        Self::with_outside(number, false)
+    }
+
+    /// With `has_outside`, the hosts get a default gateway that serves the names under `example.com`.
+    fn with_outside(number: u8, has_outside: bool) -> Option<Self> {
         let lab = Lab::plain()?;
         lab::require::program("script");
-        let hosts = lab.hosts(["host1", "host2"]);
+        let hosts = ["host1", "host2"].map(|name| lab.host(name));
+        let both = hosts.each_ref().map(AsRef::as_ref);
+        let outside = has_outside.then(|| Outside::new(&lab, &both));
+        if !has_outside {
+            lab.network("192.168.77", &both);
+        }
         let engines = [0, 1].map(|n| Engine::start(&hosts[usize::from(n)], number + n));
         for engine in &engines {
             engine.docker(&["tag", IMAGE, "busybox"]);
@@ -40,16 +58,29 @@ impl Site {
             namespace: format!("{}-blue", hosts[1].namespace.name()),
             _engines: engines,
             hosts,
+            outside,
             _lab: lab,
         })
     }
 
     fn launched(number: u8) -> Option<Self> {
-        let site = Self::new(number)?;
+        Self::new(number).map(Self::launch)
+    }
+
+    fn launch(self) -> Self {
+        let site = self;
+        let resolver = site.outside.as_ref().map(|it| it.resolv_conf.as_str());
         for (host, driver) in site.hosts.iter().zip(&site.drivers) {
             let socket = format!("/run/docker/plugins/{driver}.sock");
             host.set_password(Some(PASSWORD));
-            host.launch(&["--plugin-mesh-socket", &socket, &site.hosts[0].address(0)]);
+            let first = site.hosts[0].address(0);
+            host.launch(
+                &[
+                    &["--plugin-mesh-socket", &socket, &first],
+                    resolver.as_slice(),
+                ]
+                .concat(),
+            );
         }
         site.hosts[1].wait_established(1);
         site.hosts.iter().for_each(|host| {
@@ -57,7 +88,20 @@ impl Site {
                 host.shell("docker network inspect weave").code == 0
             });
         });
-        Some(site)
+        site
+    }
+
+    /// Writes the first YAML block of a page as `shop/compose.yaml` on both hosts, and enters that directory.
+    fn write_project(&mut self, page: &str) {
+        lab::require::programs(&["docker-compose"]);
+        for (host, shell) in self.hosts.iter().zip(&mut self.shells) {
+            let project = host.path("shop");
+            std::fs::create_dir(&project).expect("the directory is writable");
+            let server = host.weft(&["docker-bridge-ip"]).ok();
+            let file = blocks(page, "yaml")[0].replace("172.17.0.1", &server);
+            std::fs::write(project.join("compose.yaml"), file).expect("the directory is writable");
+            *shell = format!("cd {}\n", project.display());
+        }
     }
 
     /// Replaces the addresses, paths and names of the guides with those of this site.
@@ -134,16 +178,8 @@ fn compose_works_on_two_hosts() {
     let Some(mut site) = Site::launched(206) else {
         return;
     };
-    lab::require::programs(&["docker-compose"]);
     let page = include_str!("../../../../docs/compose.md");
-    for (host, shell) in site.hosts.iter().zip(&mut site.shells) {
-        let project = host.path("shop");
-        std::fs::create_dir(&project).expect("the directory is writable");
-        let server = host.weft(&["docker-bridge-ip"]).ok();
-        let file = blocks(page, "yaml")[0].replace("172.17.0.1", &server);
-        std::fs::write(project.join("compose.yaml"), file).expect("the directory is writable");
-        *shell = format!("cd {}\n", project.display());
-    }
+    site.write_project(page);
     site.follow(&page.replace("docker compose", "docker-compose"));
 
     // On the default bridge, the proxy attaches the service. Compose renames its replacement after creating it.
@@ -178,4 +214,26 @@ fn the_guide_to_ipv6_works() {
         return;
     };
     site.follow(include_str!("../../../../docs/ipv6.md"));
+}
+
+#[test]
+fn compose_and_a_sandbox_follow_the_guide_to_policy() {
+    let Some(mut site) = Site::with_outside(216, true).map(Site::launch) else {
+        return;
+    };
+    let outside = &site.outside.as_ref().expect("it was asked for").host;
+    std::fs::write(outside.directory().join("index.html"), "hello")
+        .expect("the directory is writable");
+    let mut server = outside.namespace.entered("busybox");
+    server
+        .args(["httpd", "-f", "-p", &format!("{PUBLIC}:80"), "-h"])
+        .arg(outside.directory());
+    let _server = lab::program::Running::start(&mut server).expect("it starts");
+    let page = include_str!("../../../../docs/container-policy.md");
+    site.write_project(page);
+    site.follow(
+        &page
+            .replace("docker compose", "docker-compose")
+            .replace("curl ", "curl --noproxy '*' "),
+    );
 }

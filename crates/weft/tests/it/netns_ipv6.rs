@@ -33,7 +33,7 @@ fn attached(lab: &Lab, host: &Rc<Host>, number: u8) -> Container {
     )
 }
 
-fn reload_with(host: &Host, settings: &str) -> lab::host::Answer {
+pub(crate) fn reload_with(host: &Host, settings: &str) -> lab::host::Answer {
     std::fs::write(host.path("state").join("weft.toml"), settings)
         .expect("the directory is writable");
     host.weft(&["reload"])

@@ -13,6 +13,8 @@ use lab::polling::{wait_for, wait_until};
 use lab::traffic::wait_ping;
 use lab::{Lab, names};
 
+use crate::docker_policy::serves;
+use crate::netns_container_policy::site::{LAN, Outside, PUBLIC, Server, size};
 use crate::netns_endpoints::owners;
 use crate::netns_ipv6::PREFIX;
 
@@ -340,4 +342,75 @@ fn four_kinds_of_container_on_three_encrypted_hosts_find_each_other_by_name() {
         on_a.run("ctr tasks exec --exec-id get web wget -qO- http://pod/marked")
             .contains(&*marker)
     );
+}
+
+#[test]
+fn podman_enforces_rules_and_publishes_ports() {
+    let Some(lab) = Lab::plain() else { return };
+    let host = lab.host("a");
+    let outside = Outside::new(&lab, &[&host]);
+    let Some(node) = node(&host, false, true) else {
+        return;
+    };
+    node.launch(&host, &outside.flags()).expect("it starts");
+    let title = "Create the network";
+    node.run(&podman_guide().only(|it| it == title).take(title));
+    let far = &outside.host.namespace;
+    let [forbidden, allowed] = [80, 443].map(|port| Server::new(far, port));
+    let script =
+        format!("busybox nc {PUBLIC} 80 & busybox nc -w 1 www.example.com 443 & sleep 0.2");
+    for _ in 0..size("WEFT_POLICY_STARTS", 3) {
+        node.run(&format!("podman run --rm --network 'weave:weft.egress=db:5432 *.example.com:443' busybox sh -c '{script}'"));
+    }
+    assert!(allowed.tcp.accept().is_ok() && forbidden.tcp.accept().is_err());
+    for (option, reason) in [
+        ("weft.egress=db:", "a port is a number"),
+        ("egress=none", "write weft.egress"),
+    ] {
+        let refused = node.answer(&format!(
+            "podman run --rm --network weave:{option} busybox echo started"
+        ));
+        assert!(
+            refused.code != 0 && refused.err.contains(reason) && refused.out.is_empty(),
+            "{refused:?}"
+        );
+    }
+
+    let serve =
+        "busybox sh -c 'mkdir -p /www; echo hello >/www/index.html; exec httpd -f -p 80 -h /www'";
+    let start = |name: &str, network: &str, port: u16| {
+        node.answer(&format!(
+            "podman run -d --stop-timeout 0 --name {name} --network {network} -p {port}:80 {serve}"
+        ))
+    };
+    let serves_at = |port: u16, source: &str| {
+        serves(
+            far,
+            &format!("{}:{port}", host.address(0)),
+            &["--interface", source],
+        )
+    };
+    start("web", "weave:weft.ingress=internet:80", 8080).ok();
+    start("plain", "weave", 8081).ok();
+    wait_until("the servers", || {
+        serves_at(8080, PUBLIC) && serves_at(8081, LAN)
+    });
+    assert!(!serves_at(8080, LAN) && serves(&host.namespace, "127.0.0.1:8080", &[]));
+    let refused = start("second", "weave", 8080);
+    assert!(
+        refused.code != 0 && refused.err.contains("address already in use"),
+        "{refused:?}"
+    );
+    for command in ["podman network reload web", "podman restart web"] {
+        node.run(command);
+        wait_until(command, || serves_at(8080, PUBLIC));
+        assert!(!serves_at(8080, LAN), "{command}");
+    }
+    node.run("podman rm -f web plain second");
+    wait_until("the ports to be released", || {
+        !host
+            .namespace
+            .run("nft", &["list", "ruleset"])
+            .contains("808")
+    });
 }
