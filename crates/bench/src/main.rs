@@ -12,6 +12,7 @@ mod crowd;
 mod dns;
 mod endpoints;
 mod figures;
+mod filtering;
 mod frame;
 mod guard;
 mod histories;
@@ -70,6 +71,8 @@ enum Command {
     Endpoints(Invocation<endpoints::Options>),
     /// Time to compile and load the rules of network policy, and their cost to a connection
     Policy(Invocation<network_policy::Options>),
+    /// Throughput, new connections and attach time with the rules of containers, beside Docker's firewall
+    Filtering(Invocation<filtering::Options>),
     /// Rate and latency of address allocation
     Ipam(Invocation<ipam::Options>),
     /// Rate, CPU cost and latency of DNS queries, beside dnsmasq
@@ -119,6 +122,7 @@ fn main() -> ExitCode {
         Command::Cni(invocation) => invocation.run(),
         Command::Endpoints(invocation) => invocation.run(),
         Command::Policy(invocation) => invocation.run(),
+        Command::Filtering(invocation) => invocation.run(),
         Command::Ipam(invocation) => invocation.run(),
         Command::Dns(invocation) => invocation.run(),
         Command::IdleCost(invocation) => invocation.run(),

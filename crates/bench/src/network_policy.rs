@@ -1,10 +1,9 @@
 //! `cargo xtask bench policy`: the daemon's compiler and loader on a synthetic cluster, without an API server.
 
 use std::collections::BTreeMap;
-use std::io::{self, Write};
+use std::io;
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use std::sync::Arc;
-use std::time::Duration;
 
 use clap::Args;
 use lab::Outcome;
@@ -17,6 +16,7 @@ use policy::object::{PodObject, PolicyObject};
 use policy::{Compiler, Interface, Labels, Pod, Policy, Ruleset, Settings};
 use serde_json::{from_value, json};
 
+use crate::filtering::{TURN, pour};
 use crate::frame::{Benchmark, between};
 use crate::machine;
 use crate::table::{Column, Comparison, Ratio, Table};
@@ -26,7 +26,6 @@ const LOCAL_PODS: u32 = 110;
 const NAMESPACES: u32 = 100;
 /// The number of applications in a namespace. Each has one policy.
 const APPS: u32 = 10;
-const TURN: Duration = Duration::from_millis(100);
 const TURNS_PER_ROUND: u64 = 20;
 
 const SHAPES: [&str; 2] = ["its application's pods", "every pod of its namespace"];
@@ -276,13 +275,4 @@ fn connect(
         });
     all.push(node);
     Ok((connected.map_err(|error| error.to_string())?, all))
-}
-
-/// Sends for one turn, and returns the gigabits per second.
-fn pour(stream: &mut TcpStream) -> io::Result<f64> {
-    let (block, time, mut bytes) = (vec![0; 1 << 17], Stopwatch::start(), 0);
-    while time.elapsed() < TURN {
-        bytes += stream.write(&block)?;
-    }
-    Ok(bytes as f64 * 8e-9 / time.elapsed().as_secs_f64())
 }
