@@ -7,6 +7,7 @@
 
 pub mod endpoint;
 pub mod explain;
+pub mod flows;
 pub mod hosts;
 pub mod overview;
 pub mod policy;

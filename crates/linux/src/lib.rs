@@ -31,6 +31,7 @@ pub mod fastdp;
 pub mod fd_message;
 pub mod file;
 pub mod firewall;
+pub mod flow_table;
 pub mod host_ports;
 pub mod inherited;
 pub mod ipsec;

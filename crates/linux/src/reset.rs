@@ -74,6 +74,9 @@ pub fn reset(bridge: &str, own_links: &[&str]) -> Vec<ResetError> {
         Err(error) => note(error.into()),
     }
     crate::policy_tables::remove().unwrap_or_else(|error| note(error.into()));
+    if let Err(error) = crate::flow_table::remove() {
+        note(NftError::Io(error).into());
+    }
     firewall::remove_rules().unwrap_or_else(|error| note(error.into()));
     iptables::remove_weave_rules(bridge, &[]).unwrap_or_else(|error| note(error.into()));
     errors

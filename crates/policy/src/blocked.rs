@@ -99,7 +99,18 @@ impl Blocked {
                 );
             }
         };
-        let line = format!("{protocol} connection from {from} to {to} blocked by Weave NPC.");
+        let verdict = if matches!(
+            self,
+            Self::Connection {
+                is_audited: true,
+                ..
+            }
+        ) {
+            "would be blocked, but the policies are audited"
+        } else {
+            "blocked by Weave NPC"
+        };
+        let line = format!("{protocol} connection from {from} to {to} {verdict}.");
         let own = if *direction == Direction::Egress {
             from
         } else {

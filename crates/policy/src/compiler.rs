@@ -292,6 +292,11 @@ impl Compiler {
         }
     }
 
+    /// Returns the pods of the last compilation, under the keys of their interfaces.
+    pub const fn local_pods(&self) -> &BTreeMap<String, Arc<Pod>> {
+        &self.last_known
+    }
+
     /// Returns the policies of one namespace, or of all.
     pub(crate) fn policies_of(&self, namespace: Option<&str>) -> impl Iterator<Item = &Policy> {
         let prefix = namespace.map(|it| format!("{it}/")).unwrap_or_default();
@@ -431,12 +436,16 @@ impl Compiler {
                 }
             }
         }
+        let is_audited =
+            |keys: &[String]| keys.iter().all(|it| self.policies[it].policy.is_audited);
+        let audited = isolation.iter().filter(|(_, keys)| is_audited(keys));
+        let audited = audited.map(|(direction, _)| *direction).collect();
         let mut exemptions = self.settings.exemptions.iter();
         LocalPod {
             interface,
             is_known: pod.is_some(),
             is_exempt: pod.is_some_and(|pod| exemptions.any(|it| it.covers(pod))),
-            is_audited: false,
+            audited,
             isolation,
         }
     }

@@ -17,11 +17,12 @@ mod rule;
 mod verdict;
 
 pub use compiler::{Compiled, Compiler, Member, Settings, isolation_chain};
+pub use internet::is_public;
 pub use learned::{Learned, LearnedSet, TooManyAddresses};
 pub use names::Names;
-pub use options::{AUDIT, EGRESS, INGRESS, KEYS, Keys, Options, UNBOUND, select_keys};
+pub use options::{AUDIT, EGRESS, INGRESS, KEYS, Keys, Options, RULES_MAX, UNBOUND, select_keys};
 pub use published::{PublishedPort, check_published};
-pub use rule::{Pattern, Rule};
+pub use rule::{Pattern, Rule, peer_for_name};
 pub use verdict::{Other, Verdict, parse_port};
 
 #[cfg(test)]

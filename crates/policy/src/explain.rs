@@ -38,6 +38,8 @@ pub struct Side {
     pub address: IpAddr,
     /// The policies that isolate it.
     pub policies: Vec<Finding>,
+    /// Whether all of those are only audited, so that everything passes.
+    pub is_audited: bool,
 }
 
 /// What one isolating policy says.
@@ -200,7 +202,9 @@ impl Compiler {
             all.filter(move |policy| policy.isolates(pod, direction))
         });
         let (mut policies, mut open) = (Vec::new(), Vec::new());
+        let mut is_audited = None;
         for policy in isolating {
+            *is_audited.get_or_insert(true) &= policy.is_audited;
             let is_crowded_out = self.own.contains_key(&wire::embedded_ipv4(own.address))
                 && self.crowded_out.contains(&policy.key);
             let problem = policy
@@ -222,7 +226,7 @@ impl Compiler {
         }
         let (pod, address) = (own.pod.map(|it| it.key().to_owned()), own.address);
         // Where one port is asked for, only that port counts.
-        if policies.is_empty() || asked.len() == 1 && !open.is_empty() {
+        if is_audited != Some(false) || asked.len() == 1 && !open.is_empty() {
             open = asked.to_vec();
         }
         (
@@ -231,6 +235,7 @@ impl Compiler {
                 node: own.node.map(str::to_owned),
                 address,
                 policies,
+                is_audited: is_audited == Some(true),
             },
             open,
         )

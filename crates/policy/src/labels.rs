@@ -12,6 +12,14 @@ pub(crate) struct PackedLabels {
 }
 
 impl PackedLabels {
+    pub(crate) fn unpacked(&self) -> BTreeMap<String, String> {
+        let part = |start: u32, end: u32| self.text[start as usize..end as usize].to_owned();
+        let pairs = self.offsets.iter();
+        pairs
+            .map(|it| (part(it[0], it[1]), part(it[1], it[2])))
+            .collect()
+    }
+
     pub(crate) fn get(&self, key: &str) -> Option<&str> {
         let part = |start: u32, end: u32| self.text.get(start as usize..end as usize);
         let found = self

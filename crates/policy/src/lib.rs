@@ -14,6 +14,7 @@ pub mod blocked;
 mod chain;
 mod compiler;
 pub mod containers;
+pub mod counters;
 mod directory;
 pub mod explain;
 mod labels;

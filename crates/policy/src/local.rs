@@ -57,8 +57,8 @@ pub struct LocalPod {
     pub is_known: bool,
     /// Whether it may use other addresses than its own.
     pub is_exempt: bool,
-    /// Whether the connections that no policy allows are logged and pass.
-    pub is_audited: bool,
+    /// The directions in which the connections that no policy allows are logged and pass.
+    pub audited: BTreeSet<Direction>,
     /// The directions in which it is isolated, each with the isolating policies as `NAMESPACE/NAME`.
     pub isolation: BTreeMap<Direction, Vec<String>>,
 }
@@ -86,6 +86,6 @@ impl LocalPod {
 
     /// Returns whether packets in a direction are dropped unless a policy allows them.
     pub(crate) fn is_isolated(&self, direction: Direction) -> bool {
-        self.isolation.contains_key(&direction) && !self.is_audited
+        self.isolation.contains_key(&direction) && !self.audited.contains(&direction)
     }
 }

@@ -97,6 +97,11 @@ impl Pod {
         &self.names[..self.ends[1] as usize]
     }
 
+    /// Returns its labels.
+    pub fn labels(&self) -> Labels {
+        self.labels.unpacked()
+    }
+
     pub(crate) fn namespace(&self) -> &str {
         &self.names[..self.ends[0] as usize]
     }
@@ -159,6 +164,17 @@ pub struct Metadata {
 struct Annotations {
     #[serde(rename = "kubernetes.io/config.mirror")]
     static_uid: Option<String>,
+    #[serde(rename = "weft.audit")]
+    audit: Option<String>,
+}
+
+impl Metadata {
+    /// Returns whether it has the annotation `weft.audit: "true"`. That counts only on a NetworkPolicy: on a pod it would let
+    /// the pod's author switch off the administrator's policies.
+    pub(crate) fn is_audited(&self) -> bool {
+        let audit = self.annotations.as_ref().and_then(|it| it.audit.as_deref());
+        audit == Some("true")
+    }
 }
 
 /// A Namespace as the API server sends it.

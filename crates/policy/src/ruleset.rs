@@ -9,6 +9,8 @@ use std::time::Duration;
 use sha2::{Digest, Sha256};
 use wire::Ipv6Prefix;
 
+use crate::counters::Fields;
+
 /// The name of both tables, in the families `inet` and `bridge`.
 pub const TABLE: &str = "weft_policy";
 /// The name of the copies that filter while the tables are replaced.
@@ -62,6 +64,12 @@ pub(crate) enum SetKind {
     /// Addresses that expire. They are no part of a ruleset, but [`TimedElement`]s.
     Timed {
         is_ipv6: bool,
+    },
+    /// A set that packets fill.
+    Dynamic {
+        fields: Fields,
+        is_ipv6: bool,
+        size: usize,
     },
 }
 
@@ -135,8 +143,13 @@ fn plain(address: Ipv6Addr) -> String {
 
 impl SetKind {
     /// Returns its keyword and its declaration.
-    const fn syntax(self) -> (&'static str, &'static str) {
-        match self {
+    fn syntax(self) -> (&'static str, String) {
+        let (keyword, declaration) = match self {
+            Self::Dynamic {
+                fields,
+                is_ipv6,
+                size,
+            } => return ("set", fields.declaration(is_ipv6, size)),
             Self::Addresses => ("set", "type ipv4_addr;"),
             Self::Ranges => ("set", "type ipv4_addr; flags interval;"),
             Self::Services => ("set", "type ipv4_addr . inet_service;"),
@@ -148,7 +161,8 @@ impl SetKind {
             Self::ChainsByIpv6Address => ("map", "type ipv6_addr : verdict;"),
             Self::Timed { is_ipv6: false } => ("set", "type ipv4_addr; flags timeout;"),
             Self::Timed { is_ipv6: true } => ("set", "type ipv6_addr; flags timeout;"),
-        }
+        };
+        (keyword, declaration.to_owned())
     }
 }
 
@@ -197,22 +211,23 @@ impl Ruleset {
     }
 
     fn render(&self, old: &Self, table: &str) -> String {
-        let mut text = String::new();
-        for (family, new, old) in [
-            ("inet", &self.inet, &old.inet),
-            ("bridge", &self.bridge, &old.bridge),
-        ] {
-            let table = format!("{family} {table}");
-            new.render(old, &mut |command, rest| {
-                writeln!(text, "{command} {table} {rest}")
-                    .expect("writing to a string cannot fail");
-            });
-        }
-        text
+        let inet = self.inet.commands(&old.inet, &format!("inet {table}"));
+        inet + &self
+            .bridge
+            .commands(&old.bridge, &format!("bridge {table}"))
     }
 }
 
 impl Table {
+    /// Returns the commands that turn `old` into this table, whose name is `FAMILY NAME`.
+    pub(crate) fn commands(&self, old: &Self, table: &str) -> String {
+        let mut text = String::new();
+        self.render(old, &mut |command, rest| {
+            writeln!(text, "{command} {table} {rest}").expect("writing to a string cannot fail");
+        });
+        text
+    }
+
     /// Emits the commands in an order in which nothing refers to what does not exist.
     fn render(&self, old: &Self, emit: &mut dyn FnMut(&str, fmt::Arguments<'_>)) {
         for (name, chain) in missing(&self.chains, &old.chains) {

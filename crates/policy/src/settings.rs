@@ -23,6 +23,8 @@ pub struct Settings {
     pub allows_multicast: bool,
     /// The pods that may use other addresses than their own.
     pub exemptions: Vec<Exemption>,
+    /// Whether the rules count what they block, for `weft flows`.
+    pub counts_flows: bool,
 }
 
 impl Settings {

@@ -52,6 +52,8 @@ pub struct Policy {
     egress: Option<Vec<Rule>>,
     /// Why it has lost its rules.
     pub(crate) problem: Option<String>,
+    /// Whether it isolates only on trial. A direction of a pod is audited if all its isolating policies are.
+    pub(crate) is_audited: bool,
 }
 
 /// Connections that a policy allows.
@@ -217,7 +219,10 @@ enum NumberOrName {
 impl PolicyObject {
     /// Returns the policy. One that cannot be understood isolates its pods and allows nothing.
     pub fn policy(self) -> Policy {
-        Policy::new(self.metadata.namespace, &self.metadata.name, &self.spec)
+        Policy {
+            is_audited: self.metadata.is_audited(),
+            ..Policy::new(self.metadata.namespace, &self.metadata.name, &self.spec)
+        }
     }
 }
 
@@ -246,6 +251,7 @@ impl Policy {
             ingress: types.contains(&Direction::Ingress).then_some(ingress),
             egress: types.contains(&Direction::Egress).then_some(egress),
             problem,
+            is_audited: false,
         }
     }
 
@@ -262,6 +268,7 @@ impl Policy {
             ingress,
             egress,
             problem: None,
+            is_audited: false,
         }
     }
 

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use wire::{Cidr, Ipv6Prefix};
 
 use crate::blocked::{LOG_GROUP, PACKETS_PER_SECOND_MAX, forged_prefix, isolated_prefix};
+use crate::counters::{Counter, add_connection_counter};
 use crate::local::{Interface, LocalPod, PodName};
 use crate::ruleset::{
     Chain, Element, Name, Ruleset, Set, SetKind, Table, ipv6_name, name_of, quoted,
@@ -37,6 +38,7 @@ pub fn closed<'a>(
 pub(crate) struct Layout {
     pub(crate) ruleset: Ruleset,
     has_bridge_netfilter: bool,
+    counts_flows: bool,
     prefix: Option<Ipv6Prefix>,
     /// The keys of each verdict map. A key must not have two chains.
     keys: BTreeSet<(String, String)>,
@@ -72,8 +74,18 @@ impl Layout {
         Self {
             ruleset: Ruleset { inet, bridge },
             has_bridge_netfilter,
+            counts_flows: false,
             prefix,
             keys: BTreeSet::new(),
+        }
+    }
+
+    /// Makes the chains of the interfaces count what they block or audit.
+    pub(crate) fn count_flows(&mut self, bridge: &str) {
+        self.counts_flows = true;
+        for counter in [Counter::Audited, Counter::Blocked] {
+            let host = (bridge, self.prefix.is_some());
+            add_connection_counter(&mut self.ruleset.inet, counter, host);
         }
     }
 
@@ -81,6 +93,9 @@ impl Layout {
     pub(crate) fn new(settings: &Settings, has_bridge_netfilter: bool) -> Self {
         let prefix = settings.families.prefix();
         let mut layout = Self::empty(prefix, has_bridge_netfilter);
+        if settings.counts_flows {
+            layout.count_flows(&settings.bridge);
+        }
         let Ruleset { inet, bridge } = &mut layout.ruleset;
         let verdict = if settings.allows_multicast {
             "accept"
@@ -128,7 +143,7 @@ impl Layout {
         let calls = |direction| {
             let first = to_many
                 .iter()
-                .filter(|_| direction == Direction::Egress && !pod.is_audited);
+                .filter(|_| direction == Direction::Egress && pod.is_isolated(direction));
             first.cloned().chain(calls(direction)).collect()
         };
         self.add_interface(pod, own, calls, &to_many);
@@ -153,7 +168,14 @@ impl Layout {
         let name = |prefix: &str| chain_name(prefix, pod.interface.pod.as_ref(), port);
         for &direction in pod.isolation.keys() {
             let chain = name(&format!("{direction}_pod"));
-            let rules = policy_rules(pod, (own, derived), direction, calls(direction));
+            let mut calls = calls(direction);
+            let counter = if pod.is_isolated(direction) {
+                Counter::Blocked
+            } else {
+                Counter::Audited
+            };
+            calls.extend(self.counts_flows.then(|| counter.call()));
+            let rules = policy_rules(pod, (own, derived), direction, calls);
             self.ruleset.inet.own_chain(&chain, rules);
             for cidr in addresses {
                 self.map(
@@ -302,12 +324,12 @@ fn policy_rules(
     }
     let log = format!(
         "limit rate {PACKETS_PER_SECOND_MAX}/second burst {PACKETS_PER_SECOND_MAX} packets log prefix {} group {LOG_GROUP}",
-        quoted(&isolated_prefix(direction, pod.is_audited))
+        quoted(&isolated_prefix(direction, !pod.is_isolated(direction)))
     );
-    let verdict = if pod.is_audited {
-        "counter accept"
-    } else {
+    let verdict = if pod.is_isolated(direction) {
         DROP
+    } else {
+        "counter accept"
     };
     let last = format!("{verdict} comment {}", quoted(&pod.name()));
     [own, calls, vec![log, last]].concat()
@@ -369,7 +391,7 @@ fn receiver_rules(
 }
 
 impl Table {
-    fn set(&mut self, name: Name, kind: SetKind) {
+    pub(crate) fn set(&mut self, name: Name, kind: SetKind) {
         let elements = Arc::default();
         self.sets.insert(name, Set { kind, elements });
     }

@@ -28,6 +28,7 @@ struct Node {
 
 fn settings(node: &str) -> Settings {
     Settings {
+        counts_flows: false,
         families: wire::IpFamilies::Ipv4,
         node: node.to_owned(),
         bridge: "weave".to_owned(),

@@ -54,7 +54,7 @@ pub(crate) fn millis(micros: u64) -> String {
 }
 
 /// The two largest units of a time.
-pub(crate) fn duration(secs: u64) -> String {
+pub fn duration(secs: u64) -> String {
     match (secs / 86_400, secs / 3600 % 24, secs / 60 % 60, secs % 60) {
         (0, 0, 0, secs) => format!("{secs}s"),
         (0, 0, minutes, secs) => format!("{minutes}m{secs}s"),

@@ -74,7 +74,9 @@ fn row(pod: &Pod) -> Vec<String> {
     let note = [(!pod.known, "not in the API"), (pod.exempt, "exempt")]
         .into_iter()
         .find(|it| it.0);
-    let note = note.map_or("", |it| it.1).to_owned();
+    let audited = pod.audited.iter().map(|it| format!("{it} audited"));
+    let notes = note.map(|it| it.1.to_owned()).into_iter().chain(audited);
+    let note = Vec::from_iter(notes).join(", ");
     vec![
         pod.name.clone(),
         pod.addresses.join(","),
@@ -150,6 +152,8 @@ fn side(direction: &str, end: &End) -> Vec<String> {
     let shown = end.policies.iter().filter(|it| it.allows == is_allowed);
     let head = if is_allowed {
         "allowed".to_owned()
+    } else if end.audit {
+        format!("would be blocked, but passes, because the policies that isolate {pod} are audited")
     } else {
         format!("blocked, because no policy that isolates {pod} allows it")
     };

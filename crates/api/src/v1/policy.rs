@@ -106,6 +106,9 @@ pub struct Pod {
     pub ingress: Option<Vec<String>>,
     /// The same for egress.
     pub egress: Option<Vec<String>>,
+    /// The directions in which its policies are only audited.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub audited: Vec<String>,
 }
 
 /// A policy that cannot be enforced.

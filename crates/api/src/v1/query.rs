@@ -60,6 +60,8 @@ pub enum Query {
     Pods(Vec<Ipv4Addr>),
     /// What the rules of one of its containers allow. The reply is a [`RulesReply`](super::policy::RulesReply).
     Rules(super::policy::RulesQuestion),
+    /// A part of its flows. The reply is a [`Page`](super::flows::Page), or null without `--flows`.
+    Flows(super::flows::PageRequest),
 }
 
 /// An address of a Kubernetes pod, with the names that its runtime gave.

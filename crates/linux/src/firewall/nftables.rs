@@ -33,6 +33,7 @@ pub(super) fn foreign_tables() -> Vec<String> {
         nft::SCRATCH_TABLE,
         ipsec::GUARD_TABLE,
         wireguard::GUARD_TABLE,
+        &crate::flow_table::name(),
     ];
     let mut tables = netlink::tables().unwrap_or_default();
     tables.retain(|name| !own.contains(&name.as_str()) && !policy_tables::is_policy_table(name));

@@ -58,6 +58,8 @@ pub(crate) struct SetElement {
     pub(crate) verdict: Option<Verdict>,
     /// The time that it has left, if it has a timeout.
     pub(crate) expires_in: Option<Duration>,
+    /// Its packets and bytes, if it has a counter.
+    pub(crate) counter: Option<(u64, u64)>,
 }
 
 /// Decodes the netlink attributes that list a rule's expressions.
@@ -117,7 +119,14 @@ impl SetElement {
 
     pub(super) fn parse(all: &[u8]) -> Self {
         let millis = find(all, ELEMENT_EXPIRATION).and_then(|it| it.first_chunk());
+        let count = |kind| {
+            let path = [ELEMENT_EXPRESSION, EXPRESSION_DATA, kind];
+            Some(u64::from_be_bytes(
+                *path.into_iter().try_fold(all, find)?.first_chunk()?,
+            ))
+        };
         Self {
+            counter: count(COUNTER_PACKETS).zip(count(COUNTER_BYTES)),
             expires_in: millis.map(|it| Duration::from_millis(u64::from_be_bytes(*it))),
             key: value(all, ELEMENT_KEY).unwrap_or_default(),
             verdict: verdict(all, ELEMENT_DATA),
@@ -294,6 +303,9 @@ const ELEMENT_KEY: u16 = 1;
 const ELEMENT_DATA: u16 = 2;
 const ELEMENT_TIMEOUT: u16 = 4;
 const ELEMENT_EXPIRATION: u16 = 5;
+const ELEMENT_EXPRESSION: u16 = 7;
+const COUNTER_BYTES: u16 = 1;
+const COUNTER_PACKETS: u16 = 2;
 /// `NFT_REG_*`.
 const VERDICT_REGISTER: u32 = 0;
 const REGISTER: u32 = 1;

@@ -206,6 +206,15 @@ impl Nftables {
         })
     }
 
+    /// Returns the kernel's id of a table, if it exists. No later table of this namespace gets the same.
+    pub(crate) fn table_handle(&mut self, table: &str) -> io::Result<Option<u64>> {
+        let (family, name) = split_name(table)?;
+        let question = request(GET_TABLE, NLM_F_ACK, family, &[text(TABLE, name)]);
+        let handle =
+            |_, all: &[u8]| Some(u64::from_be_bytes(*find(all, TABLE_HANDLE)?.first_chunk()?));
+        Ok(self.ask(&question, handle)?.pop())
+    }
+
     /// Returns the rules of one chain or of the whole table, in order.
     pub(crate) fn rules(
         &mut self,
@@ -395,6 +404,7 @@ const DELETE_ELEMENTS: u16 = 14;
 /// `NFTA_*`. Every kind of message names its table in attribute 1.
 const TABLE: u16 = 1;
 const TABLE_FLAGS: u16 = 2;
+const TABLE_HANDLE: u16 = 4;
 const CHAIN_NAME: u16 = 3;
 const CHAIN_HOOK: u16 = 4;
 const CHAIN_POLICY: u16 = 5;

@@ -37,6 +37,8 @@ pub struct Settings {
     pub range: Option<Ipv4Cidr>,
     /// The address families of the containers.
     pub families: IpFamilies,
+    /// Whether the rules count what they block, for `weft flows`.
+    pub counts_flows: bool,
 }
 
 /// The interface of a container on this host.
@@ -107,7 +109,10 @@ impl Member {
             },
             is_known: true,
             is_exempt: self.options.is_unbound,
-            is_audited: self.options.is_audited,
+            audited: isolated
+                .clone()
+                .filter(|_| self.options.is_audited)
+                .collect(),
             isolation: isolated.map(|it| (it, Vec::new())).collect(),
         }
     }
@@ -181,6 +186,9 @@ impl Compiler {
     ) -> Compiled {
         let prefix = self.settings.families.prefix();
         let mut layout = Layout::empty(prefix, can_enforce);
+        if self.settings.counts_flows {
+            layout.count_flows(&self.settings.bridge);
+        }
         hooks::add(
             &mut layout.ruleset.inet,
             &self.settings,

@@ -51,6 +51,12 @@ impl Internet {
     }
 }
 
+/// Returns whether an address is public, wherever the containers' subnets are.
+pub fn is_public(address: IpAddr) -> bool {
+    static ALL: std::sync::LazyLock<Internet> = std::sync::LazyLock::new(|| Internet::without(&[]));
+    ALL.contains(address)
+}
+
 /// Returns the parts of a range that are in none of the ascending `holes`.
 fn subtract(all: Addresses, holes: &[Addresses]) -> Vec<Addresses> {
     let (mut parts, mut next) = (Vec::new(), *all.start());

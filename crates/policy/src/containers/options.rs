@@ -17,7 +17,7 @@ pub const UNBOUND: &str = "weft.unbound";
 pub const KEYS: [&str; 4] = [INGRESS, EGRESS, AUDIT, UNBOUND];
 
 /// The most rules in one direction.
-const RULES_MAX: usize = 256;
+pub const RULES_MAX: usize = 256;
 /// The longest value.
 const VALUE_BYTES_MAX: usize = 16 << 10;
 /// How much of a user's text an error repeats.

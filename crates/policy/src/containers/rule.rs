@@ -138,6 +138,21 @@ pub(super) fn range_text(range: &RangeInclusive<u16>) -> String {
     format!("{}-{}", range.start(), range.end())
 }
 
+/// Returns the shortest peer that means exactly this name, of a container or outside. Returns `None` if there is none, as for a
+/// name with a wildcard or a space.
+pub fn peer_for_name(name: &str, is_outside: bool, domain: Option<&str>) -> Option<String> {
+    let pattern = Pattern(name.to_owned());
+    let meant = if is_outside {
+        Peer::Domain(pattern)
+    } else {
+        Peer::Name(pattern)
+    };
+    let short = name.split('.').next().unwrap_or(name);
+    let means_it = |text: &&str| parse_peer(text, Direction::Egress, domain).as_ref() == Ok(&meant);
+    let found = [short, name].into_iter().find(means_it);
+    found.filter(|_| !name.contains('*')).map(str::to_owned)
+}
+
 fn parse_peer(text: &str, direction: Direction, domain: Option<&str>) -> Result<Peer, String> {
     match text {
         "any" => return Ok(Peer::Any),

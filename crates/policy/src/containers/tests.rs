@@ -44,6 +44,7 @@ fn member(options: Options) -> Member {
 
 fn compiler() -> Compiler {
     Compiler::new(Settings {
+        counts_flows: false,
         bridge: "weave".to_owned(),
         range: Some("44.0.0.0/12".parse().unwrap()),
         families: IpFamilies::DualStack("2001:db8:1::/96".parse().unwrap()),

@@ -156,6 +156,9 @@ catalogue! {
     /// A host's containers can forge the addresses that rules rely on.
     PolicyPeerUnbound, "policy-peer-unbound", Warning,
         "launch Weft with --policy on that host, or run 'weft acknowledge policy-peer-unbound' if you trust its containers";
+    /// `--flows` is given, but connections are not counted.
+    FlowsUnavailable, "flows-unavailable", Warning,
+        "fix the cause, or launch without --flows; traffic is not affected";
     /// Two hosts have different passphrases.
     PassphraseWrong, "passphrase-wrong", Warning,
         "if that host belongs to this network, give both the same passphrase; if it was expelled or is unknown, never give it the passphrase, but stop or block it, or run 'weft acknowledge passphrase-wrong'";
