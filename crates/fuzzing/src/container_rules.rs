@@ -35,6 +35,7 @@ pub fn run(bytes: &[u8]) {
             has_default_route: true,
         };
         let mut compiler = Compiler::new(Settings {
+            counts_flows: true,
             bridge: "weave".to_owned(),
             range: None,
             families: "fd32::/96"

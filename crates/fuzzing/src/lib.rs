@@ -10,6 +10,7 @@ pub mod cni;
 pub mod container_rules;
 pub mod database;
 pub mod datapath;
+pub mod flow_pages;
 mod frames;
 pub mod framing;
 pub mod gob;
@@ -40,11 +41,12 @@ pub mod tunnel;
 pub type Target = (&'static str, fn(&[u8]));
 
 /// Every target there is.
-pub const TARGETS: [Target; 26] = [
+pub const TARGETS: [Target; 27] = [
     ("cni", cni::run),
     ("container_rules", container_rules::run),
     ("database", database::run),
     ("datapath", datapath::run),
+    ("flow_pages", flow_pages::run),
     ("framing", framing::run),
     ("gob", gob::run),
     ("gossip", gossip::run),

@@ -22,7 +22,7 @@ use finding::{Finding, crate_of};
 use source::{CrateFile, Source, contains_word};
 
 /// Crates that do no I/O, read no clock and draw no randomness. Those that do not exist yet are skipped.
-const PURE: [&str; 14] = [
+const PURE: [&str; 15] = [
     "wire",
     "nacl",
     "mesh",
@@ -36,11 +36,12 @@ const PURE: [&str; 14] = [
     "docker",
     "plugins",
     "kube",
+    "flows",
     "wireguard",
 ];
 
 /// Pure crates and whose types they are about, although that crate also does I/O.
-const ABOUT_TYPES_OF: [(&str, &str); 2] = [("report", "api"), ("plugins", "api")];
+const ABOUT_TYPES_OF: [(&str, &str); 3] = [("flows", "api"), ("report", "api"), ("plugins", "api")];
 
 /// Everything foreign a pure crate may link.
 const PURE_MAY_USE: [&str; 24] = [

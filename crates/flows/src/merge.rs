@@ -1,0 +1,282 @@
+//! Joins the rows of all hosts into flows. Both hosts of a connection count it, and each is sure only of its own end's name.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use api::v1::flows::{End, Flow, Kind, Page, Party, Tuple, Verdict};
+
+/// The most rows and parties of all hosts together, and the most holders of one page.
+const ITEMS_MAX: usize = 200_000;
+const HOLDERS_MAX: usize = 256;
+/// The limits of what is kept of an end.
+const ADDRESSES_MAX: usize = 256;
+const NAMES_MAX: usize = 64;
+const TEXT_BYTES_MAX: usize = 320;
+
+#[derive(Clone)]
+struct Row {
+    ends: [Arc<Party>; 2],
+    verdict: Verdict,
+    counts: [u64; 2],
+    ages_secs: [u64; 2],
+}
+
+/// Collects pages.
+#[derive(Default)]
+pub struct Merger {
+    rows: BTreeMap<Tuple, Vec<Row>>,
+    /// The ends that their own hosts have named, by address and MAC address.
+    owners: BTreeMap<(IpAddr, [u8; 6]), Arc<Party>>,
+    holders: BTreeMap<IpAddr, (Arc<Party>, u64)>,
+    items: usize,
+}
+
+/// Drops what exceeds the limits, and makes the name safe for a terminal.
+fn bounded(mut end: End) -> End {
+    let fits = |text: &String| text.len() <= TEXT_BYTES_MAX;
+    end.name
+        .truncate(end.name.floor_char_boundary(TEXT_BYTES_MAX));
+    end.name = end.name.replace(char::is_control, "?");
+    end.addresses.clear();
+    end.dns_names = end
+        .dns_names
+        .into_iter()
+        .filter(fits)
+        .take(NAMES_MAX)
+        .collect();
+    // A part of the labels would select more pods.
+    if end.labels.len() > NAMES_MAX || !end.labels.iter().all(|it| fits(it.0) && fits(it.1)) {
+        end.labels.clear();
+    }
+    end
+}
+
+impl Merger {
+    /// Adds a page of any host. Returns `false` if there is no room for it.
+    pub fn add(&mut self, page: Page) -> bool {
+        let items = self.items + page.rows.len() + page.parties.len();
+        if items > ITEMS_MAX {
+            return false;
+        }
+        self.items = items;
+        let share = |party: Party| {
+            Arc::new(Party {
+                end: bounded(party.end),
+                ..party
+            })
+        };
+        let parties = Vec::from_iter(page.parties.into_iter().map(share));
+        for row in page.rows {
+            let [Some(from), Some(to)] = row.ends.map(|at| parties.get(at).cloned()) else {
+                continue;
+            };
+            for (address, party) in [(row.tuple.0, &from), (row.tuple.1, &to)] {
+                if let Some(mac) = party.mac.filter(|_| party.is_local) {
+                    // A container can connect before its names are known.
+                    let rank = |it: &Party| (!it.end.name.is_empty(), it.end.dns_names.len());
+                    let known = self
+                        .owners
+                        .entry((address, mac))
+                        .or_insert_with(|| Arc::clone(party));
+                    if rank(known) < rank(party) {
+                        *known = Arc::clone(party);
+                    }
+                }
+            }
+            self.rows.entry(row.tuple).or_default().push(Row {
+                ends: [from, to],
+                verdict: row.verdict,
+                counts: row.counts,
+                ages_secs: row.ages_secs,
+            });
+        }
+        for (end, held_secs) in page.holders.into_iter().take(HOLDERS_MAX) {
+            let addresses = Vec::from_iter(end.addresses.iter().copied().take(2));
+            let party = share(Party {
+                mac: None,
+                is_local: true,
+                end,
+            });
+            self.holders.extend(
+                addresses
+                    .into_iter()
+                    .map(|it| (it, (Arc::clone(&party), held_secs))),
+            );
+        }
+        true
+    }
+
+    /// Returns the flows, in which each connection counts once.
+    pub fn finish(self) -> Vec<Flow> {
+        let mut flows = BTreeMap::new();
+        for (&tuple, rows) in &self.rows {
+            // The names come first, because the choice below drops rows that know them.
+            let witnesses = [0, 1].map(|side| {
+                let local = rows
+                    .iter()
+                    .filter(|it| it.ends[side].is_local && !it.ends[1 - side].is_local);
+                BTreeMap::from_iter(local.map(|it| (it.ages_secs[1], &it.ends[side])))
+            });
+            let named = rows.iter().map(|row| {
+                let ends = [0, 1].map(|side| self.name(tuple, row, side, &witnesses[side]));
+                (ends, row.clone())
+            });
+            for (ends, row) in once_each(tuple, named.collect()) {
+                add_to(&mut flows, tuple, ends, &row);
+            }
+        }
+        flows.into_values().collect()
+    }
+
+    /// Returns one end of a row as its own host names it, if that is known.
+    fn name<'a>(
+        &'a self,
+        tuple: Tuple,
+        row: &'a Row,
+        side: usize,
+        witnesses: &BTreeMap<u64, &'a Arc<Party>>,
+    ) -> &'a End {
+        let (address, party, age) = ([tuple.0, tuple.1][side], &row.ends[side], row.ages_secs[1]);
+        let owner = |party: &Party| self.owners.get(&(address, party.mac?));
+        let witness = || {
+            let near = [
+                witnesses.range(..=age).next_back(),
+                witnesses.range(age..).next(),
+            ];
+            let (_, &nearest) = near
+                .into_iter()
+                .flatten()
+                .min_by_key(|it| it.0.abs_diff(age))?;
+            owner(nearest).or(Some(nearest))
+        };
+        let holder = || {
+            self.holders
+                .get(&address)
+                .filter(|it| age <= it.1)
+                .map(|it| &it.0)
+        };
+        let found = owner(party).or(party.is_local.then_some(party));
+        &found.or_else(witness).or_else(holder).unwrap_or(party).end
+    }
+}
+
+type Named<'a> = ([&'a End; 2], Row);
+
+/// Chooses among the rows of one tuple. The server's host has the last word on a connection, so its rows count. Those of the
+/// client's host count if there are no others or if it blocked the connection, and they say what its own audit found.
+fn once_each(tuple: Tuple, rows: Vec<Named<'_>>) -> Vec<Named<'_>> {
+    let (mut kept, sent): (Vec<_>, Vec<_>) = rows
+        .into_iter()
+        .partition(|(_, row)| row.ends[1].is_local || row.verdict == Verdict::Blocked);
+    let arrived = kept
+        .iter()
+        .filter(|(_, row)| row.ends[1].is_local && !row.ends[0].is_local);
+    let Some(mut arrived) = arrived.map(|it| it.1.counts[0]).reduce(u64::saturating_add) else {
+        return [kept, sent].concat();
+    };
+    if tuple.1.is_unspecified() {
+        // These went to many servers, of which only some have reported them.
+        for (ends, mut row) in sent {
+            let reported = arrived.min(row.counts[0]);
+            (arrived, row.counts[0]) = (arrived - reported, row.counts[0] - reported);
+            kept.extend((row.counts[0] > 0).then_some((ends, row)));
+        }
+        return kept;
+    }
+    // For each client: whether its host allowed any, and how many more it audited than the server's host.
+    let mut clients = BTreeMap::<&str, (bool, u64)>::new();
+    for ([from, _], row) in &sent {
+        let (has_allowed, audited) = clients.entry(&from.name).or_default();
+        match row.verdict {
+            Verdict::WouldBlock => *audited = audited.saturating_add(row.counts[0]),
+            Verdict::Allowed | Verdict::Blocked => *has_allowed = true,
+        }
+    }
+    let mut moved = Vec::new();
+    kept.sort_by_key(|(_, row)| std::cmp::Reverse(row.verdict));
+    for (ends, row) in kept.iter_mut().filter(|(_, row)| !row.ends[0].is_local) {
+        match (clients.get_mut(&*ends[0].name), row.verdict) {
+            (Some((_, audited)), Verdict::WouldBlock) => {
+                *audited = audited.saturating_sub(row.counts[0])
+            }
+            (Some((has_allowed, audited)), Verdict::Allowed) if !*has_allowed || *audited > 0 => {
+                if !*has_allowed || *audited >= row.counts[0] {
+                    (*audited, row.verdict) =
+                        (audited.saturating_sub(row.counts[0]), Verdict::WouldBlock);
+                    continue;
+                }
+                let counts = [*audited, row.counts[1] / row.counts[0] * *audited];
+                moved.push((
+                    *ends,
+                    Row {
+                        verdict: Verdict::WouldBlock,
+                        counts,
+                        ..row.clone()
+                    },
+                ));
+                (*audited, row.counts) =
+                    (0, [row.counts[0] - counts[0], row.counts[1] - counts[1]]);
+            }
+            _ => {}
+        }
+    }
+    [kept, moved].concat()
+}
+
+type FlowKey = ([(String, Kind); 2], Option<u16>, String, Verdict);
+
+/// Adds a row to the flow with its names, which can have several addresses and both families.
+fn add_to(flows: &mut BTreeMap<FlowKey, Flow>, tuple: Tuple, ends: [&End; 2], row: &Row) {
+    let addresses = [tuple.0, tuple.1];
+    let names = [0, 1].map(|side| match ends[side] {
+        _ if addresses[side].is_unspecified() => ("(others)".to_owned(), Kind::Others),
+        End { name, kind, .. } if !name.is_empty() => (name.clone(), *kind),
+        _ => (addresses[side].to_string(), Kind::Address),
+    });
+    let (protocol, has_port) = match tuple.2 {
+        _ if addresses.iter().any(IpAddr::is_unspecified) => ("any".to_owned(), false),
+        1 | 58 => ("icmp".to_owned(), false),
+        6 => ("tcp".to_owned(), true),
+        17 => ("udp".to_owned(), true),
+        132 => ("sctp".to_owned(), true),
+        other => (other.to_string(), false),
+    };
+    let key = (names, has_port.then_some(tuple.3), protocol, row.verdict);
+    let flow = flows
+        .entry(key)
+        .or_insert_with_key(|(names, port, protocol, verdict)| {
+            let [from, to] = names.clone().map(|(name, kind)| End {
+                kind,
+                name,
+                ..End::default()
+            });
+            Flow {
+                from,
+                to,
+                protocol: protocol.clone(),
+                port: *port,
+                verdict: *verdict,
+                connections: 0,
+                bytes: 0,
+                first_secs: 0,
+                last_secs: u64::MAX,
+            }
+        });
+    let is_latest = row.ages_secs[1] <= flow.last_secs;
+    flow.connections = flow.connections.saturating_add(row.counts[0]);
+    flow.bytes = flow.bytes.saturating_add(row.counts[1]);
+    flow.first_secs = flow.first_secs.max(row.ages_secs[0]);
+    flow.last_secs = flow.last_secs.min(row.ages_secs[1]);
+    for (side, end) in [&mut flow.from, &mut flow.to].into_iter().enumerate() {
+        if end.addresses.len() < ADDRESSES_MAX && end.kind != Kind::Others {
+            end.addresses.insert(addresses[side]);
+        }
+        if end.dns_names.len() < NAMES_MAX {
+            end.dns_names.extend(ends[side].dns_names.iter().cloned());
+        }
+        if !ends[side].labels.is_empty() && (is_latest || end.labels.is_empty()) {
+            end.labels.clone_from(&ends[side].labels);
+        }
+    }
+}

@@ -1,0 +1,160 @@
+//! Writes the rules, or the NetworkPolicy, that allow what was observed of one container or pod.
+
+mod containers;
+mod pods;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use api::v1::flows::{End, Flow, Flows, Kind, Verdict};
+use policy::{Direction, Protocol};
+use serde::Serialize;
+use wire::quote::printable;
+
+use crate::text;
+
+/// The most peers that a note names.
+const NAMED_MAX: usize = 5;
+
+/// What `weft flows --suggest` prints.
+#[derive(Debug, Default, PartialEq, Eq, Serialize)]
+pub struct Suggestion {
+    /// How long the hosts have observed, and where the rules differ from that. Each is one line.
+    pub notes: Vec<String>,
+    /// For a container, the values of `weft.ingress` and `weft.egress`.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub options: BTreeMap<&'static str, String>,
+    /// For a pod, the NetworkPolicy as YAML.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub network_policy: Option<String>,
+}
+
+/// One observed connection as a rule sees it: the other end, and the server's port.
+type Observed<'a> = (&'a End, (Protocol, u16));
+
+impl Suggestion {
+    /// Returns it with the notes as comments, which YAML and Docker's `--label-file` both skip.
+    pub fn text(&self) -> String {
+        let notes = self.notes.iter().map(|it| format!("# {it}\n"));
+        let options = self
+            .options
+            .iter()
+            .rev()
+            .map(|(key, value)| format!("{key}={value}\n"));
+        notes
+            .chain(options)
+            .chain(self.network_policy.clone())
+            .collect()
+    }
+}
+
+/// Returns the suggestion for the container or pod that a user's word means. The error is for the user.
+pub fn suggest(flows: &Flows, word: &str, since_secs: Option<u64>) -> Result<Suggestion, String> {
+    let ends = flows.flows.iter().flat_map(|it| [&it.from, &it.to]);
+    let ends = ends
+        .filter(|it| [Kind::Container, Kind::Pod].contains(&it.kind) && text::is_called(it, word));
+    let mut found = Vec::from_iter(ends);
+    found.sort_by_key(|it| (&it.name, it.labels.is_empty()));
+    found.dedup_by_key(|it| &it.name);
+    let shown = printable(word);
+    let subject = match found[..] {
+        [one] => one,
+        [] => {
+            return Err(format!(
+                "no flow has a container or pod called {shown}: give a name as 'weft flows' shows it"
+            ));
+        }
+        _ => {
+            return Err(format!(
+                "{shown} means {} containers or pods: give one name as 'weft flows' shows it",
+                found.len()
+            ));
+        }
+    };
+    let mut suggestion = Suggestion {
+        notes: text::coverage(flows, since_secs),
+        ..Suggestion::default()
+    };
+    let notes = &mut suggestion.notes;
+    if subject.kind == Kind::Pod {
+        let selector = pods::Selector::of(subject).ok_or_else(|| {
+            format!("no labels of the pod {shown} are known, and a NetworkPolicy needs them: label it, and observe it again")
+        })?;
+        let observed = observed(&flows.flows, &|end| selector.selects(end), notes);
+        suggestion.network_policy = Some(pods::policy(subject, &selector, &observed, notes));
+    } else {
+        let observed = observed(
+            &flows.flows,
+            &|end| end.kind == subject.kind && end.name == subject.name,
+            notes,
+        );
+        suggestion.options = containers::options(&observed, flows.domain.as_deref(), notes);
+    }
+    // YAML ends a comment at more characters than a terminal does.
+    let plain = |note: &String| note.replace(|c: char| !c.is_ascii() || c.is_ascii_control(), "?");
+    suggestion.notes = suggestion.notes.iter().map(plain).collect();
+    Ok(suggestion)
+}
+
+/// Returns the connections that passed, for each direction, and notes those that no rule can or should allow.
+fn observed<'a>(
+    flows: &'a [Flow],
+    is_subject: &dyn Fn(&End) -> bool,
+    notes: &mut Vec<String>,
+) -> [(Direction, Vec<Observed<'a>>); 2] {
+    let [mut blocked, mut portless, mut merged] = [(); 3].map(|()| BTreeSet::new());
+    let all = Direction::BOTH.map(|direction| {
+        let mut found = Vec::new();
+        for flow in flows {
+            let (own, other) = match direction {
+                Direction::Ingress => (&flow.to, &flow.from),
+                Direction::Egress => (&flow.from, &flow.to),
+            };
+            let line = || {
+                format!(
+                    "{} -> {} {}",
+                    flow.from.name,
+                    flow.to.name,
+                    text::port(flow)
+                )
+            };
+            // A client's merged flow may hide connections to this server.
+            let is_hidden = direction == Direction::Ingress && own.kind == Kind::Others;
+            match Protocol::named(&flow.protocol).zip(flow.port.filter(|it| *it > 0)) {
+                _ if !is_subject(own) && !is_hidden => {}
+                _ if flow.verdict == Verdict::Blocked => blocked.extend((!is_hidden).then(line)),
+                _ if is_hidden || other.kind == Kind::Others => merged.extend([line()]),
+                Some(port) => found.push((other, port)),
+                None => portless.extend([line()]),
+            }
+        }
+        (direction, found)
+    });
+    note(notes, "Left out, because they were blocked", &blocked);
+    note(
+        notes,
+        "Left out, because only a rule for all protocols and ports allows them",
+        &portless,
+    );
+    note(
+        notes,
+        "Connections may be missing, because these were too many to list",
+        &merged,
+    );
+    all
+}
+
+fn note(notes: &mut Vec<String>, what: &str, items: &BTreeSet<String>) {
+    let named = Vec::from_iter(items.iter().map(String::as_str).take(NAMED_MAX)).join(", ");
+    let more = (items.len() > NAMED_MAX).then(|| format!(" and {} more", items.len() - NAMED_MAX));
+    notes.extend(
+        (!items.is_empty()).then(|| format!("{what}: {named}{}", more.unwrap_or_default())),
+    );
+}
+
+/// Joins consecutive ports into ranges.
+fn ranges(ports: &BTreeSet<(Protocol, u16)>) -> Vec<(Protocol, u16, u16)> {
+    let ports = Vec::from_iter(ports);
+    let runs = ports.chunk_by(|one, other| one.0 == other.0 && one.1 + 1 == other.1);
+    runs.map(|run| (run[0].0, run[0].1, run[run.len() - 1].1))
+        .collect()
+}

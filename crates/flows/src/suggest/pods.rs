@@ -1,0 +1,147 @@
+//! The NetworkPolicy of a pod.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use api::v1::flows::{End, Kind};
+use policy::Direction;
+
+use super::{Observed, note, ranges};
+
+/// The labels that controllers give to one pod or one revision. The next would not have them.
+const VOLATILE_LABELS: [&str; 10] = [
+    "apps.kubernetes.io/pod-index",
+    "batch.kubernetes.io/controller-uid",
+    "batch.kubernetes.io/job-completion-index",
+    "batch.kubernetes.io/job-name",
+    "controller-revision-hash",
+    "controller-uid",
+    "job-name",
+    "pod-template-generation",
+    "pod-template-hash",
+    "statefulset.kubernetes.io/pod-name",
+];
+
+/// The pods of one workload.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Selector<'a> {
+    namespace: &'a str,
+    labels: BTreeMap<&'a str, &'a str>,
+}
+
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Peer<'a> {
+    Pods(Selector<'a>),
+    Address(IpAddr),
+}
+
+impl<'a> Selector<'a> {
+    /// Returns `None` for a pod without labels, because an empty selector means all pods.
+    pub(super) fn of(end: &'a End) -> Option<Self> {
+        let (namespace, _) = end.name.split_once('/').filter(|_| end.kind == Kind::Pod)?;
+        let all = BTreeMap::from_iter(end.labels.iter().map(|(key, value)| (&**key, &**value)));
+        let mut labels = all.clone();
+        labels.retain(|key, _| !VOLATILE_LABELS.contains(key));
+        let labels = [labels, all].into_iter().find(|it| !it.is_empty())?;
+        Some(Self { namespace, labels })
+    }
+
+    pub(super) fn selects(&self, end: &End) -> bool {
+        let namespace = end
+            .name
+            .split_once('/')
+            .filter(|_| end.kind == Kind::Pod)
+            .map(|it| it.0);
+        let has = |(key, value): (&&str, &&str)| end.labels.get(*key).is_some_and(|it| it == value);
+        namespace == Some(self.namespace) && self.labels.iter().all(has)
+    }
+
+    fn yaml(&self) -> String {
+        let labels = self
+            .labels
+            .iter()
+            .map(|(key, value)| format!("{}: {}", quoted(key), quoted(value)));
+        format!("{{matchLabels: {{{}}}}}", Vec::from_iter(labels).join(", "))
+    }
+}
+
+/// Returns a YAML string, in which everything but plain ASCII is escaped.
+fn quoted(text: &str) -> String {
+    let one = |c: char| match c {
+        ' '..='~' if !"\"\\".contains(c) => c.to_string(),
+        other => format!("\\U{:08x}", u32::from(other)),
+    };
+    format!("\"{}\"", String::from_iter(text.chars().map(one)))
+}
+
+/// Returns the NetworkPolicy for the pods of the subject's workload.
+pub(super) fn policy(
+    subject: &End,
+    selector: &Selector<'_>,
+    observed: &[(Direction, Vec<Observed<'_>>); 2],
+    notes: &mut Vec<String>,
+) -> String {
+    let name = subject.name.rsplit('/').next().unwrap_or_default();
+    let name = format!("observed-{name}");
+    let mut yaml = format!(
+        "apiVersion: networking.k8s.io/v1\nkind: NetworkPolicy\nmetadata:\n  name: {}\n  namespace: {}\nspec:\n  podSelector: {}\n  policyTypes: [Ingress, Egress]\n",
+        quoted(name[..name.floor_char_boundary(200)].trim_end_matches(['-', '.'])),
+        quoted(selector.namespace),
+        selector.yaml(),
+    );
+    let mut unlabelled = BTreeSet::new();
+    for (direction, connections) in observed {
+        let mut peers = BTreeMap::<_, BTreeSet<_>>::new();
+        for (end, port) in connections {
+            let found = Selector::of(end)
+                .map(|it| vec![Peer::Pods(it)])
+                .unwrap_or_else(|| {
+                    unlabelled.extend((end.kind == Kind::Pod).then(|| end.name.clone()));
+                    end.addresses.iter().copied().map(Peer::Address).collect()
+                });
+            for peer in found {
+                peers.entry(peer).or_default().insert(*port);
+            }
+        }
+        let field = if *direction == Direction::Ingress {
+            "from"
+        } else {
+            "to"
+        };
+        yaml += &format!(
+            "  {direction}:{}\n",
+            if peers.is_empty() { " []" } else { "" }
+        );
+        for (peer, ports) in peers {
+            let peer = match peer {
+                Peer::Address(it) => format!(
+                    "ipBlock: {{cidr: \"{it}/{}\"}}",
+                    if it.is_ipv6() { 128 } else { 32 }
+                ),
+                Peer::Pods(it) if it.namespace == selector.namespace => {
+                    format!("podSelector: {}", it.yaml())
+                }
+                Peer::Pods(it) => format!(
+                    "namespaceSelector: {{matchLabels: {{kubernetes.io/metadata.name: {}}}}}\n      podSelector: {}",
+                    quoted(it.namespace),
+                    it.yaml()
+                ),
+            };
+            yaml += &format!("  - {field}:\n    - {peer}\n    ports:\n");
+            for (protocol, first, last) in ranges(&ports) {
+                let end = (first < last).then(|| format!(", endPort: {last}"));
+                yaml += &format!(
+                    "    - {{protocol: {protocol}, port: {first}{}}}\n",
+                    end.unwrap_or_default()
+                );
+            }
+        }
+    }
+    notes.push("Each selector also covers the other pods that have its labels.".to_owned());
+    note(
+        notes,
+        "These pods have no known labels, so whoever has their address is allowed",
+        &unlabelled,
+    );
+    yaml
+}

@@ -1,0 +1,362 @@
+//! Tests of the path from counters to texts. `netns_flows.rs` tests it with a kernel.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv4Addr};
+use std::time::Duration;
+
+use api::v1::flows::{End, Flow, Flows, Host, HostState, Kind, PageRequest, Tuple, Verdict};
+use policy::counters::{ELEMENT_LIFETIME, Key};
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
+
+use super::*;
+use crate::ledger::{CLIENT_ROWS_MAX, ROWS_MAX};
+
+const NOW: Duration = Duration::from_hours(1000);
+const DOMAIN: &str = "weave.local";
+
+fn address(number: u32) -> Ipv4Addr {
+    Ipv4Addr::from_bits(0x0a20_0000 + number)
+}
+
+fn mac(number: u32) -> Option<[u8; 6]> {
+    let [a, b, c, d] = number.to_be_bytes();
+    Some([2, 0, a, b, c, d])
+}
+
+/// Connections from the container `from`, whose address and MAC address have that number.
+fn connections(from: u32, to: u32, port: u16, count: u64) -> Increment {
+    let tuple = Tuple(address(from).into(), address(to).into(), 6, port);
+    Increment {
+        tuple,
+        mac: mac(from),
+        count,
+        at: NOW,
+    }
+}
+
+struct Station {
+    directory: Directory,
+    ledger: Ledger,
+}
+
+impl Station {
+    /// Returns a host with the containers `c1` and so on.
+    fn new(numbers: &[u32]) -> Self {
+        let mut directory = Directory::default();
+        directory.configure(wire::IpFamilies::Ipv4, Some(DOMAIN));
+        let holder = |&number: &u32| Holder {
+            id: number.to_string(),
+            address: address(number),
+            mac: mac(number),
+            end: End {
+                kind: Kind::Container,
+                name: format!("c{number}"),
+                ..End::default()
+            },
+            is_bare: false,
+        };
+        directory.set_holders(numbers.iter().map(holder).collect(), NOW);
+        Self {
+            directory,
+            ledger: Ledger::default(),
+        }
+    }
+
+    fn record(&mut self, change: &Change, now: Duration) {
+        let parties = |it: &Increment| {
+            Some(
+                self.directory
+                    .parties([it.tuple.0, it.tuple.1], it.mac, it.at),
+            )
+        };
+        self.ledger.record(change, &parties, now);
+    }
+
+    fn pass(&mut self, passed: Vec<Increment>) {
+        let now = passed[0].at;
+        self.record(
+            &Change {
+                passed,
+                ..Change::default()
+            },
+            now,
+        );
+    }
+}
+
+fn merge(stations: &[&Station], since_secs: Option<u64>, now: Duration) -> Vec<Flow> {
+    let mut merger = Merger::default();
+    for station in stations {
+        let mut request = PageRequest {
+            since_secs,
+            from: None,
+        };
+        loop {
+            let page = station.ledger.page(request, now);
+            assert!(api::json::compact(&page).len() < 160 << 10);
+            request.from = page.next;
+            assert!(merger.add(page));
+            if request.from.is_none() {
+                break;
+            }
+        }
+    }
+    merger.finish()
+}
+
+#[test]
+fn an_element_counts_once_across_readings_expiry_and_a_new_table() {
+    let Tuple(source, destination, protocol, port) = connections(1, 2, 80, 0).tuple;
+    let key = Key {
+        source,
+        destination,
+        protocol,
+        port,
+        mac: None,
+    };
+    let mut increments = Increments::default();
+    let mut read = |table, counts: &[u64], age, secs| -> u64 {
+        let elements = Vec::from_iter(counts.iter().map(|it| (key, *it, Duration::from_secs(age))));
+        let found = increments.update(Some(table), &elements, NOW + Duration::from_secs(secs));
+        found.iter().map(|it| it.count).sum()
+    };
+    let lifetime = ELEMENT_LIFETIME.as_secs();
+    assert_eq!(read(1, &[3, 3], 0, 0), 3, "listed twice");
+    assert_eq!(read(1, &[], 0, 5), 0, "skipped");
+    assert_eq!(read(1, &[5], 0, 10), 2);
+    assert_eq!(read(1, &[5], lifetime - 2, lifetime + 8), 0, "idle");
+    assert_eq!(read(1, &[5], 1, lifetime + 13), 5, "expired and back");
+    assert_eq!(read(2, &[7], 0, lifetime + 18), 7, "in a new table");
+}
+
+#[test]
+fn each_connection_is_listed_once_with_the_strictest_verdict_of_its_hosts() {
+    let verdicts = [Verdict::Allowed, Verdict::WouldBlock, Verdict::Blocked];
+    for seed in 0..200 {
+        let mut random = StdRng::seed_from_u64(seed);
+        let mut stations = [[0, 3], [1, 4], [2, 5]].map(|it| Station::new(&it));
+        let mut expected = BTreeMap::<_, u64>::new();
+        for (from, to) in (0..6)
+            .flat_map(|from| (0..6).map(move |to| (from, to)))
+            .filter(|it| it.0 != it.1)
+        {
+            let [egress, ingress] = [(); 2].map(|()| verdicts[random.random_range(0..3)]);
+            for _ in 0..random.random_range(0..3) {
+                let one = connections(from, to, 80, random.random_range(1..9));
+                let mut changes = [(); 3].map(|()| Change::default());
+                let [source, target] = [from, to].map(|it| it as usize % 3);
+                for (host, verdict, is_last) in
+                    [(source, egress, source != target), (target, ingress, true)]
+                {
+                    if verdict == Verdict::Blocked {
+                        changes[host].blocked.push(one);
+                        break;
+                    }
+                    changes[host]
+                        .audited
+                        .extend((verdict == Verdict::WouldBlock).then_some(one));
+                    changes[host].passed.extend(is_last.then_some(one));
+                }
+                // A flooded frame passes the third host too.
+                let third = (0..3).find(|it| ![source, target].contains(it));
+                changes[third.expect("there are three")].passed.push(one);
+                stations
+                    .iter_mut()
+                    .zip(&changes)
+                    .for_each(|(it, change)| it.record(change, NOW));
+                *expected
+                    .entry((format!("c{from} c{to}"), egress.max(ingress)))
+                    .or_default() += one.count;
+            }
+        }
+        let found = merge(&stations.each_ref(), None, NOW)
+            .into_iter()
+            .map(|it| {
+                // A host that blocked a packet has only the server's address.
+                let to = it
+                    .to
+                    .addresses
+                    .first()
+                    .map(|it| wire::embedded_ipv4(*it).octets()[3]);
+                (
+                    (
+                        format!("{} c{}", it.from.name, to.expect("an address")),
+                        it.verdict,
+                    ),
+                    it.connections,
+                )
+            });
+        assert_eq!(BTreeMap::from_iter(found), expected, "seed {seed}");
+    }
+}
+
+#[test]
+fn rows_are_bounded_for_one_client_and_in_all() {
+    let mut station = Station::new(&[1, 2]);
+    station.pass(Vec::from_iter(
+        (1..=5000).map(|port| connections(1, 2, port, 1)),
+    ));
+    let scan = merge(&[&station], None, NOW);
+    assert_eq!(
+        (scan.len(), scan.iter().map(|it| it.connections).sum()),
+        (CLIENT_ROWS_MAX + 1, 5000_u64)
+    );
+    let at = NOW + Duration::from_secs(9);
+    station.pass(Vec::from_iter((3..70_000).map(|from| Increment {
+        at,
+        ..connections(from, 2, 80, 1)
+    })));
+    let all = merge(&[&station], None, at);
+    assert!(
+        (ROWS_MAX * 7 / 8..=ROWS_MAX).contains(&all.len()),
+        "{}",
+        all.len()
+    );
+    let request = PageRequest {
+        since_secs: None,
+        from: None,
+    };
+    assert_eq!(
+        station.ledger.page(request, at).observed_secs,
+        0,
+        "the loss is reported"
+    );
+}
+
+#[test]
+fn since_selects_rows_and_their_hours_also_after_a_handover() {
+    let mut station = Station::new(&[1, 2]);
+    let later = NOW + Duration::from_hours(5);
+    station.pass(vec![connections(1, 2, 80, 3), connections(1, 2, 81, 1)]);
+    let saved = api::json::compact(&(&station.ledger, &station.directory));
+    (station.ledger, station.directory) = serde_json::from_str(&saved).expect("it is valid");
+    station.pass(vec![Increment {
+        at: later,
+        ..connections(1, 2, 80, 4)
+    }]);
+    let counts = |since| {
+        Vec::from_iter(
+            merge(&[&station], since, later)
+                .iter()
+                .map(|it| it.connections),
+        )
+    };
+    assert_eq!(
+        [None, Some(60), Some(6 * 3600)].map(counts),
+        [vec![7, 1], vec![4], vec![7, 1]]
+    );
+}
+
+fn end(kind: Kind, name: &str, dns_name: &str, address: &str) -> End {
+    End {
+        kind,
+        name: name.to_owned(),
+        addresses: [address.parse::<IpAddr>().expect("an address")].into(),
+        dns_names: [dns_name.to_owned()]
+            .into_iter()
+            .filter(|it| !it.is_empty())
+            .collect(),
+        ..End::default()
+    }
+}
+
+fn flows_to(servers: Vec<End>) -> Flows {
+    let flow = |to| Flow {
+        from: end(Kind::Container, "job", "", "10.32.0.1"),
+        to,
+        protocol: "tcp".to_owned(),
+        port: Some(443),
+        verdict: Verdict::Allowed,
+        connections: 1,
+        bytes: 0,
+        first_secs: 0,
+        last_secs: 0,
+    };
+    Flows {
+        domain: Some(DOMAIN.to_owned()),
+        flows: servers.into_iter().map(flow).collect(),
+        ..Flows::default()
+    }
+}
+
+#[test]
+fn a_suggestion_uses_a_name_only_if_a_rule_means_just_that() {
+    let flows = flows_to(vec![
+        end(Kind::Container, "db", "db.weave.local", "10.32.0.2"),
+        end(Kind::Container, "any", "any.weave.local", "10.32.0.3"),
+        end(
+            Kind::Container,
+            "x\nweft.audit=true",
+            "x any.weave.local",
+            "10.32.0.4",
+        ),
+        end(
+            Kind::Domain,
+            "api.example.com",
+            "api.example.com",
+            "198.18.0.1",
+        ),
+        end(Kind::Domain, "*.example.com", "*.example.com", "198.18.0.2"),
+        end(Kind::Domain, "internet", "internet", "2001:db8::1"),
+        end(
+            Kind::Domain,
+            "lan.example.com",
+            "lan.example.com",
+            "192.168.0.1",
+        ),
+    ]);
+    let text = suggest::suggest(&flows, "job", None)
+        .expect("it has flows")
+        .text();
+    let egress = "weft.egress=10.32.0.4:443 192.168.0.1:443 198.18.0.2:443 [2001:db8::1]:443 any.weave.local:443 api.example.com:443 db:443";
+    assert_eq!(
+        Vec::from_iter(text.lines().filter(|it| !it.starts_with('#'))),
+        ["weft.ingress=none", egress]
+    );
+
+    let many = (0..300).map(|it| Ipv4Addr::from_bits(0xc612_0000 + it).to_string());
+    let flows = flows_to(many.map(|it| end(Kind::Address, &it, "", &it)).collect());
+    let text = suggest::suggest(&flows, "job", None)
+        .expect("it has flows")
+        .text();
+    assert!(
+        text.contains("allows more than was observed") && text.ends_with("=internet:443\n"),
+        "{text}"
+    );
+}
+
+#[test]
+fn following_reports_nothing_twice_when_a_host_misses_an_answer() {
+    let mut follower = follow::Follower::default();
+    let mut step = |state, total: Option<u64>| -> u64 {
+        let mut flows = flows_to(Vec::from_iter(
+            total.map(|_| end(Kind::Container, "db", "", "10.32.0.2")),
+        ));
+        flows
+            .flows
+            .iter_mut()
+            .for_each(|it| it.connections = total.unwrap_or_default());
+        flows.hosts.push(Host {
+            name: "b".to_owned(),
+            nickname: String::new(),
+            state,
+            observed_secs: None,
+        });
+        follower
+            .updates(&flows)
+            .iter()
+            .map(|it| it.new_connections)
+            .sum()
+    };
+    let [here, silent] = [HostState::Answered, HostState::NoAnswer];
+    let steps = [
+        (here, Some(5)),
+        (silent, None),
+        (silent, Some(2)),
+        (here, Some(6)),
+        (here, None),
+        (here, Some(1)),
+    ];
+    assert_eq!(steps.map(|it| step(it.0, it.1)), [5, 0, 0, 1, 0, 1]);
+}
