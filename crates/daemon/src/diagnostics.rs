@@ -6,6 +6,7 @@
 pub(crate) mod comparison;
 pub(crate) mod detours;
 pub(crate) mod explain;
+pub(crate) mod flows;
 pub(crate) mod hosts;
 pub(crate) mod overview;
 pub(crate) mod ping;

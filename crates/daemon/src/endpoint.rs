@@ -57,3 +57,4 @@ pub(crate) use runtime::{Answer, Container, Inspected, OwnNames, Runtime, Runtim
 pub(crate) use sandbox::TargetError;
 pub(crate) use service::{ADDRESSES_MAX, EndpointError, Endpoints, display_name};
 pub(crate) use steps::forget_connections;
+pub(crate) use table::Changes;

@@ -187,6 +187,13 @@ impl Policies {
         }
     }
 
+    /// Returns `NAMESPACE/NAME` and the labels of an endpoint's pod.
+    pub(crate) fn pod_of(&self, endpoint: &host::EndpointId) -> Option<(String, policy::Labels)> {
+        let view = self.view();
+        let pod = view.objects.get(&endpoint.to_string())?;
+        Some((pod.key().to_owned(), pod.labels()))
+    }
+
     pub(crate) fn counters(&self) -> PolicyCounters {
         PolicyCounters {
             blocked: locked(&self.blocked).clone(),

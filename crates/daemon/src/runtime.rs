@@ -13,6 +13,7 @@ use axum::Router;
 use crate::base::config::Config;
 use crate::base::task::{Task, Tasks};
 use crate::endpoint::{Admission, Runtime};
+use crate::flows::{Flows, Sources};
 use crate::host::BridgeSource;
 use crate::policy::ContainerPolicy;
 use crate::status::model::RuntimeSource;
@@ -26,6 +27,8 @@ pub(crate) struct Runtimes {
     pub(crate) kubernetes: Option<Arc<Kubernetes>>,
     /// The enforcement of the rules that their containers have, outside Kubernetes. It is set once the state is open.
     pub(crate) policy: Option<Arc<ContainerPolicy>>,
+    /// The counting of their connections, which is set at the same time.
+    pub(crate) flows: Option<Arc<Flows>>,
 }
 
 impl Runtimes {
@@ -35,6 +38,7 @@ impl Runtimes {
             docker: DockerRuntime::new(config, tasks)?,
             kubernetes: Kubernetes::new(config)?,
             policy: None,
+            flows: None,
         })
     }
 
@@ -81,6 +85,7 @@ impl Runtimes {
             .map(DockerRuntime::for_status)
             .chain(kubernetes)
             .chain(self.policy.iter().map(ContainerPolicy::for_status))
+            .chain(self.flows.clone().map(|it| it as Arc<dyn RuntimeSource>))
             .collect()
     }
 
@@ -102,7 +107,16 @@ impl Runtimes {
 
     /// Starts serving, for as long as the returned tasks live.
     pub(crate) async fn start(self, context: &Context) -> anyhow::Result<Vec<Task>> {
-        let mut tasks = Vec::from_iter(self.kubernetes.iter().flat_map(|it| it.start(context)));
+        let mut tasks = Vec::new();
+        if let Some(flows) = &self.flows {
+            let sources = Sources {
+                endpoints: context.endpoints.clone(),
+                dns: context.dns.clone(),
+                runtimes: Vec::from_iter(self.kubernetes.clone().map(|it| it as _)),
+            };
+            tasks.extend(flows.start(sources, &context.tasks).await);
+        }
+        tasks.extend(self.kubernetes.iter().flat_map(|it| it.start(context)));
         if let Some(policy) = &self.policy {
             let services = (context.endpoints.clone(), context.dns.clone());
             tasks.extend(policy.start(services, context.driver.clone(), &context.tasks));

@@ -24,6 +24,12 @@ pub fn unix_time() -> Duration {
         .unwrap_or_default()
 }
 
+/// Returns the time on the monotonic clock, which means the same to every process of this boot.
+pub fn since_boot() -> Duration {
+    let time = rustix::time::clock_gettime(rustix::time::ClockId::Monotonic);
+    time.try_into().unwrap_or_default()
+}
+
 /// Sleeps until `at`, or forever if it is `None`.
 pub async fn sleep_until(at: Option<Instant>) {
     match at {

@@ -298,6 +298,8 @@ pub struct HostOptions {
     pub keeps_clients: bool,
     /// Whether the rules of containers are enforced.
     pub enforces_policy: bool,
+    /// Whether connections are counted for `weft flows`.
+    pub counts_flows: bool,
     /// Whether kernel WireGuard is used if it is available.
     pub kernel_wireguard: bool,
     /// The number of queues of the data plane's port. Each has its own threads.

@@ -58,7 +58,7 @@ async fn ask(peers: &Responder, peer: PeerName, options: Options) -> Option<Summ
 }
 
 /// Returns what this host knows without asking: itself first, then its neighbours, then the others.
-fn known(status: &Status) -> Vec<(PeerName, Host)> {
+pub(super) fn known(status: &Status) -> Vec<(PeerName, Host)> {
     let mesh = &status.node.mesh;
     let host = |peer: PeerName, nickname: &str, state| Host {
         name: peer.to_string(),

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use api::v1::flows::{Page, PageRequest};
 use api::v1::query::{AbsenceNotice, Hop, Located, Message, Profile, Query, Recorded, Summary};
 use futures_util::StreamExt as _;
 use linux::trace::UdpProbeListener;
@@ -18,6 +19,7 @@ use crate::base::config::Config;
 use crate::base::task::{self, Tasks};
 use crate::cluster::driver::Handle;
 use crate::endpoint::Endpoints;
+use crate::flows::Flows;
 use crate::status::collector::Collector;
 use crate::status::model::Status;
 use crate::status::topology::Topology;
@@ -43,6 +45,7 @@ pub(crate) struct Responder {
     pub(crate) driver: Handle,
     pub(crate) status: Arc<Collector>,
     endpoints: Endpoints,
+    flows: Option<Arc<Flows>>,
     bridge: String,
     tasks: Tasks,
     recordings: Arc<Mutex<BTreeMap<(PeerName, u16), Pending>>>,
@@ -53,7 +56,7 @@ impl Responder {
         us: PeerName,
         driver: &Handle,
         status: &Arc<Collector>,
-        endpoints: &Endpoints,
+        (endpoints, flows): (&Endpoints, Option<Arc<Flows>>),
         config: &Config,
         tasks: &Tasks,
     ) -> Arc<Self> {
@@ -62,6 +65,7 @@ impl Responder {
             driver: driver.clone(),
             status: Arc::clone(status),
             endpoints: endpoints.clone(),
+            flows,
             bridge: config.host.bridge.clone(),
             tasks: tasks.clone(),
             recordings: Arc::default(),
@@ -153,6 +157,7 @@ impl Responder {
             ),
             Query::Pods(addresses) => serde_json::to_value(self.status.pods_at(&addresses)?),
             Query::Rules(question) => serde_json::to_value(self.status.rules_of(&question).await),
+            Query::Flows(request) => serde_json::to_value(self.flows(request).await),
             Query::Absence(notice) => {
                 self.merge_absence(&notice);
                 return Some(true.into());
@@ -170,6 +175,10 @@ impl Responder {
             }),
         };
         value.ok()
+    }
+
+    async fn flows(&self, request: PageRequest) -> Option<Page> {
+        Some(self.flows.as_ref()?.page(request).await)
     }
 
     /// Returns this host's namespaces, as the status page lists them.

@@ -7,6 +7,7 @@ use api::v1::explain::{Explanation, Ports, PortsRequest, Request};
 use api::v1::hosts::{Acknowledge, Acknowledged, Host, Options};
 use api::v1::{PassphraseFound, PassphraseProof, Pulse, Rotation};
 use api::verification::Verification;
+use axum::extract::rejection::QueryRejection;
 use axum::extract::{Query, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Response};
@@ -30,6 +31,7 @@ pub(super) fn routes() -> Router<Arc<Api>> {
             get(async |State(app): Shared| Json(app.settings.clone())),
         )
         .route("/hosts", get(hosts))
+        .route("/flows", get(flows))
         .route("/acknowledge", post(acknowledge))
         .route("/ping", post(ping))
         .route("/explain", post(explain))
@@ -65,6 +67,16 @@ async fn pulse(State(app): Shared) -> Answer<Pulse> {
 async fn hosts(State(app): Shared, Query(options): Query<Options>) -> Answer<Vec<Host>> {
     let hosts = crate::diagnostics::hosts::hosts(&app.peers, options).await;
     hosts.map(Json).map_err(|error| Refusal::stopping(&error))
+}
+
+async fn flows(
+    State(app): Shared,
+    options: Result<Query<api::v1::flows::Options>, QueryRejection>,
+) -> Result<Response, Refusal> {
+    let Query(options) = options.map_err(|error| Refusal::bad(error.body_text()))?;
+    let flows = crate::diagnostics::flows::gather(&app.peers, options).await;
+    let flows = flows.map_err(|error| Refusal::stopping(&error))?;
+    Ok(task::run_blocking(move || Json(flows).into_response()).await)
 }
 
 async fn acknowledge(State(app): Shared, body: Body<Acknowledge>) -> Answer<Acknowledged> {

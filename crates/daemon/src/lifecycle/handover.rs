@@ -67,6 +67,7 @@ pub(crate) struct HandoverState<'d> {
     /// Whether containers get IPv6 addresses.
     pub(crate) has_ipv6: bool,
     pub(crate) policy: Option<std::sync::Arc<crate::policy::ContainerPolicy>>,
+    pub(crate) flows: Option<std::sync::Arc<crate::flows::Flows>>,
     pub(crate) lock: &'d Lock,
     pub(crate) store: &'d Store,
     pub(crate) plane: &'d Plane,
@@ -172,6 +173,9 @@ impl<'d> HandoverState<'d> {
         );
 
         *paused = Some(self.commands.pause().await);
+        if let Some(flows) = &self.flows {
+            flows.hand_over().await;
+        }
         let frozen = frozen.insert(self.freeze().await?);
         self.store.close();
         let mut second = FdMessage::default();

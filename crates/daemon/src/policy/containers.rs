@@ -78,6 +78,7 @@ impl ContainerPolicy {
             bridge: config.host.bridge.clone(),
             range: range.map(|it| it.cidr(it.base())),
             families: config.host.families,
+            counts_flows: config.host.counts_flows,
         };
         let domain = config
             .dns

@@ -24,6 +24,8 @@ pub(super) struct View {
     pub(super) counts: Counts,
     /// The pods by their endpoints.
     pub(super) pods: BTreeMap<String, LocalPod>,
+    /// What the API server has said about those.
+    pub(super) objects: BTreeMap<String, Arc<policy::Pod>>,
     pub(super) problems: BTreeMap<String, String>,
     pub(super) rules: usize,
     pub(super) elements: usize,
@@ -86,7 +88,7 @@ impl Enforcer {
                     interface,
                     is_known: false,
                     is_exempt: false,
-                    is_audited: false,
+                    audited: BTreeSet::new(),
                     isolation,
                 });
             }
@@ -247,6 +249,7 @@ impl Enforcer {
             counts: self.compiler.counts(),
             error_count: old.error_count + new_problems.count() as u64,
             pods: compiled.pods,
+            objects: self.compiler.local_pods().clone(),
             problems: compiled.problems,
             ..View::default()
         });

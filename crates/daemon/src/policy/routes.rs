@@ -85,6 +85,7 @@ fn pod(pod: &LocalPod, families: wire::IpFamilies) -> v1::Pod {
         exempt: pod.is_exempt,
         ingress: pod.isolation.get(&Direction::Ingress).cloned(),
         egress: pod.isolation.get(&Direction::Egress).cloned(),
+        audited: pod.audited.iter().map(ToString::to_string).collect(),
     }
 }
 
@@ -144,6 +145,7 @@ fn end(
         node,
         address,
         policies,
+        is_audited,
     }: Side,
 ) -> v1::End {
     let findings = policies.into_iter().map(|it| v1::Finding {
@@ -157,6 +159,7 @@ fn end(
         node,
         address: address.to_string(),
         policies: findings.collect(),
+        audit: is_audited,
         ..v1::End::default()
     }
 }

@@ -37,6 +37,9 @@ struct Record {
     exempt: bool,
     ingress: Option<Vec<String>>,
     egress: Option<Vec<String>>,
+    /// Whether egress and ingress are only audited. A release that does not know the field closes the pod.
+    #[serde(default)]
+    audited: [bool; 2],
 }
 
 impl Saved {
@@ -111,6 +114,7 @@ impl Record {
             exempt: pod.is_exempt,
             ingress: policies(Direction::Ingress),
             egress: policies(Direction::Egress),
+            audited: Direction::BOTH.map(|it| pod.audited.contains(&it)),
         }
     }
 
@@ -136,7 +140,11 @@ impl Record {
             },
             is_known: self.known,
             is_exempt: self.exempt,
-            is_audited: false,
+            audited: Direction::BOTH
+                .into_iter()
+                .zip(self.audited)
+                .filter_map(|it| it.1.then_some(it.0))
+                .collect(),
             isolation: isolation
                 .into_iter()
                 .filter_map(|(direction, policies)| Some((direction, policies?)))

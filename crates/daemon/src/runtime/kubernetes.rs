@@ -214,6 +214,10 @@ impl RuntimeSource for Kubernetes {
         Some(Box::pin(async { Some(explained.await.ok()?.0) }))
     }
 
+    fn pod_of(&self, endpoint: &host::EndpointId) -> Option<(String, policy::Labels)> {
+        self.policies()?.pod_of(endpoint)
+    }
+
     fn pods_at(&self, addresses: &[std::net::Ipv4Addr]) -> Option<Vec<api::v1::query::PodAddress>> {
         self.policies()?.pods_at(addresses)
     }

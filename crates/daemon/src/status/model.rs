@@ -174,6 +174,11 @@ pub(crate) trait RuntimeSource: Send + Sync {
         None
     }
 
+    /// Returns `NAMESPACE/NAME` and the labels of an endpoint's pod, if the runtime knows those.
+    fn pod_of(&self, _endpoint: &host::EndpointId) -> Option<(String, policy::Labels)> {
+        None
+    }
+
     /// Returns those of the addresses that the runtime's pods have. `None` if it cannot tell.
     fn pods_at(
         &self,

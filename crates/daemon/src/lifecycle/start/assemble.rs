@@ -35,6 +35,7 @@ use crate::diagnostics::responder::Responder;
 use crate::diagnostics::{comparison, detours, presence};
 use crate::dns::{self, Dns};
 use crate::endpoint::Endpoints;
+use crate::flows::Flows;
 use crate::host::{self, HostHandle};
 use crate::http::Api;
 use crate::lifecycle::handover::{
@@ -114,9 +115,10 @@ pub(super) async fn run(
     let host = HostHandle::start(taken.host, tasks)?;
     let links = open_links(config, resumed.links, tasks)?;
     let link_events = links.0.events();
-    let policy = ContainerPolicy::new(config, &store)?;
-    runtimes.policy.clone_from(&policy);
-    let (dns, names) = start_dns(config, dns_sockets, resumed.names, policy.as_ref(), tasks)?;
+    runtimes.policy = ContainerPolicy::new(config, &store)?;
+    runtimes.flows = Flows::new(config, handover::is_successor());
+    let (policy, flows) = (runtimes.policy.clone(), runtimes.flows.clone());
+    let (dns, names) = start_dns(config, dns_sockets, resumed.names, &runtimes, tasks)?;
     let name = node.name();
     let (driver, handle) = Driver::new(
         node,
@@ -156,6 +158,7 @@ pub(super) async fn run(
         password: config.mesh.password.clone(),
         has_ipv6: config.host.families.prefix().is_some(),
         policy,
+        flows,
         lock: &lock,
         store: &store,
         plane: &plane,
@@ -165,21 +168,28 @@ pub(super) async fn run(
     run_until_stopped(config, &api, &state, resumed.client, stop, tasks).await
 }
 
-/// Starts the DNS server with the `known` names. Returns it, and the reader that passes changes to it and to network policy.
+/// Starts the DNS server with the `known` names. Returns it, and the reader that passes changes to it, to network policy and to flows.
 fn start_dns(
     config: &Config,
     sockets: Option<dns::Sockets>,
     known: Vec<ZoneChange>,
-    policy: Option<&Arc<ContainerPolicy>>,
+    Runtimes { policy, flows, .. }: &Runtimes,
     tasks: &Tasks,
 ) -> anyhow::Result<(Option<Dns>, NamesReader)> {
-    let (options, screen) = (config.dns.clone(), policy.map(|it| it.for_dns()));
-    let copy = policy.map(|it| (it, known.clone()));
-    let (dns, names) = dns::start(options, sockets, (known, screen), &config.host, tasks)?;
-    Ok(match copy {
-        Some((policy, known)) => (dns, policy.follow_names(&known, names)),
-        None => (dns, names),
-    })
+    let mut screen = policy.as_ref().map(|it| it.for_dns());
+    if let Some(flows) = flows {
+        screen = Some(flows.for_dns(screen));
+    }
+    let copy = (policy.is_some() || flows.is_some()).then(|| known.clone());
+    let (options, copy) = (config.dns.clone(), copy.unwrap_or_default());
+    let (dns, mut names) = dns::start(options, sockets, (known, screen), &config.host, tasks)?;
+    if let Some(policy) = policy {
+        names = policy.follow_names(&copy, names);
+    }
+    if let Some(flows) = flows {
+        names = flows.follow_names(&copy, names);
+    }
+    Ok((dns, names))
 }
 
 /// Kubernetes names all peers, so it needs no others.
@@ -284,7 +294,14 @@ impl Core {
             ledger: std::sync::Mutex::default(),
         });
         let api = Arc::new(Api {
-            peers: Responder::new(name, &driver, &status, &endpoints, config, tasks),
+            peers: Responder::new(
+                name,
+                &driver,
+                &status,
+                (&endpoints, runtimes.flows.clone()),
+                config,
+                tasks,
+            ),
             summaries: Arc::default(),
             driver,
             plane,

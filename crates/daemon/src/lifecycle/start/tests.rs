@@ -52,6 +52,7 @@ fn host(directory: &Path) -> HostOptions {
         mac_table_size: None,
         keeps_clients: false,
         enforces_policy: false,
+        counts_flows: false,
         queues: 1,
         docker_address: None,
         host_root: "/".into(),

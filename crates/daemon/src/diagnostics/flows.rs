@@ -1,0 +1,103 @@
+//! Asks every host for its flows, for `GET /v1/flows`.
+
+use std::sync::Mutex;
+use std::time::Duration;
+
+use ::flows::Merger;
+use api::v1::flows::{Flows, Host, HostState, Options, Page, PageRequest};
+use api::v1::hosts::HostState as Known;
+use api::v1::query::Query;
+use futures_util::StreamExt as _;
+use wire::PeerName;
+
+use super::responder::Responder;
+use crate::base::clock::{self, Calendar};
+use crate::base::sync::locked;
+use crate::base::task;
+use crate::cluster::driver::Stopped;
+
+/// How many hosts are asked at once.
+const CONCURRENT_MAX: usize = 64;
+/// How long a host has to answer each of two attempts.
+const TIMEOUT: Duration = Duration::from_millis(2500);
+/// The most pages of one host, and the pause before each but the first, which keeps below the rate limit of queries.
+const PAGES_MAX: usize = 256;
+const PAUSE: Duration = Duration::from_millis(50);
+
+/// Returns the flows of all hosts, or of this one.
+pub(crate) async fn gather(peers: &Responder, options: Options) -> Result<Flows, Stopped> {
+    let mut known = peers
+        .status
+        .full(|status| super::hosts::known(&status))
+        .await?;
+    known.truncate(if options.local { 1 } else { usize::MAX });
+    let merger = Mutex::new(Merger::default());
+    let complete = |(peer, known): (PeerName, api::v1::hosts::Host)| {
+        let merger = &merger;
+        async move {
+            let (state, observed_secs) = match known.state {
+                Known::WeaveNet => (HostState::WeaveNet, None),
+                Known::Lost | Known::Stopped => (HostState::Absent, None),
+                Known::Answered | Known::NoAnswer | Known::NotAsked => {
+                    fetch(peers, peer, options, merger).await
+                }
+            };
+            Host {
+                name: known.name,
+                nickname: known.nickname,
+                state,
+                observed_secs,
+            }
+        }
+    };
+    let all = futures_util::stream::iter(Vec::from_iter(known.into_iter().map(complete)));
+    let hosts = all.buffered(CONCURRENT_MAX).collect().await;
+    let merger = std::mem::take(&mut *locked(&merger));
+    Ok(Flows {
+        time: Calendar::from_unix(clock::unix_time()).rfc3339(),
+        domain: peers
+            .status
+            .dns()
+            .map(|it| it.domain().folded().trim_end_matches('.').to_owned()),
+        flows: task::run_blocking(move || merger.finish()).await,
+        hosts,
+    })
+}
+
+/// Adds the pages of one host. Returns its state, and for how long it has observed.
+async fn fetch(
+    peers: &Responder,
+    peer: PeerName,
+    options: Options,
+    merger: &Mutex<Merger>,
+) -> (HostState, Option<u64>) {
+    let mut request = PageRequest {
+        since_secs: options.since_secs,
+        from: None,
+    };
+    let mut observed_secs = None;
+    for _ in 0..PAGES_MAX {
+        let ask = || peers.ask::<Option<Page>>(peer, Query::Flows(request), TIMEOUT);
+        let reply = match ask().await {
+            None => ask().await,
+            reply => reply,
+        };
+        let page = match (reply, observed_secs) {
+            (Some(Some(page)), _) => page,
+            (Some(None), None) => return (HostState::Off, None),
+            (None, None) => return (HostState::NoAnswer, None),
+            (_, Some(_)) => break,
+        };
+        (request.from, observed_secs) = (page.next, Some(page.observed_secs));
+        if !locked(merger).add(page) {
+            break;
+        }
+        if request.from.is_none() {
+            return (HostState::Answered, observed_secs);
+        }
+        if peer != peers.us {
+            tokio::time::sleep(PAUSE).await;
+        }
+    }
+    (HostState::Partial, observed_secs)
+}

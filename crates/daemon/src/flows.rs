@@ -1,0 +1,167 @@
+//! Counts who connects to whom on this host (docs/internals/flows.md). `diagnostics::flows` gathers that from all hosts.
+//!
+//! ```text
+//!  endpoints, DNS names, DNS responses ─► directory ─┐
+//!  nftables, every five seconds and on demand ───────┴─► reader (one turn at a time, on a thread) ─► pages
+//! ```
+
+mod reader;
+mod sources;
+
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, OnceLock};
+use std::time::Duration;
+
+use ::flows::Directory;
+use api::v1::flows::{Page, PageRequest};
+use linux::netlink::Netlink;
+use report::health::{Condition, Kind};
+use tokio::sync::Notify;
+use tokio::time::sleep;
+
+use crate::base::clock;
+use crate::base::config::Config;
+use crate::base::sync::locked;
+use crate::base::task::{self, Task, Tasks};
+use crate::status::model::{RuntimeSource, RuntimeStatus};
+use reader::Reader;
+pub(crate) use sources::Sources;
+
+/// The interval between readings.
+const READ_PERIOD: Duration = Duration::from_secs(5);
+/// The file in the run directory by which a daemon passes its rows to its successor.
+const HANDOVER_FILE: &str = "weft.flows.json";
+
+/// The flows of this host.
+pub(crate) struct Flows {
+    reader: Arc<tokio::sync::Mutex<Reader>>,
+    /// It is locked only briefly, because the DNS server and the driver write to it.
+    directory: Arc<Mutex<Directory>>,
+    /// Set when it starts.
+    sources: OnceLock<Sources>,
+    /// Held while the endpoints are listed for the directory.
+    listing: Mutex<()>,
+    /// Signalled when a container has lost an address.
+    has_ended: Notify,
+    /// Why connections are not counted.
+    failure: Mutex<Option<String>>,
+    handover_file: PathBuf,
+}
+
+impl Flows {
+    /// Returns `None` without `--flows`, and then removes what an earlier daemon has left. After a handover it continues the rows
+    /// of the previous daemon.
+    pub(crate) fn new(config: &Config, is_successor: bool) -> Option<Arc<Self>> {
+        let (host, handover_file) = (&config.host, config.host.run_dir.join(HANDOVER_FILE));
+        let saved = (host.counts_flows && is_successor).then(|| reader::restore(&handover_file));
+        // There may be none.
+        let _ = std::fs::remove_file(&handover_file);
+        if !host.counts_flows {
+            if let Err(error) = turn_off(config) {
+                tracing::warn!(%error, "cannot remove the table that counts flows");
+            }
+            return None;
+        }
+        let (state, mut directory) = saved.flatten().unwrap_or_default();
+        let domain = config.dns.as_ref().map(|it| it.domain.folded());
+        let domain = domain.map(|it| it.trim_end_matches('.').to_owned());
+        directory.configure(host.families, domain.as_deref());
+        let script = policy::counters::flows_table(&host.bridge, host.families.prefix().is_some());
+        Some(Arc::new(Self {
+            reader: Arc::new(Reader::new(script, state).into()),
+            directory: Arc::new(directory.into()),
+            sources: OnceLock::new(),
+            listing: Mutex::default(),
+            has_ended: Notify::new(),
+            failure: Mutex::default(),
+            handover_file,
+        }))
+    }
+
+    /// Starts counting. Call it before network policy replaces its table, whose counters it reads.
+    pub(crate) async fn start(self: &Arc<Self>, sources: Sources, tasks: &Tasks) -> [Task; 2] {
+        let changes = sources.endpoints.subscribe();
+        self.sources.get_or_init(|| sources);
+        task::run_blocking(linux::sysctl::load_bridge_netfilter).await;
+        self.read().await;
+        let own = || Arc::clone(self);
+        [
+            tasks.spawn("holders of addresses", own().follow_endpoints(changes)),
+            tasks.spawn("flows", own().keep_reading()),
+        ]
+    }
+
+    /// Reads the counters periodically, and when a container has ended, before another gets its address.
+    async fn keep_reading(self: Arc<Self>) {
+        loop {
+            tokio::select! {
+                () = self.has_ended.notified() => {}
+                () = sleep(READ_PERIOD) => {}
+            }
+            let began = clock::now();
+            self.read().await;
+            // Full sets and many short containers must not keep a core busy.
+            sleep(((clock::now() - began) * 4).min(READ_PERIOD)).await;
+        }
+    }
+
+    async fn read(self: &Arc<Self>) {
+        let own = Arc::clone(self);
+        self.turn(move |reader| {
+            own.update_holders();
+            let dns = own.sources.get().and_then(|it| it.dns.as_ref());
+            let dns = dns.map(crate::dns::Dns::addresses).unwrap_or_default();
+            *locked(&own.failure) = reader.read(&own.directory, &dns).err();
+        })
+        .await;
+    }
+
+    async fn turn<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&mut Reader) -> T + Send + 'static,
+    ) -> T {
+        let mut reader = Arc::clone(&self.reader).lock_owned().await;
+        task::run_blocking(move || work(&mut reader)).await
+    }
+
+    /// Returns a page of this host's rows. The first is as current as the kernel.
+    pub(crate) async fn page(self: &Arc<Self>, request: PageRequest) -> Page {
+        let mut holders = Vec::new();
+        if request.from.is_none() {
+            self.read().await;
+            holders = locked(&self.directory).holders(clock::since_boot());
+        }
+        let page = self.turn(move |it| it.page(request)).await;
+        Page { holders, ..page }
+    }
+
+    /// Writes the rows for a successor. It goes on without them if that fails.
+    pub(crate) async fn hand_over(self: &Arc<Self>) {
+        self.read().await;
+        let own = Arc::clone(self);
+        let saved = self.turn(move |it| it.save(&own.directory, &own.handover_file));
+        if let Err(error) = saved.await {
+            tracing::warn!(%error, "cannot pass the flows on to the next daemon");
+        }
+    }
+}
+
+/// Removes the table, and lets bridged packets bypass netfilter again unless policy needs it.
+fn turn_off(config: &Config) -> anyhow::Result<()> {
+    let is_filtered = config.kubernetes.is_some() || config.host.enforces_policy;
+    if linux::flow_table::remove()? && !is_filtered {
+        let mut netlink = Netlink::open()?;
+        let bridge = netlink.require_link(&config.host.bridge)?;
+        netlink.clear_netfilter_calls(&bridge)?;
+    }
+    Ok(())
+}
+
+impl RuntimeSource for Flows {
+    fn describe(&self, _: &mut RuntimeStatus) {}
+
+    fn conditions(&self) -> Vec<Condition> {
+        let failure = locked(&self.failure).clone();
+        Vec::from_iter(failure.map(|what| Condition::new(Kind::FlowsUnavailable, what)))
+    }
+}

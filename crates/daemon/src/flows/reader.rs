@@ -1,0 +1,158 @@
+//! Keeps the table of flows in the kernel, and moves its counts to the ledger. Every call blocks.
+
+use std::fs::OpenOptions;
+use std::io::{self, Write as _};
+use std::net::SocketAddr;
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::Path;
+use std::sync::Mutex;
+use std::time::Duration;
+
+use ::flows::{Change, Directory, Increment, Increments, Ledger};
+use api::v1::flows::{Page, PageRequest, Tuple};
+use linux::flow_table;
+use policy::counters::{Counter, ELEMENT_LIFETIME, ELEMENTS_MAX};
+use serde::{Deserialize, Serialize};
+
+use crate::base::clock;
+use crate::base::sync::locked;
+
+/// The version of the file for a successor. One of another version counts as absent.
+const VERSION: u32 = 1;
+const FILE_BYTES_MAX: usize = 256 << 20;
+
+/// What a successor continues with.
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct State {
+    ledger: Ledger,
+    /// In the order of [`Counter::ALL`].
+    increments: [Increments; 4],
+    /// The script that the kernel has, and the id of the table that it created.
+    loaded: Option<(String, Option<u64>)>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct File<S, D> {
+    version: u32,
+    written: Duration,
+    state: S,
+    directory: D,
+}
+
+pub(super) struct Reader {
+    script: String,
+    state: State,
+}
+
+/// Reads the file of the previous daemon, unless that is left from an earlier handover that failed.
+pub(super) fn restore(path: &Path) -> Option<(State, Directory)> {
+    let bytes = linux::file::read(path, FILE_BYTES_MAX).ok()?;
+    let file: File<State, Directory> = serde_json::from_slice(&bytes).ok()?;
+    let is_recent = clock::since_boot().saturating_sub(file.written) < ELEMENT_LIFETIME / 2;
+    (file.version == VERSION && is_recent).then_some((file.state, file.directory))
+}
+
+impl Reader {
+    pub(super) const fn new(script: String, state: State) -> Self {
+        Self { script, state }
+    }
+
+    /// Reads the counters, and loads the table if it is missing or outdated. Queries to Weft's DNS server, at the addresses `dns`,
+    /// are left out. The error is for the user.
+    pub(super) fn read(
+        &mut self,
+        directory: &Mutex<Directory>,
+        dns: &[SocketAddr],
+    ) -> Result<(), String> {
+        let result = self.try_read(directory, dns).and_then(|()| {
+            let missing = "the kernel module br_netfilter is not loaded, so connections between containers are not counted";
+            linux::sysctl::has_bridge_netfilter().then_some(()).ok_or_else(|| missing.to_owned())
+        });
+        if result.is_err() {
+            self.state.ledger.mark_gap(clock::since_boot());
+        }
+        result
+    }
+
+    fn try_read(&mut self, directory: &Mutex<Directory>, dns: &[SocketAddr]) -> Result<(), String> {
+        let unreadable = |error| format!("cannot read the counters of flows: {error}");
+        let (script, handle) = self.state.loaded.as_ref().map(|it| (&it.0, it.1)).unzip();
+        let is_intact =
+            handle == Some(flow_table::handle().map_err(unreadable)?) && flow_table::is_loaded();
+        let (was_loaded, is_current) = (script.is_some(), script == Some(&self.script));
+        if is_intact {
+            let change = self.take_change().map_err(unreadable)?;
+            let parties = |it: &Increment| {
+                let Tuple(client, server, _, port) = it.tuple;
+                let is_query = dns.contains(&(server, port).into());
+                (!is_query).then(|| locked(directory).parties([client, server], it.mac, it.at))
+            };
+            self.state
+                .ledger
+                .record(&change, &parties, clock::since_boot());
+            locked(directory).expire(clock::since_boot());
+        } else if was_loaded {
+            tracing::warn!("another program changed the table that counts flows; restoring it");
+        }
+        if is_intact && is_current {
+            return Ok(());
+        }
+        self.state.loaded = None;
+        flow_table::load(&self.script)
+            .map_err(|error| format!("cannot load the table that counts flows: {error}"))?;
+        self.state.loaded = Some((
+            self.script.clone(),
+            flow_table::handle().map_err(unreadable)?,
+        ));
+        if !is_intact {
+            self.state.ledger.mark_gap(clock::since_boot());
+        }
+        if !was_loaded {
+            // What policy has counted under an earlier daemon may be about other containers.
+            self.take_change().map_err(unreadable)?;
+        }
+        Ok(())
+    }
+
+    fn take_change(&mut self) -> io::Result<Change> {
+        let mut change = Change::default();
+        for (counter, increments) in Counter::ALL.into_iter().zip(&mut self.state.increments) {
+            let (reading, now) = (flow_table::read(counter)?, clock::since_boot());
+            if reading.elements.len() >= ELEMENTS_MAX {
+                self.state.ledger.mark_gap(now);
+            }
+            *match counter {
+                Counter::Bytes => &mut change.bytes,
+                Counter::Passed => &mut change.passed,
+                Counter::Audited => &mut change.audited,
+                Counter::Blocked => &mut change.blocked,
+            } = increments.update(reading.table, &reading.elements, now);
+        }
+        Ok(change)
+    }
+
+    pub(super) fn page(&self, request: PageRequest) -> Page {
+        self.state.ledger.page(request, clock::since_boot())
+    }
+
+    /// Writes the file for a successor, which only root may read.
+    pub(super) fn save(&self, directory: &Mutex<Directory>, path: &Path) -> io::Result<()> {
+        let directory = serde_json::value::to_raw_value(&*locked(directory))?;
+        let content = File {
+            version: VERSION,
+            written: clock::since_boot(),
+            state: &self.state,
+            directory,
+        };
+        let mut options = OpenOptions::new();
+        let file = options
+            .write(true)
+            .create(true)
+            .truncate(true)
+            .mode(0o600)
+            .open(path)?;
+        let mut file = io::BufWriter::new(file);
+        serde_json::to_writer(&mut file, &content)?;
+        file.flush()
+    }
+}
