@@ -1,4 +1,4 @@
-//! `cargo xtask bench filtering`: what the rules of containers cost, beside hosts that have only Docker's firewall.
+//! `cargo xtask bench filtering`: what the rules of containers and the counting of flows cost, beside hosts that have only Docker's firewall.
 
 use std::io::{self, Write};
 use std::net::{TcpListener, TcpStream};
@@ -26,18 +26,29 @@ const STREAM_PORT: u16 = 5001;
 const CONNECT_PORT: u16 = 5002;
 
 /// Each kind of host, with the flags of its daemon.
-const HOSTS: [(&str, &[&str]); 2] = [("Docker's firewall", &[]), ("`--policy`", &["--policy"])];
+const HOSTS: [(&str, &[&str]); 3] = [
+    ("Docker's firewall", &[]),
+    ("`--policy`", &["--policy"]),
+    ("`--flows`", &["--flows"]),
+];
 const COLUMNS: &[Column] = &[
     Column::new("On one host, Gbit/s", 2).ratio(Ratio::Of("the throughput on one host")),
     Column::new("Between hosts, Gbit/s", 2).ratio(Ratio::Of("the throughput between hosts")),
     Column::new("New connections a second", 0).ratio(Ratio::Of("the rate of connections")),
     Column::new("Attach, ms", 1),
 ];
-const COMPARISONS: [Comparison; 1] = [Comparison {
-    words: "With policy to without",
-    weft: HOSTS[1].0,
-    other: HOSTS[0].0,
-}];
+const COMPARISONS: [Comparison; 2] = [
+    Comparison {
+        words: "With policy to without",
+        weft: HOSTS[1].0,
+        other: HOSTS[0].0,
+    },
+    Comparison {
+        words: "With flows to without",
+        weft: HOSTS[2].0,
+        other: HOSTS[0].0,
+    },
+];
 
 #[derive(Args)]
 pub(crate) struct Options {

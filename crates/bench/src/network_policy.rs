@@ -129,6 +129,7 @@ impl Cluster {
 
     fn compiler(&self) -> Outcome<Compiler> {
         let mut compiler = Compiler::new(Settings {
+            counts_flows: false,
             families: Default::default(),
             node: "own".to_owned(),
             bridge: "weave".to_owned(),

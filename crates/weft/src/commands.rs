@@ -6,6 +6,7 @@ pub(crate) mod bridges;
 pub(crate) mod doctor;
 pub(crate) mod encryption;
 pub(crate) mod explain;
+pub(crate) mod flows;
 pub(crate) mod log;
 pub(crate) mod names;
 pub(crate) mod ping;

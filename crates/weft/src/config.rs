@@ -257,6 +257,7 @@ impl<'a> Options<'a> {
             kernel_wireguard: kernel_wireguard()?,
             keeps_clients: flags.no_masq_local,
             enforces_policy: self.args.policy.for_containers,
+            counts_flows: self.args.policy.flows,
             arp_answers: !flags.no_arp_answers,
             mac_table_size: flags.mac_table_size.map(mac_table_size).transpose()?,
             queues: queues()?,
@@ -298,7 +299,7 @@ fn nickname(flags: &MeshFlags) -> String {
 }
 
 /// Parses a duration that has a lower limit.
-fn duration_of(text: &str, least: Duration) -> Result<Duration, String> {
+pub(crate) fn duration_of(text: &str, least: Duration) -> Result<Duration, String> {
     let usage = || format!("{text:?}: give a duration such as 10m, 12h or 7d");
     let duration = duration::parse(text).ok_or_else(usage)?;
     if duration < least {

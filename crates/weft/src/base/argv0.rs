@@ -78,9 +78,9 @@ pub(crate) const DAEMON: Codes = Codes {
 pub(crate) fn codes(verb: Option<&str>) -> Codes {
     match verb {
         Some(
-            "acknowledge" | "claim" | "completion" | "doctor" | "expel" | "explain" | "init"
-            | "kube" | "log" | "man" | "ping" | "policy" | "reload" | "rotate-keys" | "takeover"
-            | "upgrade" | "verify-encryption",
+            "acknowledge" | "claim" | "completion" | "doctor" | "expel" | "explain" | "flows"
+            | "init" | "kube" | "log" | "man" | "ping" | "policy" | "reload" | "rotate-keys"
+            | "takeover" | "upgrade" | "verify-encryption",
         ) => OURS,
         Some("launch" | "daemon" | "supervise") => DAEMON,
         _ => ORIGINAL,

@@ -7,6 +7,7 @@
 pub(crate) mod absent;
 pub(crate) mod daemon;
 mod diagnosis;
+pub(crate) mod flows;
 mod ignored;
 pub(crate) mod kube;
 pub(crate) mod parse;
@@ -271,6 +272,9 @@ pub(crate) enum Verb {
     /// Say which rules allow or block a connection between two containers or pods.
     #[command(after_help = POLICY_EXAMPLES)]
     Policy(policy::PolicyArgs),
+    /// Show which containers connect to which on all hosts, and what policy blocked.
+    #[command(after_help = flows::EXAMPLES)]
+    Flows(flows::FlowsArgs),
     /// Run a userspace WireGuard interface, to be configured with `wg`, `ip` or `wg-quick`.
     #[command(after_help = WG_EXAMPLES)]
     Wg(WgArgs),

@@ -17,7 +17,7 @@ const GROUPS: [(&str, &str); 11] = [
     ("Attach containers", "attach detach ps claim prime ipv6-prefix"),
     ("Reach containers", "expose hide attach-bridge"),
     ("Manage DNS names", "dns-add dns-remove dns-lookup"),
-    ("Find problems", "status doctor explain policy ping acknowledge log report bridge-type"),
+    ("Find problems", "status doctor explain policy flows ping acknowledge log report bridge-type"),
     ("Encrypt traffic", "passphrase rotate-keys verify-encryption wg"),
     ("Use Docker", "env config dns-args docker-bridge-ip"),
     ("Use Kubernetes or CNI", "kube setup-cni"),

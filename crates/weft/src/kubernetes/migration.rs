@@ -205,6 +205,7 @@ pub(super) fn restore_weave(keeps_policy: bool) -> anyhow::Result<()> {
     }
     daemon::lifecycle::start::end_forwarding()?;
     weave::remove_our_rules()?;
+    linux::flow_table::remove()?;
     if !keeps_policy {
         linux::policy_tables::remove()?;
     }

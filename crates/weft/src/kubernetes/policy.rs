@@ -23,6 +23,7 @@ pub(super) fn settings(
         families: config.host.families,
         allows_multicast: flags.allow_mcast || !given.has("allow-mcast"),
         exemptions,
+        counts_flows: config.host.counts_flows,
     }))
 }
 

@@ -12,7 +12,8 @@ use lab::{Lab, PASSWORD};
 use crate::netns_container_policy::site::{Outside, PUBLIC};
 
 /// Commands that change nothing, and may be repeated until gossip has arrived.
-const QUERIES: [&str; 4] = [
+const QUERIES: [&str; 5] = [
+    "weft flows",
     "weft status",
     "weft policy explain",
     "weft dns-lookup",

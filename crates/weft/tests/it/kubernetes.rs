@@ -3,6 +3,7 @@
 //! Each test starts a cluster and runs a list of [`scenarios`] on it.
 
 mod flannel;
+mod flows;
 mod health;
 mod helm;
 mod ipv6;
@@ -414,6 +415,7 @@ fn a_plain_cluster_passes_its_scenarios() {
             health::a_node_that_is_cut_off_is_marked(site)
         }),
         ("services", |site| site.workload().check_both_modes(site)),
+        ("flows", |site| flows::observe_audit_and_enforce(site)),
         ("rolling_update", |site| site.roll()),
         ("lost_api_server", |site| lose_the_api_server(site)),
         ("deleted_node", |site| delete_a_node(site)),

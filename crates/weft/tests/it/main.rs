@@ -55,6 +55,7 @@ mod netns_explain_reach;
 mod netns_fastdp;
 mod netns_firewall;
 mod netns_fixed_addresses;
+mod netns_flows;
 mod netns_full_disk;
 mod netns_handover;
 mod netns_health;

@@ -68,6 +68,7 @@ fn assert_may_only_look(address: &str) {
         ("POST", "/v1/attach"),
         ("GET", "/v1/ps?netns=/etc/shadow"),
         ("GET", "/v1/names/server"),
+        ("GET", "/v1/flows"),
         ("GET", "/report?format=%7B%7B.Version%7D%7D"),
     ] {
         assert_eq!(ask(address, method, path, None), 403, "{method} {path}");

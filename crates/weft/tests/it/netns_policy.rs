@@ -152,6 +152,7 @@ impl Node {
 
     fn with_prefix(prefix: Option<Ipv6Prefix>) -> Self {
         let settings = Settings {
+            counts_flows: true,
             node: "own".to_owned(),
             bridge: "weave".to_owned(),
             range: "192.168.0.0/16".parse().expect("a range"),

@@ -272,7 +272,7 @@ fn behind_a_nat_that_changes_ports_the_relay_stays_and_status_and_ping_say_why()
     }
 }
 
-fn block_udp(host: &Host) {
+pub(crate) fn block_udp(host: &Host) {
     nft(
         host,
         "add table inet wall { \

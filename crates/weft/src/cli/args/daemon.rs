@@ -323,6 +323,9 @@ pub(crate) struct PolicyFlags {
     /// Enforce the weft.ingress and weft.egress rules of containers, and let each send only from its own addresses; not for Kubernetes.
     #[arg(long = "policy", id = "policy")]
     pub(crate) for_containers: bool,
+    /// Count who connects to whom, and what policy blocks, for 'weft flows'.
+    #[arg(long)]
+    pub(crate) flows: bool,
     /// Enforce NetworkPolicies; 'weft kube' sets this unless EXPECT_NPC is 0.
     #[arg(long)]
     pub(crate) expect_npc: bool,

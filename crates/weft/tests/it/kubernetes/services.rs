@@ -74,7 +74,7 @@ fn serve(name: &'static str, namespace: &Namespace) {
     });
 }
 
-fn ask(
+pub(super) fn ask(
     from: &Namespace,
     protocol: &str,
     (address, port): (&str, u16),
@@ -156,7 +156,11 @@ impl Workload {
     }
 
     /// Returns the namespace and the address of a pod or machine.
-    fn find<'a>(&'a self, site: &'a Site, name: &str) -> Option<(&'a Namespace, String)> {
+    pub(super) fn find<'a>(
+        &'a self,
+        site: &'a Site,
+        name: &str,
+    ) -> Option<(&'a Namespace, String)> {
         let mut hosts = site.nodes.iter().chain([&site.outside]);
         let host = hosts
             .find(|it| it.name() == name)

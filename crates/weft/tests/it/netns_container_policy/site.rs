@@ -114,17 +114,7 @@ impl<const N: usize> Site<N> {
 
     /// Attaches a namespace with flags, and gives it its name in DNS.
     pub(crate) fn guest(&self, host: usize, name: &str, flags: &[&str]) -> Guest {
-        let container = self.lab.container(&self.hosts[host], name);
-        let added = container.weft("attach", flags).ok();
-        let mut addresses = added
-            .split_whitespace()
-            .map(|it| it.parse().expect("an address"));
-        let addresses = [(); 2].map(|()| addresses.next().expect("both families"));
-        lab::names::name(&container, &format!("{name}.weave.local"));
-        Guest {
-            container,
-            addresses,
-        }
+        Guest::new(&self.lab, &self.hosts[host], name, flags)
     }
 }
 
@@ -132,6 +122,23 @@ impl<const N: usize> Site<N> {
 pub(crate) struct Guest {
     pub(crate) container: Container,
     pub(crate) addresses: [IpAddr; 2],
+}
+
+impl Guest {
+    /// Like [`Site::guest`], on any host with an IPv6 prefix.
+    pub(crate) fn new(lab: &Lab, host: &Rc<Host>, name: &str, flags: &[&str]) -> Self {
+        let container = lab.container(host, name);
+        let added = container.weft("attach", flags).ok();
+        let mut addresses = added
+            .split_whitespace()
+            .map(|it| it.parse().expect("an address"));
+        let addresses = [(); 2].map(|()| addresses.next().expect("both families"));
+        lab::names::name(&container, &format!("{name}.weave.local"));
+        Self {
+            container,
+            addresses,
+        }
+    }
 }
 
 impl std::ops::Deref for Guest {

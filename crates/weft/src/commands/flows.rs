@@ -1,0 +1,115 @@
+//! `weft flows` (docs/flows.md).
+
+use std::time::Duration;
+
+use ::flows::follow::Follower;
+use ::flows::{graph, suggest, text};
+use anyhow::{Context as _, anyhow};
+use api::v1::flows::{Flow, Flows, HostState, ROUTE, Verdict};
+
+use crate::base::error::{Failure, Outcome};
+use crate::base::output::{is_terminal, print};
+use crate::cli::args::flows::FlowsArgs;
+use crate::client::Client;
+use crate::config::duration_of;
+
+/// The interval of `--follow`.
+const FOLLOW_PERIOD: Duration = Duration::from_secs(5);
+
+pub(crate) fn flows(client: &Client, args: &FlowsArgs) -> Outcome {
+    let since = args
+        .since
+        .as_deref()
+        .map(|it| duration_of(it, Duration::from_secs(1)));
+    let since = since
+        .transpose()
+        .map_err(|why| anyhow!("invalid --since {why}"))?;
+    let since_secs = since.map(|it| it.as_secs());
+    if args.output.graph && !client.json && is_terminal() {
+        return Err(anyhow!("the image is an SVG file: run 'weft flows --graph > flows.svg', and open that in a browser").into());
+    }
+    let mut flows = fetch(client, args, since_secs)?;
+    if let Some(name) = &args.output.suggest {
+        let suggestion = suggest::suggest(&flows, name, since_secs).map_err(|why| anyhow!(why))?;
+        return client.say(&suggestion, &suggestion.text());
+    }
+    if args.output.follow {
+        return follow(client, args, flows);
+    }
+    flows.flows.retain(|it| is_selected(it, args));
+    let notes = text::coverage(&flows, since_secs);
+    if args.output.graph {
+        return client.say_text(&graph::svg(&flows.flows, &notes));
+    }
+    client.say(
+        &flows,
+        &format!("{}\n{}\n", text::table(&flows.flows), notes.join("\n")),
+    )
+}
+
+fn is_selected(flow: &Flow, args: &FlowsArgs) -> bool {
+    let has_name =
+        |name: &String| text::is_called(&flow.from, name) || text::is_called(&flow.to, name);
+    args.name.as_ref().is_none_or(has_name) && !(args.blocked && flow.verdict == Verdict::Allowed)
+}
+
+fn fetch(client: &Client, args: &FlowsArgs, since_secs: Option<u64>) -> Result<Flows, Failure> {
+    let since = since_secs.map(|it| format!("&since_secs={it}"));
+    let path = format!("{ROUTE}?local={}{}", args.local, since.unwrap_or_default());
+    let client = client.waiting("the other hosts");
+    let answer = client.exchange("GET", &path, None, None)?;
+    if answer.status == 404 {
+        return Err(anyhow!(
+            "the daemon is Weave Net, or a Weft without flows: run 'weft upgrade'"
+        )
+        .into());
+    }
+    let flows: Flows =
+        serde_json::from_str(&client.served(answer)?).context("reading the daemon's answer")?;
+    if flows.hosts.iter().all(|it| it.observed_secs.is_none())
+        && flows
+            .hosts
+            .first()
+            .is_some_and(|it| it.state == HostState::Off)
+    {
+        let hosts = if args.local {
+            "this host does not count"
+        } else {
+            "no host that answered counts"
+        };
+        return Err(anyhow!(
+            "{hosts} flows: launch with --flows, or set 'flows = true' and run 'weft reload'"
+        )
+        .into());
+    }
+    Ok(flows)
+}
+
+/// Prints the flows, and then their changes. It outlasts restarts of the daemon, and reports those and missing hosts on standard error.
+fn follow(client: &Client, args: &FlowsArgs, first: Flows) -> Outcome {
+    let (mut follower, mut warned, mut current) = (Follower::default(), Vec::new(), Some(first));
+    loop {
+        let warnings = match &current {
+            Some(flows) => text::missing_hosts(flows),
+            None => vec!["the daemon gives no flows; trying again".to_owned()],
+        };
+        for warning in warnings.iter().filter(|it| !warned.contains(*it)) {
+            eprintln!("WARNING: {warning}");
+        }
+        warned = warnings;
+        let mut updates = current
+            .as_ref()
+            .map(|it| follower.updates(it))
+            .unwrap_or_default();
+        updates.retain(|it| is_selected(it.flow, args));
+        if client.json {
+            print(&String::from_iter(
+                updates.iter().map(|it| api::json::compact(it) + "\n"),
+            ))?;
+        } else if !updates.is_empty() {
+            print(&(text::table(updates.iter().map(|it| it.flow)) + "\n"))?;
+        }
+        std::thread::sleep(FOLLOW_PERIOD);
+        current = fetch(client, args, None).ok();
+    }
+}
