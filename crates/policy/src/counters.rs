@@ -3,16 +3,14 @@
 //! Flows have a table of their own, which counts what passes. The table of network policy counts what it blocks or audits.
 
 use std::net::IpAddr;
-use std::time::Duration;
 
 use wire::ethernet::MacAddr;
 
-use crate::ruleset::{SetKind, TABLE, Table};
+pub use crate::ruleset::ELEMENT_LIFETIME;
+use crate::ruleset::{Fields, SetKind, TABLE, Table};
 
 /// The name of the table in the family `inet`.
 pub const FLOWS_TABLE: &str = "weft_flows";
-/// How long an element outlasts its last packet.
-pub const ELEMENT_LIFETIME: Duration = Duration::from_secs(120);
 /// The most elements of a set with counters.
 pub const ELEMENTS_MAX: usize = 32_768;
 /// How fast one source, and all outside sources together, may add keys. Their further connections share one key, so that a
@@ -187,29 +185,6 @@ fn add_set(table: &mut Table, name: &str, has_ipv6: bool, (fields, size): (Field
             size,
         };
         table.set(family.set(name).into(), kind);
-    }
-}
-
-/// The fields of a set's key.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Fields {
-    Address,
-    Flow,
-    MacAndFlow,
-}
-
-impl Fields {
-    /// Returns the declaration of a set that packets fill.
-    pub(crate) fn declaration(self, is_ipv6: bool, size: usize) -> String {
-        let address = if is_ipv6 { "ipv6_addr" } else { "ipv4_addr" };
-        let flow = format!("{address} . {address} . inet_proto . inet_service");
-        let key = match self {
-            Self::Address => address.to_owned(),
-            Self::Flow => flow,
-            Self::MacAndFlow => format!("ether_addr . {flow}"),
-        };
-        let timeout = ELEMENT_LIFETIME.as_secs();
-        format!("type {key}; flags dynamic,timeout; timeout {timeout}s; size {size};")
     }
 }
 

@@ -9,12 +9,12 @@ use std::time::Duration;
 use sha2::{Digest, Sha256};
 use wire::Ipv6Prefix;
 
-use crate::counters::Fields;
-
 /// The name of both tables, in the families `inet` and `bridge`.
 pub const TABLE: &str = "weft_policy";
 /// The name of the copies that filter while the tables are replaced.
 pub const SPARE_TABLE: &str = "weft_policy_spare";
+/// How long an element of a set that packets fill outlasts its last packet.
+pub const ELEMENT_LIFETIME: Duration = Duration::from_secs(120);
 /// nftables allows comments of 128 bytes.
 const COMMENT_CHARS_MAX: usize = 120;
 
@@ -71,6 +71,29 @@ pub(crate) enum SetKind {
         is_ipv6: bool,
         size: usize,
     },
+}
+
+/// The fields of a set's key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Fields {
+    Address,
+    Flow,
+    MacAndFlow,
+}
+
+impl Fields {
+    /// Returns the declaration of a set that packets fill.
+    fn declaration(self, is_ipv6: bool, size: usize) -> String {
+        let address = if is_ipv6 { "ipv6_addr" } else { "ipv4_addr" };
+        let flow = format!("{address} . {address} . inet_proto . inet_service");
+        let key = match self {
+            Self::Address => address.to_owned(),
+            Self::Flow => flow,
+            Self::MacAndFlow => format!("ether_addr . {flow}"),
+        };
+        let timeout = ELEMENT_LIFETIME.as_secs();
+        format!("type {key}; flags dynamic,timeout; timeout {timeout}s; size {size};")
+    }
 }
 
 /// An address that stays in a set of the table `inet` for a limited time.

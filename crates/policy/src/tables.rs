@@ -81,9 +81,12 @@ impl Layout {
     }
 
     /// Makes the chains of the interfaces count what they block or audit.
-    pub(crate) fn count_flows(&mut self, bridge: &str) {
-        self.counts_flows = true;
-        for counter in [Counter::Audited, Counter::Blocked] {
+    pub(crate) fn count_flows_if(&mut self, is_on: bool, bridge: &str) {
+        self.counts_flows = is_on;
+        for counter in [Counter::Audited, Counter::Blocked]
+            .into_iter()
+            .filter(|_| is_on)
+        {
             let host = (bridge, self.prefix.is_some());
             add_connection_counter(&mut self.ruleset.inet, counter, host);
         }
@@ -93,9 +96,7 @@ impl Layout {
     pub(crate) fn new(settings: &Settings, has_bridge_netfilter: bool) -> Self {
         let prefix = settings.families.prefix();
         let mut layout = Self::empty(prefix, has_bridge_netfilter);
-        if settings.counts_flows {
-            layout.count_flows(&settings.bridge);
-        }
+        layout.count_flows_if(settings.counts_flows, &settings.bridge);
         let Ruleset { inet, bridge } = &mut layout.ruleset;
         let verdict = if settings.allows_multicast {
             "accept"
@@ -351,6 +352,8 @@ fn sender_rules(
             "{frame}ether type arp {arp}arp saddr ip {address} accept"
         ));
     }
+    // Docker 28 sends such ARP requests for every new container, so they are not worth a warning.
+    rules.push("ether type arp arp saddr ip 0.0.0.0 drop".to_owned());
     let verdict = if pod.is_isolated(Direction::Egress) {
         "drop"
     } else {

@@ -186,9 +186,7 @@ impl Compiler {
     ) -> Compiled {
         let prefix = self.settings.families.prefix();
         let mut layout = Layout::empty(prefix, can_enforce);
-        if self.settings.counts_flows {
-            layout.count_flows(&self.settings.bridge);
-        }
+        layout.count_flows_if(self.settings.counts_flows, &self.settings.bridge);
         hooks::add(
             &mut layout.ruleset.inet,
             &self.settings,

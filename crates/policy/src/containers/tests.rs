@@ -62,7 +62,7 @@ fn a_mistake_is_refused_with_its_fix() {
         ("db:65536", "a port is a number"),
         ("db:53/dns", "tcp, udp or sctp"),
         ("db/udp", "PEER:PORT"),
-        ("https://github.com", "tcp, udp or sctp"),
+        ("https://github.com", "instead of a URL"),
         ("10.1.2.3/8", "write 10.0.0.0/8 for the subnet, or 10.1.2.3"),
         ("10.1.2.300", "write a peer"),
         ("2001:db8::1", "brackets"),
