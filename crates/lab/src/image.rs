@@ -13,9 +13,9 @@ pub const BUSYBOX: &str = "localhost/busybox:latest";
 pub const WEFT: &str = "localhost/weft:latest";
 
 /// What containers can run.
-const PROGRAMS: [&str; 21] = [
+const PROGRAMS: [&str; 22] = [
     "cat", "date", "echo", "env", "grep", "head", "hostname", "id", "ip", "nslookup", "ping", "sh",
-    "sleep", "touch", "tr", "wc", "md5sum", "kill", "httpd", "wget", "mkdir",
+    "sleep", "touch", "tr", "wc", "md5sum", "kill", "httpd", "wget", "mkdir", "timeout",
 ];
 
 /// Packs `$ROOT` as the only layer of an image, in the current directory.
