@@ -119,7 +119,7 @@ impl Directory {
         self.tenures.retain(|address, tenures| {
             tenures.retain_mut(|it| {
                 let is_current = current.contains(&(*address, it.holder.id.clone()));
-                it.until = it.until.or((!is_current).then_some(now));
+                it.until = it.until.or_else(|| (!is_current).then_some(now));
                 it.until.is_none_or(|until| now < until + AFTERLIFE)
             });
             !tenures.is_empty()

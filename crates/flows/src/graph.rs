@@ -43,7 +43,9 @@ fn escaped(text: &str) -> String {
 fn label(flow: &Flow) -> String {
     match flow.verdict {
         Verdict::Allowed => text::port(flow),
-        other => format!("{} {}", text::port(flow), text::verdict(other)),
+        Verdict::WouldBlock | Verdict::Blocked => {
+            format!("{} {}", text::port(flow), text::verdict(flow.verdict))
+        }
     }
 }
 
@@ -65,6 +67,15 @@ fn order<'a>(flows: &[&'a Flow]) -> [Vec<Node<'a>>; 2] {
         });
     }
     sides
+}
+
+/// Returns the labels of a server's rows.
+fn ports_of(server: Node<'_>, flows: &[&Flow]) -> Vec<(String, Verdict)> {
+    let own = flows.iter().filter(|it| node(&it.to) == server);
+    let mut ports = Vec::from_iter(own.map(|it| (label(it), it.verdict)));
+    ports.sort_by_key(|it| (it.0.len(), it.0.clone()));
+    ports.dedup();
+    ports
 }
 
 /// Draws a node whose first row has its middle at `y`.
@@ -154,18 +165,7 @@ pub fn svg(all: &[Flow], notes: &[String]) -> String {
     let right = left + GAP;
 
     // Each port of a server has a row. The shorter side is spread over the height of the longer.
-    let ports_of = |server: &Node<'_>| {
-        let mut ports = Vec::from_iter(
-            flows
-                .iter()
-                .filter(|it| node(&it.to) == *server)
-                .map(|it| (label(it), it.verdict)),
-        );
-        ports.sort_by_key(|it| (it.0.len(), it.0.clone()));
-        ports.dedup();
-        ports
-    };
-    let ports = Vec::from_iter(servers.iter().map(ports_of));
+    let ports = Vec::from_iter(servers.iter().map(|it| ports_of(*it, &flows)));
     let rows = ports.iter().map(Vec::len).sum::<usize>();
     let height = rows.max(clients.len()) * (ROW + 4);
     let (mut body, mut targets) = (String::new(), BTreeMap::new());

@@ -10,6 +10,9 @@ use serde::{Deserialize, Serialize};
 /// How far the kernel's time of expiry may be from the computed one. A reading takes time.
 const TOLERANCE: Duration = Duration::from_secs(1);
 
+/// An element's tuple and MAC address.
+type Element = (Tuple, Option<[u8; 6]>);
+
 /// What one element has gained.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Increment {
@@ -29,7 +32,7 @@ pub struct Increments {
     table: Option<u64>,
     /// Each element's count, and the time of its last packet.
     #[serde(with = "crate::as_pairs")]
-    seen: BTreeMap<(Tuple, Option<[u8; 6]>), (u64, Duration)>,
+    seen: BTreeMap<Element, (u64, Duration)>,
 }
 
 impl Increments {

@@ -20,6 +20,8 @@ struct Row {
     verdict: Verdict,
     counts: [u64; 2],
     ages_secs: [u64; 2],
+    /// For how long its host has counted.
+    observed_secs: u64,
 }
 
 /// Collects pages.
@@ -89,6 +91,7 @@ impl Merger {
                 verdict: row.verdict,
                 counts: row.counts,
                 ages_secs: row.ages_secs,
+                observed_secs: page.observed_secs,
             });
         }
         for (end, held_secs) in page.holders.into_iter().take(HOLDERS_MAX) {
@@ -156,7 +159,7 @@ impl Merger {
                 .filter(|it| age <= it.1)
                 .map(|it| &it.0)
         };
-        let found = owner(party).or(party.is_local.then_some(party));
+        let found = owner(party).or_else(|| party.is_local.then_some(party));
         &found.or_else(witness).or_else(holder).unwrap_or(party).end
     }
 }
@@ -172,21 +175,40 @@ fn once_each(tuple: Tuple, rows: Vec<Named<'_>>) -> Vec<Named<'_>> {
     let arrived = kept
         .iter()
         .filter(|(_, row)| row.ends[1].is_local && !row.ends[0].is_local);
+    // A restarted server's host has forgotten the earlier ones. If it blocks now, it may have blocked those too.
+    let oldest = sent
+        .iter()
+        .map(|it| it.1.ages_secs[0])
+        .max()
+        .unwrap_or_default();
+    let has_forgotten = arrived.clone().all(|(_, row)| {
+        row.verdict != Verdict::Blocked && row.observed_secs.saturating_add(1) < oldest
+    });
     let Some(mut arrived) = arrived.map(|it| it.1.counts[0]).reduce(u64::saturating_add) else {
         return [kept, sent].concat();
     };
-    if tuple.1.is_unspecified() {
-        // These went to many servers, of which only some have reported them.
+    // Merged connections went to many servers, of which only some may have reported them.
+    if has_forgotten || tuple.1.is_unspecified() {
+        let arrived_bytes = kept
+            .iter()
+            .map(|it| it.1.counts[1])
+            .fold(0, u64::saturating_add);
         for (ends, mut row) in sent {
             let reported = arrived.min(row.counts[0]);
             (arrived, row.counts[0]) = (arrived - reported, row.counts[0] - reported);
+            row.counts[1] = row.counts[1].saturating_sub(arrived_bytes);
             kept.extend((row.counts[0] > 0).then_some((ends, row)));
         }
         return kept;
     }
+    apply_audits(kept, &sent)
+}
+
+/// Marks those of the server's allowed connections that the client's host has audited.
+fn apply_audits<'a>(mut kept: Vec<Named<'a>>, sent: &[Named<'a>]) -> Vec<Named<'a>> {
     // For each client: whether its host allowed any, and how many more it audited than the server's host.
     let mut clients = BTreeMap::<&str, (bool, u64)>::new();
-    for ([from, _], row) in &sent {
+    for ([from, _], row) in sent {
         let (has_allowed, audited) = clients.entry(&from.name).or_default();
         match row.verdict {
             Verdict::WouldBlock => *audited = audited.saturating_add(row.counts[0]),
@@ -206,12 +228,20 @@ fn once_each(tuple: Tuple, rows: Vec<Named<'_>>) -> Vec<Named<'_>> {
                         (audited.saturating_sub(row.counts[0]), Verdict::WouldBlock);
                     continue;
                 }
+                let is_audit = |(ends_of, row): &&Named<'_>| {
+                    ends_of[0].name == ends[0].name && row.verdict == Verdict::WouldBlock
+                };
+                let ages_secs = sent
+                    .iter()
+                    .find(is_audit)
+                    .map_or(row.ages_secs, |it| it.1.ages_secs);
                 let counts = [*audited, row.counts[1] / row.counts[0] * *audited];
                 moved.push((
                     *ends,
                     Row {
                         verdict: Verdict::WouldBlock,
                         counts,
+                        ages_secs,
                         ..row.clone()
                     },
                 ));
@@ -232,6 +262,11 @@ fn add_to(flows: &mut BTreeMap<FlowKey, Flow>, tuple: Tuple, ends: [&End; 2], ro
     let names = [0, 1].map(|side| match ends[side] {
         _ if addresses[side].is_unspecified() => ("(others)".to_owned(), Kind::Others),
         End { name, kind, .. } if !name.is_empty() => (name.clone(), *kind),
+        // A container can end before its runtime has reported its name.
+        End {
+            kind: Kind::Container,
+            ..
+        } => (addresses[side].to_string(), Kind::Container),
         _ => (addresses[side].to_string(), Kind::Address),
     });
     let (protocol, has_port) = match tuple.2 {

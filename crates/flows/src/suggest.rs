@@ -12,6 +12,7 @@ use wire::quote::printable;
 
 use crate::text;
 
+const OTHER_INTERFACES: &str = "A Docker container without rules has a second interface for published ports and the outside, which is not observed: audit first.";
 /// The most peers that a note names.
 const NAMED_MAX: usize = 5;
 
@@ -75,6 +76,9 @@ pub fn suggest(flows: &Flows, word: &str, since_secs: Option<u64>) -> Result<Sug
         ..Suggestion::default()
     };
     let notes = &mut suggestion.notes;
+    if notes.len() > 1 {
+        notes.push("A missing host may have blocked connections that are allowed here.".to_owned());
+    }
     if subject.kind == Kind::Pod {
         let selector = pods::Selector::of(subject).ok_or_else(|| {
             format!("no labels of the pod {shown} are known, and a NetworkPolicy needs them: label it, and observe it again")
@@ -87,6 +91,7 @@ pub fn suggest(flows: &Flows, word: &str, since_secs: Option<u64>) -> Result<Sug
             &|end| end.kind == subject.kind && end.name == subject.name,
             notes,
         );
+        notes.push(OTHER_INTERFACES.to_owned());
         suggestion.options = containers::options(&observed, flows.domain.as_deref(), notes);
     }
     // YAML ends a comment at more characters than a terminal does.

@@ -327,36 +327,48 @@ fn a_suggestion_uses_a_name_only_if_a_rule_means_just_that() {
 }
 
 #[test]
-fn following_reports_nothing_twice_when_a_host_misses_an_answer() {
-    let mut follower = follow::Follower::default();
-    let mut step = |state, total: Option<u64>| -> u64 {
-        let mut flows = flows_to(Vec::from_iter(
-            total.map(|_| end(Kind::Container, "db", "", "10.32.0.2")),
-        ));
-        flows
-            .flows
-            .iter_mut()
-            .for_each(|it| it.connections = total.unwrap_or_default());
+fn following_reports_each_connection_once_while_hosts_go_restart_and_rename() {
+    let (mut follower, mut now) = (follow::Follower::default(), NOW);
+    let mut step = |state, flow: Option<(&str, u64, u64)>| -> u64 {
+        let server = flow.map(|it| end(Kind::Container, it.0, "", "10.32.0.2"));
+        let mut flows = flows_to(Vec::from_iter(server));
+        for (it, (_, total, first_secs)) in flows.flows.iter_mut().zip(flow) {
+            (it.connections, it.first_secs) = (total, first_secs);
+        }
         flows.hosts.push(Host {
             name: "b".to_owned(),
             nickname: String::new(),
             state,
             observed_secs: None,
         });
+        now += Duration::from_secs(5);
         follower
-            .updates(&flows)
+            .updates(&flows, [now; 2])
             .iter()
             .map(|it| it.new_connections)
             .sum()
     };
     let [here, silent] = [HostState::Answered, HostState::NoAnswer];
-    let steps = [
-        (here, Some(5)),
-        (silent, None),
-        (silent, Some(2)),
-        (here, Some(6)),
-        (here, None),
-        (here, Some(1)),
-    ];
-    assert_eq!(steps.map(|it| step(it.0, it.1)), [5, 0, 0, 1, 0, 1]);
+    assert_eq!(step(here, Some(("netns:x", 5, 1))), 5);
+    assert_eq!(step(here, Some(("db", 6, 6))), 1, "renamed");
+    assert_eq!(step(silent, None), 0);
+    assert_eq!(step(silent, Some(("db", 2, 16))), 0);
+    assert_eq!(step(here, Some(("db", 7, 21))), 1);
+    assert_eq!(step(silent, Some(("db", 3, 2))), 3, "restarted");
+}
+
+#[test]
+fn the_clients_host_makes_up_for_what_a_restarted_server_has_forgotten() {
+    let (mut client, mut server) = (Station::new(&[1]), Station::new(&[2]));
+    client.pass(vec![connections(1, 2, 80, 110)]);
+    let at = NOW + Duration::from_secs(60);
+    server.ledger.mark_gap(at);
+    for station in [&mut client, &mut server] {
+        station.pass(vec![Increment {
+            at,
+            ..connections(1, 2, 80, 5)
+        }]);
+    }
+    let flows = merge(&[&client, &server], None, at);
+    assert_eq!(Vec::from_iter(flows.iter().map(|it| it.connections)), [115]);
 }

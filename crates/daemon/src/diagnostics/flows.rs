@@ -18,7 +18,7 @@ use crate::cluster::driver::Stopped;
 
 /// How many hosts are asked at once.
 const CONCURRENT_MAX: usize = 64;
-/// How long a host has to answer each of two attempts.
+/// How long a host has to answer. It is asked twice for every page but the first.
 const TIMEOUT: Duration = Duration::from_millis(2500);
 /// The most pages of one host, and the pause before each but the first, which keeps below the rate limit of queries.
 const PAGES_MAX: usize = 256;
@@ -79,7 +79,7 @@ async fn fetch(
     for _ in 0..PAGES_MAX {
         let ask = || peers.ask::<Option<Page>>(peer, Query::Flows(request), TIMEOUT);
         let reply = match ask().await {
-            None => ask().await,
+            None if request.from.is_some() => ask().await,
             reply => reply,
         };
         let page = match (reply, observed_secs) {

@@ -11,13 +11,14 @@ const COMMON: [&str; 7] = [
 
 /// Each task with its commands, which are separated by spaces. Every visible command must be in one.
 #[rustfmt::skip]
-const GROUPS: [(&str, &str); 11] = [
+const GROUPS: [(&str, &str); 12] = [
     ("Run the daemon", "init launch stop reload upgrade reset daemon takeover"),
     ("Manage peers", "connect forget rmpeer expel"),
     ("Attach containers", "attach detach ps claim prime ipv6-prefix"),
     ("Reach containers", "expose hide attach-bridge"),
     ("Manage DNS names", "dns-add dns-remove dns-lookup"),
-    ("Find problems", "status doctor explain policy flows ping acknowledge log report bridge-type"),
+    ("Find problems", "status doctor explain ping acknowledge log report bridge-type"),
+    ("Check connections", "flows policy"),
     ("Encrypt traffic", "passphrase rotate-keys verify-encryption wg"),
     ("Use Docker", "env config dns-args docker-bridge-ip"),
     ("Use Kubernetes or CNI", "kube setup-cni"),

@@ -6,6 +6,7 @@ use ::flows::follow::Follower;
 use ::flows::{graph, suggest, text};
 use anyhow::{Context as _, anyhow};
 use api::v1::flows::{Flow, Flows, HostState, ROUTE, Verdict};
+use daemon::base::clock::since_boot;
 
 use crate::base::error::{Failure, Outcome};
 use crate::base::output::{is_terminal, print};
@@ -28,16 +29,20 @@ pub(crate) fn flows(client: &Client, args: &FlowsArgs) -> Outcome {
     if args.output.graph && !client.json && is_terminal() {
         return Err(anyhow!("the image is an SVG file: run 'weft flows --graph > flows.svg', and open that in a browser").into());
     }
+    if args.output.follow {
+        return follow(client, args);
+    }
     let mut flows = fetch(client, args, since_secs)?;
     if let Some(name) = &args.output.suggest {
         let suggestion = suggest::suggest(&flows, name, since_secs).map_err(|why| anyhow!(why))?;
         return client.say(&suggestion, &suggestion.text());
     }
-    if args.output.follow {
-        return follow(client, args, flows);
-    }
     flows.flows.retain(|it| is_selected(it, args));
-    let notes = text::coverage(&flows, since_secs);
+    let mut notes = text::coverage(&flows, since_secs);
+    if args.name.is_some() && flows.flows.is_empty() {
+        notes
+            .push("No such flow has an end of that name; 'weft flows' shows the names.".to_owned());
+    }
     if args.output.graph {
         return client.say_text(&graph::svg(&flows.flows, &notes));
     }
@@ -86,7 +91,9 @@ fn fetch(client: &Client, args: &FlowsArgs, since_secs: Option<u64>) -> Result<F
 }
 
 /// Prints the flows, and then their changes. It outlasts restarts of the daemon, and reports those and missing hosts on standard error.
-fn follow(client: &Client, args: &FlowsArgs, first: Flows) -> Outcome {
+fn follow(client: &Client, args: &FlowsArgs) -> Outcome {
+    let mut asked = since_boot();
+    let first = fetch(client, args, None)?;
     let (mut follower, mut warned, mut current) = (Follower::default(), Vec::new(), Some(first));
     loop {
         let warnings = match &current {
@@ -99,7 +106,7 @@ fn follow(client: &Client, args: &FlowsArgs, first: Flows) -> Outcome {
         warned = warnings;
         let mut updates = current
             .as_ref()
-            .map(|it| follower.updates(it))
+            .map(|it| follower.updates(it, [asked, since_boot()]))
             .unwrap_or_default();
         updates.retain(|it| is_selected(it.flow, args));
         if client.json {
@@ -110,6 +117,7 @@ fn follow(client: &Client, args: &FlowsArgs, first: Flows) -> Outcome {
             print(&(text::table(updates.iter().map(|it| it.flow)) + "\n"))?;
         }
         std::thread::sleep(FOLLOW_PERIOD);
+        asked = since_boot();
         current = fetch(client, args, None).ok();
     }
 }

@@ -16,7 +16,7 @@ use lab::traffic::{transfer, wait_ping};
 use crate::netns_container_policy::site::{Guest, LAN, PUBLIC, Server, Site, ip, sender_for, size};
 use crate::netns_ipv6::{PREFIX, reload_with};
 
-pub(crate) fn flows(host: &Host, arguments: &[&str]) -> Flows {
+fn flows(host: &Host, arguments: &[&str]) -> Flows {
     let json = host.weft(&[&["flows", "--json"], arguments].concat()).ok();
     serde_json::from_str(&json).expect("JSON")
 }
@@ -32,6 +32,39 @@ fn lines(host: &Host, arguments: &[&str]) -> Vec<String> {
         )
     };
     all.filter(|it| it.protocol != "icmp").map(line).collect()
+}
+
+/// Returns the flows with one verdict, each as `FROM TO PORT`.
+pub(crate) fn with_verdict(host: &Host, verdict: Verdict) -> BTreeSet<String> {
+    let all = flows(host, &[])
+        .flows
+        .into_iter()
+        .filter(|it| it.verdict == verdict);
+    let line = |it: Flow| format!("{} {} {}", it.from.name, it.to.name, flows::text::port(&it));
+    all.map(line).collect()
+}
+
+/// Gives a container the rules that `--suggest` has printed.
+fn apply(guest: &Guest, suggestion: &str) {
+    let options = suggestion.lines().filter_map(|it| it.strip_prefix("weft."));
+    let flags = Vec::from_iter(options.map(|it| format!("--{it}")));
+    let flags = Vec::from_iter(flags.iter().map(String::as_str));
+    guest.container.weft("attach", &flags).ok();
+}
+
+/// Reads the lines of `--follow --json` up to the one with this total, and returns the sum of their new connections.
+fn shipped(mut follower: std::process::Child, total: u64) -> u64 {
+    let (mut sum, output) = (0, follower.stdout.take().expect("it is piped"));
+    for line in BufReader::new(output).lines().take(20) {
+        let update: serde_json::Value = serde_json::from_str(&line.expect("a line")).expect("JSON");
+        sum += update["new_connections"].as_u64().expect("a number");
+        if update["connections"] == total {
+            break;
+        }
+    }
+    follower.kill().expect("it runs");
+    follower.wait().expect("it ends");
+    sum
 }
 
 /// Returns hosts that enforce policy and count flows.
@@ -162,6 +195,8 @@ fn audit_marks_what_enforcement_blocks_and_a_suggestion_allows_what_was_seen() {
     let near = site.guest(0, "near", &["--audit", "--egress", "db:81"]);
     let outside = Server::new(&site.outside.host.namespace, 80);
     let servers = [80, 81].map(|port| Server::new(&db, port));
+    let dns = lab::names::server(b);
+    let look_up = || lab::names::wait_answer(&web, &dns, &["www.example.com"], &[PUBLIC]);
     wait_until("the names", || {
         [a, b]
             .iter()
@@ -171,12 +206,7 @@ fn audit_marks_what_enforcement_blocks_and_a_suggestion_allows_what_was_seen() {
         host.status("policy");
     }
     wait_ping(&web, &db.addresses[0].to_string());
-    lab::names::wait_answer(
-        &web,
-        &lab::names::server(b),
-        &["www.example.com"],
-        &[PUBLIC],
-    );
+    look_up();
     let mut probes = vec![(&web, &outside, ip(PUBLIC)), (&near, &outside, ip(LAN))];
     for (client, address) in [&web, &near].into_iter().zip(db.addresses) {
         probes.extend(servers.iter().map(|server| (client, server, address)));
@@ -184,15 +214,7 @@ fn audit_marks_what_enforcement_blocks_and_a_suggestion_allows_what_was_seen() {
     probes
         .iter()
         .for_each(|(client, server, address)| server.wait(client, *address, [true; 2]));
-    let marked = |verdict| {
-        let all = flows(a, &[])
-            .flows
-            .into_iter()
-            .filter(|it| it.verdict == verdict);
-        BTreeSet::from_iter(
-            all.map(|it| format!("{} {} {}", it.from.name, it.to.name, flows::text::port(&it))),
-        )
-    };
+    let marked = |verdict| with_verdict(a, verdict);
     let audited = marked(Verdict::WouldBlock);
     assert_eq!(
         marked(Verdict::Allowed),
@@ -228,19 +250,9 @@ fn audit_marks_what_enforcement_blocks_and_a_suggestion_allows_what_was_seen() {
     assert_eq!(marked(Verdict::Blocked), audited);
 
     for (guest, suggestion) in [&db, &web, &near].into_iter().zip(&suggestions) {
-        let options = suggestion.lines().filter_map(|it| it.strip_prefix("weft."));
-        let flags = Vec::from_iter(options.map(|it| format!("--{it}")));
-        guest
-            .container
-            .weft("attach", &Vec::from_iter(flags.iter().map(String::as_str)))
-            .ok();
+        apply(guest, suggestion);
     }
-    lab::names::wait_answer(
-        &web,
-        &lab::names::server(b),
-        &["www.example.com"],
-        &[PUBLIC],
-    );
+    look_up();
     probes
         .iter()
         .for_each(|(client, server, address)| server.wait(client, *address, [true; 2]));
@@ -317,7 +329,7 @@ fn rows_outlast_a_reload_and_gaps_and_missing_hosts_are_reported() {
     let follower = follower
         .args(["flows", "--follow", "--json"])
         .stdout(Stdio::piped());
-    let mut follower = follower.spawn().expect("it starts");
+    let follower = follower.spawn().expect("it starts");
     let (made, client) = (std::sync::atomic::AtomicU64::new(0), &*web);
     let load = || {
         connect(client, to, 1);
@@ -332,19 +344,7 @@ fn rows_outlast_a_reload_and_gaps_and_missing_hosts_are_reported() {
     let made = made.into_inner();
     let expected = [format!("web db 80/tcp allowed {made}")];
     assert_eq!(lines(a, &[]), expected);
-    let (mut shipped, output) = (0, follower.stdout.take().expect("it is piped"));
-    for line in BufReader::new(output).lines().take(20) {
-        let update: serde_json::Value = serde_json::from_str(&line.expect("a line")).expect("JSON");
-        shipped += update["new_connections"].as_u64().expect("a number");
-        if update["connections"] == made {
-            break;
-        }
-    }
-    follower
-        .kill()
-        .and_then(|()| follower.wait())
-        .expect("it ends");
-    assert_eq!(shipped, made);
+    assert_eq!(shipped(follower, made), made);
 
     let observed = || flows(a, &["--local"]).hosts[0].observed_secs;
     wait_until("some time to pass", || observed() > Some(2));
@@ -410,7 +410,7 @@ fn a_connection_from_before_the_observation_is_listed_the_right_way_round() {
         let found = lines(&host, &[]);
         (found == expected)
             .then_some(())
-            .ok_or(format!("{found:?}"))
+            .ok_or_else(|| format!("{found:?}"))
     });
     reload_with(&host, "").ok();
     assert!(

@@ -293,15 +293,9 @@ impl Core {
             underlay: std::sync::Mutex::default(),
             ledger: std::sync::Mutex::default(),
         });
+        let local = (&endpoints, runtimes.flows.clone());
         let api = Arc::new(Api {
-            peers: Responder::new(
-                name,
-                &driver,
-                &status,
-                (&endpoints, runtimes.flows.clone()),
-                config,
-                tasks,
-            ),
+            peers: Responder::new(name, &driver, &status, local, config, tasks),
             summaries: Arc::default(),
             driver,
             plane,

@@ -386,7 +386,11 @@ impl Line {
             (ErrorKind::MissingRequiredArgument, _) => UsageError::Missing(placeholder(&invalid)),
             (ErrorKind::ArgumentConflict, _) => {
                 let other = text(error, ContextKind::PriorArg).unwrap_or_default();
-                let mut flags = [flag, other.split(' ').next().unwrap_or_default()];
+                // Clap writes `--flag <VALUE>`, `--switch[=<VALUE>]` and `[WORD]`.
+                let mut flags = [&invalid, &other].map(|it| {
+                    let mut words = it.split([' ', '[', ']', '<', '>']);
+                    words.find(|it| !it.is_empty()).unwrap_or_default()
+                });
                 flags.sort_unstable();
                 UsageError::Conflict(flags.map(str::to_owned))
             }

@@ -4,7 +4,7 @@ use api::v1::flows::Verdict;
 
 use super::services::ask;
 use super::*;
-use crate::netns_flows::flows;
+use crate::netns_flows::with_verdict;
 
 pub(super) fn observe_audit_and_enforce(site: &Site) {
     let workload = site.workload();
@@ -14,20 +14,7 @@ pub(super) fn observe_audit_and_enforce(site: &Site) {
     site.nodes[2].wait_established(2);
     let (node, [a1, a2]) = (&site.nodes[2], workload.pods_on_two_nodes());
     let (b1, _) = workload.find(site, "b1").expect("it is a pod");
-    let marked = |verdict| {
-        let all = flows(node, &["default/"])
-            .flows
-            .into_iter()
-            .filter(|it| it.verdict == verdict);
-        Vec::from_iter(all.map(|it| {
-            format!(
-                "{} {} {}",
-                it.from.name,
-                it.to.name,
-                ::flows::text::port(&it)
-            )
-        }))
-    };
+    let marked = |verdict| Vec::from_iter(with_verdict(node, verdict));
     let reaches = |from: &Namespace, protocol, to| ask(from, protocol, to, b"x");
     for service in ["10.96.1.2", "10.96.1.3"] {
         wait_for("the Service", || {
