@@ -40,6 +40,8 @@ fn flags(verb: &str) -> Vec<String> {
             Some(_) => line.split_whitespace().nth(1)?,
             None => word,
         };
+        // An optional value is written `--flag[=<VALUE>]`.
+        let word = word.split('[').next()?;
         word.starts_with("--").then(|| word.to_owned())
     };
     let options = help.lines().filter(|line| line.starts_with("  "));
