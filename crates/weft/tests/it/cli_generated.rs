@@ -79,8 +79,13 @@ fn completions_know_every_command_and_flag_and_nothing_hidden() {
                 assert!(script.contains(name), "{shell}: {verb} {flag}");
             }
         }
-        for hidden in ["supervise", "tlscacert", "awsvpc", "--local"] {
+        for hidden in ["supervise", "tlscacert", "awsvpc"] {
             assert!(!script.contains(hidden), "{shell}: {hidden}");
+        }
+        // Weave Net's `--local` is hidden, and only `flows` has a flag of that name.
+        for line in script.lines().filter(|it| it.contains("--local")) {
+            let is_of_flows = line.contains("--suggest") || line.contains("Ask no other host");
+            assert!(is_of_flows, "{shell}: {line}");
         }
         let output = run_on(shell, &["-n"], &script);
         assert!(

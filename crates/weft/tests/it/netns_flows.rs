@@ -419,3 +419,28 @@ fn a_connection_from_before_the_observation_is_listed_the_right_way_round() {
             .contains("nf_call_iptables 0")
     );
 }
+
+#[test]
+fn a_table_that_cannot_be_loaded_is_reported_and_stops_no_traffic() {
+    let Some(lab) = Lab::plain() else { return };
+    let host = lab.host("a");
+    // No other process can replace a table that has an owner.
+    let mut owner = host.namespace.entered("nft");
+    let owner = owner.arg("-i").stdin(Stdio::piped()).stdout(Stdio::null());
+    let mut owner = owner.spawn().expect("it starts");
+    let mut input = owner.stdin.take().expect("it is piped");
+    let command = b"add table inet weft_flows { flags owner; }\n";
+    input.write_all(command).expect("it reads");
+    wait_until("the table", || {
+        let tables = host.namespace.run("nft", &["list", "tables"]);
+        tables.contains("weft_flows")
+    });
+    host.launch(&[PREFIX, "--flows"]);
+    let said = lab::troubles::wait_trouble(&host, "flows-unavailable");
+    assert!(said.contains("cannot load the table"), "{said}");
+    let [web, db] = ["web", "db"].map(|name| Guest::new(&lab, &host, name, &[]));
+    wait_ping(&web, &db.addresses[0].to_string());
+    owner.kill().expect("it runs");
+    owner.wait().expect("it ends");
+    lab::troubles::wait_over(&host, "flows-unavailable");
+}

@@ -115,8 +115,10 @@ fn a_path_that_loses_everything_alike_is_shown_and_gives_way_to_a_relay() {
     });
 
     hosts[2].join(&[&hosts[0], &hosts[1]]);
-    let detoured = wait_connection(&hosts[0], |it| it.relay.is_some());
-    assert_eq!(detoured.relay_reason.as_deref(), Some("packet-loss"));
+    // While the tunnel has failed for a moment, the relay is used without that reason.
+    wait_connection(&hosts[0], |it| {
+        it.relay.is_some() && it.relay_reason.as_deref() == Some("packet-loss")
+    });
     wait_for("the relay to carry every ping", || {
         let pings = ping(&from.namespace, TO, 50, &[]);
         (pings.received == 50).then_some(()).ok_or(pings.text)
