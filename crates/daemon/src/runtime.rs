@@ -58,12 +58,16 @@ impl Runtimes {
             .collect()
     }
 
-    /// Returns who loads the rules of new containers and pods, if network policy is enforced.
+    /// Returns who prepares the host for new containers and pods: network policy if it is enforced, or else the flows.
     pub(crate) fn for_admission(&self) -> Option<Arc<dyn Admission>> {
-        match &self.policy {
+        let policy = match &self.policy {
             Some(policy) => policy.for_admission(),
-            None => Some(self.kubernetes.as_ref()?.policies()?.clone()),
-        }
+            None => self
+                .kubernetes
+                .as_ref()
+                .and_then(|it| Some(it.policies()?.clone() as _)),
+        };
+        policy.or_else(|| Some(self.flows.clone()? as _))
     }
 
     /// Returns the runtimes that have bridges of their own.
@@ -122,7 +126,7 @@ impl Runtimes {
             tasks.extend(policy.start(services, context.driver.clone(), &context.tasks));
         }
         if let Some(docker) = self.docker {
-            tasks.extend(docker.start(context).await?);
+            tasks.extend(docker.start(context, self.flows).await?);
         }
         Ok(tasks)
     }

@@ -47,6 +47,12 @@ pub struct Pool {
 /// A running container on a network.
 #[derive(Debug, Deserialize)]
 pub struct Member {
+    /// Its name.
+    #[serde(rename = "Name", default)]
+    pub name: String,
+    /// The id of its endpoint.
+    #[serde(rename = "EndpointID", default)]
+    pub endpoint: String,
     /// Its address with the prefix length.
     #[serde(rename = "IPv4Address", default)]
     pub address: String,

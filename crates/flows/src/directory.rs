@@ -130,6 +130,16 @@ impl Directory {
             .any(|it| it.until == Some(now))
     }
 
+    /// Names the current holder of an address, unless its endpoint has a name already.
+    pub fn name_holder(&mut self, address: Ipv4Addr, name: &str) {
+        let tenure = self.tenures.get_mut(&address).and_then(|it| it.last_mut());
+        if let Some(tenure) =
+            tenure.filter(|it| it.until.is_none() && it.holder.end.name.is_empty())
+        {
+            name.clone_into(&mut tenure.holder.end.name);
+        }
+    }
+
     /// Forgets the DNS names that were removed a while ago.
     pub fn expire(&mut self, now: Duration) {
         self.names.retain(|_, names| {

@@ -1,6 +1,6 @@
 //! Feeds the directory of flows: from the endpoint table, the name table and the responses of the DNS server.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
 use ::flows::Holder;
@@ -75,6 +75,12 @@ impl Flows {
                 self.has_ended.notify_one();
             }
         }
+    }
+
+    /// Names the container that has an address, before the endpoint table knows its name. Blocks.
+    pub(crate) fn name_holder(&self, address: Ipv4Addr, name: &str) {
+        self.update_holders();
+        locked(&self.directory).name_holder(address, name);
     }
 
     /// Keeps the holders current, so that a container which lives for a moment has its name too.

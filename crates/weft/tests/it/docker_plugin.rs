@@ -241,3 +241,20 @@ fn a_name_ends_when_its_container_is_disconnected() {
         .docker(&["network", "disconnect", "weave", "web"]);
     assert_eq!(host.status("dns").trim(), "");
 }
+
+#[test]
+fn a_container_that_ends_at_once_has_its_name_in_the_flows() {
+    let Some(lab) = Lab::plain() else { return };
+    let [host] = lab.hosts(["a"]);
+    let place = Place::new(&host, 47, &["--flows"]);
+    let server = place.start("server", "weave", &[]);
+    let jobs = Vec::from_iter((10..30).map(|it| format!("job{it}")));
+    for job in &jobs {
+        let run = ["run", "--rm", "--net", "weave", "--name", job, IMAGE];
+        let ping = ["ping", "-c", "1", &server];
+        place.engine.docker(&[&run[..], &ping].concat());
+    }
+    let expected = jobs.iter().map(|it| format!("{it} server icmp"));
+    let found = crate::netns_flows::with_verdict(&host, api::v1::flows::Verdict::Allowed);
+    assert_eq!(found, expected.collect());
+}

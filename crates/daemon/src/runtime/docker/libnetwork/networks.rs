@@ -10,7 +10,8 @@ use tokio::sync::mpsc;
 use wire::Ipv4Cidr;
 
 use super::drivers::Plugin;
-use crate::base::clock;
+use super::messages::OfEndpoint;
+use crate::base::{clock, task};
 use crate::runtime::docker::client::{DockerError, Event};
 
 /// The minimum time for which an interface must be out of its container to count as abandoned.
@@ -44,6 +45,28 @@ impl Plugin {
         if let Err(error) = self.is_multicast(network).await {
             tracing::debug!(network, ?error, "cannot read the options of a network");
         }
+    }
+
+    /// Passes the name of a joining container on to the flows. An inspection of the container waits until its start is
+    /// complete, and a short job has left the network by then. The network lists it at once.
+    pub(super) fn name_for_flows(&self, request: &OfEndpoint) {
+        let Some(flows) = self.flows.clone() else {
+            return;
+        };
+        let offer = Arc::clone(&self.offer);
+        let (network, endpoint) = (request.network.clone(), request.endpoint.clone());
+        // The join must not wait, because an Engine that starts its containers at boot serves no requests yet.
+        self.tasks.detach("Docker endpoint", async move {
+            let members = match offer.docker.network(&network).await {
+                Ok(network) => network.containers.unwrap_or_default(),
+                Err(error) => return tracing::debug!(network, %error, "cannot inspect the network"),
+            };
+            if let Some(member) = members.into_values().find(|it| it.endpoint == endpoint)
+                && let Ok(cidr) = member.address.parse::<Ipv4Cidr>()
+            {
+                task::run_blocking(move || flows.name_holder(cidr.address(), &member.name)).await;
+            }
+        });
     }
 
     /// Runs a pass now and whenever one is requested. `starting` is dropped after the first.
