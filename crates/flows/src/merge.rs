@@ -1,6 +1,6 @@
 //! Joins the rows of all hosts into flows. Both hosts of a connection count it, and each is sure only of its own end's name.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -22,6 +22,30 @@ struct Row {
     ages_secs: [u64; 2],
     /// For how long its host has counted.
     observed_secs: u64,
+}
+
+impl Row {
+    /// Returns whether the client's host has let these connections leave.
+    fn was_sent(&self) -> bool {
+        !self.ends[1].is_local && self.verdict != Verdict::Blocked
+    }
+
+    /// Returns whether the server's host has received these connections from elsewhere.
+    fn has_arrived(&self) -> bool {
+        self.ends[1].is_local && !self.ends[0].is_local
+    }
+}
+
+fn connections<'a>(rows: impl Iterator<Item = &'a Row>) -> u64 {
+    rows.map(|it| it.counts[0]).fold(0, u64::saturating_add)
+}
+
+/// Each host decides for itself when a client has too many rows. These connections have a separate row on only one host,
+/// and are in a merged row on the other.
+#[derive(Default, Clone, Copy)]
+struct Overlap {
+    only_sent: u64,
+    only_arrived: u64,
 }
 
 /// Collects pages.
@@ -125,11 +149,45 @@ impl Merger {
                 let ends = [0, 1].map(|side| self.name(tuple, row, side, &witnesses[side]));
                 (ends, row.clone())
             });
-            for (ends, row) in once_each(tuple, named.collect()) {
+            let kept = if tuple.1.is_unspecified() {
+                merged_once_each(named.collect(), self.overlap(tuple))
+            } else {
+                let senders = self.senders(tuple, rows);
+                let (unseen, seen): (Vec<_>, Vec<_>) = named.partition(|(_, row)| {
+                    let macs = senders.as_ref().zip(row.ends[0].mac);
+                    row.was_sent() && macs.is_some_and(|(all, mac)| !all.contains(&mac))
+                });
+                [once_each(seen), unseen].concat()
+            };
+            for (ends, row) in kept {
                 add_to(&mut flows, tuple, ends, &row);
             }
         }
         flows.into_values().collect()
+    }
+
+    /// Returns the MAC addresses of the clients that the server's host has counted, or `None` if a packet may have been routed.
+    /// That host misses a client which repeats the ports or the ICMP id of its address's last holder.
+    fn senders(&self, tuple: Tuple, rows: &[Row]) -> Option<BTreeSet<[u8; 6]>> {
+        let is_client = |mac: &[u8; 6]| self.owners.contains_key(&(tuple.0, *mac));
+        let arrived = rows.iter().filter(|it| it.has_arrived());
+        arrived.map(|it| it.ends[0].mac.filter(is_client)).collect()
+    }
+
+    /// Compares the separate rows of a client on its own host and on those of its servers. They follow its `merged` tuple.
+    fn overlap(&self, merged: Tuple) -> Overlap {
+        let mut overlap = Overlap::default();
+        let all = self.rows.range(merged..).skip(1);
+        for (tuple, rows) in all.take_while(|it| it.0.0 == merged.0) {
+            let sent = connections(rows.iter().filter(|it| it.was_sent()));
+            let arrived = connections(rows.iter().filter(|it| it.has_arrived()));
+            if sent == 0 {
+                overlap.only_arrived = overlap.only_arrived.saturating_add(arrived);
+            } else if arrived == 0 && self.holders.contains_key(&tuple.1) {
+                overlap.only_sent = overlap.only_sent.saturating_add(sent);
+            }
+        }
+        overlap
     }
 
     /// Returns one end of a row as its own host names it, if that is known.
@@ -168,40 +226,54 @@ type Named<'a> = ([&'a End; 2], Row);
 
 /// Chooses among the rows of one tuple. The server's host has the last word on a connection, so its rows count. Those of the
 /// client's host count if there are no others or if it blocked the connection, and they say what its own audit found.
-fn once_each(tuple: Tuple, rows: Vec<Named<'_>>) -> Vec<Named<'_>> {
-    let (mut kept, sent): (Vec<_>, Vec<_>) = rows
-        .into_iter()
-        .partition(|(_, row)| row.ends[1].is_local || row.verdict == Verdict::Blocked);
-    let arrived = kept
-        .iter()
-        .filter(|(_, row)| row.ends[1].is_local && !row.ends[0].is_local);
+fn once_each(rows: Vec<Named<'_>>) -> Vec<Named<'_>> {
+    let (sent, kept): (Vec<_>, Vec<_>) = rows.into_iter().partition(|it| it.1.was_sent());
+    let mut arrived = kept.iter().map(|it| &it.1).filter(|it| it.has_arrived());
     // A restarted server's host has forgotten the earlier ones. If it blocks now, it may have blocked those too.
-    let oldest = sent
-        .iter()
-        .map(|it| it.1.ages_secs[0])
-        .max()
-        .unwrap_or_default();
-    let has_forgotten = arrived.clone().all(|(_, row)| {
-        row.verdict != Verdict::Blocked && row.observed_secs.saturating_add(1) < oldest
-    });
-    let Some(mut arrived) = arrived.map(|it| it.1.counts[0]).reduce(u64::saturating_add) else {
-        return [kept, sent].concat();
-    };
-    // Merged connections went to many servers, of which only some may have reported them.
-    if has_forgotten || tuple.1.is_unspecified() {
-        let arrived_bytes = kept
-            .iter()
-            .map(|it| it.1.counts[1])
-            .fold(0, u64::saturating_add);
-        for (ends, mut row) in sent {
-            let reported = arrived.min(row.counts[0]);
-            (arrived, row.counts[0]) = (arrived - reported, row.counts[0] - reported);
-            row.counts[1] = row.counts[1].saturating_sub(arrived_bytes);
-            kept.extend((row.counts[0] > 0).then_some((ends, row)));
-        }
-        return kept;
+    let oldest = sent.iter().map(|it| it.1.ages_secs[0]).max();
+    let reported = connections(arrived.clone());
+    if arrived.clone().next().is_none() {
+        [kept, sent].concat()
+    } else if arrived.all(|row| {
+        row.verdict != Verdict::Blocked && Some(row.observed_secs.saturating_add(1)) < oldest
+    }) {
+        add_unreported(kept, sent, reported)
+    } else {
+        apply_audits(kept, &sent)
     }
-    apply_audits(kept, &sent)
+}
+
+/// Chooses among the merged rows of one client. Their connections went to many servers, of which only some may have reported them.
+fn merged_once_each(rows: Vec<Named<'_>>, overlap: Overlap) -> Vec<Named<'_>> {
+    let (sent, mut kept): (Vec<_>, Vec<_>) = rows.into_iter().partition(|it| it.1.was_sent());
+    let mut listed = overlap.only_sent;
+    kept.retain_mut(|(_, row)| {
+        if !row.has_arrived() {
+            return true;
+        }
+        let twice = listed.min(row.counts[0]);
+        (listed, row.counts[0]) = (listed - twice, row.counts[0] - twice);
+        row.counts[0] > 0
+    });
+    let arrived = connections(kept.iter().map(|it| &it.1).filter(|it| it.has_arrived()));
+    add_unreported(kept, sent, arrived.saturating_add(overlap.only_arrived))
+}
+
+/// Adds the connections that the client's host has sent beyond the `reported` ones.
+fn add_unreported<'a>(
+    mut kept: Vec<Named<'a>>,
+    sent: Vec<Named<'a>>,
+    mut reported: u64,
+) -> Vec<Named<'a>> {
+    let bytes = kept.iter().map(|it| it.1.counts[1]);
+    let bytes = bytes.fold(0, u64::saturating_add);
+    for (ends, mut row) in sent {
+        let twice = reported.min(row.counts[0]);
+        (reported, row.counts[0]) = (reported - twice, row.counts[0] - twice);
+        row.counts[1] = row.counts[1].saturating_sub(bytes);
+        kept.extend((row.counts[0] > 0).then_some((ends, row)));
+    }
+    kept
 }
 
 /// Marks those of the server's allowed connections that the client's host has audited.

@@ -93,7 +93,8 @@ fn merge(stations: &[&Station], since_secs: Option<u64>, now: Duration) -> Vec<F
             from: None,
         };
         loop {
-            let page = station.ledger.page(request, now);
+            let mut page = station.ledger.page(request, now);
+            page.holders = station.directory.holders(now);
             assert!(api::json::compact(&page).len() < 160 << 10);
             request.from = page.next;
             assert!(merger.add(page));
@@ -371,4 +372,24 @@ fn the_clients_host_makes_up_for_what_a_restarted_server_has_forgotten() {
     }
     let flows = merge(&[&client, &server], None, at);
     assert_eq!(Vec::from_iter(flows.iter().map(|it| it.connections)), [115]);
+}
+
+#[test]
+fn a_scan_counts_once_although_its_hosts_begin_to_merge_at_different_ports() {
+    let merged = |count| Increment {
+        tuple: Tuple(address(1).into(), Ipv4Addr::UNSPECIFIED.into(), 0, 0),
+        ..connections(1, 2, 0, count)
+    };
+    for separate in [[100, 100], [90, 100], [100, 90], [300, 290], [290, 300]] {
+        let mut stations = [Station::new(&[1]), Station::new(&[2])];
+        for (station, ports) in stations.iter_mut().zip(separate) {
+            let rows = (0..ports).map(|port| connections(1, 2, port, 1));
+            station.pass(rows.chain([merged(300 - u64::from(ports))]).collect());
+        }
+        // These leave the network, so only the client's host counts them.
+        stations[0].pass(vec![merged(20), connections(1, 9, 443, 7)]);
+        let flows = merge(&stations.each_ref(), None, NOW);
+        let total: u64 = flows.iter().map(|it| it.connections).sum();
+        assert_eq!(total, 327, "{separate:?}");
+    }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
-use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream};
+use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::process::Stdio;
 use std::time::Duration;
 
@@ -173,17 +173,29 @@ fn a_connection_stays_with_its_container_when_the_address_passes_on() {
     let Some(site) = site(["a", "b"]) else { return };
     let db = site.guest(0, "db", &[]);
     serve(&db, 80);
+    let time_server = db.within(|| UdpSocket::bind("0.0.0.0:123").expect("the port is free"));
+    let patience = Some(Duration::from_secs(30));
+    time_server
+        .set_read_timeout(patience)
+        .expect("it is a socket");
     let mut expected = Vec::new();
     for (count, host) in (1..).zip([1, 1, 0, 0, 1]) {
         let job = site.guest(host, &format!("job{count}"), &["10.40.0.9/12"]);
         connect(&job, (db.addresses[count % 2], 80), count);
+        // Each holder uses the same ports here, so its datagram matches the connection of the last one.
+        let socket = job.within(|| UdpSocket::bind("0.0.0.0:123").expect("the port is free"));
+        socket
+            .send_to(b"x", (db.addresses[0], 123))
+            .expect("it is sent");
+        time_server.recv(&mut [0]).expect("it arrives");
         job.container.detach(&[]);
         expected.push(format!("job{count} db 80/tcp allowed {count}"));
+        expected.push(format!("job{count} db 123/udp allowed 1"));
     }
     for host in &site.hosts {
         assert_eq!(lines(host, &[]), expected);
     }
-    assert_eq!(lines(&site.hosts[0], &["job2"]), expected[1..2]);
+    assert_eq!(lines(&site.hosts[0], &["job2"]), expected[2..4]);
 }
 
 #[test]
