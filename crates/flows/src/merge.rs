@@ -1,6 +1,6 @@
 //! Joins the rows of all hosts into flows. Both hosts of a connection count it, and each is sure only of its own end's name.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -13,6 +13,8 @@ const HOLDERS_MAX: usize = 256;
 const ADDRESSES_MAX: usize = 256;
 const NAMES_MAX: usize = 64;
 const TEXT_BYTES_MAX: usize = 320;
+
+type Mac = [u8; 6];
 
 #[derive(Clone)]
 struct Row {
@@ -34,6 +36,17 @@ impl Row {
     fn has_arrived(&self) -> bool {
         self.ends[1].is_local && !self.ends[0].is_local
     }
+
+    /// Takes the bytes and the time of the last packet from the client's host. It reads its counters when a container ends,
+    /// so it tells the holders of an address apart better than the server's host.
+    fn take_traffic_from_sender(&mut self, rows: &[&Self]) {
+        let mut sent = rows.iter().filter(|it| it.was_sent());
+        if let (Some(sent), None) = (sent.next(), sent.next())
+            && self.verdict != Verdict::Blocked
+        {
+            (self.counts[1], self.ages_secs[1]) = (sent.counts[1], sent.ages_secs[1]);
+        }
+    }
 }
 
 fn connections<'a>(rows: impl Iterator<Item = &'a Row>) -> u64 {
@@ -53,7 +66,7 @@ struct Overlap {
 pub struct Merger {
     rows: BTreeMap<Tuple, Vec<Row>>,
     /// The ends that their own hosts have named, by address and MAC address.
-    owners: BTreeMap<(IpAddr, [u8; 6]), Arc<Party>>,
+    owners: BTreeMap<(IpAddr, Mac), Arc<Party>>,
     holders: BTreeMap<IpAddr, (Arc<Party>, u64)>,
     items: usize,
 }
@@ -145,42 +158,60 @@ impl Merger {
                     .filter(|it| it.ends[side].is_local && !it.ends[1 - side].is_local);
                 BTreeMap::from_iter(local.map(|it| (it.ages_secs[1], &it.ends[side])))
             });
-            let named = rows.iter().map(|row| {
-                let ends = [0, 1].map(|side| self.name(tuple, row, side, &witnesses[side]));
-                (ends, row.clone())
-            });
-            let kept = if tuple.1.is_unspecified() {
-                merged_once_each(named.collect(), self.overlap(tuple))
-            } else {
-                let senders = self.senders(tuple, rows);
-                let (unseen, seen): (Vec<_>, Vec<_>) = named.partition(|(_, row)| {
-                    let macs = senders.as_ref().zip(row.ends[0].mac);
-                    row.was_sent() && macs.is_some_and(|(all, mac)| !all.contains(&mac))
+            let clients = self.by_client(tuple, rows);
+            for (&mac, rows) in &clients {
+                let named = rows.iter().map(|&row| {
+                    let ends = [0, 1].map(|side| self.name(tuple, row, side, &witnesses[side]));
+                    (ends, row.clone())
                 });
-                [once_each(seen), unseen].concat()
-            };
-            for (ends, row) in kept {
-                add_to(&mut flows, tuple, ends, &row);
+                let mut kept = if tuple.1.is_unspecified() {
+                    merged_once_each(named.collect(), self.overlap(tuple, mac))
+                } else {
+                    once_each(named.collect())
+                };
+                if let [(_, only)] = &mut kept[..]
+                    && clients.len() > 1
+                {
+                    only.take_traffic_from_sender(rows);
+                }
+                for (ends, row) in kept {
+                    add_to(&mut flows, tuple, ends, &row);
+                }
             }
         }
         flows.into_values().collect()
     }
 
-    /// Returns the MAC addresses of the clients that the server's host has counted, or `None` if a packet may have been routed.
-    /// That host misses a client which repeats the ports or the ICMP id of its address's last holder.
-    fn senders(&self, tuple: Tuple, rows: &[Row]) -> Option<BTreeSet<[u8; 6]>> {
-        let is_client = |mac: &[u8; 6]| self.owners.contains_key(&(tuple.0, *mac));
-        let arrived = rows.iter().filter(|it| it.has_arrived());
-        arrived.map(|it| it.ends[0].mac.filter(is_client)).collect()
+    /// Divides the rows of a tuple among the holders of the client's address, by their MAC addresses. They stay together if
+    /// a packet was routed, and so has lost its MAC address.
+    fn by_client<'a>(&self, tuple: Tuple, rows: &'a [Row]) -> BTreeMap<Option<Mac>, Vec<&'a Row>> {
+        let is_client = |mac| self.owners.contains_key(&(tuple.0, mac));
+        let mut counted = rows
+            .iter()
+            .filter(|it| it.has_arrived() && it.counts[0] > 0);
+        let is_bridged = counted.all(|it| it.ends[0].mac.is_some_and(is_client));
+        // A row with only bytes has no MAC address.
+        let known = rows.iter().filter(|it| it.ends[0].mac.is_some());
+        let latest = known.min_by_key(|it| it.ages_secs[1]);
+        let mut clients = BTreeMap::<_, Vec<_>>::new();
+        for row in rows {
+            let mac = row.ends[0].mac.or_else(|| latest?.ends[0].mac);
+            let client = clients.entry(mac.filter(|_| is_bridged));
+            client.or_default().push(row);
+        }
+        clients
     }
 
     /// Compares the separate rows of a client on its own host and on those of its servers. They follow its `merged` tuple.
-    fn overlap(&self, merged: Tuple) -> Overlap {
+    fn overlap(&self, merged: Tuple, mac: Option<Mac>) -> Overlap {
         let mut overlap = Overlap::default();
         let all = self.rows.range(merged..).skip(1);
         for (tuple, rows) in all.take_while(|it| it.0.0 == merged.0) {
-            let sent = connections(rows.iter().filter(|it| it.was_sent()));
-            let arrived = connections(rows.iter().filter(|it| it.has_arrived()));
+            let own = rows
+                .iter()
+                .filter(|it| mac.is_none() || it.ends[0].mac == mac);
+            let sent = connections(own.clone().filter(|it| it.was_sent()));
+            let arrived = connections(own.filter(|it| it.has_arrived()));
             if sent == 0 {
                 overlap.only_arrived = overlap.only_arrived.saturating_add(arrived);
             } else if arrived == 0 && self.holders.contains_key(&tuple.1) {
@@ -234,9 +265,11 @@ fn once_each(rows: Vec<Named<'_>>) -> Vec<Named<'_>> {
     let reported = connections(arrived.clone());
     if arrived.clone().next().is_none() {
         [kept, sent].concat()
-    } else if arrived.all(|row| {
-        row.verdict != Verdict::Blocked && Some(row.observed_secs.saturating_add(1)) < oldest
-    }) {
+    } else if reported == 0
+        || arrived.all(|row| {
+            row.verdict != Verdict::Blocked && Some(row.observed_secs.saturating_add(1)) < oldest
+        })
+    {
         add_unreported(kept, sent, reported)
     } else {
         apply_audits(kept, &sent)

@@ -35,6 +35,20 @@ fn connections(from: u32, to: u32, port: u16, count: u64) -> Increment {
     }
 }
 
+fn holder(number: u32) -> Holder {
+    Holder {
+        id: number.to_string(),
+        address: address(number),
+        mac: mac(number),
+        end: End {
+            kind: Kind::Container,
+            name: format!("c{number}"),
+            ..End::default()
+        },
+        is_bare: false,
+    }
+}
+
 struct Station {
     directory: Directory,
     ledger: Ledger,
@@ -45,18 +59,7 @@ impl Station {
     fn new(numbers: &[u32]) -> Self {
         let mut directory = Directory::default();
         directory.configure(wire::IpFamilies::Ipv4, Some(DOMAIN));
-        let holder = |&number: &u32| Holder {
-            id: number.to_string(),
-            address: address(number),
-            mac: mac(number),
-            end: End {
-                kind: Kind::Container,
-                name: format!("c{number}"),
-                ..End::default()
-            },
-            is_bare: false,
-        };
-        directory.set_holders(numbers.iter().map(holder).collect(), NOW);
+        directory.set_holders(numbers.iter().copied().map(holder).collect(), NOW);
         Self {
             directory,
             ledger: Ledger::default(),
@@ -380,16 +383,38 @@ fn a_scan_counts_once_although_its_hosts_begin_to_merge_at_different_ports() {
         tuple: Tuple(address(1).into(), Ipv4Addr::UNSPECIFIED.into(), 0, 0),
         ..connections(1, 2, 0, count)
     };
-    for separate in [[100, 100], [90, 100], [100, 90], [300, 290], [290, 300]] {
-        let mut stations = [Station::new(&[1]), Station::new(&[2])];
-        for (station, ports) in stations.iter_mut().zip(separate) {
-            let rows = (0..ports).map(|port| connections(1, 2, port, 1));
-            station.pass(rows.chain([merged(300 - u64::from(ports))]).collect());
+    let limits = [[100, 100], [90, 100], [100, 90], [300, 290], [290, 300]];
+    for (first, second) in limits.iter().flat_map(|a| limits.map(|b| (*a, b))) {
+        // Two holders of the address scan in turn, the second from the third host.
+        let mut stations = [Station::new(&[1]), Station::new(&[2]), Station::new(&[])];
+        let mut successor = holder(3);
+        successor.address = address(1);
+        stations[2].directory.set_holders(vec![successor], NOW);
+        for (client, mac, separate) in [(0, mac(1), first), (2, mac(3), second)] {
+            let from = |it| Increment { mac, ..it };
+            for (station, ports) in [client, 1].into_iter().zip(separate) {
+                let rows = (0..ports).map(|port| connections(1, 2, port, 1));
+                let rows = rows.chain([merged(300 - u64::from(ports))]);
+                // The kernel can count the bytes of a port separately although it has merged its connection.
+                let bytes = (0..ports + 5).map(|port| Increment {
+                    mac: None,
+                    ..connections(1, 2, port, 60)
+                });
+                let change = Change {
+                    passed: rows.map(from).collect(),
+                    bytes: bytes.collect(),
+                    ..Change::default()
+                };
+                stations[station].record(&change, NOW);
+            }
+            // These leave the network, so only the client's host counts them.
+            stations[client].pass([merged(20), connections(1, 9, 443, 7)].map(from).into());
         }
-        // These leave the network, so only the client's host counts them.
-        stations[0].pass(vec![merged(20), connections(1, 9, 443, 7)]);
         let flows = merge(&stations.each_ref(), None, NOW);
-        let total: u64 = flows.iter().map(|it| it.connections).sum();
-        assert_eq!(total, 327, "{separate:?}");
+        let totals = ["c1", "c3"].map(|name| {
+            let own = flows.iter().filter(|it| it.from.name == name);
+            own.map(|it| it.connections).sum::<u64>()
+        });
+        assert_eq!(totals, [327; 2], "{first:?} {second:?}");
     }
 }

@@ -196,6 +196,9 @@ fn a_connection_stays_with_its_container_when_the_address_passes_on() {
         assert_eq!(lines(host, &[]), expected);
     }
     assert_eq!(lines(&site.hosts[0], &["job2"]), expected[2..4]);
+    let first = flows(&site.hosts[0], &["job1"]).flows;
+    let datagrams = first.iter().filter(|it| it.protocol == "udp");
+    assert_eq!(Vec::from_iter(datagrams.map(|it| it.bytes)), [29]);
 }
 
 #[test]
