@@ -18,13 +18,12 @@ use linux::netlink::Netlink;
 use report::health::{Condition, Kind};
 use tokio::sync::Notify;
 use tokio::time::sleep;
-use wire::{Cidr, Ipv6Prefix};
+use wire::Ipv6Prefix;
 
 use crate::base::clock;
 use crate::base::config::Config;
 use crate::base::sync::locked;
 use crate::base::task::{self, Task, Tasks};
-use crate::endpoint::{Admission, Admitted, Candidate, forget_connections};
 use crate::status::model::{RuntimeSource, RuntimeStatus};
 use reader::Reader;
 pub(crate) use sources::Sources;
@@ -49,6 +48,8 @@ pub(crate) struct Flows {
     failure: Mutex<Option<String>>,
     handover_file: PathBuf,
     prefix: Option<Ipv6Prefix>,
+    /// Container policy deletes the old connections of a new container's address itself.
+    has_container_policy: bool,
 }
 
 impl Flows {
@@ -79,6 +80,7 @@ impl Flows {
             failure: Mutex::default(),
             handover_file,
             prefix: host.families.prefix(),
+            has_container_policy: host.enforces_policy,
         }))
     }
 
@@ -159,20 +161,6 @@ fn turn_off(config: &Config) -> anyhow::Result<()> {
         netlink.clear_netfilter_calls(&bridge)?;
     }
     Ok(())
-}
-
-impl Admission for Flows {
-    /// Deletes the connections of the addresses' last holder. A ping with the same id, or UDP between the same ports, would
-    /// continue one of them and not be counted.
-    fn admit(&self, candidate: Candidate) -> Admitted<'_> {
-        let cidrs = candidate.addresses.into_iter().filter_map(Cidr::ipv4);
-        let addresses = Vec::from_iter(cidrs.filter(|_| candidate.is_new).map(|it| it.address()));
-        let prefix = self.prefix;
-        Box::pin(async move {
-            task::run_blocking(move || forget_connections(&addresses, prefix)).await;
-            Ok(())
-        })
-    }
 }
 
 impl RuntimeSource for Flows {

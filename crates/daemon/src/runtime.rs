@@ -58,8 +58,8 @@ impl Runtimes {
             .collect()
     }
 
-    /// Returns who prepares the host for new containers and pods: network policy if it is enforced, or else the flows.
-    pub(crate) fn for_admission(&self) -> Option<Arc<dyn Admission>> {
+    /// Returns who prepares the host for new containers and pods: network policy, and then the flows.
+    pub(crate) fn for_admission(&self) -> Vec<Arc<dyn Admission>> {
         let policy = match &self.policy {
             Some(policy) => policy.for_admission(),
             None => self
@@ -67,7 +67,8 @@ impl Runtimes {
                 .as_ref()
                 .and_then(|it| Some(it.policies()?.clone() as _)),
         };
-        policy.or_else(|| Some(self.flows.clone()? as _))
+        let flows = self.flows.clone().map(|it| Arc::new(it) as _);
+        policy.into_iter().chain(flows).collect()
     }
 
     /// Returns the runtimes that have bridges of their own.

@@ -13,6 +13,8 @@ use wire::IpFamilies;
 const AFTERLIFE: Duration = Duration::from_secs(30);
 /// How late a new holder may be noticed.
 const LAG: Duration = Duration::from_millis(50);
+/// How long an expected holder may be missing from the listings.
+const SETUP_TIME: Duration = Duration::from_secs(2);
 /// The most looked-up addresses in each of two generations, and the most names for one of them.
 const LOOKUPS_MAX: usize = 16_384;
 const DOMAINS_MAX: usize = 8;
@@ -41,6 +43,9 @@ struct Tenure {
     names: Vec<String>,
     since: Duration,
     until: Option<Duration>,
+    /// Whether it is about to get its address, and no listing has had it yet.
+    #[serde(default)]
+    is_expected: bool,
 }
 
 #[derive(Debug, Default)]
@@ -80,45 +85,14 @@ impl Directory {
     /// Sets all current holders. The others have ended. Returns whether any has just done so.
     pub fn set_holders(&mut self, holders: Vec<Holder>, now: Duration) -> bool {
         let mut current = BTreeSet::new();
-        for mut holder in holders {
+        for holder in holders {
             current.insert((holder.address, holder.id.clone()));
-            let names = self.names.get(&holder.address).map(|it| it.live.clone());
-            let (names, tenures) = (
-                names.unwrap_or_default(),
-                self.tenures.entry(holder.address).or_default(),
-            );
-            let is_same = |it: &&mut Tenure| {
-                let macs = it.holder.mac.zip(holder.mac);
-                it.until.is_none()
-                    && it.holder.id == holder.id
-                    && macs.is_none_or(|it| it.0 == it.1)
-            };
-            let Some(known) = tenures.iter_mut().find(is_same) else {
-                tenures
-                    .iter_mut()
-                    .for_each(|it| it.until = it.until.or(Some(now)));
-                tenures.push(Tenure {
-                    holder,
-                    names,
-                    since: now,
-                    until: None,
-                });
-                continue;
-            };
-            // A container that ends loses its interface and its runtime's report before its address.
-            holder.mac = holder.mac.or(known.holder.mac);
-            if holder.end.name.is_empty() {
-                holder.end = known.holder.end.clone();
-                holder.is_bare = known.holder.is_bare;
-            }
-            known.holder = holder;
-            if !names.is_empty() {
-                known.names = names;
-            }
+            self.update_holder(holder, false, now);
         }
         self.tenures.retain(|address, tenures| {
             tenures.retain_mut(|it| {
-                let is_current = current.contains(&(*address, it.holder.id.clone()));
+                let is_current = current.contains(&(*address, it.holder.id.clone()))
+                    || it.is_expected && now < it.since + SETUP_TIME;
                 it.until = it.until.or_else(|| (!is_current).then_some(now));
                 it.until.is_none_or(|until| now < until + AFTERLIFE)
             });
@@ -128,6 +102,46 @@ impl Directory {
             .values()
             .flatten()
             .any(|it| it.until == Some(now))
+    }
+
+    /// Adds a holder that is about to get its address. It may end again before any listing has it.
+    pub fn expect_holder(&mut self, holder: Holder, now: Duration) {
+        self.update_holder(holder, true, now);
+    }
+
+    fn update_holder(&mut self, mut holder: Holder, is_expected: bool, now: Duration) {
+        let names = self.names.get(&holder.address).map(|it| it.live.clone());
+        let (names, tenures) = (
+            names.unwrap_or_default(),
+            self.tenures.entry(holder.address).or_default(),
+        );
+        let is_same = |it: &&mut Tenure| {
+            let macs = it.holder.mac.zip(holder.mac);
+            it.until.is_none() && it.holder.id == holder.id && macs.is_none_or(|it| it.0 == it.1)
+        };
+        let Some(known) = tenures.iter_mut().find(is_same) else {
+            tenures
+                .iter_mut()
+                .for_each(|it| it.until = it.until.or(Some(now)));
+            return tenures.push(Tenure {
+                holder,
+                names,
+                since: now,
+                until: None,
+                is_expected,
+            });
+        };
+        // A container that ends loses its interface and its runtime's report before its address.
+        holder.mac = holder.mac.or(known.holder.mac);
+        if holder.end.name.is_empty() {
+            holder.end = known.holder.end.clone();
+            holder.is_bare = known.holder.is_bare;
+        }
+        known.holder = holder;
+        known.is_expected &= is_expected;
+        if !names.is_empty() {
+            known.names = names;
+        }
     }
 
     /// Names the current holder of an address, unless its endpoint has a name already.

@@ -1,4 +1,4 @@
-//! The hook by which network policy accepts or refuses a new interface, whichever runtime asked for it.
+//! The hook by which network policy accepts or refuses a new interface, and the flows learn of it, whichever runtime asked for it.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -64,19 +64,19 @@ pub(crate) trait Admission: Send + Sync {
     }
 }
 
-/// The [`Admission`] of this daemon, if it has one; cheap to clone.
+/// Each [`Admission`] of this daemon, with that of network policy first.
 #[derive(Clone, Default)]
-pub(super) struct Gate(pub(super) Option<Arc<dyn Admission>>);
+pub(super) struct Gate(pub(super) Vec<Arc<dyn Admission>>);
 
 impl Gate {
     /// Returns whether the options of containers are enforced.
     pub(super) fn is_for_containers(&self) -> bool {
-        self.0.as_ref().is_some_and(|it| it.is_for_containers())
+        self.0.first().is_some_and(|it| it.is_for_containers())
     }
 
     /// Like [`Admission::check`]. No options are always valid.
     pub(super) fn check(&self, keys: &Keys) -> Result<bool, AddressError> {
-        match &self.0 {
+        match self.0.first() {
             _ if keys.is_empty() => Ok(false),
             Some(admission) => admission.check(keys),
             None => Err(POLICY_OFF.to_owned()),
@@ -86,14 +86,14 @@ impl Gate {
 
     /// Like [`Admission::admit`], and logs a refusal.
     pub(super) async fn admit(&self, candidate: Candidate) -> Result<(), AddressError> {
-        let Some(admission) = &self.0 else {
-            return Ok(());
-        };
-        let pod = candidate.pod.clone();
-        admission.admit(candidate).await.map_err(|why| {
-            let (namespace, pod) = pod.map(|pod| (pod.namespace, pod.name)).unzip();
-            tracing::warn!(namespace, pod, "{why}");
-            AddressError::NotAdmitted(why)
-        })
+        for admission in &self.0 {
+            admission.admit(candidate.clone()).await.map_err(|why| {
+                let pod = candidate.pod.clone();
+                let (namespace, pod) = pod.map(|pod| (pod.namespace, pod.name)).unzip();
+                tracing::warn!(namespace, pod, "{why}");
+                AddressError::NotAdmitted(why)
+            })?;
+        }
+        Ok(())
     }
 }

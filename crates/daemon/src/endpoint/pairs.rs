@@ -78,7 +78,7 @@ impl Endpoints {
         &self,
         pair: &LibnetworkVeth,
     ) -> Result<Routing, AddressError> {
-        let admission = self.steps.gate.0.as_ref();
+        let admission = self.steps.gate.0.first();
         match admission.and_then(|it| it.isolated_addresses(pair.port_name())) {
             Some(addresses) => self.route_pair(addresses.first().copied(), false).await,
             None => Ok(Routing::default()),

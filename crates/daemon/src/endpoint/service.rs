@@ -68,7 +68,7 @@ impl Endpoints {
         driver: Handle,
         host: HostHandle,
         runtimes: Vec<Arc<dyn Runtime>>,
-        admission: Option<Arc<dyn Admission>>,
+        admission: Vec<Arc<dyn Admission>>,
         dns: Option<Dns>,
         store: Arc<Store>,
         tasks: &Tasks,

@@ -8,13 +8,16 @@ use api::v1::flows::{End, Kind};
 use host::{EndpointId, Entry, Placement};
 use names::ZoneChange;
 use names::screen::{Resolved, resolved};
+use wire::Cidr;
 
 use super::Flows;
 use crate::base::sync::locked;
 use crate::base::{clock, task};
 use crate::cluster::driver::NamesReader;
 use crate::dns::{Dns, Release, Screen};
-use crate::endpoint::{Changes, Endpoints, display_name};
+use crate::endpoint::{
+    Admission, Admitted, Candidate, Changes, Endpoints, display_name, forget_connections,
+};
 use crate::status::model::RuntimeSource;
 
 /// The parts of a running daemon that know who has an address.
@@ -25,13 +28,17 @@ pub(crate) struct Sources {
 }
 
 impl Sources {
-    fn holders_of(&self, entry: &Entry) -> Vec<Holder> {
+    /// Returns the holders of an endpoint's addresses, or of those that a `candidate` is about to get.
+    fn holders_of(&self, entry: &Entry, candidate: Option<&Candidate>) -> Vec<Holder> {
         let mut end = End {
             kind: Kind::Container,
             ..End::default()
         };
         let is_bare = entry.id.runtime().is_none();
-        if let Some(pod) = &entry.pod {
+        if let Some(pod) = candidate
+            .and_then(|it| it.pod.as_ref())
+            .or(entry.pod.as_ref())
+        {
             (end.kind, end.name) = (Kind::Pod, format!("{}/{}", pod.namespace, pod.name));
         } else if let Some(user) = entry.users.values().next() {
             end.name.clone_from(&user.name);
@@ -45,11 +52,14 @@ impl Sources {
         if let Some((name, labels)) = self.runtimes.iter().find_map(|it| it.pod_of(&entry.id)) {
             (end.kind, end.name, end.labels) = (Kind::Pod, name, labels);
         }
-        let mac = entry.port().and_then(|it| Some(it.peer.as_ref()?.mac.0));
-        let cidrs = entry
-            .placed(Placement::Interface)
-            .filter_map(|it| it.ipv4());
-        let holders = cidrs.map(|cidr| Holder {
+        let (mac, cidrs) = match candidate {
+            Some(candidate) => (Some(candidate.mac.0), candidate.addresses.clone()),
+            None => (
+                entry.port().and_then(|it| Some(it.peer.as_ref()?.mac.0)),
+                entry.placed(Placement::Interface).collect(),
+            ),
+        };
+        let holders = cidrs.into_iter().filter_map(Cidr::ipv4).map(|cidr| Holder {
             id: entry.id.to_string(),
             address: cidr.address(),
             mac,
@@ -70,9 +80,32 @@ impl Flows {
         let _turn = locked(&self.listing);
         if let Some(entries) = sources.endpoints.entries() {
             let containers = entries.values().filter(|it| it.id != EndpointId::Bridge);
-            let holders = containers.flat_map(|it| sources.holders_of(it)).collect();
+            let holders = containers
+                .flat_map(|it| sources.holders_of(it, None))
+                .collect();
             if locked(&self.directory).set_holders(holders, clock::since_boot()) {
                 self.has_ended.notify_one();
+            }
+        }
+    }
+
+    /// Makes sure that the first packet of a new interface is counted, and under its name. Blocks.
+    fn prepare_for(&self, candidate: &Candidate) {
+        if !candidate.is_new {
+            return;
+        }
+        // A ping with the same id, or UDP between the same ports, would continue a connection of the address's last holder.
+        if !self.has_container_policy {
+            let cidrs = candidate.addresses.iter().copied().filter_map(Cidr::ipv4);
+            forget_connections(&Vec::from_iter(cidrs.map(|it| it.address())), self.prefix);
+        }
+        let _turn = locked(&self.listing);
+        if let Some(sources) = self.sources.get()
+            && let Some(entries) = sources.endpoints.entries()
+            && let Some(entry) = entries.get(&candidate.id)
+        {
+            for holder in sources.holders_of(entry, Some(candidate)) {
+                locked(&self.directory).expect_holder(holder, clock::since_boot());
             }
         }
     }
@@ -129,6 +162,16 @@ impl Flows {
         Arc::new(Observer {
             flows: Arc::clone(self),
             policy,
+        })
+    }
+}
+
+impl Admission for Arc<Flows> {
+    fn admit(&self, candidate: Candidate) -> Admitted<'_> {
+        let own = Arc::clone(self);
+        Box::pin(async move {
+            task::run_blocking(move || own.prepare_for(&candidate)).await;
+            Ok(())
         })
     }
 }

@@ -116,7 +116,7 @@ impl Site {
             driver,
             host.clone(),
             Vec::new(),
-            admission,
+            Vec::from_iter(admission),
             None,
             store(),
             &tasks,

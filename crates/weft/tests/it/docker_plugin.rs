@@ -243,16 +243,21 @@ fn a_name_ends_when_its_container_is_disconnected() {
 }
 
 #[test]
-fn a_container_that_ends_at_once_has_its_name_in_the_flows() {
+fn a_job_on_a_network_or_through_the_proxy_has_its_name_in_the_flows() {
     let Some(lab) = Lab::plain() else { return };
     let [host] = lab.hosts(["a"]);
     let place = Place::new(&host, 47, &["--flows"]);
     let server = place.start("server", "weave", &[]);
     let jobs = Vec::from_iter((10..30).map(|it| format!("job{it}")));
-    for job in &jobs {
-        let run = ["run", "--rm", "--net", "weave", "--name", job, IMAGE];
-        let ping = ["ping", "-c", "1", &server];
-        place.engine.docker(&[&run[..], &ping].concat());
+    for (at, job) in jobs.iter().enumerate() {
+        let rest = ["--rm", "--name", job, IMAGE, "ping", "-c", "1", &server];
+        if at < 6 {
+            place
+                .engine
+                .docker(&[&["run", "--net", "weave"], &rest[..]].concat());
+        } else {
+            place.engine.through(&[&["run"], &rest[..]].concat());
+        }
     }
     let expected = jobs.iter().map(|it| format!("{it} server icmp"));
     let found = crate::netns_flows::with_verdict(&host, api::v1::flows::Verdict::Allowed);

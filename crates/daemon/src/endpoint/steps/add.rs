@@ -236,7 +236,7 @@ impl Steps {
         if !request.confinement.ports.is_empty() && !self.gate.is_for_containers() {
             warnings.push(NO_PORTS.to_owned());
         }
-        if self.gate.0.is_some() {
+        if !self.gate.0.is_empty() {
             let Placeholder { port, mac, is_bare } = self.announce(sandbox).await?;
             let candidate = Candidate {
                 id: sandbox.tag.id(),
