@@ -666,3 +666,27 @@ fn suspended_names_return_with_the_changes_made_meanwhile() {
         (4, "-kept.weave.local.")
     );
 }
+
+/// Weave Net's script 215 expects the name to be gone 2 s after its owner has reconnected.
+#[test]
+fn the_old_names_of_a_restarted_neighbour_go_sooner_than_those_of_a_distant_peer() {
+    let mut story = Story::begin();
+    story.hear(vec![
+        entry(2, "near.weave.local.", 0, 0),
+        entry(3, "far.weave.local.", 0, 0),
+    ]);
+    assert_eq!(story.take_told().len(), 2);
+    story.view = MeshView {
+        peers: BTreeMap::from([(peer(1), 1), (peer(2), 2), (peer(3), 2)]),
+        weft_neighbours: 1,
+        incarnation_neighbours: [peer(2)].into(),
+        ..MeshView::default()
+    };
+    story.look_around();
+    let removed = [1000, 900, 1100].map(|millis| {
+        story.pass(Duration::from_millis(millis));
+        let told = story.take_told();
+        String::from_iter(told.iter().filter_map(|it| it.split('.').next()))
+    });
+    assert_eq!(removed, ["", "-near", "-far"]);
+}

@@ -18,6 +18,8 @@ use crate::{AddressRecord, ZoneChange};
 /// How long the old names of a restarted peer are served while those of its new run arrive: longer than all peers take to
 /// learn of the restart and compare their tables.
 const LINGER: Duration = Duration::from_secs(3);
+/// The same if that peer is a neighbour, which is compared with at once.
+const LINGER_NEIGHBOUR: Duration = Duration::from_millis(1500);
 /// The same in a large network, where comparisons are delayed.
 const LINGER_SPARSE: Duration = Duration::from_secs(10);
 
@@ -75,11 +77,6 @@ impl Registry {
         let peers = &self.mesh.peers;
         (self.restarts.ignored).retain(|name| before.get(name) == peers.get(name));
         let mut must_compare = self.restarts.ignored.len() < ignored;
-        let linger = if self.mesh.is_sparse {
-            LINGER_SPARSE
-        } else {
-            LINGER
-        };
         for (name, held) in &mut self.tables {
             let run = peers.get(name).copied().unwrap_or_default();
             let is_restarted = run != 0 && held.incarnation != 0 && held.incarnation != run;
@@ -89,6 +86,13 @@ impl Registry {
                 self.entries -= table.len();
                 let names: BTreeSet<Registration> =
                     table.live().map(|(key, _)| registration(key)).collect();
+                let linger = if self.mesh.is_sparse {
+                    LINGER_SPARSE
+                } else if self.mesh.incarnation_neighbours.contains(name) {
+                    LINGER_NEIGHBOUR
+                } else {
+                    LINGER
+                };
                 if !names.is_empty() {
                     self.restarts.lingering.insert(*name, (now + linger, names));
                     must_compare = true;
