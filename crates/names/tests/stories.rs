@@ -667,7 +667,7 @@ fn suspended_names_return_with_the_changes_made_meanwhile() {
     );
 }
 
-/// Weave Net's script 215 expects the name to be gone 2 s after its owner has reconnected.
+/// Weave Net's script 215 expects the name to be gone 2 s after its owner has started, and the connection takes 1 s.
 #[test]
 fn the_old_names_of_a_restarted_neighbour_go_sooner_than_those_of_a_distant_peer() {
     let mut story = Story::begin();
@@ -683,7 +683,7 @@ fn the_old_names_of_a_restarted_neighbour_go_sooner_than_those_of_a_distant_peer
         ..MeshView::default()
     };
     story.look_around();
-    let removed = [1000, 900, 1100].map(|millis| {
+    let removed = [900, 200, 1900].map(|millis| {
         story.pass(Duration::from_millis(millis));
         let told = story.take_told();
         String::from_iter(told.iter().filter_map(|it| it.split('.').next()))

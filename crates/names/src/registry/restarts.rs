@@ -19,7 +19,7 @@ use crate::{AddressRecord, ZoneChange};
 /// learn of the restart and compare their tables.
 const LINGER: Duration = Duration::from_secs(3);
 /// The same if that peer is a neighbour, which is compared with at once.
-const LINGER_NEIGHBOUR: Duration = Duration::from_millis(1500);
+const LINGER_NEIGHBOUR: Duration = Duration::from_secs(1);
 /// The same in a large network, where comparisons are delayed.
 const LINGER_SPARSE: Duration = Duration::from_secs(10);
 
