@@ -168,7 +168,7 @@ impl Flows {
 
 impl Admission for Arc<Flows> {
     fn admit(&self, candidate: Candidate) -> Admitted<'_> {
-        let own = Arc::clone(self);
+        let own = Self::clone(self);
         Box::pin(async move {
             task::run_blocking(move || own.prepare_for(&candidate)).await;
             Ok(())
