@@ -113,7 +113,7 @@ pub fn delete_entries_where(is_meant: &dyn Fn(Connection) -> bool) -> io::Result
 fn delete_entries(
     addresses: &BTreeSet<Ipv4Addr>,
     prefix: Option<Ipv6Prefix>,
-    is_peer: &(dyn Fn(Option<Ipv4Addr>) -> bool + Sync),
+    is_peer: &dyn Fn(Option<Ipv4Addr>) -> bool,
 ) -> io::Result<()> {
     if addresses.is_empty() || is_table_empty() {
         return Ok(());
@@ -132,25 +132,14 @@ fn delete_entries(
         };
         has(one, other) || has(other, one)
     };
-    let delete_by = |direction| {
-        addresses.iter().try_for_each(|address| {
+    for address in addresses {
+        for direction in [TUPLE_ORIGINAL, TUPLE_REPLY] {
             let source = nest(TUPLE_IP, &[attribute(IP_SOURCE, &address.octets())]);
             // `CTA_FILTER_ORIG_FLAGS` and `CTA_FILTER_REPLY_FLAGS` have the numbers of their tuples.
             let filter = nest(FILTER, &[attribute(direction, &BY_SOURCE.to_ne_bytes())]);
-            delete_listed(HEADER, &[nest(direction, &[source]), filter], &is_meant)
-        })
-    };
-    // Each listing walks the whole hash table, and a container's start waits for it. The thread inherits the namespace.
-    std::thread::scope(|scope| {
-        let replies = std::thread::Builder::new().spawn_scoped(scope, || delete_by(TUPLE_REPLY));
-        delete_by(TUPLE_ORIGINAL)?;
-        match replies {
-            Ok(thread) => thread
-                .join()
-                .unwrap_or_else(|it| std::panic::resume_unwind(it)),
-            Err(_) => delete_by(TUPLE_REPLY),
+            delete_listed(HEADER, &[nest(direction, &[source]), filter], &is_meant)?;
         }
-    })?;
+    }
     if prefix.is_some() {
         // The kernel's filter is inverted for IPv6 addresses.
         delete_listed(HEADER_IPV6, &[], &is_meant)?;
