@@ -261,6 +261,7 @@ fn once_each(rows: Vec<Named<'_>>) -> Vec<Named<'_>> {
     let (sent, kept): (Vec<_>, Vec<_>) = rows.into_iter().partition(|it| it.1.was_sent());
     let mut arrived = kept.iter().map(|it| &it.1).filter(|it| it.has_arrived());
     // A restarted server's host has forgotten the earlier ones. If it blocks now, it may have blocked those too.
+    // If it has counted only bytes, the client's host supplies the connections too.
     let oldest = sent.iter().map(|it| it.1.ages_secs[0]).max();
     let reported = connections(arrived.clone());
     if arrived.clone().next().is_none() {

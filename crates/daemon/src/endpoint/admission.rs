@@ -1,4 +1,4 @@
-//! The hook by which network policy accepts or refuses a new interface, and the flows learn of it, whichever runtime asked for it.
+//! The hook for a new interface, whichever runtime asked for it. Network policy accepts or refuses it, and `--flows` records it.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -43,7 +43,7 @@ pub(crate) struct Candidate {
     pub(crate) has_default_route: bool,
 }
 
-/// Loads the rules of a new interface. The interface stays down until then, and is removed after a refusal.
+/// Prepares the host for a new interface, for example by loading its rules. The interface stays down until then, and is removed after a refusal.
 pub(crate) trait Admission: Send + Sync {
     /// Returns once the rules for this interface, if it needs any, are in the kernel.
     fn admit(&self, candidate: Candidate) -> Admitted<'_>;
@@ -64,7 +64,7 @@ pub(crate) trait Admission: Send + Sync {
     }
 }
 
-/// Each [`Admission`] of this daemon, with that of network policy first.
+/// The [`Admission`]s of this daemon. That of network policy is first, because only the first is asked about options.
 #[derive(Clone, Default)]
 pub(super) struct Gate(pub(super) Vec<Arc<dyn Admission>>);
 
