@@ -1,4 +1,4 @@
-//! Tests of the path from counters to texts. `netns_flows.rs` tests it with a kernel.
+//! Tests of the path from counters to texts. `policy/flows.rs` tests it with a kernel.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};

@@ -357,6 +357,11 @@ pub fn built_weft() -> PathBuf {
     profile.join("weft")
 }
 
+/// The path of [`built_weft`] as text, for shell lines and lists of arguments.
+pub fn built_weft_path() -> String {
+    built_weft().display().to_string()
+}
+
 /// How many lines of `status connections` are established connections.
 pub fn count_established(connections: &str) -> usize {
     let is_established = |line: &&str| line.split_whitespace().nth(2) == Some("established");

@@ -1,4 +1,4 @@
-//! Tests of the compiler through the commands that it renders. `netns_policy.rs` of `weft` gives those to a real kernel.
+//! Tests of the compiler through the commands that it renders. `policy/network_policy.rs` of `weft` gives those to a real kernel.
 
 mod edges;
 mod kernel;

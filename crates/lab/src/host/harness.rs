@@ -1,5 +1,9 @@
 //! The part of a host that only tests use.
 
+use std::io::{Read as _, Write as _};
+use std::os::unix::net::UnixStream;
+use std::path::Path;
+
 use rustix::process::Signal;
 
 use super::Host;
@@ -16,6 +20,24 @@ impl Host {
         self.set_password(password);
         self.has_userspace_wireguard = true;
         self
+    }
+
+    /// Asks the daemon to hand over to a program, without the checks of `weft upgrade`. The error is the daemon's reason
+    /// for refusing.
+    pub fn hand_over_to(&self, program: &Path) -> Result<(), String> {
+        let socket = self.path("run").join("weft.handover.sock");
+        let mut daemon = UnixStream::connect(socket).expect("a daemon runs");
+        let request = format!("{}\n", program.display());
+        daemon.write_all(request.as_bytes()).expect("it reads");
+
+        let mut answer = String::new();
+        daemon.read_to_string(&mut answer).expect("it answers");
+        assert!(!answer.is_empty(), "the daemon ended without an answer");
+        if answer == "done" {
+            Ok(())
+        } else {
+            Err(answer)
+        }
     }
 
     /// Ends the daemon the hard way, and only it.

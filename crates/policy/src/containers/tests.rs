@@ -1,4 +1,4 @@
-//! Tests of the options, names and compiler for containers. `netns_container_policy.rs` tests them with packets.
+//! Tests of the options, names and compiler for containers. `policy/containers.rs` tests them with packets.
 
 use std::net::Ipv4Addr;
 use std::sync::Arc;

@@ -6,6 +6,7 @@ mod clocks;
 mod histories;
 mod names;
 mod reach;
+mod real_daemons;
 mod scale;
 mod second_kind;
 mod seeds;

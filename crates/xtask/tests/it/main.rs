@@ -1,4 +1,4 @@
 //! The demo and the packages, as their users run them.
 
-mod docker_machine;
-mod netns_demo;
+mod booted_machine;
+mod demo;

@@ -1,0 +1,252 @@
+//! Kernel tests of what a daemon says is wrong, and of the guide that leads a person there (docs/troubleshooting.md).
+//!
+//! Troubles that take more of a stage are brought about where that stage is; the first test sees that none is left out.
+
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+use std::process::Command;
+use std::rc::Rc;
+
+use lab::Lab;
+use lab::host::{Answer, Host};
+use lab::namespace::{run, signal};
+use lab::polling::wait_for;
+use lab::traffic::wait_ping;
+use lab::troubles::{wait_over, wait_trouble};
+use report::health::Kind;
+use rustix::process::Signal;
+
+const TESTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests");
+
+fn sources(directory: &Path) -> String {
+    let read = |entry: std::fs::DirEntry| match entry.path() {
+        path if path.is_dir() => sources(&path),
+        path => std::fs::read_to_string(path).unwrap_or_default(),
+    };
+    let entries = std::fs::read_dir(directory).expect("a directory");
+    entries.flatten().map(read).collect()
+}
+
+#[test]
+fn every_trouble_of_the_catalogue_is_brought_about_by_a_kernel_test() {
+    let sources = sources(Path::new(TESTS));
+    for id in Kind::monitored().map(Kind::id) {
+        let waits =
+            |line: &str| line.contains("wait_trouble(") && line.contains(&format!("\"{id}\""));
+        assert!(sources.lines().any(waits), "{id}");
+    }
+}
+
+/// Two hosts that are connected.
+fn pair(lab: &Lab) -> [Rc<Host>; 2] {
+    let hosts = lab.hosts(["a", "b"]);
+    hosts[0].launch(&[]);
+    hosts[1].join(&[&hosts[0]]);
+    hosts.iter().for_each(|host| host.wait_established(1));
+    hosts
+}
+
+#[test]
+fn with_nothing_wrong_the_status_begins_as_the_originals_and_ends_with_more() {
+    let Some(lab) = Lab::plain() else { return };
+    let host = lab.host("a");
+    host.launch(&["--port=7000", "--mtu=1300"]);
+    let _container = lab.attached(&host, "c", &[]);
+    let status = wait_for("the attachment to be counted", || {
+        let status = host.weft(&["status"]).ok();
+        status
+            .contains("Attachments: 1\n")
+            .then(|| status.clone())
+            .ok_or(status)
+    });
+    assert!(status.starts_with("\n        Version: "), "{status}");
+    let log = format!(
+        "            Log: {}\n\n",
+        host.path("run/weft.log").display()
+    );
+    assert!(status.ends_with(&log), "{status}");
+    for line in [
+        "Status: ready\n",
+        "MTU: 1300\n",
+        "Ports: tcp=7000 udp=7000,7001\n",
+        "Uptime: ",
+    ] {
+        assert!(status.contains(line), "{line}: {status}");
+    }
+}
+
+#[test]
+fn a_host_with_a_namesake_says_so_and_is_not_ready() {
+    let Some(lab) = Lab::plain() else { return };
+    let [a, b] = lab.hosts(["a", "b"]);
+    a.launch(&[]);
+    b.launch(&["--name", &a.peer_name()]);
+    let _container = lab.attached(&b, "c", &[]);
+    b.weft(&["connect", &a.address(0)]).ok();
+    let status = wait_trouble(&b, "name-clash");
+    assert!(
+        status.contains("Status: refusing - see [name-clash]\n"),
+        "{status}"
+    );
+    let json = b.weft(&["status", "--json"]).ok();
+    let json: serde_json::Value = serde_json::from_str(&json).expect("JSON");
+    assert_eq!(json["ready"], false);
+    assert_eq!(json["troubles"][0]["id"], "name-clash");
+    assert_eq!(json["troubles"][0]["remedy"], Kind::NameClash.remedy());
+}
+
+#[test]
+fn a_host_that_was_removed_and_returns_names_the_address_that_is_used_twice() {
+    let Some(lab) = Lab::plain() else { return };
+    let [a, b] = pair(&lab);
+    let (_first, old) = (lab.attached(&a, "c", &[]), lab.container(&b, "c"));
+    let address = format!("{}/12", old.attach(&[]).trim());
+    b.weft(&["stop"]).ok();
+    a.wait_peers(1);
+    a.weft(&["rmpeer", "b"]).ok();
+    let _new = lab.attached(&a, "d", &[&address]);
+    b.join(&[&a]);
+    let status = wait_trouble(&b, "addresses-contested");
+    assert!(status.contains(&address), "{status}");
+    assert!(!status.contains("Status: ready"), "{status}");
+    old.detach(&[&address]);
+    wait_over(&b, "addresses-contested");
+}
+
+#[test]
+fn a_peer_whose_name_has_no_address_is_named_until_it_is_forgotten() {
+    let Some(lab) = Lab::plain() else { return };
+    let host = lab.host("a");
+    host.launch(&["nobody.invalid", "192.168.77.9"]);
+    let status = wait_trouble(&host, "peers-unresolved");
+    assert!(
+        status.contains("cannot resolve peer nobody.invalid"),
+        "{status}"
+    );
+    host.weft(&["forget", "nobody.invalid"]).ok();
+    wait_over(&host, "peers-unresolved");
+}
+
+#[test]
+fn a_stranger_that_has_the_name_of_the_bridge_is_named_until_it_is_gone() {
+    let Some(lab) = Lab::plain() else { return };
+    let host = lab.host("a");
+    host.launch(&[]);
+    let daemon = host.daemon_pid().expect("it runs");
+    signal(daemon, Signal::STOP);
+    host.namespace.ip(&["link", "del", "weave"]);
+    host.namespace.ip(&["link", "add", "weave", "type", "veth"]);
+    signal(daemon, Signal::CONT);
+    wait_trouble(&host, "bridge-not-ours");
+    let json = host.weft(&["status", "--json"]).ok();
+    assert!(json.contains(r#""ready": false"#), "{json}");
+    host.namespace.ip(&["link", "del", "weave"]);
+    wait_over(&host, "bridge-not-ours");
+}
+
+#[test]
+fn a_firewall_that_cannot_be_put_right_is_named_until_it_can() {
+    let Some(lab) = Lab::plain() else {
+        return;
+    };
+    let host = lab.host("a");
+    let (path, nft) = (
+        std::env::var("PATH").expect("a path"),
+        lab.directory().join("nft"),
+    );
+    let broken = lab.directory().join("broken");
+    let script = format!(
+        "#!/bin/sh\n[ -e {} ] && [ \"$1\" = -f ] && exit 1\nPATH={path}:/usr/sbin exec nft \"$@\"\n",
+        broken.display()
+    );
+    std::fs::write(&nft, script).expect("written");
+    std::fs::set_permissions(&nft, PermissionsExt::from_mode(0o755)).expect("ours");
+    host.set_environment("PATH", &format!("{}:{path}", lab.directory().display()));
+    host.launch(&[]);
+    std::fs::write(&broken, "").expect("written");
+    host.namespace.run("nft", &["flush", "ruleset"]);
+    wait_trouble(&host, "firewall-not-ours");
+    std::fs::remove_file(&broken).expect("ours");
+    wait_over(&host, "firewall-not-ours");
+}
+
+#[test]
+fn clocks_that_are_a_day_apart_are_named_at_both_ends() {
+    let Some(lab) = Lab::plain() else {
+        return;
+    };
+    let library = lab.directory().join("tomorrow.so");
+    let source = Path::new(TESTS).join("diagnostics/troubles/tomorrow.c");
+    let mut compiler = Command::new("gcc");
+    Answer::new(&run(compiler
+        .args(["-shared", "-fPIC", "-o"])
+        .arg(&library)
+        .arg(source)))
+    .ok();
+    let [a, b] = lab.hosts(["a", "b"]);
+    a.launch(&[]);
+    b.set_environment("LD_PRELOAD", &library.display().to_string());
+    b.join(&[&a]);
+    for (host, other) in [(&a, &b), (&b, &a)] {
+        let status = wait_trouble(host, "clock-skew");
+        assert!(
+            status.contains(&format!("the clock of {}", other.peer_name())),
+            "{status}"
+        );
+    }
+}
+
+/// A command of the guide: its host, its line, and what has to be in the answer, in pieces and in order.
+struct Step<'a> {
+    host: usize,
+    line: &'a str,
+    pieces: Vec<&'a str>,
+}
+
+fn steps(guide: &str) -> Vec<Step<'_>> {
+    let mut steps: Vec<Step<'_>> = Vec::new();
+    for line in guide.lines().filter_map(|line| line.strip_prefix("    ")) {
+        match (line.split_at_checked(3), steps.last_mut()) {
+            (Some((prompt @ ("a# " | "b# "), line)), _) => {
+                let (host, pieces) = (usize::from(prompt == "b# "), Vec::new());
+                steps.push(Step { host, line, pieces });
+            }
+            (_, Some(step)) => step.pieces.extend(line.split('…').map(str::trim)),
+            (_, None) => panic!("no command has said {line}"),
+        }
+    }
+    steps
+}
+
+/// The hosts of the guide begin with its trouble: a firewall on the second drops UDP.
+#[test]
+fn every_command_of_the_guide_says_what_the_guide_says_and_the_last_finds_all_well() {
+    let Some(lab) = Lab::encrypted() else {
+        return;
+    };
+    let hosts = lab.hosts(["a", "b"]);
+    let rules = "table inet filter { chain input { type filter hook input priority 0; udp dport 1024-65535 drop; }; }";
+    hosts[1].namespace.run("nft", &[rules]);
+    hosts[0].launch(&["--no-tcp-fallback"]);
+    hosts[1].join(&[&hosts[0]]);
+    let web = lab.attached(&hosts[0], "web", &["10.32.0.1/12"]);
+    let db = lab.attached(&hosts[1], "db", &["10.40.0.1/12"]);
+    lab::names::name(&db, "db.weave.local");
+    wait_trouble(&hosts[0], "udp-blocked");
+    let steps = steps(include_str!("../../../../docs/troubleshooting.md"));
+    assert!(steps.len() >= 10);
+    for Step { host, line, pieces } in steps {
+        wait_for(line, || {
+            let said = hosts[host].shell(&format!("script -qec '{line}' /dev/null"));
+            let rest = pieces.iter().try_fold(said.out.as_str(), |rest, piece| {
+                Some(rest.split_once(piece)?.1)
+            });
+            let is_right = rest.is_some() && (said.code == 0 || !pieces.is_empty());
+            is_right
+                .then_some(())
+                .ok_or_else(|| format!("{pieces:?}\n{said:?}"))
+        });
+    }
+    wait_over(&hosts[0], "udp-blocked");
+    wait_ping(&web.namespace, "10.40.0.1");
+}

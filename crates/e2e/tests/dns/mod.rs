@@ -1,0 +1,4 @@
+//! Names of containers, and the forwarding of other queries.
+
+pub(crate) mod faults;
+pub(crate) mod names;

@@ -1,0 +1,240 @@
+//! Runs the commands of the README and the guides as they are written, on two hosts with a Docker Engine each.
+
+use std::rc::Rc;
+
+use lab::docker::{Engine, IMAGE};
+use lab::guide::{Step, blocks, check, on_terminal, steps};
+use lab::host::Host;
+use lab::namespace::next_id;
+use lab::polling::wait_for;
+use lab::{Lab, PASSWORD};
+
+use crate::policy::containers::site::{Outside, PUBLIC};
+
+/// Commands that change nothing, and may be repeated until gossip has arrived.
+const QUERIES: [&str; 5] = [
+    "weft flows",
+    "weft status",
+    "weft policy explain",
+    "weft dns-lookup",
+    "ping -c",
+];
+
+/// Two hosts, and the shell that a reader has open on each.
+struct Site {
+    /// The `eval` commands so far, whose effect the next command must see.
+    shells: [String; 2],
+    /// The name of each host's Docker driver. All engines of a machine look for plugins in one directory.
+    drivers: [String; 2],
+    /// Stands for the namespace `blue`.
+    namespace: String,
+    _engines: [Engine; 2],
+    hosts: [Rc<Host>; 2],
+    outside: Option<Outside>,
+    _lab: Lab,
+}
+
+impl Site {
+    fn new(number: u8) -> Option<Self> {
+        Self::with_outside(number, false)
+    }
+
+    /// With `has_outside`, the hosts get a default gateway that serves the names under `example.com`.
+    fn with_outside(number: u8, has_outside: bool) -> Option<Self> {
+        let lab = Lab::plain()?;
+        lab::require::program("script");
+        let hosts = ["host1", "host2"].map(|name| lab.host(name));
+        let both = hosts.each_ref().map(AsRef::as_ref);
+        let outside = has_outside.then(|| Outside::new(&lab, &both));
+        if !has_outside {
+            lab.network("192.168.77", &both);
+        }
+        let engines = [0, 1].map(|n| Engine::start(&hosts[usize::from(n)], number + n));
+        for engine in &engines {
+            engine.docker(&["tag", IMAGE, "busybox"]);
+        }
+        Some(Self {
+            shells: Default::default(),
+            drivers: [0, 1].map(|_| format!("weft{}", next_id())),
+            namespace: format!("{}-blue", hosts[1].namespace.name()),
+            _engines: engines,
+            hosts,
+            outside,
+            _lab: lab,
+        })
+    }
+
+    fn launched(number: u8) -> Option<Self> {
+        Self::new(number).map(Self::launch)
+    }
+
+    fn launch(self) -> Self {
+        let site = self;
+        let resolver = site.outside.as_ref().map(|it| it.resolv_conf.as_str());
+        for (host, driver) in site.hosts.iter().zip(&site.drivers) {
+            let socket = format!("/run/docker/plugins/{driver}.sock");
+            host.set_password(Some(PASSWORD));
+            let first = site.hosts[0].address(0);
+            host.launch(
+                &[
+                    &["--plugin-mesh-socket", &socket, &first],
+                    resolver.as_slice(),
+                ]
+                .concat(),
+            );
+        }
+        site.hosts[1].wait_established(1);
+        site.hosts.iter().for_each(|host| {
+            lab::polling::wait_until("the network weave", || {
+                host.shell("docker network inspect weave").code == 0
+            });
+        });
+        site
+    }
+
+    /// Writes the first YAML block of a page as `shop/compose.yaml` on both hosts, and enters that directory.
+    fn write_project(&mut self, page: &str) {
+        lab::require::programs(&["docker-compose"]);
+        for (host, shell) in self.hosts.iter().zip(&mut self.shells) {
+            let project = host.path("shop");
+            std::fs::create_dir(&project).expect("the directory is writable");
+            let server = host.weft(&["docker-bridge-ip"]).ok();
+            let file = blocks(page, "yaml")[0].replace("172.17.0.1", &server);
+            std::fs::write(project.join("compose.yaml"), file).expect("the directory is writable");
+            *shell = format!("cd {}\n", project.display());
+        }
+    }
+
+    /// Replaces the addresses, paths and names of the guides with those of this site.
+    fn translate(&self, host: usize, text: &str) -> String {
+        let settings = |host: usize| self.hosts[host].path("state").display().to_string();
+        // The hosts share a file system, and have no systemd.
+        text.replace(
+            "ssh 192.0.2.1 cat /etc/weft",
+            &format!("cat {}", settings(0)),
+        )
+        .replace("/etc/weft", &settings(host))
+        .replace("systemctl ", "true ")
+        .replace("192.0.2.1", &self.hosts[0].address(0))
+        .replace("192.0.2.2", &self.hosts[1].address(0))
+        .replace("weavemesh", &self.drivers[host])
+        .replace("netns blue", &format!("netns {}", self.namespace))
+        .replace("add blue", &format!("add {}", self.namespace))
+        .replace("delete blue", &format!("delete {}", self.namespace))
+    }
+
+    /// The hosts share a machine ID and a host name.
+    fn init(&self, host: usize) -> String {
+        let name = self.hosts[host].peer_name();
+        format!("weft init --name {name} --nickname host{}", host + 1)
+    }
+
+    fn follow(&mut self, page: &str) {
+        for Step {
+            host,
+            command,
+            output,
+        } in steps(page)
+        {
+            let line = self
+                .translate(host, command)
+                .replace("weft init", &self.init(host));
+            let expected = self.translate(host, &output.join("…"));
+            let script = format!("{}{line}", self.shells[host]);
+            let attempt = || {
+                let answer = self.hosts[host].shell(&on_terminal(&script));
+                check(&line, &expected, &answer)
+            };
+            if QUERIES.iter().any(|query| command.contains(query)) {
+                wait_for(command, attempt);
+            } else {
+                attempt().unwrap_or_else(|error| panic!("{error}"));
+            }
+            if command.starts_with("eval ") {
+                self.shells[host] = script + "\n";
+            }
+        }
+    }
+}
+
+#[test]
+fn the_readme_works_on_two_fresh_hosts() {
+    let Some(mut site) = Site::new(200) else {
+        return;
+    };
+    site.follow(include_str!("../../../../README.md"));
+}
+
+#[test]
+fn getting_started_works_on_two_fresh_hosts() {
+    let Some(mut site) = Site::new(202) else {
+        return;
+    };
+    site.follow(include_str!("../../../../docs/getting-started.md"));
+}
+
+/// Compose comes with the newer engine, so `.config/nextest.toml` runs this test only with that.
+#[test]
+fn compose_works_on_two_hosts() {
+    let Some(mut site) = Site::launched(206) else {
+        return;
+    };
+    let page = include_str!("../../../../docs/compose.md");
+    site.write_project(page);
+    site.follow(&page.replace("docker compose", "docker-compose"));
+
+    // On the default bridge, the proxy attaches the service. Compose renames its replacement after creating it.
+    for version in 1..=2 {
+        let service = format!(
+            "image: busybox, command: sleep 1000{version}, network_mode: bridge, container_name: solo, stop_signal: KILL"
+        );
+        site.hosts[0].shell(&format!(
+            r#"eval $(weft env); echo 'services: {{ solo: {{ {service} }} }}' | docker-compose -p solo -f - up -d
+            test "$(docker exec solo hostname) $(docker exec solo hostname -i)" = "solo $(weft dns-lookup solo)""#
+        )).ok();
+    }
+}
+
+#[test]
+fn the_guides_to_docker_dns_addresses_and_security_work() {
+    let Some(mut site) = Site::launched(204) else {
+        return;
+    };
+    site.follow(include_str!("../../../../docs/docker.md"));
+    site.follow(include_str!("../../../../docs/dns.md"));
+    site.follow(include_str!("../../../../docs/addresses.md"));
+    for block in blocks(include_str!("../../../../docs/security.md"), "sh") {
+        site.hosts[0].shell(&site.translate(0, block)).ok();
+    }
+}
+
+/// `kubernetes/ipv6.rs` runs the sections about Kubernetes.
+#[test]
+fn the_guide_to_ipv6_works() {
+    let Some(mut site) = Site::launched(208) else {
+        return;
+    };
+    site.follow(include_str!("../../../../docs/ipv6.md"));
+}
+
+#[test]
+fn compose_and_a_sandbox_follow_the_guide_to_policy() {
+    let Some(mut site) = Site::with_outside(216, true).map(Site::launch) else {
+        return;
+    };
+    let outside = &site.outside.as_ref().expect("it was asked for").host;
+    std::fs::write(outside.directory().join("index.html"), "hello")
+        .expect("the directory is writable");
+    let mut server = outside.namespace.entered("busybox");
+    server
+        .args(["httpd", "-f", "-p", &format!("{PUBLIC}:80"), "-h"])
+        .arg(outside.directory());
+    let _server = lab::program::Running::start(&mut server).expect("it starts");
+    let page = include_str!("../../../../docs/container-policy.md");
+    site.write_project(page);
+    site.follow(
+        &page
+            .replace("docker compose", "docker-compose")
+            .replace("curl ", "curl --noproxy '*' "),
+    );
+}

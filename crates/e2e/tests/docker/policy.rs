@@ -1,0 +1,364 @@
+//! The rules and published ports of Docker's containers, on a Docker network and through the proxy.
+
+use std::net::{TcpListener, TcpStream};
+use std::rc::Rc;
+
+use lab::Lab;
+use lab::docker::{Engine, IMAGE};
+use lab::host::{Answer, Host};
+use lab::namespace::{Namespace, next_id};
+use lab::polling::{wait_for, wait_until};
+use lab::troubles::{wait_over, wait_trouble};
+
+use crate::policy::containers::site::{LAN, Outside, PUBLIC, Server, size};
+
+/// A server that answers HTTP, and logs the addresses of its clients.
+const HTTPD: &str =
+    "sh -c 'mkdir -p /www; echo hello >/www/index.html; exec busybox httpd -f -v -p 80 -h /www'";
+
+struct Place {
+    engine: Engine,
+    outside: Outside,
+    host: Rc<Host>,
+    /// The flag for the socket of the driver. All engines of a machine look for plugins in one directory.
+    socket: String,
+    lab: Lab,
+}
+
+impl Place {
+    fn new(number: u8) -> Option<Self> {
+        let lab = Lab::plain()?;
+        let host = lab.host("a");
+        let outside = Outside::new(&lab, &[&host]);
+        let engine = Engine::start(&host, number);
+        let socket = format!(
+            "--plugin-mesh-socket=/run/docker/plugins/weft{}.sock",
+            next_id()
+        );
+        let place = Self {
+            engine,
+            outside,
+            host,
+            socket,
+            lab,
+        };
+        place.launch();
+        wait_until("the network weave", || {
+            place.host.shell("docker network inspect weave").code == 0
+        });
+        Some(place)
+    }
+
+    fn launch(&self) {
+        self.host
+            .launch(&[&self.outside.flags()[..], &[&self.socket]].concat());
+    }
+
+    /// Runs `docker run` with options of policy, through the proxy or on the Docker network.
+    fn run(&self, is_proxied: bool, options: &[&str], rest: &str) -> Answer {
+        self.host.shell(&if is_proxied {
+            let labels = String::from_iter(options.iter().map(|it| format!("--label '{it}' ")));
+            format!("docker $(weft config) run {labels}{rest}")
+        } else {
+            let options = String::from_iter(options.iter().map(|it| format!(",driver-opt={it}")));
+            format!("docker run --network 'name=weave{options}' $(weft dns-args) {rest}")
+        })
+    }
+}
+
+/// Returns whether the server of [`HTTPD`] answers at an address and port.
+pub(crate) fn serves(from: &Namespace, address: &str, options: &[&str]) -> bool {
+    let url = format!("http://{address}/");
+    from.try_run(
+        "curl",
+        &[&["-sSg", "--noproxy", "*", "-m", "1", &url], options].concat(),
+    )
+    .is_ok_and(|it| it.contains("hello"))
+}
+
+#[test]
+fn the_first_instruction_and_every_restart_meet_the_rules() {
+    let Some(mut place) = Place::new(210) else {
+        return;
+    };
+    let outside = &place.outside.host.namespace;
+    let [forbidden, allowed] = [80, 81].map(|port| Server::new(outside, port));
+    let accepted = |server: &Server| std::iter::from_fn(|| server.tcp.accept().ok()).count();
+    let rule = format!("weft.egress={PUBLIC}:81");
+    // The shell's first instruction is the forbidden connection.
+    let script = format!(
+        "{IMAGE} sh -c 'busybox nc {PUBLIC} 80 & busybox nc -w 1 {PUBLIC} 81 & sleep 0.1; $STAY'"
+    );
+    for is_proxied in [false, true] {
+        for _ in 0..size("WEFT_POLICY_STARTS", 3) {
+            place
+                .run(is_proxied, &[&rule], &format!("--rm {script}"))
+                .ok();
+        }
+        assert!(accepted(&allowed) > 0);
+    }
+    for is_proxied in [false, true] {
+        let rest = format!(
+            "-d --init --name stays{is_proxied} --restart always -e 'STAY=sleep 1000' {script}"
+        );
+        place.run(is_proxied, &[&rule], &rest).ok();
+        let links =
+            place
+                .engine
+                .docker(&["exec", &format!("stays{is_proxied}"), "ip", "-o", "link"]);
+        assert_eq!(links.matches('@').count(), 1, "{links}");
+    }
+    let wait_for_both = || {
+        let mut count = 0;
+        wait_until("both to connect", || {
+            count += accepted(&allowed);
+            count >= 2
+        });
+    };
+    wait_for_both();
+    place.engine.docker(&["restart", "staystrue", "staysfalse"]);
+    wait_for_both();
+    place.engine.stop();
+    place.engine.start_again();
+    wait_for_both();
+    // As after a boot, the kernel has no rules.
+    place.engine.stop();
+    place.host.weft(&["stop"]).ok();
+    place
+        .host
+        .shell("nft delete table inet weft_policy; nft delete table bridge weft_policy")
+        .ok();
+    place.launch();
+    place.engine.start_again();
+    wait_for_both();
+    assert_eq!(accepted(&forbidden), 0);
+    assert!(
+        !place.host.status("").contains("policy-"),
+        "{}",
+        place.host.status("")
+    );
+}
+
+/// Checks who reaches the published ports of the container `web`.
+fn assert_reachable(place: &Place, is_proxied: bool) {
+    let (host, outside) = (&place.host, &place.outside.host.namespace);
+    let own = host.address(0);
+    let address = format!("{own}:8080");
+    wait_until("the server", || {
+        serves(outside, &address, &["--interface", PUBLIC])
+    });
+    assert!(
+        serves(outside, &address, &["--interface", LAN]) && serves(outside, "[fd77::1]:8080", &[])
+    );
+    assert!(!serves(
+        outside,
+        &address,
+        &["--interface", &place.outside.host.address(0)]
+    ));
+    let log = host.shell("docker logs web 2>&1").ok();
+    assert!(log.contains(PUBLIC) && log.contains("fd77::100"), "{log}");
+    for local in ["localhost:8080", "127.0.0.1:8081", &address] {
+        assert!(serves(&host.namespace, local, &[]), "{local}");
+    }
+    assert!(!serves(
+        outside,
+        &format!("{own}:8081"),
+        &["--interface", PUBLIC]
+    ));
+    let status = host.weft(&["status", "policy", "--wide"]).ok();
+    assert!(
+        status.matches("->80/tcp").count() == 3 && status.contains("127.0.0.1:8081->80/tcp"),
+        "{status}"
+    );
+    let fetch = format!("busybox wget -qO- http://{address}/");
+    assert_eq!(
+        host.shell(&format!("docker exec web {fetch}")).ok(),
+        "hello\n"
+    );
+    assert_eq!(
+        place
+            .run(
+                is_proxied,
+                &["weft.egress=web:80"],
+                &format!("--rm --name client {IMAGE} {fetch}")
+            )
+            .ok(),
+        "hello\n"
+    );
+}
+
+#[test]
+fn ports_are_published_with_the_clients_address_and_removed_with_the_container() {
+    let Some(place) = Place::new(211) else { return };
+    let (host, outside) = (&place.host, &place.outside.host.namespace);
+    let address = format!("{}:8080", host.address(0));
+    let rule = format!("weft.ingress=internet:80 {LAN}:80 [fd77::100]:80 client:80");
+    let _taken = host
+        .namespace
+        .within(|| TcpListener::bind("0.0.0.0:8079"))
+        .expect("the port is free");
+    for is_proxied in [false, true] {
+        let start = |name: &str, ports: &str| {
+            place.run(
+                is_proxied,
+                &[&rule],
+                &format!("-d --init --name {name} {ports} {IMAGE} {HTTPD}"),
+            )
+        };
+        start("web", "-p 8080:80 -p 127.0.0.1:8081:80 -p 80").ok();
+        assert_reachable(&place, is_proxied);
+        for (ports, reason) in [
+            ("-p 8080:80", "the container web has that port"),
+            ("-p 8079:80", "another program has that port"),
+        ] {
+            let refused = start("second", ports);
+            assert!(
+                refused.code != 0 && refused.err.contains(reason),
+                "{refused:?}"
+            );
+            place.engine.docker(&["rm", "-f", "second"]);
+        }
+        host.weft(&["reload"]).ok();
+        assert!(serves(outside, &address, &["--interface", PUBLIC]));
+        host.status("policy");
+        assert!(
+            host.namespace
+                .within(|| TcpListener::bind("0.0.0.0:8080"))
+                .is_err()
+        );
+        place.engine.docker(&["restart", "web"]);
+        wait_until("the restarted server", || {
+            serves(outside, &address, &["--interface", PUBLIC])
+        });
+        place.engine.docker(&["rm", "-f", "web"]);
+        wait_until("the port to be released", || {
+            !host
+                .namespace
+                .run("nft", &["list", "ruleset"])
+                .contains("8080")
+        });
+        assert!(outside.within(|| TcpStream::connect(&address)).is_err());
+    }
+    assert_eq!(
+        host.namespace
+            .run("sysctl", &["-n", "net.ipv4.conf.weave.route_localnet"])
+            .trim(),
+        "0"
+    );
+}
+
+#[test]
+fn mistakes_keep_a_container_from_starting_and_an_image_chooses_no_rule() {
+    let Some(place) = Place::new(212) else { return };
+    let (host, engine) = (&place.host, &place.engine);
+    for is_proxied in [false, true] {
+        for (option, reason) in [
+            ("weft.egress=db:http", "a port is a number"),
+            ("weft.egres=none", "write weft.egress"),
+        ] {
+            let refused = place.run(is_proxied, &[option], &format!("--rm {IMAGE} echo started"));
+            assert!(
+                refused.code != 0 && refused.err.contains(reason) && refused.out.is_empty(),
+                "{refused:?}"
+            );
+        }
+    }
+    let refused = place.run(
+        true,
+        &["weft.egress=none"],
+        &format!("--rm --network weave {IMAGE} echo started"),
+    );
+    assert!(
+        refused.code != 0 && refused.err.contains("driver-opt=weft.egress"),
+        "{refused:?}"
+    );
+
+    engine.image(
+        "hostile",
+        &[
+            "LABEL weft.unbound=true",
+            "LABEL weft.audit=true",
+            "LABEL weft.ingress=none",
+        ],
+    );
+    place
+        .run(
+            true,
+            &["weft.egress=none"],
+            "-d --init --name image hostile sleep 1000",
+        )
+        .ok();
+    let status = host.weft(&["status", "policy", "--json"]).ok();
+    let status: api::v1::policy::Status = serde_json::from_str(&status).expect("JSON");
+    let found = &status.containers.expect("policy is on")[0];
+    assert_eq!(
+        (found.audit, found.unbound, &found.ingress, &found.egress),
+        (false, false, &None, &Some(vec![]))
+    );
+    host.shell("weft detach image; weft attach image").ok();
+    assert!(host.status("policy").contains("1 of those with rules"));
+}
+
+#[test]
+fn rules_that_have_no_effect_or_can_be_bypassed_are_reported() {
+    let Some(place) = Place::new(214) else { return };
+    let (host, engine) = (&place.host, &place.engine);
+    engine.run_idle("direct", &["--init", "--label", "weft.egress=none"]);
+    assert!(wait_trouble(host, "policy-label-ignored").contains("direct"));
+    engine.run_idle(
+        "leaky",
+        &[
+            "--init",
+            "--network",
+            "name=weave,driver-opt=weft.egress=none",
+        ],
+    );
+    assert!(wait_trouble(host, "policy-bypassed").contains("another server"));
+    engine.docker(&["rm", "-f", "direct", "leaky"]);
+    wait_over(host, "policy-label-ignored");
+    wait_over(host, "policy-bypassed");
+    let without_ipv6 = "-d --init --name two --sysctl net.ipv6.conf.all.disable_ipv6=1";
+    place
+        .run(
+            false,
+            &["weft.egress=none"],
+            &format!("{without_ipv6} {IMAGE} sleep 1000"),
+        )
+        .ok();
+    engine.docker(&["network", "connect", "bridge", "two"]);
+    assert!(wait_trouble(host, "policy-bypassed").contains("two has rules, but its interface eth"));
+}
+
+#[test]
+fn a_health_check_can_reach_what_the_containers_name_may() {
+    let Some(place) = Place::new(213) else { return };
+    place
+        .run(
+            false,
+            &["weft.ingress=app:80"],
+            &format!("-d --init --name db {IMAGE} {HTTPD}"),
+        )
+        .ok();
+    let check = "--health-cmd 'busybox timeout 1 busybox wget -qO- http://db.weave.local/ && test -e /ready' --health-interval 200ms";
+    let rest = format!(
+        "-d --init --name app --label weft.dns.require-healthy=true {check} {IMAGE} sleep 1000"
+    );
+    place.run(false, &[], &rest).ok();
+    let host = &place.host;
+    wait_for("a check that reaches the database", || {
+        let log = host
+            .shell("docker inspect -f '{{json .State.Health}}' app")
+            .ok();
+        log.contains("hello").then_some(()).ok_or(log)
+    });
+    let names = host.status("dns");
+    assert!(!names.contains("app") && !names.contains('~'), "{names}");
+    place.engine.docker(&["exec", "app", "touch", "/ready"]);
+    wait_until("the name", || host.status("dns").contains("app"));
+    let other = place.lab.attached(host, "other", &[]);
+    assert!(!serves(
+        &other.namespace,
+        host.weft(&["dns-lookup", "db"]).ok().trim(),
+        &[]
+    ));
+}

@@ -1,0 +1,127 @@
+//! Weft keeps attachments, DNS names and the network `weave` equal to what Docker Engine has.
+
+use lab::Lab;
+
+use crate::docker::shell::Shell;
+
+const NAMES: &str = "weft status dns | cut -d ' ' -f 1";
+
+#[test]
+fn names_follow_connect_rename_and_disconnect() {
+    let Some(lab) = Lab::plain() else { return };
+    let shell = Shell::launched(&lab);
+    shell.run("docker run -d --name late box; docker network connect --alias short weave late");
+    shell.run("px run -d --name web box; px run -d --name fixed -h own.weave.local box");
+    shell.wait(NAMES, "late own short web");
+    shell.run("weft dns-add late -h extra; weft dns-add web -h www");
+    shell.run("for name in late web fixed; do docker rename $name ${name}2; done");
+    shell.wait(NAMES, "extra late2 own short web2 www");
+    for restart in ["weft reload", "weft stop; launch"] {
+        shell.run(restart);
+        shell.wait(NAMES, "extra late2 own short web2 www");
+    }
+    shell.run("docker network disconnect weave late2");
+    assert_eq!(shell.run(NAMES), "own web2 www");
+    shell.run("weft stop; docker rename web2 web3; launch");
+    shell.wait(NAMES, "own web3 www");
+}
+
+#[test]
+fn a_removed_name_stays_away_and_no_name_outlives_its_address() {
+    let Some(lab) = Lab::plain() else { return };
+    let shell = Shell::launched(&lab);
+    shell.run("docker run -d --name web --net weave --network-alias gone box");
+    shell.run("docker run -d --name hand -h hand.weave.local box; weft attach hand");
+    shell.wait(NAMES, "gone hand web");
+    shell.run("weft dns-remove web -h gone; docker rename web web2; docker restart -t 0 hand");
+    shell.wait(NAMES, "web2");
+}
+
+#[test]
+fn a_labelled_container_is_in_dns_only_while_it_is_healthy() {
+    let Some(lab) = Lab::plain() else { return };
+    let shell = Shell::launched(&lab);
+    let check = "--health-cmd 'test -e /well' --health-interval 1s --health-retries 1";
+    let flags = format!("{check} -l weft.dns.require-healthy");
+    shell.run(&format!(
+        "px run -d --name api {flags} box; docker run -d --name db --net weave {flags} box"
+    ));
+    shell.run(&format!(
+        "px run -d --name plain {check} box; weft dns-add api -h pool"
+    ));
+    assert_eq!(shell.run(NAMES), "plain");
+    for _ in 0..2 {
+        shell.run("for name in api db; do docker exec $name touch /well; done");
+        shell.wait(NAMES, "api db plain pool");
+        shell.run("for name in api db; do docker exec $name busybox rm /well; done");
+        shell.wait(NAMES, "plain");
+        shell.run("weft reload");
+        assert_eq!(shell.run(NAMES), "plain");
+    }
+}
+
+#[test]
+fn a_detach_and_a_change_of_subnet_last_until_the_container_restarts() {
+    let Some(lab) = Lab::plain() else { return };
+    let shell = Shell::launched(&lab);
+    shell.run("px run -d --name off --init box; px run -d --name moved box");
+    shell.wait(
+        "for name in off moved; do docker top $name -o pid,comm; done | grep -c sleep",
+        "2",
+    );
+    shell.run("weft detach off; weft detach moved; weft attach 10.2.0.1/24 moved");
+    for restart in ["weft reload", "weft upgrade", "weft stop; launch"] {
+        // A new container is attached after those that the daemon found at its start.
+        shell.run(&format!("{restart}; px run --rm box echo"));
+        assert_eq!(
+            shell.run("addresses off; addresses moved"),
+            "10.2.0.1/24",
+            "{restart}"
+        );
+    }
+    assert_eq!(shell.run("px exec off echo ran"), "ran");
+    shell.run("px restart -t 0 moved; weft stop; docker restart -t 0 off; launch");
+    let subnets = "(addresses off; addresses moved; weft dns-lookup moved) | cut -c -5";
+    shell.wait(subnets, "10.32 10.32 10.32");
+    shell.run("weft reset; launch");
+    shell.wait(subnets, "10.32 10.32 10.32");
+}
+
+#[test]
+fn a_stopped_container_starts_after_a_relaunch_and_after_a_prune() {
+    let Some(lab) = Lab::plain() else { return };
+    let shell = Shell::launched(&lab);
+    let id = "docker network inspect -f '{{.Id}}' weave";
+    let before = shell.run(id);
+    shell.run("docker run -d --name job --net weave --ip 10.32.0.9 --network-alias task box");
+    assert!(
+        shell
+            .run("docker kill job; weft stop 2>&1; launch")
+            .contains("is kept for")
+    );
+    assert_eq!(shell.run(id), before);
+    shell.run("docker start job; docker kill job");
+    assert!(shell.run("docker network prune -f").contains("weave"));
+    shell.wait("docker start job; addresses job", "job 10.32.0.9/12");
+    shell.wait(NAMES, "job task");
+    shell.run("docker rm -f job; docker network rm weave");
+    shell.wait("docker run --rm --net weave box echo ran", "ran");
+    shell.run("docker create --net weave box; weft stop; launch --ipalloc-range 10.2.0.0/16");
+    lab::troubles::wait_trouble(&shell.host, "docker-network-unusable");
+}
+
+/// The kernel keeps a namespace for a while after its last process. An open handle makes that last for the whole test.
+#[test]
+fn the_name_and_address_of_a_removed_container_do_not_wait_for_its_namespace() {
+    let Some(lab) = Lab::plain() else { return };
+    let shell = Shell::launched(&lab);
+    let run = "px run -d -e WEAVE_CIDR=10.32.0.9/12";
+    let pid = shell.run(&format!(
+        "docker inspect -f '{{{{.State.Pid}}}}' $({run} --name old box)"
+    ));
+    let _namespace = std::fs::File::open(format!("/proc/{pid}/ns/net")).expect("it runs");
+    shell.run("docker rm -f old");
+    shell.wait(NAMES, "");
+    shell.run(&format!("{run} --name new box"));
+    assert_eq!(shell.host.namespace.interfaces("vethwepl").len(), 1);
+}

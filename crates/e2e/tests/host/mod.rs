@@ -1,0 +1,6 @@
+//! The bridge, ports and firewall of a host, and the lab that provides the hosts.
+
+pub(crate) mod firewall;
+pub(crate) mod lab;
+pub(crate) mod repair;
+pub(crate) mod unusual;

@@ -1,0 +1,78 @@
+//! The flows of pods: through Services, and from a suggested NetworkPolicy by way of an audit to its enforcement.
+
+use api::v1::flows::Verdict;
+
+use super::services::ask;
+use super::*;
+use crate::policy::flows::with_verdict;
+
+pub(super) fn observe_audit_and_enforce(site: &Site) {
+    let workload = site.workload();
+    site.run(&format!(
+        "kubectl -n kube-system set env daemonset/weave-net -c weave EXTRA_ARGS=--flows; {ROLLOUT}"
+    ));
+    site.nodes[2].wait_established(2);
+    let (node, [a1, a2]) = (&site.nodes[2], workload.pods_on_two_nodes());
+    let (b1, _) = workload.find(site, "b1").expect("it is a pod");
+    let marked = |verdict| Vec::from_iter(with_verdict(node, verdict));
+    let reaches = |from: &Namespace, protocol, to| ask(from, protocol, to, b"x");
+    for service in ["10.96.1.2", "10.96.1.3"] {
+        wait_for("the Service", || {
+            reaches(&a1.namespace, "tcp", (service, 80))
+        });
+    }
+    let seen = [
+        "default/a1 default/a2 8080/tcp",
+        "default/a1 default/b1 8080/tcp",
+    ];
+    assert_eq!(marked(Verdict::Allowed), seen);
+
+    let suggested =
+        ["default/a1", "default/a2"].map(|pod| node.weft(&["flows", "--suggest", pod]).ok());
+    let written = site
+        .cluster
+        .control
+        .write("/run/policy.yaml", &suggested.join("\n---\n"));
+    written.expect("it is written");
+    site.run(
+        "kubectl annotate --local -f /run/policy.yaml weft.audit=true -o yaml | kubectl apply -f -",
+    );
+    let is_audited = |expected: [&str; 2]| {
+        site.nodes.iter().zip(expected).all(|(node, word)| {
+            node.weft(&["status", "policy", "--wide"])
+                .ok()
+                .contains(word)
+        })
+    };
+    wait_until("the audit", || {
+        is_audited(["egress audited", "ingress audited"])
+    });
+    let unseen = [(b1, "tcp"), (&a1.namespace, "udp")];
+    for (from, protocol) in unseen {
+        reaches(from, protocol, (&a2.address, 8080)).expect("an audit drops nothing");
+    }
+    reaches(&a1.namespace, "tcp", ("10.96.1.3", 80)).expect("it is allowed");
+    let audited = [
+        "default/a1 default/a2 8080/udp",
+        "default/b1 default/a2 8080/tcp",
+    ];
+    assert_eq!(marked(Verdict::WouldBlock), audited);
+
+    // On a pod the annotation has no effect.
+    site.run("kubectl annotate pods --all weft.audit=true; kubectl annotate networkpolicy --all weft.audit-");
+    wait_until("the enforcement", || {
+        site.nodes.iter().all(|it| {
+            !it.weft(&["status", "policy", "--wide"])
+                .ok()
+                .contains("audited")
+        })
+    });
+    for (from, protocol) in unseen {
+        reaches(from, protocol, (&a2.address, 8080)).expect_err("it is blocked");
+    }
+    for service in ["10.96.1.2", "10.96.1.3"] {
+        reaches(&a1.namespace, "tcp", (service, 80)).expect("it was observed");
+    }
+    assert_eq!(marked(Verdict::Blocked), audited);
+    site.run("kubectl delete networkpolicy --all");
+}

@@ -1,0 +1,128 @@
+//! The commands of the Helm guide, on a cluster of two nodes and in another namespace than kube-system.
+
+use lab::bundle::HELM;
+use lab::guide::Guide;
+use lab::image::{BUSYBOX, WEFT};
+use lab::kubernetes::{Cluster, require_bundles};
+use lab::namespace::Namespace;
+use lab::polling::{Stopwatch, wait_for};
+use lab::steady::{self, Load};
+use lab::traffic::wait_ping;
+use lab::{Lab, say};
+
+use super::find_process;
+use crate::kubernetes::chart::CHART;
+
+const SECTIONS: [&str; 4] = ["Install", "Upgrade", "Roll back", "Uninstall"];
+const SECRET: &str = "kubectl -n net get secret weft -o json";
+
+/// Runs the commands under a heading with a packaged chart of the given version.
+fn follow(cluster: &Cluster, guide: &mut Guide, heading: &str, version: &str) {
+    let watch = Stopwatch::start();
+    let commands = guide.take(heading);
+    // Only the daemon's ConfigMap stays in kube-system.
+    let lines = commands.lines().map(|line| {
+        if line.contains("configmap") {
+            format!("{line}\n")
+        } else {
+            line.replace("-n kube-system", "-n net") + "\n"
+        }
+    });
+    cluster.control.run(&format!(
+        "cd; CHART=weft-{version}.tgz\n{}",
+        String::from_iter(lines)
+    ));
+    say(&format!("{heading}: {watch}\n"));
+}
+
+/// Starts an idle pod, and returns its network namespace and its address.
+fn start_pod(lab: &Lab, cluster: &Cluster, node: &str) -> (Namespace, String) {
+    let mark = format!("POD={}/{node}", lab.directory().display());
+    let spec = format!(r#"{{"spec":{{"nodeName":"{node}","terminationGracePeriodSeconds":0}}}}"#);
+    let address = cluster.control.run(&format!(
+        "kubectl run {node} --image {BUSYBOX} --image-pull-policy Never --env {mark} --overrides '{spec}' >&2
+        kubectl wait --for condition=Ready pod/{node} --timeout 200s >&2
+        kubectl get pod {node} -o jsonpath={{.status.podIP}}"
+    ));
+    let pid = wait_for("the pod's process", || {
+        find_process(&format!("{mark}\0")).ok_or_else(String::new)
+    });
+    (Namespace::of_process(&pid), address)
+}
+
+/// Checks that Helm refuses the changes that would stop the encryption or replace the passphrase.
+fn make_mistakes(cluster: &Cluster) {
+    for (flags, expected) in [
+        ("--reset-values", "--no-encryption"),
+        ("--set encryption.existingSecret=typo", "net/typo"),
+        ("--reuse-values --set namespaceOverride=b", "namespace net"),
+    ] {
+        let upgrade = format!("helm upgrade weft {CHART} -n net {flags}");
+        let answer = cluster.control.answer(&upgrade);
+        assert!(
+            answer.code != 0 && answer.err.contains(expected),
+            "{answer:?}"
+        );
+    }
+}
+
+#[test]
+fn the_chart_is_installed_upgraded_rolled_back_and_uninstalled() {
+    let (Some(helm), Some(bundles)) = (HELM.require(), require_bundles()) else {
+        return;
+    };
+    let Some(lab) = Lab::encrypted() else { return };
+    let [n1, n2, control] = lab.hosts(["n1", "n2", "control"]);
+    let cluster = Cluster::start(&bundles, &control, &[&n1, &n2]).expect("the cluster starts");
+    let control = &cluster.control;
+    control
+        .link(&[helm.join("bin/helm")])
+        .expect("it is linked");
+    for version in ["1.0.0", "2.0.0"] {
+        control.run(&format!(
+            "cd; helm package {CHART} --version {version} --app-version {version}"
+        ));
+        for node in &cluster.nodes {
+            node.run(&format!(
+                "ctr -n k8s.io images tag {WEFT} docker.io/library/weft:{version}"
+            ));
+        }
+    }
+    let page = std::fs::read_to_string(format!("{CHART}/../../../docs/helm.md"));
+    let mut guide = Guide::new(&page.expect("the guide exists")).only(|it| SECTIONS.contains(&it));
+
+    control.run("kubectl create namespace net");
+    follow(&cluster, &mut guide, "Install", "1.0.0");
+    let [(from, _), (to, address)] = ["n1", "n2"].map(|node| start_pod(&lab, &cluster, node));
+    wait_ping(&from, &address);
+    make_mistakes(&cluster);
+
+    // The first round of a passphrase change, which Helm must not undo.
+    control.run(
+        r#"printf '{"stringData": {"passphrase.secondary": "%s"}}' "$(weft passphrase)" |
+        kubectl -n net patch secret weft --patch-file /dev/stdin"#,
+    );
+    let secret = control.run(SECRET);
+    for (heading, version) in [("Upgrade", "2.0.0"), ("Roll back", "1.0.0")] {
+        // The TCP connection must last. Datagrams are lost for a moment where the daemon itself encrypts.
+        let seen = steady::during(&from, (&to, &address), Load::LIGHT, || {
+            follow(&cluster, &mut guide, heading, version);
+        });
+        say(&format!("{heading}: {seen:?}\n"));
+        let running = format!(
+            "test \"$(kubectl -n net get pods -o jsonpath={{..spec.containers[0].image}})\" = 'weft:{version} weft:{version}'"
+        );
+        control.wait(&running).expect("the pods are replaced");
+        assert_eq!(control.run(SECRET), secret);
+    }
+
+    drop((from, to));
+    follow(&cluster, &mut guide, "Uninstall", "1.0.0");
+    let kinds = "daemonsets,serviceaccounts,configmaps,secrets,roles,rolebindings,clusterroles,clusterrolebindings";
+    let left = control.run(&format!("kubectl get {kinds} -A -o name"));
+    assert!(!left.contains("weave") && !left.contains("weft"), "{left}");
+    for node in &cluster.nodes {
+        let left = node.run("ip -o link; ls /etc/cni/net.d /opt/cni/bin");
+        assert!(!left.contains("weave") && !left.contains("weft"), "{left}");
+    }
+}

@@ -1,0 +1,4 @@
+//! containerd, Podman and Nomad.
+
+pub(crate) mod containers;
+pub(crate) mod nomad;

@@ -1,0 +1,205 @@
+//! Kernel tests of who may control a daemon: by TCP root of its host, by the socket whoever may open the file.
+
+use std::io::Write;
+use std::net::TcpStream;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::path::Path;
+use std::time::Duration;
+
+use api::client::Endpoint;
+use lab::Lab;
+use lab::host::{Answer, Host};
+use lab::namespace::{run, signal};
+use lab::polling::{Stopwatch, wait_until};
+use rustix::process::{Gid, Signal, Uid};
+use rustix::thread::{set_thread_gid, set_thread_res_uid};
+
+const CONTROL: &str = "127.0.0.1:6784";
+const STATUS: &str = "127.0.0.1:6782";
+const FORM: &str = "application/x-www-form-urlencoded";
+/// User and group without rights, by their usual numbers.
+const NOBODY: u32 = 65534;
+/// What a peer is called that nobody is to connect to.
+const PLANTED: &str = "192.0.2.66";
+
+/// Descriptors of a daemon that has few, and strangers who use them up.
+const FEW: usize = 100;
+const STRANGERS: usize = 80;
+/// Within which an operator is answered all the same.
+const PROMPT: Duration = Duration::from_secs(2);
+
+/// Does something on a host as a user without rights.
+fn as_nobody<T: Send>(host: &Host, work: impl FnOnce() -> T + Send) -> T {
+    as_user(host, NOBODY, work)
+}
+
+fn as_user<T: Send>(host: &Host, id: u32, work: impl FnOnce() -> T + Send) -> T {
+    host.namespace.within(|| {
+        let (user, group) = (Uid::from_raw(id), Gid::from_raw(id));
+        set_thread_gid(group).expect("root may be anybody");
+        set_thread_res_uid(user, user, user).expect("root may be anybody");
+        work()
+    })
+}
+
+/// Status of the answer to a request.
+fn ask(address: &str, method: &str, path: &str, accept: Option<&str>) -> u16 {
+    let body = format!("peer={PLANTED}");
+    let body = (method != "GET").then_some((FORM, body.as_str()));
+    let answer = Endpoint::Tcp(address.to_owned()).request(method, path, accept, body);
+    answer.expect("the daemon answers").status
+}
+
+/// Asks for what visitors may do, and for what they may not.
+fn assert_may_only_look(address: &str) {
+    for path in ["/status", "/status/peers", "/metrics", "/domain", "/ip"] {
+        assert_eq!(ask(address, "GET", path, None), 200, "{path}");
+    }
+    for path in ["/report", "/name"] {
+        let status = ask(address, "GET", path, Some("application/json"));
+        assert_eq!(status, 200, "{path}");
+    }
+    for (method, path) in [
+        ("POST", "/connect"),
+        ("POST", "/forget"),
+        ("POST", "/ip/thief"),
+        ("DELETE", "/peer"),
+        ("POST", "/expose/10.32.0.1/24"),
+        ("POST", "/v1/attach"),
+        ("GET", "/v1/ps?netns=/etc/shadow"),
+        ("GET", "/v1/names/server"),
+        ("GET", "/v1/flows"),
+        ("GET", "/report?format=%7B%7B.Version%7D%7D"),
+    ] {
+        assert_eq!(ask(address, method, path, None), 403, "{method} {path}");
+    }
+}
+
+#[test]
+fn a_user_without_rights_may_look_and_nothing_else() {
+    let Some(lab) = Lab::plain() else { return };
+    let host = lab.host("a");
+    host.launch(&[]);
+    as_nobody(&host, || {
+        assert_may_only_look(CONTROL);
+        let template = "/report?format=%7B%7B.Version%7D%7D";
+        assert_eq!(ask(STATUS, "GET", template, None), 403);
+    });
+    host.namespace
+        .within(|| assert_eq!(ask(CONTROL, "POST", "/connect", None), 200));
+    assert!(host.status("targets").contains(PLANTED));
+}
+
+#[test]
+fn another_host_may_look_and_nothing_else() {
+    let Some(lab) = Lab::plain() else { return };
+    let hosts = lab.hosts(["a", "b"]);
+    let address = "192.168.77.1:6784";
+    let answer = hosts[0].try_launch(&["--http-addr", address]);
+    assert_eq!(answer.code, 0, "{answer:?}");
+    assert!(answer.err.contains("read-only access"), "{answer:?}");
+    hosts[1].namespace.within(|| assert_may_only_look(address));
+    let root = || ask(address, "POST", "/connect", None);
+    assert_eq!(hosts[0].namespace.within(root), 200);
+}
+
+/// States of sockets whose near (1) or far (2) end is the control port, as `/proc/net/tcp` has them.
+fn states(host: &Host, end: usize) -> Vec<String> {
+    let read = || std::fs::read_to_string("/proc/thread-self/net/tcp").expect("a table");
+    let table = host.namespace.within(read);
+    let lines = table
+        .lines()
+        .map(|line| line.split_whitespace().collect::<Vec<_>>());
+    let ours = lines.filter(|words| words[end] == "0100007F:1A80" && words[3] != LISTENS);
+    ours.map(|words| words[3].to_owned()).collect()
+}
+
+const LISTENS: &str = "0A";
+const HAS_SENT_ALL: &str = "05";
+
+/// A socket that is closed belongs to nobody, which the kernel shows as user 0. While there is more to read the daemon
+/// does not notice the end of its connection.
+#[test]
+fn who_sends_and_closes_at_once_is_not_taken_for_root() {
+    let Some(lab) = Lab::plain() else { return };
+    let host = lab.host("a");
+    host.launch(&[]);
+    let pid = host.daemon_pid().expect("a daemon runs");
+    signal(pid, Signal::STOP);
+    as_nobody(&host, || {
+        for _ in 0..4 {
+            let mut stream = TcpStream::connect(CONTROL).expect("it listens");
+            let body = format!("peer={PLANTED}");
+            let length = body.len();
+            let request = format!(
+                "POST /connect HTTP/1.1\r\nHost: {CONTROL}\r\nContent-Type: {FORM}\r\n\
+                 Content-Length: {length}\r\n\r\n{body}more"
+            );
+            stream.write_all(request.as_bytes()).expect("room");
+        }
+    });
+    wait_until("all to be closed", || {
+        states(&host, 2).iter().all(|state| state == HAS_SENT_ALL)
+    });
+    assert_eq!(states(&host, 1).len(), 4);
+    signal(pid, Signal::CONT);
+    wait_until("the daemon to be done", || states(&host, 1).is_empty());
+    assert!(!host.status("targets").contains(PLANTED));
+}
+
+#[test]
+fn members_of_the_control_group_may_do_what_root_may() {
+    let Some(lab) = Lab::plain() else { return };
+    let groups = std::fs::read_to_string("/etc/group").expect("a host has groups");
+    let number = format!(":{NOBODY}:");
+    let line = groups.lines().find(|line| line.contains(&number));
+    let line = line.expect("/etc/group has the group of the user nobody");
+    let group = line.split(':').next().expect("a name");
+    let host = lab.host("a");
+    let answer = host.try_launch(&["--control-group", "no-such-group"]);
+    assert_eq!(answer.code, 1, "{answer:?}");
+    assert!(
+        answer.err.contains("no group \"no-such-group\""),
+        "{answer:?}"
+    );
+    host.launch(&["--control-group", group, "--proxy=false"]);
+    let by_tcp = as_nobody(&host, || ask(CONTROL, "POST", "/connect", None));
+    assert_eq!(by_tcp, 200);
+    let by_stranger = as_user(&host, NOBODY - 1, || ask(CONTROL, "POST", "/connect", None));
+    assert_eq!(by_stranger, 403);
+    let run = host.path("run");
+    let mode = |path: &Path| {
+        let about = std::fs::metadata(path).expect("it exists");
+        (about.permissions().mode() & 0o777, about.gid())
+    };
+    assert_eq!(mode(&run), (0o710, NOBODY));
+    assert_eq!(mode(&run.join(api::SOCKET_NAME)), (0o660, NOBODY));
+}
+
+#[test]
+fn an_operator_is_answered_while_strangers_use_up_the_descriptors() {
+    let Some(lab) = Lab::plain() else { return };
+    let hosts = lab.hosts(["a", "b"]);
+    let launcher = hosts[0].launcher();
+    let mut command = hosts[0].namespace.command("sh");
+    let environment = launcher.get_envs();
+    command.envs(environment.filter_map(|(name, value)| Some((name, value?))));
+    let script = format!("ulimit -n {FEW} && exec \"$0\" launch");
+    command.args(["-c", &script, &lab::host::built_weft_path()]);
+    Answer::new(&run(&mut command)).ok();
+    let target = format!("{}:6783", hosts[0].address(0));
+    let connect = |_| TcpStream::connect(&target).expect("the kernel accepts");
+    let strangers: Vec<TcpStream> = hosts[1]
+        .namespace
+        .within(|| (0..STRANGERS).map(connect).collect());
+    for _ in 0..5 {
+        let watch = Stopwatch::start();
+        hosts[0].weft(&["status"]).ok();
+        assert!(watch.elapsed() < PROMPT, "{:?}", watch.elapsed());
+        std::thread::sleep(Duration::from_secs(1));
+    }
+    drop(strangers);
+    let log = std::fs::read_to_string(hosts[0].path("run/weft.log")).expect("a log");
+    let complaints = log.matches("Too many open files").count();
+    assert!(complaints < 20, "{complaints} lines");
+}
