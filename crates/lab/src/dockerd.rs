@@ -15,6 +15,9 @@ pub const BUSYBOX_IMAGE: &str = "demo/busybox";
 /// What it says in all its runs, in its directory.
 const LOG: &str = "engine.log";
 
+/// Prepares cgroup v2 for containers. If the lab itself runs in a container, runc cannot enable the controllers on its own.
+const DELEGATE_CONTROLLERS: &str = concat!(include_str!("cgroups.sh"), "delegate /sys/fs/cgroup");
+
 /// Where the engine with that directory listens, beside it, as Docker's tools write it.
 pub fn url(directory: &Path) -> String {
     format!("unix://{}", directory.with_extension("sock").display())
@@ -152,6 +155,8 @@ impl Drop for Dockerd {
 }
 
 fn spawn(netns: &str, directory: &Path, flags: &[String]) -> Result<Child, String> {
+    output(command("sh").args(["-ec", DELEGATE_CONTROLLERS]))?;
+
     let spawned = || {
         fs::create_dir_all(directory)?;
         let log = directory.join(LOG);

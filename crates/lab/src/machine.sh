@@ -35,8 +35,13 @@ install)
 		systemctl add-wants sysinit.target systemd-journald.service dbus.socket' sh "$@"
 	;;
 boot)
+	reset_groups
+	exec unshare --mount --pid --net --uts --ipc --kill-child sh -ec "$0" "$0" join "$name" "$here"
+	;;
+join)
+	# The waiting `unshare` stays outside: systemd cannot enable controllers while its root group contains a process.
 	join machine
-	exec unshare --mount --pid --net --uts --ipc --cgroup --kill-child sh -ec "$0" "$0" init "$name" "$here"
+	exec unshare --cgroup sh -ec "$0" "$0" init "$name" "$here"
 	;;
 init)
 	assemble

@@ -4,8 +4,13 @@ shift 3
 
 case $step in
 boot) # NAMESPACE HOSTNAME
+	reset_groups
+	exec nsenter --net="$1" unshare --mount --pid --uts --ipc --kill-child --mount-proc sh -ec "$0" "$0" join "$name" "$here" "$2"
+	;;
+join) # HOSTNAME
+	# The waiting `unshare` stays outside: a process in the node's root group would prevent delegation.
 	join machine
-	exec nsenter --net="$1" unshare --mount --pid --uts --ipc --cgroup --kill-child --mount-proc sh -ec "$0" "$0" init "$name" "$here" "$2"
+	exec unshare --cgroup sh -ec "$0" "$0" init "$name" "$here" "$1"
 	;;
 init) # HOSTNAME
 	echo "$1" >/proc/sys/kernel/hostname
@@ -32,6 +37,7 @@ init) # HOSTNAME
 	mount_groups
 	umount --lazy /sys
 	mount --move "$root/sys" /sys
+	delegate /sys/fs/cgroup
 	mount --make-rshared /
 	touch /run/booted
 	# The shell reaps orphans while it waits.
@@ -45,8 +51,8 @@ enter) # PID SCRIPT
 	if [ -e "$here/$name.groups" ]; then
 		while read -r group; do echo $$ >"$group/machine/session/cgroup.procs"; done <"$here/$name.groups"
 	else
-		join machine/session
 		groups >"$here/$name.groups.$$"
+		join machine/session
 		mv "$here/$name.groups.$$" "$here/$name.groups"
 	fi
 	exec nsenter --target "$1" --mount --pid --net --uts --ipc --cgroup sh -ec "$2"
