@@ -16,6 +16,8 @@ pub enum LivenessEvent {
     Started,
     /// The owner exited; a container may be restarted.
     Died,
+    /// The owner's runtime is away, and may start it again when it returns. Its addresses are kept until then.
+    Suspended,
     /// The owner was removed permanently.
     Destroyed,
 }
@@ -29,6 +31,8 @@ pub struct Liveness {
     ending: BTreeMap<EndpointId, LivenessEvent>,
     /// Namespaces that were reported as ended, until they are seen again.
     ended: BTreeSet<EndpointId>,
+    /// The runtimes that have stopped answering.
+    away: BTreeSet<String>,
     events: VecDeque<(EndpointId, LivenessEvent)>,
 }
 
@@ -44,7 +48,8 @@ impl Liveness {
     /// Handles a scan of the host; `plugged` lists the owners that have an interface.
     pub fn handle_scan(&mut self, plugged: BTreeSet<EndpointId>) {
         let before = std::mem::replace(&mut self.plugged, plugged);
-        for id in before.difference(&self.plugged) {
+        let unplugged = &before - &self.plugged;
+        for id in &unplugged {
             if id.ends_with_its_interface() {
                 if self.ended.len() >= ENDED_MAX {
                     self.ended.pop_first();
@@ -52,7 +57,7 @@ impl Liveness {
                 self.ended.insert(id.clone());
                 self.events.push_back((id.clone(), LivenessEvent::Died));
             } else if let Some(event) = self.ending.remove(id) {
-                self.events.push_back((id.clone(), event));
+                self.push_late_exit(id, event);
             }
         }
         for id in &self.plugged {
@@ -71,7 +76,27 @@ impl Liveness {
     pub fn handle_vacated(&mut self, id: &EndpointId) {
         if let Some(event) = self.ending.remove(id) {
             self.plugged.remove(id);
-            self.events.push_back((id.clone(), event));
+            self.push_late_exit(id, event);
+        }
+    }
+
+    /// Announces an exit that had waited for the interface to go. The runtime may have left meanwhile.
+    fn push_late_exit(&mut self, id: &EndpointId, event: LivenessEvent) {
+        self.events.push_back((id.clone(), event));
+        let is_away = reporter_of(id).is_some_and(|runtime| self.away.contains(runtime));
+        if is_away && event == LivenessEvent::Died {
+            self.events
+                .push_back((id.clone(), LivenessEvent::Suspended));
+        }
+    }
+
+    /// Handles the loss of contact with a runtime. Docker Engine stops its containers before it exits, and starts them again
+    /// when it returns, so its `owners` are suspended until its next list of running containers.
+    pub fn handle_away(&mut self, runtime: &str, owners: &BTreeSet<EndpointId>) {
+        self.away.insert(runtime.to_owned());
+        for id in owners.iter().filter(|id| reporter_of(id) == Some(runtime)) {
+            self.events
+                .push_back((id.clone(), LivenessEvent::Suspended));
         }
     }
 
@@ -96,6 +121,7 @@ impl Liveness {
         running: &BTreeSet<EndpointId>,
         owners: &BTreeSet<EndpointId>,
     ) {
+        self.away.remove(runtime);
         for id in owners {
             let event = if running.contains(id) {
                 LivenessEvent::Started
@@ -212,6 +238,34 @@ mod tests {
             one("runs", LivenessEvent::Started),
         ];
         assert_eq!(told(&mut life), expected.concat());
+    }
+
+    #[test]
+    fn containers_that_stop_with_their_engine_are_suspended_until_it_returns() {
+        use LivenessEvent::{Died, Started, Suspended};
+        let mut life = Liveness::default();
+        let owners = set(&["early", "late", SPACE]);
+        life.handle_scan(set(&["late", SPACE]));
+        life.handle_runtime(DOCKER, &id("early"), Died);
+        life.handle_runtime(DOCKER, &id("late"), Died);
+        assert_eq!(told(&mut life), one("early", Died));
+
+        life.handle_away(DOCKER, &owners);
+        assert_eq!(
+            told(&mut life),
+            [one("early", Suspended), one("late", Suspended)].concat()
+        );
+        life.handle_scan(set(&[SPACE]));
+        assert_eq!(
+            told(&mut life),
+            [one("late", Died), one("late", Suspended)].concat()
+        );
+
+        life.handle_running(DOCKER, &set(&["late"]), &owners);
+        assert_eq!(
+            told(&mut life),
+            [one("early", Died), one("late", Started)].concat()
+        );
     }
 
     #[test]

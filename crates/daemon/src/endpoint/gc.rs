@@ -120,6 +120,10 @@ impl GarbageCollector {
                         Ok(owners) => liveness.handle_running(runtime, &ids, &owners),
                         Err(error) => tracing::debug!(%error, "cannot list the owners of addresses"),
                     },
+                    Some(Report::Away(runtime)) => match self.owners().await {
+                        Ok(owners) => liveness.handle_away(runtime, &owners),
+                        Err(error) => tracing::debug!(%error, "cannot list the owners of addresses"),
+                    },
                     None => return wait_to_be_stopped().await,
                 },
             }
@@ -138,7 +142,8 @@ impl GarbageCollector {
         let ident = id.to_string();
         tracing::debug!(ident, ?event, "container");
         let event = match event {
-            LivenessEvent::Started => ContainerEvent::Started,
+            // Either ends the countdown to the release of its addresses.
+            LivenessEvent::Started | LivenessEvent::Suspended => ContainerEvent::Started,
             LivenessEvent::Died => ContainerEvent::Died,
             LivenessEvent::Destroyed => ContainerEvent::Destroyed,
         };

@@ -21,6 +21,8 @@ pub(super) enum Report {
         runtime: &'static str,
         ids: BTreeSet<EndpointId>,
     },
+    /// A runtime has stopped answering.
+    Away(&'static str),
 }
 
 /// Sends reports to the garbage collector; cheap to clone.
@@ -57,6 +59,11 @@ impl GcHandle {
     pub(crate) async fn running(&self, runtime: &'static str, ids: BTreeSet<String>) {
         let ids = ids.into_iter().map(EndpointId::Container).collect();
         self.send(Report::Running { runtime, ids }).await;
+    }
+
+    /// Reports that a runtime has stopped answering. Its containers keep their addresses until [`Self::running`] is called.
+    pub(crate) async fn away(&self, runtime: &'static str) {
+        self.send(Report::Away(runtime)).await;
     }
 
     async fn send(&self, report: Report) {

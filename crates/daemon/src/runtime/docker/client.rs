@@ -22,7 +22,7 @@ use tokio::net::{TcpStream, UnixStream};
 
 use super::activation::EngineSocket;
 use crate::base::task::{Task, Tasks};
-pub(crate) use events::Event;
+pub(crate) use events::{Event, Events};
 
 /// The newest API version that this client supports.
 const VERSION_MAX: Version = (1, 51);

@@ -20,7 +20,7 @@ use host::{DOCKER, LivenessEvent, PairUser};
 use linux::netns::Netns;
 use tokio::sync::{Semaphore, mpsc};
 
-use super::client::{DockerError, Event};
+use super::client::{DockerError, Event, Events};
 use super::containers::Containers;
 use super::libnetwork::Plugin;
 use super::process;
@@ -142,13 +142,26 @@ impl Reconciler {
         state: &mut Following,
     ) -> Result<(), DockerError> {
         let docker = &self.containers.docker;
-        let mut events = docker.events().await?;
+        let events = docker.events().await?;
         // The list is taken after subscribing, so that no event falls between the two.
         let running = docker.running().await?;
         state.backoff = BACKOFF_MIN;
         self.proxy.iter().for_each(Proxy::follow_permissions);
         self.endpoints.gc().running(DOCKER, running.clone()).await;
         self.handle_list(running, state).await;
+
+        let outcome = self.follow_events(events, state).await;
+        self.endpoints.gc().away(DOCKER).await;
+        outcome
+    }
+
+    /// Handles the events of a subscription, and lists the containers periodically.
+    async fn follow_events(
+        self: &Arc<Self>,
+        mut events: Events,
+        state: &mut Following,
+    ) -> Result<(), DockerError> {
+        let docker = &self.containers.docker;
         let mut timer = tokio::time::interval(PERIOD);
         timer.reset_after(FIRST_PERIOD);
         loop {
