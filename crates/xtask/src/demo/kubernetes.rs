@@ -61,6 +61,6 @@ pub(super) fn tell(wish: &Wish, weft: &Path) -> Outcome<()> {
     show("kubectl exec client -- wget -qO- http://10.96.0.80/etc/hostname")?;
     confirm("The client reached the server through its Service.");
     say("Weft found the other nodes by itself, and verifies that traffic to them is encrypted.");
-    show("kubectl -n kube-system exec daemonset/weave-net -- weft status connections")?;
+    show("kubectl -n kube-system exec daemonset/weave-net -- weft status connections --wide")?;
     show("kubectl -n kube-system exec daemonset/weave-net -- weft verify-encryption")
 }

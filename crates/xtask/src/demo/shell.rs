@@ -14,7 +14,7 @@ use lab::program::text;
 use lab::testbed::Testbed;
 
 const PASSWORD: &str = "a-long-random-passphrase-for-the-demo";
-/// The longest wait is for a silent link to be given up, which takes a minute.
+/// How long a step may take on a busy machine.
 pub(super) const LIMIT: Duration = Duration::from_secs(180);
 
 /// A shell in which the demo's first commands were given.
@@ -97,6 +97,27 @@ impl Shell {
     ) -> Outcome<()> {
         show_command(command);
         show_output(&self.until(command, is_expected)?);
+        Ok(())
+    }
+
+    /// Like [`show_when`](Self::show_when), for `weft status`. That prints tables only on a terminal, so it gets one.
+    pub(super) fn show_status(
+        &self,
+        command: &str,
+        is_expected: impl Fn(&str) -> bool,
+    ) -> Outcome<()> {
+        show_command(command);
+        let on_terminal = format!(
+            "SHELL=/bin/sh script -qec {} /dev/null </dev/null",
+            quote(command)
+        );
+        let output = self.until(&on_terminal, is_expected)?;
+
+        // The details of the daemon follow the table of hosts, and would fill the screen.
+        match output.split_once("Version: ") {
+            Some((table, _)) => show_output(&format!("{}\n…", table.trim_end())),
+            None => show_output(&output),
+        }
         Ok(())
     }
 }

@@ -137,24 +137,30 @@ fn attach(testbed: &Testbed, shell: &Shell) -> Outcome<Vec<&'static Namespace>> 
 
 fn tell_status(shell: &Shell) -> Outcome<()> {
     say("b has an encrypted connection to each of the others.");
-    shell.show_when("on b weft status connections", has_both_connections)?;
-    say("a knows all three peers and their connections, although it is connected only to b.");
-    shell.show_when("on a weft status peers", |peers| {
-        peers.matches("established").count() == 4
-    })?;
+    shell.show_status("on b weft status connections", has_both_connections)?;
+
     say(
-        "From this topology a computes its routes. Each line shows a destination peer and the next hop.",
+        "Any host can show the whole network. a has no path of its own to c, and reaches it through b.",
     );
-    shell.show_when(
-        r#"on a weft report -f '{{range .Router.UnicastRoutes}}{{.Dest}} via {{.Via}}{{"\n"}}{{end}}'"#,
-        |routes| routes.matches(" via ").count() == 3,
-    )
+    shell.show_status("on a weft status", |status| {
+        status.starts_with("Healthy. All 3 ") && row(status, "c").contains(" via b")
+    })
 }
 
-fn has_both_connections(status: &str) -> bool {
-    let stands =
-        |line: &&str| line.contains(" established ") && line.contains(" reason=preferred ");
-    status.lines().filter(stands).count() == 2
+/// Returns the row of a table that is about a host, or nothing.
+fn row<'a>(table: &'a str, host: &str) -> &'a str {
+    let mut rows = table.lines();
+    rows.find(|row| row.split(' ').next() == Some(host))
+        .unwrap_or_default()
+}
+
+/// Whether b's table of connections shows the tunnel that a asked for, and one to c.
+fn has_both_connections(table: &str) -> bool {
+    let is_ready = |host| {
+        let row = row(table, host);
+        row.contains(" established ") && row.contains("ms ") && row.contains(", encrypted")
+    };
+    is_ready("a") && is_ready("c") && row(table, "a").contains("wireguard")
 }
 
 fn move_data((web, db): (&Namespace, &Namespace), shell: &Shell) -> Outcome<()> {
@@ -215,29 +221,21 @@ fn cut(shell: &Shell) -> Outcome<()> {
     shell.show("on b ip link set eth1 down")?;
     ping_in_vain(shell, "web", "10.32.0.3")?;
     ping(shell, "web", "10.32.0.2")?;
-    say(
-        "A cut cable produces no error, so b and c keep their connection until it times out \
-         after a minute. The demo waits for that.",
-    );
-    shell.show_when("on b weft status connections", |status| {
-        !status.contains("(c)")
+
+    say("Weft notices that c no longer answers, and says so on the other hosts too.");
+    shell.show_status("on a weft status", |status| {
+        row(status, "c").contains(" lost for ")
     })?;
-    shell.show_when("on c weft status connections", |status| {
-        !status.contains(" established ") && !status.contains(" pending ")
-    })?;
-    shell.show_when("on a weft status peers", |peers| !peers.contains("(c)"))?;
-    confirm(&format!(
-        "The connection timed out {watch} after the cut, and a has removed c from its peers."
-    ));
-    ping_in_vain(shell, "web", "10.32.0.3")
+    confirm(&format!("a reported c as lost {watch} after the cut."));
+    Ok(())
 }
 
 fn heal(shell: &Shell) -> Outcome<()> {
     say("The cable is reconnected. Weft detects this by itself.");
     shell.show("on b ip link set eth1 up")?;
-    shell.show_when("on b weft status connections", has_both_connections)?;
+    shell.show_status("on b weft status connections", has_both_connections)?;
     ping(shell, "web", "10.32.0.3")?;
-    confirm("c has reconnected, and web reaches db again.");
+    confirm("c is back, and web reaches db again.");
     Ok(())
 }
 

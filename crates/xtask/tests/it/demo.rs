@@ -15,10 +15,9 @@ use std::time::Duration;
 const XTASK: &str = env!("CARGO_BIN_EXE_xtask");
 /// Inherited by all that a demo starts, but for what runs in Docker's containers.
 const MARK: &str = "DEMO_UNDER_TEST";
-/// Said when the cable is cut and the link not yet given up.
-const WAITING: &str = "A cut cable produces no error";
 
 #[test]
+#[ignore = "needs root and Docker"]
 fn signals_leave_nothing_behind_also_while_docker_containers_run() {
     let Some(name) = name_for("s") else {
         return;
@@ -41,6 +40,7 @@ fn signals_leave_nothing_behind_also_while_docker_containers_run() {
 }
 
 #[test]
+#[ignore = "needs root and Docker"]
 fn a_second_demo_says_why_not_or_runs_beside_the_first_under_another_name() {
     let Some(name) = name_for("t") else {
         return;
@@ -62,6 +62,23 @@ fn a_second_demo_says_why_not_or_runs_beside_the_first_under_another_name() {
 }
 
 #[test]
+#[ignore = "needs root"]
+fn without_the_right_to_create_namespaces_it_says_so_before_it_compiles() {
+    if !lab::require::root() {
+        return;
+    }
+    let mut confined = Command::new("setpriv");
+    confined.args(["--bounding-set=-sys_admin", XTASK, "demo"]);
+    let output = confined.env("CARGO", "/bin/false").output().unwrap();
+
+    let said = String::from_utf8_lossy(&output.stderr).replace('\n', " ");
+    assert!(said.contains("may not create network namespaces"), "{said}");
+    assert!(said.contains("--privileged"), "{said}");
+    assert_eq!((output.status.code(), output.stdout.len()), (Some(1), 0));
+}
+
+#[test]
+#[ignore = "needs root and Docker"]
 fn a_terminal_gets_colour_unless_no_color_is_set() {
     let Some(name) = name_for("c") else {
         return;
@@ -78,26 +95,18 @@ fn a_terminal_gets_colour_unless_no_color_is_set() {
 }
 
 #[test]
+#[ignore = "needs root and Docker"]
 fn a_kept_demo_fits_100_columns_and_its_commands_do_again_what_it_showed() {
     let Some(name) = name_for("k") else {
         return;
     };
     let mut demo = Demo::start(&name, &["--keep"]);
-    demo.read_until(&[WAITING]);
+    assert_eq!(demo.finish(), Some(0), "{}", demo.said.join("\n"));
     let exports = steps(&demo.said)[..2]
         .iter()
         .map(|step| step.0.clone())
         .collect::<Vec<_>>()
         .join("\n");
-    // Spares the minute of silence, where the kernel can do it.
-    let hurry = || {
-        paste(
-            &exports,
-            "for host in b c; do on $host ss -Kt dst 198.51.100.0/24; done",
-        )
-    };
-    hurry();
-    assert_eq!(demo.finish(), Some(0), "{}", demo.said.join("\n"));
     // The demo goes on without Docker if the engine does not start; this test must not.
     assert!(
         !demo.said.join("\n").contains("Skipped"),
@@ -106,7 +115,8 @@ fn a_kept_demo_fits_100_columns_and_its_commands_do_again_what_it_showed() {
     );
     for line in &demo.said {
         assert!(line.chars().count() <= 100, "{line}");
-        assert!(!line.contains('\x1b'), "{line}");
+        assert!(!line.contains(['\x1b', '\r']), "{line}");
+        assert!(!line.contains("reason="), "not a table: {line}");
     }
     let mut second = Demo::start(&name, &[]);
     assert_eq!(second.finish(), Some(1));
@@ -120,21 +130,21 @@ fn a_kept_demo_fits_100_columns_and_its_commands_do_again_what_it_showed() {
     let (_, html) = paste(&exports, &format!("timeout 5 {} & {fetch}; wait", page.0));
     assert!(html.contains("<html"), "{html}");
     let is_in_vain = |step: &&(String, String)| step.1.contains("100% packet loss");
-    assert_eq!(story.iter().filter(is_in_vain).count(), 2);
+    assert_eq!(story.iter().filter(is_in_vain).count(), 1);
     let cut = story
         .iter()
         .skip_while(|step| !step.0.ends_with("eth1 down"));
     let mut cut = cut.take_while(|step| !step.0.ends_with("eth1 up"));
-    let of_b = cut.find(|step| step.0.ends_with("on b weft status connections"));
-    assert!(!of_b.unwrap().1.contains("(c)"), "healed before it broke");
+    let status = cut.find(|step| step.0.ends_with("on a weft status"));
+    assert!(
+        status.unwrap().1.contains(" lost for "),
+        "healed before it broke"
+    );
     for (command, shown) in [stop].into_iter().chain(story) {
         if command.contains("config)") {
             wait_for_proxy(&exports, command.split_whitespace().nth(1).unwrap());
         }
         paste_until_it_prints(&exports, command, shown);
-        if command.ends_with("eth1 down") {
-            hurry();
-        }
     }
     let removal = removal.0.replace("cargo xtask", &format!("'{XTASK}'"));
     assert!(paste("", &removal).0);
@@ -255,9 +265,15 @@ fn wait_for_proxy(exports: &str, host: &str) {
 
 /// Commands that only look are repeated, as the demo does it; the others have to work at once.
 fn paste_until_it_prints(exports: &str, command: &str, shown: &str) {
-    let only_looks = [" status ", " report ", " dns-lookup ", " ping "];
+    let only_looks = [" status", " dns-lookup ", " ping "];
     let only_looks = only_looks.iter().any(|verb| command.contains(verb));
     let limit = Duration::from_secs(if only_looks { 150 } else { 0 });
+    let on_terminal = format!("script -qec '{command}' /dev/null | sed '/Version: /,$d'");
+    let command = if command.contains(" status") {
+        &on_terminal
+    } else {
+        command
+    };
     let pasted = lab::polling::try_for(command, limit, || {
         let (has_worked, printed) = paste(exports, command);
         if (has_worked || shown.contains("unreachable")) && facts(&printed) == facts(shown) {
@@ -270,16 +286,20 @@ fn paste_until_it_prints(exports: &str, command: &str, shown: &str) {
 
 /// The words of an output that are not left to chance, as ports and times are.
 fn facts(output: &str) -> BTreeSet<&str> {
-    let is_fact = |word: &&str| {
-        ["established", "pending", "0%", "100%", "kitchen"].contains(word)
-            || word.starts_with("10.32.0.")
-    };
-    // Whom a peer has lost is said only until it tries again.
-    let has_peers = output.contains("established") || output.contains(" via ");
-    let is_peer = |word: &&str| has_peers && word.starts_with("00:00:00:00:00:0");
+    const FACTS: [&str; 7] = [
+        "established",
+        "pending",
+        "Healthy.",
+        "lost",
+        "via",
+        "wireguard,",
+        "kitchen",
+    ];
+    // The loss in a table covers the last minute, so only that of a ping counts.
+    let is_loss = |word: &str| output.contains("packet loss") && ["0%", "100%"].contains(&word);
     let words = output.split_whitespace();
     words
-        .filter(|word| is_fact(word) || is_peer(word))
+        .filter(|word| FACTS.contains(word) || is_loss(word) || word.starts_with("10.32.0."))
         .collect()
 }
 
