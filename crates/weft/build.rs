@@ -1,6 +1,7 @@
 //! Gives the binary the commit that it is built from, as `BUILT_FROM_COMMIT`, for `weft version --json`.
 //!
-//! Sources without their git history have no commit, unless `WEFT_COMMIT` is set for the build.
+//! Only release builds ask git, so that a commit does not make Cargo compile the binary again for the tests. Other builds,
+//! and sources without their git history, have no commit unless `WEFT_COMMIT` is set.
 
 use std::path::Path;
 use std::process::Command;
@@ -11,8 +12,19 @@ const REPOSITORY: &str = "../../.git";
 fn main() {
     println!("cargo::rerun-if-env-changed={VARIABLE}");
     let given = std::env::var(VARIABLE).ok().filter(|text| !text.is_empty());
-    let commit = given.or_else(checked_out).unwrap_or_default();
+    let is_release = std::env::var("PROFILE").is_ok_and(|profile| profile == "release");
+    let commit = match given {
+        Some(commit) => commit,
+        None if is_release => checked_out().unwrap_or_default(),
+        None => String::new(),
+    };
     println!("cargo::rustc-env=BUILT_FROM_COMMIT={commit}");
+
+    // The tests start the binary tens of thousands of times, and relocating an unoptimised one causes half the page faults of a start.
+    let features = std::env::var("CARGO_CFG_TARGET_FEATURE").unwrap_or_default();
+    if !is_release && !features.contains("crt-static") {
+        println!("cargo::rustc-link-arg-bins=-no-pie");
+    }
 }
 
 fn checked_out() -> Option<String> {

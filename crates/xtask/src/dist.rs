@@ -7,8 +7,9 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 
 use crate::options::{Options, exit_code};
+use crate::static_build::Profile;
 use lab::Outcome;
-use lab::cargo::build_release;
+use lab::cargo::build_weft;
 use lab::program::output as run;
 
 /// Writes `target/dist/weft` and `target/dist/weft.debug`, and prints their sizes.
@@ -25,7 +26,7 @@ fn dist(arguments: &[&str]) -> Outcome<()> {
             _ => return options.unknown(),
         }
     }
-    let weft = given.map_or_else(build_release, Ok)?;
+    let weft = given.map_or_else(|| build_weft(Profile::Dist.name()), Ok)?;
     let files = split(&weft, &lab::cargo::workspace_root().join("target/dist"))?;
     for file in &files {
         println!("{:>11} bytes  {}", size(file)?, file.display());

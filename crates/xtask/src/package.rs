@@ -21,6 +21,7 @@ use lab::{Outcome, setup};
 use crate::architecture::Architecture;
 use crate::options::{Options, exit_code};
 use crate::pins::Pins;
+use crate::static_build::Profile;
 use image::Image;
 use tree::{Origin, Tree, about};
 
@@ -49,7 +50,11 @@ fn package(arguments: &[&str]) -> Outcome<()> {
     }
     let origin = Origin::find(Architecture::native()?)?;
     let pins = available_pins(origin.architecture)?;
-    let build = || origin.architecture.build_weft(&pins, IMAGE);
+    let build = || {
+        origin
+            .architecture
+            .build_weft(Profile::Release, &pins, IMAGE)
+    };
     let core = core(&given.clone().map_or_else(build, Ok)?, &origin, &into)?;
     let files = [
         deb::build(&system::files(&core, &origin)?, &origin, &into)?,
@@ -57,6 +62,9 @@ fn package(arguments: &[&str]) -> Outcome<()> {
     ];
     print_sizes(&files)?;
     if is_checked {
+        if given.is_none() {
+            check::names_its_commit(&core.0.join("usr/bin/weft"))?;
+        }
         check::lint(&files[0])?;
         check::install_in_fresh_root(&files[0], &into)?;
         check::build_again(&files, given.as_deref())?;

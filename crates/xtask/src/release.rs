@@ -21,6 +21,7 @@ use crate::package::image::Image;
 use crate::package::tree::{Origin, Tree, VERSION, about};
 use crate::package::{self, IMAGE, check, deb, notices, system};
 use crate::pins::Pins;
+use crate::static_build::Profile;
 
 /// The manifests, and the options of `weft kube manifest` that make each.
 const MANIFESTS: [(&str, &[&str]); 2] = [
@@ -130,7 +131,7 @@ impl Plan {
 
     fn binary(&self, architecture: Architecture, pins: &Pins) -> Outcome<PathBuf> {
         let Some((_, given)) = self.given.iter().find(|(it, _)| *it == architecture) else {
-            return architecture.build_weft(pins, &self.repository);
+            return architecture.build_weft(Profile::Dist, pins, &self.repository);
         };
         let version = output(architecture.command(given).args(["version", "--json"]));
         if libraries(given).is_empty()
@@ -308,12 +309,16 @@ mod tests {
     }
 
     #[test]
-    fn the_workflow_passes_actionlint() {
+    #[ignore = "needs actionlint"]
+    fn the_workflows_pass_actionlint() {
         let Some(bundle) = lab::bundle::ACTIONLINT.require() else {
             return;
         };
         let mut lint = command(bundle.join("bin/actionlint"));
         lint.arg("-shellcheck").arg(bundle.join("bin/shellcheck"));
-        output(lint.arg(workspace_root().join(".github/workflows/release.yml"))).unwrap();
+        let workflows = fs::read_dir(workspace_root().join(".github/workflows")).unwrap();
+        let workflows = Vec::from_iter(workflows.map(|entry| entry.unwrap().path()));
+        assert!(workflows.len() >= 3, "{workflows:?}");
+        output(lint.args(workflows).current_dir(workspace_root())).unwrap();
     }
 }

@@ -12,11 +12,34 @@ use lab::program::{command, output};
 use crate::architecture::Architecture;
 use crate::pins::Pins;
 
+/// How much a binary is optimised. `Cargo.toml` defines both profiles.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Profile {
+    /// For somebody who installs from source, and waits.
+    Release,
+    /// For published files.
+    Dist,
+}
+
+impl Profile {
+    pub(crate) const fn name(self) -> &'static str {
+        match self {
+            Self::Release => "release",
+            Self::Dist => "dist",
+        }
+    }
+}
+
 impl Architecture {
-    /// Builds the static release binary, and returns its path. Its manifests name the image in `repository` by default.
-    pub(crate) fn build_weft(self, pins: &Pins, repository: &str) -> Outcome<PathBuf> {
+    /// Builds the static binary, and returns its path. Its manifests name the image in `repository` by default.
+    pub(crate) fn build_weft(
+        self,
+        profile: Profile,
+        pins: &Pins,
+        repository: &str,
+    ) -> Outcome<PathBuf> {
         println!("building weft for {}", self.name());
-        let mut build = cargo(&["build", "--locked", "--release"]);
+        let mut build = cargo(&["build", "--locked", "--profile", profile.name()]);
         build.env(
             "WEFT_RELEASE_IMAGE",
             format!("{repository}:{}", env!("CARGO_PKG_VERSION")),

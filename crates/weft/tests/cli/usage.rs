@@ -291,21 +291,14 @@ fn version_needs_no_daemon() {
 }
 
 #[test]
-fn version_as_json_gives_the_commit_of_the_sources() {
+fn version_as_json_gives_the_commit_that_the_build_was_given() {
     let (code, out, _) = weft(&["version", "--json"]);
     let version: serde_json::Value = serde_json::from_str(&out).expect("it is JSON");
     assert_eq!(code, 0);
     assert_eq!(version["program"], env!("CARGO_PKG_VERSION"));
-    let commit = version["commit"].as_str();
-    let root = lab::cargo::workspace_root();
-    assert_eq!(commit.unwrap_or_default(), env!("BUILT_FROM_COMMIT"));
-    if root.join(".git").exists() {
-        // Not compared with HEAD, which may move while the tests run.
-        let mut git = Command::new("git");
-        git.args(["cat-file", "-t", commit.expect("a checkout has a commit")]);
-        let kind = lab::program::output(git.current_dir(root));
-        assert_eq!(kind.as_deref(), Ok("commit\n"));
-    }
+    // Only a release build has a commit, and `cargo xtask package --check` compares that with HEAD.
+    let commit = Some(env!("BUILT_FROM_COMMIT")).filter(|commit| !commit.is_empty());
+    assert_eq!(version.get("commit"), Some(&serde_json::json!(commit)));
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! What is asked of the packages before a release. It takes too long for `cargo xtask test`, which boots a machine with them.
+//! What is asked of the packages before a release. It takes too long for `cargo xtask test --extended`, which boots a machine with them.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -32,6 +32,24 @@ const TRIAL: &str = r#"
     files | diff /tmp/before -
     ldd --version | sed 1q
 "#;
+
+/// Only release builds know their commit, so no test can check it.
+pub(crate) fn names_its_commit(weft: &Path) -> Outcome<()> {
+    let mut git = command("git");
+    let head = output(
+        git.args(["rev-parse", "HEAD"])
+            .current_dir(workspace_root()),
+    )?;
+    let version = output(command(weft).args(["version", "--json"]))?;
+    if !version.contains(&format!(r#""commit": "{}""#, head.trim())) {
+        return Err(format!(
+            "the binary does not name the commit {}: {version}",
+            head.trim()
+        ));
+    }
+    println!("ok the binary names its commit");
+    Ok(())
+}
 
 pub(crate) fn lint(package: &Path) -> Outcome<()> {
     output(
