@@ -23,7 +23,7 @@ jobs:
     timeout-minutes: 150
     strategy:
       matrix:
-        job: [gate, files]
+        job: [gate, compatibility, files]
     # The tests need Debian and root. They mount overlays in /tmp, which therefore must not be on the container's own.
     container:
       image: rust:bookworm
@@ -33,19 +33,15 @@ jobs:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
           persist-credentials: false
-      - uses: mamba-org/setup-micromamba@d7c9bd84e824b79d2af72a2d4196c7f4300d3476 # v3.0.0
-        with:
-          micromamba-binary-path: /usr/local/bin/micromamba
-          init-shell: none
-      - name: Prepare
-        run: |
-          git config --global --add safe.directory "$GITHUB_WORKSPACE"
-          rustup toolchain install
-          apt-get update -q && apt-get install -q -y kmod
-          modprobe --all bridge br_netfilter nf_tables overlay tun veth vxlan
+          # The earlier releases are built from the history.
+          fetch-depth: 0
+      - uses: ./.github/actions/prepare
       - name: Run the gate
         if: matrix.job == 'gate'
         run: bash .ci/run
+      - name: Upgrade from earlier releases
+        if: matrix.job == 'compatibility'
+        run: cargo xtask test --compat
       - name: Build and try the files
         if: matrix.job == 'files'
         run: cargo xtask release --tag "$GITHUB_REF_NAME" --image "ghcr.io/${GITHUB_REPOSITORY,,}" --check
