@@ -40,9 +40,7 @@ pub(crate) struct Invocation<B: Benchmark> {
 
 impl<B: Benchmark> Invocation<B> {
     pub(crate) fn run(self) -> Outcome<()> {
-        if !setup::is_root() {
-            return Err("network namespaces need root; please run it with sudo".to_owned());
-        }
+        lab::privileges::require()?;
         B::PROGRAMS.iter().copied().try_for_each(install)?;
         let unused = (!B::RUNS_WEFT).then(PathBuf::new);
         let weft = self.weft.or(unused).map_or_else(build_release, Ok)?;

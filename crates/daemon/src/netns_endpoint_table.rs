@@ -111,6 +111,7 @@ async fn end(service: &Service, mut guest: Guest) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_table_after_a_restart_equals_the_live_one() {
     if !lab::require::root() {
         return;
@@ -148,6 +149,7 @@ fn the_table_after_a_restart_equals_the_live_one() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_listing_shows_at_once_what_a_container_has_changed_and_that_it_has_ended() {
     if !lab::require::root() {
         return;
@@ -216,6 +218,7 @@ impl Admission for Gate {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_endpoints_of_every_runtime_pass_admission_and_are_published_with_their_workload() {
     if !lab::require::root() {
         return;

@@ -143,10 +143,7 @@ impl Bundle {
     /// Returns its directory. If it is missing, the test is skipped.
     #[must_use]
     pub fn require(&self) -> Option<PathBuf> {
-        self.find().or_else(|| {
-            require::skip(&require::not_given(&self.wanted()));
-            None
-        })
+        require::found(&self.wanted(), self.find())
     }
 
     /// Says what is missing without it.
@@ -158,7 +155,8 @@ impl Bundle {
         workspace_root().join("target").join(self.directory)
     }
 
-    fn find(&self) -> Option<PathBuf> {
+    /// Returns its directory, if it has been fetched.
+    pub fn find(&self) -> Option<PathBuf> {
         Some(self.root()).filter(|root| match self.source {
             Source::Debian(_) => root.is_dir(),
             Source::CondaForge(names) => {

@@ -10,7 +10,7 @@ use std::process::{Command, Output};
 use std::rc::Rc;
 
 use crate::namespace::{Namespace, run, text};
-use crate::polling::wait_for;
+use crate::polling::{LONG, try_for};
 use crate::program::{Outcome, output, search_path};
 
 /// A host; its daemon keeps everything in a directory of its own.
@@ -255,30 +255,26 @@ impl Host {
     }
 
     /// Waits until exactly `count` connections are established.
+    #[track_caller]
     pub fn wait_established(&self, count: usize) {
-        wait_for(
-            &format!("{count} established connections on {}", self.name),
-            || {
-                let status = self.status("connections");
-                if count_established(&status) == count {
-                    Ok(())
-                } else {
-                    Err(format!("{status}{}", self.story()))
-                }
-            },
-        );
+        self.wait_status("connections", |status| count_established(status) == count);
     }
 
     /// Waits until `status <what>` satisfies `fact`, and returns it.
+    #[track_caller]
     pub fn wait_status(&self, what: &str, fact: impl Fn(&str) -> bool) -> String {
-        wait_for(&format!("status {what} on {}", self.name), || {
+        let found = try_for(&format!("status {what} on {}", self.name), LONG, || {
             let status = self.status(what);
             if fact(&status) {
                 Ok(status)
             } else {
-                Err(format!("{status}{}", self.story()))
+                Err(status)
             }
-        })
+        });
+        match found {
+            Ok(status) => status,
+            Err(error) => panic!("{error}{}", self.story()),
+        }
     }
 
     /// Waits until this host knows `count` peers, itself included.

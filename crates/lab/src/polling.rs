@@ -7,8 +7,11 @@ use std::time::{Duration, Instant, SystemTime};
 /// fail tests.
 pub const LONG: Duration = Duration::from_secs(100);
 
-/// The interval between two polls.
+/// The interval at which [`holds_for`] polls.
 const STEP: Duration = Duration::from_millis(100);
+/// The limits of the pause between two polls of a wait. Most polls start processes, so a long wait polls rarely.
+const PAUSE_MIN: Duration = Duration::from_millis(20);
+const PAUSE_MAX: Duration = Duration::from_millis(250);
 
 /// Measures the time since its creation.
 #[derive(Debug, Clone, Copy)]
@@ -59,7 +62,8 @@ pub fn try_for<T>(
             Err(seen) if watch.elapsed() > limit => {
                 return Err(format!("waited {watch} in vain for {what}: {seen}"));
             }
-            Err(_) => std::thread::sleep(STEP),
+            // A result is noticed at most a fifth later than it came about.
+            Err(_) => std::thread::sleep((watch.elapsed() / 5).clamp(PAUSE_MIN, PAUSE_MAX)),
         }
     }
 }

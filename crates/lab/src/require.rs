@@ -1,31 +1,47 @@
 //! What a test requires of the machine, and the only reasons for which it may be skipped.
 //!
-//! A test is skipped when it does not run as root ([`root`]), when an outside program was not given ([`given`], `Bundle::require`), or
-//! when the kernel lacks a named feature ([`kernel`]). Anything else that is missing fails the test ([`program`]).
+//! A test that requires anything is marked `#[ignore = "needs …"]`, so that plain `cargo test` leaves it out and says so. These
+//! functions fail a test without that mark.
 //!
-//! A skipped test prints one line and returns. Test runners take that for a pass, so `cargo xtask test` looks for the
-//! line and counts the test as skipped.
+//! A test is skipped when it cannot create namespaces ([`root`]), when an outside program was not given ([`given`],
+//! `Bundle::require`), or when the kernel lacks a named feature ([`kernel`]). Anything else that is missing fails the test ([`program`]).
+//!
+//! A skipped test prints one line and returns, and `cargo xtask test` looks for that line. Other test runners would count
+//! the test as passed, so under them it fails instead.
 
 use std::io::Write;
 use std::path::PathBuf;
 
-use crate::{cargo, setup};
+use crate::cargo;
+use crate::privileges::{self, Obstacle};
 
 /// The beginning of the line that a skipped test prints. The reason follows.
 pub const SKIPPED: &str = "skipped: ";
 
-const NOT_ROOT: &str = "not root";
+/// The environment variable by which a test runner says that it counts skipped tests.
+pub const RUNNER_COUNTS_SKIPS: &str = "WEFT_TEST_COUNTS_SKIPS";
+
 const NOT_GIVEN: &str = "outside program not given: ";
 const KERNEL_LACKS: &str = "the kernel lacks ";
 
-/// Whether this process is root. If not, the test is skipped.
+/// Whether this process is root and may create namespaces. If not, the test is skipped.
 #[must_use]
 pub fn root() -> bool {
-    let is_root = setup::is_root();
-    if !is_root {
-        skip(NOT_ROOT);
+    assert_marked("root");
+    let obstacle = privileges::obstacle();
+    if let Some(obstacle) = obstacle {
+        skip(&obstacle.to_string());
     }
-    is_root
+    obstacle.is_none()
+}
+
+/// Returns the path of an outside program that is described as `wanted`. Without a path, the test is skipped.
+pub(crate) fn found(wanted: &str, path: Option<PathBuf>) -> Option<PathBuf> {
+    assert_marked(wanted);
+    if path.is_none() {
+        skip(&not_given(wanted));
+    }
+    path
 }
 
 /// The outside program that an environment variable names. If the variable is not set, the test is skipped.
@@ -35,10 +51,7 @@ pub fn root() -> bool {
 /// If the variable is set and names no file.
 #[must_use]
 pub fn given(variable: &str) -> Option<PathBuf> {
-    let Some(value) = std::env::var_os(variable) else {
-        skip(&not_given(variable));
-        return None;
-    };
+    let value = found(variable, std::env::var_os(variable).map(PathBuf::from))?;
     // Absolute, because the program may be started in another directory.
     let path = std::path::absolute(&value).ok();
     let path = path.filter(|path| path.is_file());
@@ -85,6 +98,7 @@ pub fn tcx() -> bool {
 ///
 /// If the program is missing.
 pub fn program(name: &str) -> PathBuf {
+    assert_marked(name);
     cargo::find_tool(name).unwrap_or_else(|| {
         panic!("the program {name} is missing; install it, or run `cargo xtask test` as root")
     })
@@ -109,10 +123,26 @@ pub fn is_allowed(reason: &str) -> bool {
             .strip_prefix(start)
             .is_some_and(|name| !name.is_empty())
     };
-    reason == NOT_ROOT || names_one(NOT_GIVEN) || names_one(KERNEL_LACKS)
+    let is_obstacle = Obstacle::ALL
+        .iter()
+        .any(|known| known.to_string() == reason);
+    is_obstacle || names_one(NOT_GIVEN) || names_one(KERNEL_LACKS)
 }
 
-pub(crate) fn skip(reason: &str) {
+/// Fails the test unless ignored tests were asked for. Only then can a test with the mark be running.
+fn assert_marked(need: &str) {
+    let mut arguments = std::env::args_os();
+    assert!(
+        arguments.any(|argument| argument == "--ignored" || argument == "--include-ignored"),
+        "this test needs {need}; mark it `#[ignore = \"needs …\"]` (docs/internals/testing.md)"
+    );
+}
+
+fn skip(reason: &str) {
+    assert!(
+        std::env::var_os(RUNNER_COUNTS_SKIPS).is_some(),
+        "this test cannot run here: {reason}; `cargo xtask test` would count it as skipped"
+    );
     say(&format!("\n{SKIPPED}{reason}\n"));
 }
 

@@ -14,12 +14,14 @@ use crate::apt::KEYRING;
 use crate::program::{find, search_path};
 
 /// A program and the Debian package that brings it.
+#[derive(Clone, Copy)]
 pub struct Program {
     name: &'static str,
     package: &'static str,
 }
 
-const fn program(name: &'static str, package: &'static str) -> Program {
+/// Names a program, or a file by its absolute path, and its package.
+pub const fn program(name: &'static str, package: &'static str) -> Program {
     Program { name, package }
 }
 
@@ -29,6 +31,8 @@ pub const FOR_DEMO: &[Program] = &[
     program("ping", "iputils-ping"),
     program("tcpdump", "tcpdump"),
     program("ncat", "ncat"),
+    program("nft", "nftables"),
+    program("script", "bsdutils"),
 ];
 
 /// What `bench throughput` drives.
@@ -59,7 +63,7 @@ pub const FOR_PROFILE: &[Program] = &[
     program("perf", "linux-perf"),
 ];
 
-/// What the tests drive.
+/// What any test on a lab may use.
 pub const FOR_TEST: &[Program] = &[
     program("ip", "iproute2"),
     program("nft", "nftables"),
@@ -77,18 +81,10 @@ pub const FOR_TEST: &[Program] = &[
     program("dig", "bind9-dnsutils"),
     program("dnsmasq", "dnsmasq-base"),
     program("cc", "gcc"),
-    program("musl-gcc", "musl-tools"),
     program("wg", "wireguard-tools"),
-    program("clang-14", "clang-14"),
     program("script", "bsdutils"),
-    program("ssh", "openssh-client"),
-    program("sshd", "openssh-server"),
-    program("groff", "groff-base"),
-    program("chromedriver", "chromium-driver"),
-    program("prometheus", "prometheus"),
-    program("zsh", "zsh"),
-    program("fish", "fish"),
-    program("/lib/systemd/systemd-networkd", "systemd"),
+    program("sysctl", "procps"),
+    program("openssl", "openssl"),
 ];
 
 /// What a Kubernetes cluster needs besides its bundles.
@@ -166,12 +162,6 @@ pub const DOCKER: &[Program] = &[
     program("docker", "docker.io"),
 ];
 
-/// What others wrote for Docker; a library is known by a file of it.
-pub const DOCKER_CLIENTS: &[Program] = &[program(
-    "/usr/lib/python3/dist-packages/docker/client.py",
-    "python3-docker",
-)];
-
 /// What an image is made of where there is no registry.
 pub const FOR_IMAGES: &[Program] = &[
     program("busybox", "busybox-static"),
@@ -188,6 +178,7 @@ pub fn ensure(programs: &[Program]) -> Vec<&'static str> {
         return Vec::new();
     }
     let mut packages: Vec<&str> = missing.iter().map(|p| p.package).collect();
+    packages.sort_unstable();
     packages.dedup();
     let names = packages.join(" ");
     if !is_root() || find("apt-get").is_none() {
@@ -211,7 +202,7 @@ pub fn require(programs: &[Program]) -> Outcome<()> {
     }
 }
 
-/// Whether we may make namespaces.
+/// Whether the user is root.
 pub fn is_root() -> bool {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     status

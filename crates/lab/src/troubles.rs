@@ -15,7 +15,7 @@ pub fn wait_trouble(host: &Host, id: &str) -> String {
         if troubles.any(|line| line.starts_with(&mark)) {
             Ok(status)
         } else {
-            Err(format!("{status}{}", host.story()))
+            Err(status)
         }
     });
     wait_until("log and metrics to have it", || {

@@ -74,7 +74,10 @@ fn compare(empty: &mut Rig, full: &mut Rig) {
 }
 
 fn main() {
-    if lab::require::root() {
+    if lab::privileges::require()
+        .inspect_err(|error| eprintln!("{error}"))
+        .is_ok()
+    {
         Rig::with(|empty| Rig::with(|full| compare(empty, full)));
     }
 }

@@ -38,6 +38,7 @@ mod tests {
     use super::*;
 
     #[test]
+    #[ignore = "needs root"]
     fn this_process_sees_the_name_of_its_host() {
         // Only root may enter even the namespace it is in.
         if !lab::require::root() {

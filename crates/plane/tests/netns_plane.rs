@@ -381,6 +381,7 @@ fn name(n: usize) -> PeerName {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn two_hosts_carry_ping_and_tcp_in_clear() {
     let Some(lab) = Lab::new(PLAIN) else { return };
     lab.container(1, "ping -c 3 -i 0.05 -W 2 10.32.0.2");
@@ -390,6 +391,7 @@ fn two_hosts_carry_ping_and_tcp_in_clear() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn two_hosts_carry_ping_and_tcp_encrypted() {
     let Some(lab) = Lab::new(ENCRYPTED) else {
         return;
@@ -407,6 +409,7 @@ fn two_hosts_carry_ping_and_tcp_encrypted() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn one_thread_carries_both_directions_where_there_is_one_core() {
     let Some(lab) = Lab::new(Plan {
         hosts: 3,
@@ -429,6 +432,7 @@ fn one_thread_carries_both_directions_where_there_is_one_core() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn request_response_traffic_on_one_core_does_not_starve_other_flows() {
     let table = Plan {
         one_core: true,
@@ -449,6 +453,7 @@ fn request_response_traffic_on_one_core_does_not_starve_other_flows() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn two_hosts_carry_traffic_over_an_ipv6_underlay() {
     // 20 bytes more of IP header.
     let table = Plan {
@@ -463,6 +468,7 @@ fn two_hosts_carry_traffic_over_an_ipv6_underlay() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn host_in_the_middle_relays_unicast_and_broadcast() {
     let Some(mut lab) = Lab::new(Plan {
         hosts: 3,
@@ -488,6 +494,7 @@ fn host_in_the_middle_relays_unicast_and_broadcast() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn too_big_packet_with_df_is_answered_and_tcp_adapts() {
     // Containers believe in 1500 although the tunnel carries 1414.
     let Some(lab) = Lab::new(Plan {
@@ -508,6 +515,7 @@ fn too_big_packet_with_df_is_answered_and_tcp_adapts() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn own_fragments_cross_where_fragmentation_is_not_trusted() {
     let table = Plan {
         stack_frag: false,
@@ -520,6 +528,7 @@ fn own_fragments_cross_where_fragmentation_is_not_trusted() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn datagram_beyond_the_path_mtu_is_reported_with_the_mtu() {
     // The tunnel claims more than the underlay carries.
     let table = Plan {
@@ -540,6 +549,7 @@ fn datagram_beyond_the_path_mtu_is_reported_with_the_mtu() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn probes_arrive_as_what_they_were_sent_as() {
     let Some(mut lab) = Lab::new(ENCRYPTED) else {
         return;
@@ -581,6 +591,7 @@ fn probes_arrive_as_what_they_were_sent_as() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn probes_are_counted_when_they_are_sent_and_are_no_drops_when_they_are_not() {
     let Some(lab) = Lab::new(ENCRYPTED) else {
         return;
@@ -603,6 +614,7 @@ fn probes_are_counted_when_they_are_sent_and_are_no_drops_when_they_are_not() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn datagrams_that_are_not_merged_are_counted() {
     // On one core nothing is received before a whole batch was sent.
     let table = Plan {
@@ -629,6 +641,7 @@ fn datagrams_that_are_not_merged_are_counted() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn cut_underlay_and_garbage_from_strangers_are_survived() {
     let Some(lab) = Lab::new(ENCRYPTED) else {
         return;
@@ -662,6 +675,7 @@ fn cut_underlay_and_garbage_from_strangers_are_survived() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn data_plane_whose_tap_is_deleted_ends_and_says_why() {
     let Some(mut lab) = Lab::new(PLAIN) else {
         return;
@@ -681,6 +695,7 @@ fn data_plane_whose_tap_is_deleted_ends_and_says_why() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn second_data_plane_on_the_same_port_is_refused() {
     let Some(lab) = Lab::new(PLAIN) else { return };
     let config = Config {

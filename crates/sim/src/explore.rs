@@ -175,6 +175,7 @@ mod tests {
     const DEPTH: u8 = 3;
 
     #[test]
+    #[ignore = "slow"]
     fn every_short_history_keeps_the_rules() {
         for scene in Scene::all() {
             let name = scene.name;

@@ -53,6 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
+    #[ignore = "needs clang"]
     fn the_committed_programs_are_what_their_source_gives() {
         lab::require::program(COMPILER);
         let committed = std::fs::read(directory().join(OBJECT)).expect("it is committed");

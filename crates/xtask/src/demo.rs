@@ -110,9 +110,7 @@ impl Wish {
 
 /// Has the demo played and removed.
 fn direct(wish: &Wish, arguments: &[&str]) -> Outcome<ExitCode> {
-    if !setup::is_root() {
-        return Err("network namespaces need root; please run it with sudo".to_owned());
-    }
+    lab::privileges::require()?;
     let watch = Stopwatch::start();
     let interrupted = notice_signals().map_err(|error| format!("signals: {error}"))?;
     let is_interrupted = || interrupted.load(Ordering::Relaxed);

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use lab::apt::{Apt, MIRROR};
+use lab::cargo::cargo;
 use lab::cargo::workspace_root;
 use lab::program::{command, output};
 use lab::{Outcome, setup};
@@ -17,7 +18,7 @@ use crate::options::{Options, exit_code};
 use crate::package::IMAGE;
 use crate::package::tree::{Tree, about};
 use crate::pins::Pins;
-use crate::suite::tools;
+use crate::static_build::Profile;
 
 const SCRIPT: &str = include_str!("emulated/machine.sh");
 /// The kernel, and the release of Debian that has it.
@@ -40,7 +41,7 @@ const SUITE: &str = "bookworm";
 const TRIM: &str = "cd usr; rm -rf share/doc share/man share/locale share/perl lib/file lib/*/perl* lib/*/gconv lib/*/libperl* \
     lib/*/libicu* bin/perl* bin/ctr bin/dnet bin/containerd-shim bin/containerd-shim-runc-v1 sbin/ovrouter";
 /// Crates that are not part of the product.
-const TOOLS: [&str; 5] = ["xtask", "lab", "bench", "sim", "fuzzing"];
+const TOOLS: [&str; 6] = ["xtask", "e2e", "lab", "bench", "sim", "fuzzing"];
 
 /// Runs the unit tests under `qemu-user`, and then the emulated machine.
 pub(crate) fn run_arm64(arguments: &[&str]) -> ExitCode {
@@ -61,8 +62,8 @@ fn arm64(arguments: &[&str]) -> Outcome<()> {
             _ => return options.unknown(),
         }
     }
-    if only != Some("unit") && !setup::is_root() {
-        return Err("network namespaces need root; please run it with sudo".to_owned());
+    if only != Some("unit") {
+        lab::privileges::require()?;
     }
     setup::require(setup::FOR_PACKAGES)?;
     let pins = Pins::locked()?;
@@ -72,8 +73,14 @@ fn arm64(arguments: &[&str]) -> Outcome<()> {
     if only == Some("unit") {
         return Ok(());
     }
-    let weft = weft.map_or_else(|| Architecture::Arm64.build_weft(&pins, IMAGE), Ok)?;
-    let peer = peer.map_or_else(|| Architecture::native()?.build_weft(&pins, IMAGE), Ok)?;
+    let weft = weft.map_or_else(
+        || Architecture::Arm64.build_weft(Profile::Release, &pins, IMAGE),
+        Ok,
+    )?;
+    let peer = peer.map_or_else(
+        || Architecture::native()?.build_weft(Profile::Release, &pins, IMAGE),
+        Ok,
+    )?;
     boot(
         Architecture::Arm64,
         &[(weft, "release/weft".to_owned())],
@@ -81,17 +88,17 @@ fn arm64(arguments: &[&str]) -> Outcome<()> {
     )
 }
 
+/// Parts of the names of the unit tests that `qemu-user` cannot run, besides those of the crate `linux`. It lacks the ioctls of
+/// namespaces and the process's figures in /proc.
+const NOT_EMULATED: [&str; 2] = ["_by_the_kernel_", "status::process::"];
+
 fn unit_tests(pins: &Pins) -> Outcome<()> {
-    let mut test = tools::nextest(&tools::ensure_nextest()?);
-    test.args([
-        "run",
-        "--workspace",
-        "--lib",
-        "--bins",
-        "--profile=emulated",
-    ]);
+    let mut test = cargo(&["test", "--lib", "--bins", "--no-fail-fast"]);
+    test.args(["--workspace", "--exclude", "linux"]);
     test.args(TOOLS.iter().flat_map(|name| ["--exclude", name]));
     Architecture::Arm64.configure(&mut test, pins)?;
+    test.arg("--");
+    test.args(NOT_EMULATED.iter().flat_map(|name| ["--skip", name]));
     match test.status() {
         Ok(status) if status.success() => Ok(()),
         _ => Err("the unit tests fail".to_owned()),

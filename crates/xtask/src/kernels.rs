@@ -139,9 +139,7 @@ impl Plan {
             return Err(format!("there is no kernel {unknown} to try"));
         }
         setup::require(setup::FOR_KERNELS)?;
-        if !setup::is_root() {
-            return Err("network namespaces need root; please run it with sudo".to_owned());
-        }
+        lab::privileges::require()?;
         let weft = self.weft.clone().map_or_else(build_release, Ok)?;
         let weft = weft.canonicalize();
         let weft = weft.map_err(|error| format!("the binary of weft: {error}"))?;

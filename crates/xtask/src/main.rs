@@ -43,10 +43,12 @@ usage: cargo xtask <command>
   release --update-pins
                        pin Debian's current packages in packaging/packages.lock
   check                formatting, tidy and Clippy
-  test [--quick] [WORD]...
-                       every test there is, or those of the crates and with the names that the words select; ends
-                       with a summary and `N passed, N failed, N skipped`. --quick leaves out the reruns on a newer
-                       Docker Engine, the booted machine and nine tenths of the simulations' seeds
+  test                 the quick tests: the crates' own, the command line, some of the simulator's seeds, and real
+                       traffic through each tunnel and each main feature
+  test --extended [--part core|docker|kubernetes]
+                       all other tests, or a part of them
+  test WORD...         the tests of the crates with these names, and for other words those whose name contains one
+  test --compat        builds earlier releases from git's history, keeps them, and runs the tests that need them
   test --vm [--kernel VERSION]... [--script NAME] [--asleep SECONDS] [--weft PATH]
                        one script on this machine's kernel and on Debian's 5.10, 6.1, 6.12 and 6.18, which are
                        fetched and emulated: traffic, firewall, names, a killed daemon, clocks that jump,

@@ -9,7 +9,6 @@ mod finding;
 pub(crate) mod links;
 mod manifest;
 mod paths;
-mod schedule;
 mod source;
 
 use std::fs;
@@ -166,7 +165,6 @@ fn check(root: &Path) -> Vec<Finding> {
     }
     findings.extend(check_crates(&sources));
     findings.extend(claims::check(root));
-    findings.extend(schedule::check(root));
     findings.sort_by(|a, b| (&a.path, a.line).cmp(&(&b.path, b.line)));
     findings
 }

@@ -10,6 +10,7 @@ use super::site::{self, Guest, Kind};
 use crate::endpoint::Wanted;
 
 #[test]
+#[ignore = "needs root"]
 fn an_address_that_is_only_allocated_belongs_to_no_endpoint_after_a_restart_either() {
     if !lab::require::root() {
         return;
@@ -32,6 +33,7 @@ fn an_address_that_is_only_allocated_belongs_to_no_endpoint_after_a_restart_eith
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_port_without_a_tag_is_named_after_the_namespace_that_it_leads_to_now() {
     if !lab::require::root() {
         return;
@@ -64,6 +66,7 @@ fn a_port_without_a_tag_is_named_after_the_namespace_that_it_leads_to_now() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn thousands_of_addresses_are_read_again_only_for_a_listing() {
     if !lab::require::root() {
         return;
@@ -94,6 +97,7 @@ fn thousands_of_addresses_are_read_again_only_for_a_listing() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn policy_gets_the_interface_of_a_pod_whose_record_cannot_be_read() {
     if !lab::require::root() {
         return;

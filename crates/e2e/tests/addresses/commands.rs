@@ -56,6 +56,7 @@ fn holders(host: &Host) -> String {
 
 /// T500.
 #[test]
+#[ignore = "needs root"]
 fn many_forms_of_addresses_are_attached_and_detached_lowest_first() {
     let Some(lab) = Lab::plain() else { return };
     let host = launched(&lab, &RANGE);
@@ -86,6 +87,7 @@ fn many_forms_of_addresses_are_attached_and_detached_lowest_first() {
 
 /// T500.
 #[test]
+#[ignore = "needs root"]
 fn many_forms_of_addresses_are_exposed_and_hidden() {
     let Some(lab) = Lab::plain() else { return };
     let host = launched(&lab, &RANGE);
@@ -120,6 +122,7 @@ fn many_forms_of_addresses_are_exposed_and_hidden() {
 
 /// T500.
 #[test]
+#[ignore = "needs root"]
 fn subnets_that_cannot_be_are_refused() {
     let Some(lab) = Lab::plain() else { return };
     let host = launched(&lab, &RANGE);
@@ -154,6 +157,7 @@ fn subnets_that_cannot_be_are_refused() {
 
 /// T510.
 #[test]
+#[ignore = "needs root"]
 fn detach_and_hide_never_wait_for_other_peers() {
     let Some(lab) = Lab::plain() else { return };
     let host = launched(&lab, &NO_MAJORITY);
@@ -172,6 +176,7 @@ fn detach_and_hide_never_wait_for_other_peers() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn automatic_and_chosen_addresses_mix() {
     // F8
     let Some(lab) = Lab::plain() else { return };
@@ -195,6 +200,7 @@ fn automatic_and_chosen_addresses_mix() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn an_address_that_is_taken_is_refused_on_every_host() {
     // F9
     let Some(lab) = Lab::plain() else { return };
@@ -227,6 +233,7 @@ fn an_address_that_is_taken_is_refused_on_every_host() {
 
 /// T100.
 #[test]
+#[ignore = "needs root"]
 fn subnets_span_hosts_and_do_not_mix() {
     // F11
     let Some(lab) = Lab::plain() else { return };
@@ -254,6 +261,7 @@ fn subnets_span_hosts_and_do_not_mix() {
 
 /// T300.
 #[test]
+#[ignore = "needs root"]
 fn an_address_that_is_used_again_is_reached_at_once() {
     let Some(lab) = Lab::plain() else { return };
     let host = launched(&lab, &RANGE);
@@ -268,6 +276,7 @@ fn an_address_that_is_used_again_is_reached_at_once() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn an_address_is_not_given_twice_to_one_interface() {
     let Some(lab) = Lab::plain() else { return };
     let host = launched(&lab, &["--ipalloc-range", "10.2.0.0/16"]);
@@ -285,6 +294,7 @@ fn an_address_is_not_given_twice_to_one_interface() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn what_could_not_be_plugged_in_is_given_back() {
     let Some(lab) = Lab::plain() else { return };
     let host = launched(&lab, &RANGE);
@@ -300,6 +310,7 @@ fn what_could_not_be_plugged_in_is_given_back() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_caller_that_goes_away_takes_its_request_back() {
     let Some(lab) = Lab::plain() else { return };
     let host = launched(&lab, &["--ipalloc-range", "10.2.0.0/30"]);
@@ -332,6 +343,7 @@ fn a_caller_that_goes_away_takes_its_request_back() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn who_cannot_be_served_is_told_why_and_may_wait() {
     let Some(lab) = Lab::plain() else { return };
     let host = launched(&lab, &["--ipalloc-range", "10.2.0.0/30"]);
@@ -362,6 +374,7 @@ fn who_cannot_be_served_is_told_why_and_may_wait() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn addresses_of_a_namespace_that_is_gone_are_given_back() {
     let Some(lab) = Lab::plain() else { return };
     let host = launched(&lab, &RANGE);
@@ -378,6 +391,7 @@ fn addresses_of_a_namespace_that_is_gone_are_given_back() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_http_interface_is_the_originals() {
     let Some(lab) = Lab::plain() else { return };
     let host = launched(&lab, &RANGE);
@@ -431,6 +445,7 @@ fn the_http_interface_is_the_originals() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn without_allocation_its_routes_are_unknown() {
     let Some(lab) = Lab::plain() else { return };
     let host = launched(&lab, &["--ipalloc-range", ""]);
@@ -464,6 +479,7 @@ fn without_allocation_its_routes_are_unknown() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_route_in_the_way_is_named_before_launch() {
     let Some(lab) = Lab::plain() else { return };
     let host = lab.host("a");
@@ -490,6 +506,7 @@ fn a_route_in_the_way_is_named_before_launch() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn prime_tells_why_it_waits() {
     let Some(lab) = Lab::plain() else { return };
     let host = launched(&lab, &NO_MAJORITY);
@@ -516,6 +533,7 @@ fn prime_tells_why_it_waits() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_second_interface_has_addresses_of_its_own() {
     let Some(lab) = Lab::plain() else { return };
     let host = launched(&lab, &RANGE);

@@ -76,6 +76,7 @@ fn holdings(member: &Member) -> BTreeMap<String, String> {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn daemons_killed_during_ten_thousand_allocations_lose_none_and_give_none_out_twice() {
     let Some(ring) = Ring::start("WWW", RANGE, &["consensus=3"; 3]) else {
         return;
@@ -136,6 +137,7 @@ fn daemons_killed_during_ten_thousand_allocations_lose_none_and_give_none_out_tw
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_damaged_database_is_named_with_advice_and_never_read_as_an_empty_ring() {
     let Some(lab) = Lab::plain() else { return };
     let host = lab.host("a");

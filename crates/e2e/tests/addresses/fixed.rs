@@ -7,6 +7,7 @@ use lab::troubles::{wait_over, wait_trouble};
 const USED: &str = "10.32.128.4/12";
 
 #[test]
+#[ignore = "needs root"]
 fn a_fixed_address_waits_for_the_ring_unless_it_is_outside_the_range() {
     let Some(lab) = Lab::plain() else { return };
     let [a, b] = lab.hosts(["a", "b"]);
@@ -36,6 +37,7 @@ fn a_fixed_address_waits_for_the_ring_unless_it_is_outside_the_range() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn an_address_found_at_the_start_does_not_wait_and_its_conflict_is_in_the_status() {
     let Some(lab) = Lab::plain() else { return };
     let [a, b] = lab.hosts(["a", "b"]);
@@ -65,6 +67,7 @@ fn an_address_found_at_the_start_does_not_wait_and_its_conflict_is_in_the_status
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_claim_that_the_api_granted_before_the_ring_shows_its_conflict() {
     let Some(lab) = Lab::plain() else { return };
     let [a, b] = lab.hosts(["a", "b"]);

@@ -49,6 +49,7 @@ fn wait_aaaa(host: &Host, name: &str, wanted: &[&str]) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn records_follow_the_interface_and_an_address_can_move() {
     let Some(lab) = Lab::encrypted() else { return };
     let [a, b] = lab.hosts(["a", "b"]);
@@ -131,6 +132,7 @@ fn check_own_address_stays(container: &Container) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_reload_adds_changes_and_removes_the_prefix() {
     let Some(lab) = Lab::plain() else { return };
     let [a, b] = lab.hosts(["a", "b"]);
@@ -205,6 +207,7 @@ fn a_reload_adds_changes_and_removes_the_prefix() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn ipv4_works_where_a_host_or_a_container_has_no_ipv6() {
     let Some(lab) = Lab::plain() else { return };
     let [a] = lab.hosts(["a"]);
@@ -267,6 +270,7 @@ fn add_by_cni(container: &Container) -> String {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_gateway_keeps_its_advertised_route_and_guards_its_ports() {
     let Some(lab) = Lab::plain() else { return };
     let (a, router) = (lab.host("a"), lab.host("router"));
@@ -356,8 +360,9 @@ fn check_relay(lab: &Lab, [a, middle, c]: &[Rc<Host>; 3], server: &str) {
 }
 
 #[test]
-fn the_previous_release_relays_ipv6_and_its_records() {
-    let Some((lab, previous)) = Lab::plain().zip(lab::require::given("WEFT_PREVIOUS")) else {
+#[ignore = "needs root and release 0.2.0"]
+fn a_release_without_ipv6_relays_ipv6_and_its_records() {
+    let Some((lab, previous)) = Lab::plain().zip(lab::releases::WITHOUT_IPV6.require()) else {
         return;
     };
     let hosts = lab.hosts(["a", "middle", "c"]);
@@ -381,6 +386,7 @@ fn the_previous_release_relays_ipv6_and_its_records() {
 }
 
 #[test]
+#[ignore = "needs root and Weave Net"]
 fn weave_net_relays_ipv6_and_its_records() {
     let Some((lab, weaver)) = Lab::plain().zip(find_weaver()) else {
         return;
@@ -419,6 +425,7 @@ fn check_narrow_paths(network: &str, flags: &[&str], is_encrypted: bool) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn every_tunnel_carries_ipv6_on_narrow_paths() {
     let tunnels: [(&[&str], bool); 4] = [
         (&[], false),

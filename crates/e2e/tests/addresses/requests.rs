@@ -24,6 +24,7 @@ fn metric(member: &Member, name: &str) -> u64 {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn many_clients_share_the_wait_for_the_disk() {
     let Some(ring) = Ring::start("W", RANGE, &["consensus=1"]) else {
         return;
@@ -48,6 +49,7 @@ fn many_clients_share_the_wait_for_the_disk() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn programs_are_told_in_one_word_why_they_are_refused() {
     let Some(lab) = Lab::plain() else { return };
     let host = lab.host("a");
@@ -78,6 +80,7 @@ fn programs_are_told_in_one_word_why_they_are_refused() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_caller_that_hangs_up_takes_its_request_along() {
     let Some(ring) = Ring::start("W", RANGE, &["consensus=3"]) else {
         return;
@@ -104,6 +107,7 @@ fn a_caller_that_hangs_up_takes_its_request_along() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn of_two_machines_with_one_name_only_the_first_allocates() {
     let Some(lab) = Lab::plain() else {
         return;
@@ -135,6 +139,7 @@ fn of_two_machines_with_one_name_only_the_first_allocates() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_range_that_a_route_of_the_host_leads_to_is_refused_by_name_unless_it_was_chosen() {
     let Some(lab) = Lab::plain() else {
         return;

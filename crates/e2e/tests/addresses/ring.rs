@@ -89,6 +89,7 @@ fn share(host: &Host, of: &Host) -> u64 {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn containers_on_all_hosts_get_addresses_of_their_own() {
     // F7
     let Some(lab) = Lab::plain() else { return };
@@ -114,6 +115,7 @@ fn containers_on_all_hosts_get_addresses_of_their_own() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_host_that_joins_late_gets_a_share() {
     // F10
     let Some(lab) = Lab::plain() else { return };
@@ -131,6 +133,7 @@ fn a_host_that_joins_late_gets_a_share() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn one_host_may_use_everything() {
     // F12
     let Some(lab) = Lab::plain() else { return };
@@ -155,6 +158,7 @@ fn one_host_may_use_everything() {
 
 /// T320.
 #[test]
+#[ignore = "needs root"]
 fn addresses_in_use_are_claimed_from_a_host_that_divided_the_range_anew() {
     let Some(lab) = Lab::plain() else { return };
     let hosts = lab.hosts(["a", "b"]);
@@ -178,6 +182,7 @@ fn addresses_in_use_are_claimed_from_a_host_that_divided_the_range_anew() {
 
 /// T320.
 #[test]
+#[ignore = "needs root"]
 fn a_claim_waits_for_the_owner_and_one_outside_the_range_for_nobody() {
     let Some(lab) = Lab::plain() else { return };
     let hosts = ["a", "b"].map(|name| lab.host(name));
@@ -211,6 +216,7 @@ fn a_claim_waits_for_the_owner_and_one_outside_the_range_for_nobody() {
 
 /// T330.
 #[test]
+#[ignore = "needs root"]
 fn a_host_that_is_reset_hands_its_addresses_on() {
     let Some(lab) = Lab::plain() else { return };
     let hosts = pair(&lab);
@@ -237,6 +243,7 @@ fn a_host_that_is_reset_hands_its_addresses_on() {
 
 /// T335.
 #[test]
+#[ignore = "needs root"]
 fn the_share_of_a_dead_host_can_be_taken_over() {
     let Some(lab) = Lab::plain() else { return };
     let hosts = lab.hosts(["a", "b", "c"]);
@@ -273,6 +280,7 @@ fn the_share_of_a_dead_host_can_be_taken_over() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_reset_says_what_it_cannot_hand_over() {
     let Some(lab) = Lab::plain() else { return };
     let hosts = lab.hosts(["a", "b"]);
@@ -301,6 +309,7 @@ fn a_reset_says_what_it_cannot_hand_over() {
 
 /// T340.
 #[test]
+#[ignore = "needs root"]
 fn observers_do_not_vote() {
     let Some(lab) = Lab::plain() else { return };
     let hosts = lab.hosts(["a", "b", "c"]);
@@ -321,6 +330,7 @@ fn observers_do_not_vote() {
 
 /// T350.
 #[test]
+#[ignore = "needs root"]
 fn an_observer_that_asks_calls_an_election() {
     let Some(lab) = Lab::plain() else { return };
     let hosts = lab.hosts(["a", "b", "c"]);
@@ -340,6 +350,7 @@ fn an_observer_that_asks_calls_an_election() {
 
 /// T360.
 #[test]
+#[ignore = "needs root"]
 fn rings_of_different_seeds_do_not_harm_who_knows_both() {
     let Some(lab) = Lab::plain() else { return };
     let hosts = lab.line(["a", "c", "b"]);
@@ -367,6 +378,7 @@ fn rings_of_different_seeds_do_not_harm_who_knows_both() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn hosts_with_different_ranges_both_say_so() {
     let Some(lab) = Lab::plain() else { return };
     let hosts = lab.hosts(["a", "b"]);
@@ -394,6 +406,7 @@ fn hosts_with_different_ranges_both_say_so() {
 
 /// T362.
 #[test]
+#[ignore = "needs root"]
 fn another_range_makes_the_old_addresses_be_forgotten() {
     let Some(lab) = Lab::plain() else { return };
     let host = lab.host("a");
@@ -411,6 +424,7 @@ fn another_range_makes_the_old_addresses_be_forgotten() {
 
 /// T370.
 #[test]
+#[ignore = "needs root"]
 fn a_restart_keeps_what_lives_and_frees_what_ended() {
     let Some(lab) = Lab::plain() else { return };
     let hosts = pair(&lab);
@@ -442,6 +456,7 @@ fn a_restart_keeps_what_lives_and_frees_what_ended() {
 
 /// T380.
 #[test]
+#[ignore = "needs root"]
 fn seeded_hosts_allocate_apart_and_then_join() {
     let Some(lab) = Lab::plain() else { return };
     let hosts = lab.hosts(["a", "b"]);

@@ -15,6 +15,7 @@ use lab::polling::{wait_for, wait_until};
 use lab::traffic::{assert_pings, ping, transfer, wait_ping};
 
 #[test]
+#[ignore = "needs root"]
 fn a_packet_too_large_for_the_other_hosts_bridge_is_answered_or_cut() {
     let Some(lab) = Lab::encrypted() else { return };
     let [a, b] = lab.hosts(["a", "b"]);
@@ -57,6 +58,7 @@ fn a_packet_too_large_for_the_other_hosts_bridge_is_answered_or_cut() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn port_taken_out_of_the_bridge_is_plugged_in_again() {
     let Some(lab) = Lab::encrypted() else { return };
     let [a, b] = lab.hosts(["a", "b"]);

@@ -21,6 +21,7 @@ const SLEEVE: &str = "encrypted   sleeve ";
 
 /// F24, F26.
 #[test]
+#[ignore = "needs root"]
 fn wireguard_carries_on_one_more_port_and_status_says_all_about_it() {
     let Some(lab) = Lab::encrypted() else { return };
     let directory = lab.directory().join("ports");
@@ -51,6 +52,7 @@ fn wireguard_carries_on_one_more_port_and_status_says_all_about_it() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn no_device_but_the_tap_sends_what_our_engine_seals() {
     let Some(lab) = Lab::encrypted() else { return };
     let hosts = lab.hosts(["a", "b"]);
@@ -69,6 +71,7 @@ fn no_device_but_the_tap_sends_what_our_engine_seals() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn both_ends_choose_alike_by_costs_that_a_restart_does_not_change() {
     let Some(lab) = Lab::encrypted() else { return };
     let hosts = lab.hosts(["a", "b"]);
@@ -94,6 +97,7 @@ fn both_ends_choose_alike_by_costs_that_a_restart_does_not_change() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn two_wishes_that_differ_mean_sleeve_and_are_both_named() {
     let Some(lab) = Lab::encrypted() else { return };
     let [a, b] = lab.hosts(["a", "b"]);
@@ -109,6 +113,7 @@ fn two_wishes_that_differ_mean_sleeve_and_are_both_named() {
 
 /// F26: failover and failback.
 #[test]
+#[ignore = "needs root"]
 fn a_stream_outlasts_the_port_of_either_path_being_blocked_and_opened() {
     let cases = [
         ("wireguard", 6785, WIREGUARD, SLEEVE),
@@ -154,6 +159,7 @@ fn fail_over(path: &str, port: u16, first: &str, second: &str) {
 
 /// F26: restart, `kill -9`, and another binary in the place of the last. F31.
 #[test]
+#[ignore = "needs root"]
 fn each_start_has_a_new_static_key_that_is_on_no_disk_and_that_wg_shows() {
     let Some(lab) = Lab::encrypted() else { return };
     lab::require::program("wg");
@@ -221,6 +227,7 @@ fn each_start_has_a_new_static_key_that_is_on_no_disk_and_that_wg_shows() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn broadcast_multicast_and_streams_cross_a_relay_from_wireguard_to_sleeve_and_back() {
     let Some(lab) = Lab::encrypted() else { return };
     let hosts = lab.line(["a", "b", "c"]);
@@ -244,6 +251,7 @@ fn broadcast_multicast_and_streams_cross_a_relay_from_wireguard_to_sleeve_and_ba
 }
 
 #[test]
+#[ignore = "needs root"]
 fn over_ipv6_a_packet_of_1376_bytes_is_told_that_1370_fit_and_they_do() {
     let Some(lab) = Lab::encrypted() else { return };
     let hosts = ["a", "b"].map(|name| lab.host(name));
@@ -269,6 +277,7 @@ fn over_ipv6_a_packet_of_1376_bytes_is_told_that_1370_fit_and_they_do() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_host_whose_third_port_is_taken_says_so_and_is_reached_by_sleeve() {
     let Some(lab) = Lab::encrypted() else { return };
     let hosts = lab.hosts(["a", "b"]);

@@ -145,6 +145,7 @@ fn short_id(host: &Host) -> u32 {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn frames_travel_in_packets_that_name_both_peers_and_are_never_cut() {
     let Some(lab) = Lab::plain() else { return };
     let (hosts, [a, b]) = pair(&lab);
@@ -162,6 +163,7 @@ fn frames_travel_in_packets_that_name_both_peers_and_are_never_cut() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_stream_crosses_in_large_segments_is_counted_and_costs_daemons_nothing() {
     let Some(lab) = Lab::plain() else { return };
     let (hosts, [a, b]) = pair(&lab);
@@ -205,6 +207,7 @@ fn a_stream_crosses_in_large_segments_is_counted_and_costs_daemons_nothing() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn writes_around_multiples_of_the_segment_size_lose_nothing() {
     let Some(lab) = Lab::plain() else { return };
     let (hosts, [a, b]) = pair(&lab);
@@ -227,6 +230,7 @@ fn writes_around_multiples_of_the_segment_size_lose_nothing() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_peer_in_the_middle_hands_frames_on_without_its_daemon_and_when_that_is_killed() {
     let Some(lab) = Lab::plain() else { return };
     let hosts = lab.line(["a", "b", "c"]);
@@ -257,6 +261,7 @@ fn a_peer_in_the_middle_hands_frames_on_without_its_daemon_and_when_that_is_kill
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_blocked_port_gives_way_to_sleeve_and_is_taken_up_again() {
     let Some(lab) = Lab::plain() else { return };
     let (hosts, [a, far]) = pair(&lab);
@@ -281,6 +286,7 @@ fn a_blocked_port_gives_way_to_sleeve_and_is_taken_up_again() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_daemon_that_is_killed_comes_back_to_the_fast_datapath() {
     let Some(lab) = Lab::plain() else { return };
     let (hosts, [a, b]) = pair(&lab);
@@ -301,6 +307,7 @@ fn a_daemon_that_is_killed_comes_back_to_the_fast_datapath() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn frames_go_on_while_a_daemon_is_killed_and_comes_back() {
     let Some(lab) = Lab::plain() else { return };
     let (hosts, [a, b]) = pair(&lab);
@@ -339,6 +346,7 @@ fn assert_no_loss_during_kill(killed: &Host, peers: &[&str], from: &Container, t
 }
 
 #[test]
+#[ignore = "needs root"]
 fn frames_go_on_among_four_hosts_while_one_has_no_daemon() {
     let Some(lab) = Lab::plain() else { return };
     let hosts = lab.hosts(["a", "b", "c", "d"]);
@@ -351,6 +359,7 @@ fn frames_go_on_among_four_hosts_while_one_has_no_daemon() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn relayed_frames_go_on_while_the_host_at_the_end_has_no_daemon() {
     let Some(lab) = Lab::plain() else { return };
     let hosts = lab.line(["a", "b", "c"]);
@@ -367,6 +376,7 @@ fn relayed_frames_go_on_while_the_host_at_the_end_has_no_daemon() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn what_is_said_to_all_reaches_other_hosts_while_there_is_no_daemon() {
     let Some(lab) = Lab::plain() else { return };
     let (hosts, [a, _b]) = pair_with(&lab, &["--no-arp-answers"]);
@@ -379,6 +389,7 @@ fn what_is_said_to_all_reaches_other_hosts_while_there_is_no_daemon() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_stream_goes_on_while_the_binary_is_replaced() {
     let Some(lab) = Lab::plain() else { return };
     let (hosts, [a, b]) = pair(&lab);
@@ -419,6 +430,7 @@ fn a_stream_goes_on_while_the_binary_is_replaced() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_stream_goes_on_while_a_third_peer_comes_and_goes() {
     let Some(lab) = Lab::plain() else { return };
     let hosts = lab.hosts(["a", "b", "c"]);
@@ -439,6 +451,7 @@ fn a_stream_goes_on_while_a_third_peer_comes_and_goes() {
 
 /// T700, as far as it is about the fast datapath.
 #[test]
+#[ignore = "needs root"]
 fn status_and_report_show_the_mtu_that_was_asked_for() {
     let Some(lab) = Lab::plain() else { return };
     let (hosts, _containers) = pair_with(&lab, &["--mtu=1410"]);
@@ -451,6 +464,7 @@ fn status_and_report_show_the_mtu_that_was_asked_for() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn nothing_is_sent_to_who_has_said_farewell() {
     let Some(lab) = Lab::plain() else { return };
     let (hosts, [a, _b]) = pair(&lab);
@@ -465,6 +479,7 @@ fn nothing_is_sent_to_who_has_said_farewell() {
 
 /// F24.
 #[test]
+#[ignore = "needs root"]
 fn hosts_talk_by_port_6783_and_udp_port_6784_alone() {
     let Some(lab) = Lab::plain() else { return };
     let capture = lab.capture();
@@ -478,6 +493,7 @@ fn hosts_talk_by_port_6783_and_udp_port_6784_alone() {
 
 /// Also after its supervisor was killed, and so nobody is there to be stopped.
 #[test]
+#[ignore = "needs root"]
 fn nothing_is_forwarded_after_a_stop_whatever_was_killed_before() {
     let Some(lab) = Lab::plain() else { return };
     let (hosts, [a, _b]) = pair(&lab);
@@ -489,6 +505,7 @@ fn nothing_is_forwarded_after_a_stop_whatever_was_killed_before() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn what_a_killed_daemon_left_ends_where_the_next_one_encrypts() {
     let Some(lab) = Lab::plain() else { return };
     let (hosts, [a, _b]) = pair(&lab);
@@ -503,6 +520,7 @@ fn what_a_killed_daemon_left_ends_where_the_next_one_encrypts() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn what_a_killed_daemon_left_is_in_nobodys_way() {
     let Some(lab) = Lab::plain() else { return };
     let (hosts, [a, _b]) = pair(&lab);
@@ -521,6 +539,7 @@ fn what_a_killed_daemon_left_is_in_nobodys_way() {
 
 /// F26.
 #[test]
+#[ignore = "needs root"]
 fn vxlan_in_the_name_and_from_the_address_of_a_neighbour_that_encrypts_is_not_let_in() {
     let Some(lab) = Lab::encrypted() else { return };
     let (hosts, _containers) = sealed_pair(&lab, "wireguard");
@@ -538,6 +557,7 @@ fn vxlan_in_the_name_and_from_the_address_of_a_neighbour_that_encrypts_is_not_le
 }
 
 #[test]
+#[ignore = "needs root"]
 fn programs_that_would_carry_nothing_are_not_missed() {
     let Some(lab) = Lab::encrypted() else { return };
     let host = lab.host("a");
@@ -553,6 +573,7 @@ fn programs_that_would_carry_nothing_are_not_missed() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn where_its_port_is_taken_everything_goes_by_sleeve() {
     let Some(lab) = Lab::plain() else { return };
     let hosts = lab.hosts(["a", "b"]);
@@ -578,6 +599,7 @@ fn where_its_port_is_taken_everything_goes_by_sleeve() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn where_everything_is_encrypted_the_kernel_forwards_nothing() {
     let Some(lab) = Lab::encrypted() else { return };
     let hosts = lab.hosts(["a", "b"]);
@@ -594,6 +616,7 @@ fn where_everything_is_encrypted_the_kernel_forwards_nothing() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn trust_that_is_not_returned_lets_nothing_pass_in_clear_whatever_becomes_of_the_daemon() {
     let Some(lab) = Lab::encrypted() else { return };
     let hosts = lab.hosts(["a", "b"]);
@@ -615,6 +638,7 @@ fn trust_that_is_not_returned_lets_nothing_pass_in_clear_whatever_becomes_of_the
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_kernel_forwards_to_trusted_peers_alone_also_after_a_crash() {
     let Some(lab) = Lab::plain() else { return };
     let hosts = lab.hosts(["a", "trusted", "other"]);

@@ -61,11 +61,12 @@ fn wait_connection(host: &Host, is_wanted: impl Fn(&Connection) -> bool) -> Conn
             serde_json::from_str(&host.weft(&["status", "--json"]).ok()).expect("a status");
         let mut all = status.connections.into_iter();
         let found = all.find(|it| it.nickname.as_deref() == Some("b") && it.tunnel.is_some());
-        found.filter(&is_wanted).ok_or_else(|| host.story())
+        found.filter(&is_wanted).ok_or_else(|| host.log())
     })
 }
 
 #[test]
+#[ignore = "needs root"]
 fn lossy_udp_gives_way_to_the_tcp_tunnel() {
     let Some(lab) = Lab::plain() else { return };
     let hosts = lab.hosts(["a", "b"]);
@@ -85,6 +86,7 @@ fn lossy_udp_gives_way_to_the_tcp_tunnel() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_path_that_loses_everything_alike_is_shown_and_gives_way_to_a_relay() {
     let Some(lab) = Lab::encrypted() else { return };
     let hosts = lab.hosts(["a", "b", "c"]);
@@ -131,6 +133,7 @@ fn a_path_that_loses_everything_alike_is_shown_and_gives_way_to_a_relay() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_full_link_is_called_that_and_kept() {
     let Some(lab) = Lab::encrypted() else { return };
     let hosts = lab.hosts(["a", "b"]);
@@ -152,6 +155,7 @@ fn a_full_link_is_called_that_and_kept() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_path_that_keeps_failing_is_called_unstable() {
     let Some(lab) = Lab::plain() else { return };
     let hosts = lab.hosts(["a", "b"]);

@@ -354,6 +354,7 @@ fn all_at_once(cases: &[(&str, fn())]) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn paths_that_shrink_carry_on() {
     use Underlay::{Ipv4, Ipv6};
     all_at_once(&[
@@ -370,6 +371,7 @@ fn paths_that_shrink_carry_on() {
 
 /// T105, F19: large packets vanish on the way and nobody says so.
 #[test]
+#[ignore = "needs root"]
 fn paths_that_shrink_in_silence_carry_on() {
     use Underlay::{Ipv4, Ipv6};
     all_at_once(&[
@@ -390,6 +392,7 @@ fn paths_that_shrink_in_silence_carry_on() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn paths_that_grow_are_used() {
     all_at_once(&[
         ("although the kernel remembers it narrow", || {
@@ -408,6 +411,7 @@ fn paths_that_grow_are_used() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn syns_offer_what_the_path_carries() {
     let Some(path) = Path::new(Underlay::Ipv4, Sleeve, [WIDE, 1400, WIDE]) else {
         return;

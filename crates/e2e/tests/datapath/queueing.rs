@@ -112,18 +112,21 @@ fn sparse_flow_passes(lab: &Lab, flags: &[&str]) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_sparse_flow_passes_a_backlog_at_sender_relay_and_receiver_by_sleeve() {
     let Some(lab) = Lab::plain() else { return };
     sparse_flow_passes(&lab, &["--no-fastdp", "--mtu=1376"]);
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_sparse_flow_passes_a_backlog_at_sender_relay_and_receiver_by_wireguard() {
     let Some(lab) = Lab::encrypted() else { return };
     sparse_flow_passes(&lab, &[WIREGUARD]);
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_flood_that_overflows_the_receivers_queue_costs_another_flow_nothing() {
     const FLOOD: u32 = 10_000;
     let Some(lab) = Lab::encrypted() else { return };
@@ -162,6 +165,7 @@ fn delivered_by_thread(host: &Host) -> Vec<usize> {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_flows_of_one_peer_use_all_receiving_threads_unless_lanes_are_off() {
     const BYTES: usize = 1 << 20;
     let Some(lab) = Lab::encrypted() else { return };
@@ -236,18 +240,21 @@ fn marks_cross(lab: &Lab, flags: &[&str], is_userspace: bool) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn congestion_marks_cross_sleeve_and_the_dscp_is_copied_only_on_request() {
     let Some(lab) = Lab::encrypted() else { return };
     marks_cross(&lab, &[SLEEVE], true);
 }
 
 #[test]
+#[ignore = "needs root"]
 fn congestion_marks_cross_wireguard_and_the_dscp_is_copied_only_on_request() {
     let Some(lab) = Lab::encrypted() else { return };
     marks_cross(&lab, &[WIREGUARD], true);
 }
 
 #[test]
+#[ignore = "needs root"]
 fn congestion_marks_cross_the_fast_datapath_and_the_dscp_is_copied_only_on_request() {
     let Some(lab) = Lab::plain() else { return };
     marks_cross(&lab, &[], false);

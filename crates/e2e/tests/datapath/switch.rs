@@ -66,6 +66,7 @@ fn join_square(hosts: &[Rc<Host>; 4]) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn broadcast_and_multicast_reach_everyone_once_in_a_full_mesh() {
     let Some(lab) = Lab::plain() else { return };
     let hosts = triangle(&lab);
@@ -73,6 +74,7 @@ fn broadcast_and_multicast_reach_everyone_once_in_a_full_mesh() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn broadcast_and_multicast_reach_everyone_once_around_a_square() {
     let Some(lab) = Lab::plain() else { return };
     let hosts = square(&lab);
@@ -81,6 +83,7 @@ fn broadcast_and_multicast_reach_everyone_once_around_a_square() {
 
 /// The kernel makes some copies and the daemons others, on both ways around.
 #[test]
+#[ignore = "needs root"]
 fn broadcast_and_multicast_reach_everyone_once_where_some_hosts_have_a_fast_datapath() {
     let Some(lab) = Lab::plain() else { return };
     let hosts = lab.square();
@@ -96,6 +99,7 @@ fn broadcast_and_multicast_reach_everyone_once_where_some_hosts_have_a_fast_data
 
 /// F23: more hosts, no loops.
 #[test]
+#[ignore = "needs root"]
 fn broadcast_and_multicast_reach_everyone_once_around_a_square_encrypted() {
     let Some(lab) = Lab::encrypted() else { return };
     let hosts = square(&lab);
@@ -104,6 +108,7 @@ fn broadcast_and_multicast_reach_everyone_once_around_a_square_encrypted() {
 
 /// Nobody could be told to send smaller ones.
 #[test]
+#[ignore = "needs root"]
 fn broadcast_and_multicast_reach_everyone_once_over_underlays_too_narrow_for_them() {
     for underlay in [1300, 700] {
         for lab in [Lab::encrypted(), Lab::plain()] {
@@ -121,6 +126,7 @@ fn broadcast_and_multicast_reach_everyone_once_over_underlays_too_narrow_for_the
 
 /// F22: subnets of one network do not see each other.
 #[test]
+#[ignore = "needs root"]
 fn subnets_are_apart_and_a_container_may_be_in_several() {
     let Some(lab) = Lab::plain() else { return };
     let hosts = lab.hosts(["a", "b"]);
@@ -142,6 +148,7 @@ fn subnets_are_apart_and_a_container_may_be_in_several() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn containers_on_one_host_reach_each_other() {
     let Some(lab) = Lab::plain() else { return };
     let host = lab.host("a");
@@ -155,6 +162,7 @@ fn containers_on_one_host_reach_each_other() {
 
 /// T190.
 #[test]
+#[ignore = "needs root"]
 fn large_and_small_packets_arrive_whole() {
     let Some(lab) = Lab::encrypted() else { return };
     let hosts = lab.hosts(["a", "b"]);
@@ -173,6 +181,7 @@ fn large_and_small_packets_arrive_whole() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_container_that_moves_keeps_being_reachable() {
     let Some(lab) = Lab::plain() else { return };
     let hosts = triangle(&lab);
@@ -199,6 +208,7 @@ enum Sign {
 
 /// A machine that is moved keeps its MAC, and one that is made anew may get that of another.
 #[test]
+#[ignore = "needs root"]
 fn a_mac_that_shows_up_on_another_host_is_followed_there() {
     let Some(lab) = Lab::encrypted() else { return };
     let hosts = lab.hosts(["a", "b", "c"]);
@@ -213,6 +223,7 @@ fn a_mac_that_shows_up_on_another_host_is_followed_there() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_mac_that_shows_up_on_another_host_is_followed_there_by_the_kernel() {
     let Some(lab) = Lab::plain() else { return };
     let hosts = lab.hosts(["a", "b", "c"]);

@@ -62,12 +62,14 @@ fn join_and_restart(lab: &Lab, prepare: impl Fn(usize, &Host) -> Vec<&'static st
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_host_that_joins_and_restarts_causes_no_storm_on_the_fast_datapath() {
     let Some(lab) = Lab::plain() else { return };
     join_and_restart(&lab, |_, _| Vec::new());
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_host_that_joins_and_restarts_causes_no_storm_among_sleeve_and_wireguard() {
     let Some(lab) = Lab::encrypted() else { return };
     join_and_restart(&lab, |n, _| {
@@ -76,6 +78,7 @@ fn a_host_that_joins_and_restarts_causes_no_storm_among_sleeve_and_wireguard() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_host_that_joins_and_restarts_causes_no_storm_where_some_forward_in_userspace() {
     let Some(lab) = Lab::plain() else { return };
     join_and_restart(&lab, |n, host| {

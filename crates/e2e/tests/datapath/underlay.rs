@@ -80,12 +80,14 @@ fn one_way(lab: &Lab) {
 
 /// F19: peers of which only one can dial the other.
 #[test]
+#[ignore = "needs root"]
 fn one_direction_of_dialling_is_enough() {
     let Some(lab) = Lab::plain() else { return };
     one_way(&lab);
 }
 
 #[test]
+#[ignore = "needs root"]
 fn one_direction_of_dialling_is_enough_encrypted() {
     let Some(lab) = Lab::encrypted() else { return };
     one_way(&lab);
@@ -157,6 +159,7 @@ fn translated(lab: &Lab, path: &str) {
 
 /// F19: only outbound allowed, addresses and ports rewritten.
 #[test]
+#[ignore = "needs root"]
 fn a_host_behind_nat_takes_part() {
     let Some(lab) = Lab::plain() else { return };
     translated(&lab, "auto");
@@ -164,6 +167,7 @@ fn a_host_behind_nat_takes_part() {
 
 /// F19, encrypted.
 #[test]
+#[ignore = "needs root"]
 fn a_host_behind_nat_takes_part_encrypted() {
     let Some(lab) = Lab::encrypted() else { return };
     translated(&lab, "sleeve");
@@ -171,12 +175,14 @@ fn a_host_behind_nat_takes_part_encrypted() {
 
 /// F19, by WireGuard.
 #[test]
+#[ignore = "needs root"]
 fn a_host_behind_nat_takes_part_by_wireguard_and_loses_nothing_when_its_port_changes() {
     let Some(lab) = Lab::encrypted() else { return };
     translated(&lab, "wireguard");
 }
 
 #[test]
+#[ignore = "needs root"]
 fn traffic_returns_after_a_cable_was_cut_and_healed() {
     let Some(lab) = Lab::encrypted() else { return };
     let hosts = ["a", "b"].map(|name| lab.host(name));
@@ -198,6 +204,7 @@ fn traffic_returns_after_a_cable_was_cut_and_healed() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_rest_of_a_triangle_carries_what_a_cut_side_carried() {
     let Some(lab) = Lab::encrypted() else { return };
     let hosts = ["a", "b", "c"].map(|name| lab.host(name));
@@ -222,6 +229,7 @@ fn the_rest_of_a_triangle_carries_what_a_cut_side_carried() {
 
 /// F52: a firewall that lets UDP through one way only, towards who dialled and away from it.
 #[test]
+#[ignore = "needs root"]
 fn a_side_of_a_triangle_without_udp_in_one_direction_is_named_and_gone_around() {
     for (deaf, other) in [(1, 0), (0, 1)] {
         for lab in [Lab::encrypted(), Lab::plain()] {
@@ -263,6 +271,7 @@ fn go_around_a_side(lab: &Lab, deaf: usize, other: usize) {
 
 /// T105: filters by length see a batch as one packet, on the way out and, merged, on the way in.
 #[test]
+#[ignore = "needs root"]
 fn data_gets_past_firewalls_that_drop_long_packets() {
     std::thread::scope(|scope| {
         for limit in ["900", "700"] {
@@ -320,6 +329,7 @@ fn past_a_filter(limit: &str, offload: &str) {
 
 /// Everything else gets through, so nothing else would tell.
 #[test]
+#[ignore = "needs root"]
 fn a_firewall_that_begins_to_drop_batches_is_noticed_while_data_flows() {
     std::thread::scope(|scope| {
         for (network, filter, hook) in [("192.168.77", 0, "output"), ("fd77::", 1, "input")] {
@@ -346,6 +356,7 @@ fn past_a_late_filter(network: &str, filter: usize, hook: &str) {
 
 /// Behind a firewall that lets in answers alone, so all has to come from the address that was dialled.
 #[test]
+#[ignore = "needs root"]
 fn a_host_answers_from_whichever_of_its_addresses_it_was_reached_at() {
     for (network, second) in [("192.168.95", "192.168.95.100"), ("fd78::", "fd78::100")] {
         let Some(lab) = Lab::encrypted() else { return };
@@ -378,6 +389,7 @@ fn a_host_answers_from_whichever_of_its_addresses_it_was_reached_at() {
 
 /// The peer alone would notice after a minute.
 #[test]
+#[ignore = "needs root"]
 fn a_host_that_loses_the_address_it_dialled_from_is_back_by_another_one_soon() {
     // Those that stay are no first choice, and the first of them does not go with its neighbour.
     for (network, peer, gone, stays) in [
@@ -412,6 +424,7 @@ fn a_host_that_loses_the_address_it_dialled_from_is_back_by_another_one_soon() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn weft_peers_meet_over_an_ipv6_underlay() {
     let Some(lab) = Lab::encrypted() else { return };
     let hosts = ["a", "b"].map(|name| lab.host(name));
@@ -456,6 +469,7 @@ fn narrow(lab: &Lab, overhead: usize) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_narrow_underlay_is_measured_and_containers_are_told() {
     let Some(lab) = Lab::plain() else { return };
     narrow(&lab, OVERHEAD_CLEAR);
@@ -463,12 +477,14 @@ fn a_narrow_underlay_is_measured_and_containers_are_told() {
 
 /// F19, F25: the MTU adapts to an underlay that is itself a tunnel.
 #[test]
+#[ignore = "needs root"]
 fn a_narrow_underlay_is_measured_and_containers_are_told_encrypted() {
     let Some(lab) = Lab::encrypted() else { return };
     narrow(&lab, OVERHEAD_ENCRYPTED);
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_path_that_becomes_narrow_is_measured_again() {
     let Some(lab) = Lab::encrypted() else { return };
     let hosts = lab.hosts(["a", "b"]);
@@ -502,6 +518,7 @@ fn a_path_that_becomes_narrow_is_measured_again() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn an_idle_connection_stays_established() {
     let Some(lab) = Lab::encrypted() else { return };
     let hosts = lab.hosts(["a", "b"]);

@@ -140,6 +140,7 @@ fn pair(lab: &Lab, hosts: &[Rc<Host>; 2], endpoint: &str) -> [Interface; 2] {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn an_interface_configured_by_wg_and_ip_carries_what_programs_send_over_both_protocols() {
     let Some((lab, hosts)) = hosts(Lab::encrypted()) else {
         return;
@@ -189,6 +190,7 @@ fn an_interface_configured_by_wg_and_ip_carries_what_programs_send_over_both_pro
 }
 
 #[test]
+#[ignore = "needs root"]
 fn an_interface_that_was_moved_into_a_container_is_its_only_way_out() {
     let Some((lab, hosts)) = hosts(Lab::encrypted()) else {
         return;
@@ -219,6 +221,7 @@ fn an_interface_that_was_moved_into_a_container_is_its_only_way_out() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn an_interface_ends_with_its_socket_its_link_or_its_process() {
     let Some((lab, hosts)) = hosts(Lab::plain()) else {
         return;
@@ -253,6 +256,7 @@ fn an_interface_ends_with_its_socket_its_link_or_its_process() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn in_the_foreground_the_process_that_was_started_serves_an_mtu_of_1420_until_it_is_ended() {
     let Some((lab, hosts)) = hosts(Lab::plain()) else {
         return;
@@ -272,6 +276,7 @@ fn in_the_foreground_the_process_that_was_started_serves_an_mtu_of_1420_until_it
 }
 
 #[test]
+#[ignore = "needs root"]
 fn an_interface_that_is_set_down_is_silent_until_it_is_up_again() {
     let Some((lab, hosts)) = hosts(Lab::plain()) else {
         return;
@@ -293,6 +298,7 @@ fn an_interface_that_is_set_down_is_silent_until_it_is_up_again() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn an_interface_forgets_its_sessions_also_if_it_is_up_again_before_it_can_look() {
     let Some((lab, hosts)) = hosts(Lab::plain()) else {
         return;
@@ -316,6 +322,7 @@ fn an_interface_forgets_its_sessions_also_if_it_is_up_again_before_it_can_look()
 }
 
 #[test]
+#[ignore = "needs root"]
 fn what_cannot_be_done_is_said_and_changes_nothing() {
     let Some((lab, hosts)) = hosts(Lab::plain()) else {
         return;
@@ -351,6 +358,7 @@ export -f ip
 exec wg-quick "$@""#;
 
 #[test]
+#[ignore = "needs root"]
 fn wg_quick_brings_an_interface_up_that_takes_all_traffic_but_its_own_and_down_again() {
     let Some((lab, hosts)) = hosts(Lab::encrypted()) else {
         return;
@@ -409,6 +417,7 @@ fn wg_quick_brings_an_interface_up_that_takes_all_traffic_but_its_own_and_down_a
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_packet_costs_sixty_bytes_and_who_only_hears_answers_once_after_ten_seconds() {
     let Some((lab, hosts)) = hosts(Lab::plain()) else {
         return;
@@ -445,6 +454,7 @@ fn a_packet_costs_sixty_bytes_and_who_only_hears_answers_once_after_ten_seconds(
 }
 
 #[test]
+#[ignore = "needs root"]
 fn nothing_else_is_sent_in_a_minute_in_which_both_talk() {
     let Some((lab, hosts)) = hosts(Lab::plain()) else {
         return;
@@ -484,6 +494,7 @@ fn assert_cost(lab: &Lab, from: &Namespace, bytes: usize, length: &str) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_packet_costs_eighty_bytes_over_ipv6() {
     let Some((lab, hosts)) = hosts(Lab::plain()) else {
         return;
@@ -497,6 +508,7 @@ fn a_packet_costs_eighty_bytes_over_ipv6() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_named_file_gets_the_name_of_the_interface() {
     let Some((lab, hosts)) = hosts(Lab::plain()) else {
         return;
@@ -511,6 +523,7 @@ fn a_named_file_gets_the_name_of_the_interface() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_copy_of_the_program_called_weft_wg_serves_an_interface_too() {
     let Some((lab, hosts)) = hosts(Lab::plain()) else {
         return;
@@ -527,6 +540,7 @@ fn a_copy_of_the_program_called_weft_wg_serves_an_interface_too() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn an_interface_with_an_mtu_of_65000_carries_packets_of_that_size() {
     let Some((lab, hosts)) = hosts(Lab::encrypted()) else {
         return;
@@ -546,6 +560,7 @@ fn an_interface_with_an_mtu_of_65000_carries_packets_of_that_size() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn syncconf_changes_settings_and_leaves_a_session_alone() {
     let Some((lab, hosts)) = hosts(Lab::plain()) else {
         return;
@@ -575,6 +590,7 @@ fn syncconf_changes_settings_and_leaves_a_session_alone() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn datagrams_of_any_kind_and_length_disturb_nobody() {
     let Some((lab, hosts)) = hosts(Lab::plain()) else {
         return;
@@ -602,6 +618,7 @@ fn datagrams_of_any_kind_and_length_disturb_nobody() {
 
 /// More than there are cores on small machines.
 #[test]
+#[ignore = "needs root"]
 fn no_packet_of_a_flow_overtakes_another_where_four_pairs_of_threads_carry_them() {
     let Some((lab, hosts)) = hosts(Lab::plain()) else {
         return;
@@ -634,16 +651,19 @@ fn no_packet_of_a_flow_overtakes_another_where_four_pairs_of_threads_carry_them(
 }
 
 #[test]
+#[ignore = "needs root and another WireGuard"]
 fn wireguard_go_is_a_peer_like_any_other() {
     assert_is_a_peer("WEFT_PEER_WIREGUARD_GO");
 }
 
 #[test]
+#[ignore = "needs root and another WireGuard"]
 fn gotatun_is_a_peer_like_any_other() {
     assert_is_a_peer("WEFT_PEER_GOTATUN");
 }
 
 #[test]
+#[ignore = "needs root and another WireGuard"]
 fn boringtun_is_a_peer_like_any_other() {
     assert_is_a_peer("WEFT_PEER_BORINGTUN");
 }

@@ -54,6 +54,7 @@ fn snapshot(host: &Host) -> String {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn healthy_hosts_of_each_kind_get_no_finding_and_are_not_changed() {
     let kinds: [(_, &[&str]); 3] = [
         (Lab::plain(), &[]),
@@ -93,6 +94,7 @@ fn healthy_hosts_of_each_kind_get_no_finding_and_are_not_changed() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn faults_of_a_host_without_a_daemon_get_their_ids() {
     let Some(lab) = Lab::plain() else { return };
     let [a] = lab.hosts(["a"]);
@@ -151,6 +153,7 @@ fn faults_of_a_host_without_a_daemon_get_their_ids() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn faults_in_the_network_of_a_host_without_a_daemon_get_their_ids() {
     let Some(lab) = Lab::plain() else { return };
     let [a] = lab.hosts(["a"]);
@@ -202,6 +205,7 @@ fn faults_in_the_network_of_a_host_without_a_daemon_get_their_ids() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_daemon_that_hangs_or_has_crashed_is_reported() {
     let Some(lab) = Lab::plain() else { return };
     let [a] = lab.hosts(["a"]);
@@ -226,6 +230,7 @@ fn a_daemon_that_hangs_or_has_crashed_is_reported() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn each_port_of_a_peer_is_tried() {
     let Some(lab) = Lab::encrypted() else { return };
     let [a, b] = lab.hosts(["a", "b"]);

@@ -339,20 +339,23 @@ fn find_all_faults(lab: &Lab) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn each_fault_is_found_where_it_is_on_the_fast_datapath() {
     Lab::plain().inspect(find_all_faults);
 }
 
 #[test]
+#[ignore = "needs root"]
 fn each_fault_is_found_where_it_is_on_encrypted_paths() {
     Lab::encrypted().inspect(find_all_faults);
 }
 
 #[test]
+#[ignore = "needs root and the previous release"]
 fn a_fault_behind_an_earlier_release_is_blamed_only_if_that_replies() {
     let Some(lab) = Lab::encrypted() else { return };
     let [a, b] = lab.hosts(["a", "b"]);
-    let Some(previous) = lab::require::given("WEFT_PREVIOUS") else {
+    let Some(previous) = lab::releases::PREVIOUS.require() else {
         return;
     };
     b.set_program(&previous);
@@ -377,6 +380,7 @@ fn a_fault_behind_an_earlier_release_is_blamed_only_if_that_replies() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn wrong_arguments_are_named() {
     let Some(lab) = Lab::plain() else { return };
     let [a] = lab.hosts(["a"]);

@@ -224,6 +224,7 @@ fn names(lab: &Lab, [a, b, lan]: [&Host; 3], web: &Container) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn gateways_are_followed_and_names_are_looked_up_from_the_source() {
     let Some(lab) = Lab::plain() else { return };
     let [a, b, lan] = lab.hosts(["a", "b", "lan"]);

@@ -45,6 +45,7 @@ fn unplug(host: &Host) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_lost_host_is_named_everywhere_across_a_reload_until_it_returns() {
     let Some(lab) = Lab::encrypted() else { return };
     let [a, b, c] = three(&lab);
@@ -83,6 +84,7 @@ fn a_lost_host_is_named_everywhere_across_a_reload_until_it_returns() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_connection_whose_path_has_changed_is_replaced_long_before_its_timeout() {
     let Some(lab) = Lab::encrypted() else { return };
     let [a, b] = lab.hosts(["a", "b"]);
@@ -107,12 +109,13 @@ fn a_connection_whose_path_has_changed_is_replaced_long_before_its_timeout() {
     a.namespace.run("nft", &[&rules]);
     let replaced = try_for("a new connection", Duration::from_secs(40), || {
         let new = dialler().filter(|it| it.address.as_ref() != Some(&old));
-        new.ok_or_else(|| a.story())
+        new.ok_or_else(|| a.log())
     });
     assert!(replaced.is_ok(), "{replaced:?}");
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_stopped_host_is_not_lost_and_a_killed_one_can_be_acknowledged_and_removed() {
     let Some(lab) = Lab::plain() else { return };
     let [a, b, c] = three(&lab);
@@ -160,6 +163,7 @@ fn a_stopped_host_is_not_lost_and_a_killed_one_can_be_acknowledged_and_removed()
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_fault_in_this_hosts_own_routes_and_a_stolen_address_are_named() {
     let Some(lab) = Lab::plain() else { return };
     let [a, b, c] = three(&lab);
@@ -200,6 +204,7 @@ fn a_fault_in_this_hosts_own_routes_and_a_stolen_address_are_named() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn hosts_that_differ_in_their_domain_or_share_an_address_say_so() {
     let Some(lab) = Lab::plain() else { return };
     let [a, b] = lab.hosts(["a", "b"]);

@@ -20,6 +20,7 @@ fn values_of(key: &str) -> impl Iterator<Item = &str> {
 }
 
 #[test]
+#[ignore = "needs Prometheus"]
 fn promtool_tests_each_alert() {
     let tests = include_str!("../../../../packaging/helm/weft/monitoring/alerts-test.yml");
     assert!(
@@ -37,6 +38,7 @@ fn promtool_tests_each_alert() {
 }
 
 #[test]
+#[ignore = "needs root and Prometheus"]
 fn every_expression_returns_data_from_three_daemons() {
     let Some(lab) = Lab::encrypted() else { return };
     let [a, b, c, monitor] = lab.hosts(["a", "b", "c", "monitor"]);

@@ -20,6 +20,7 @@ use serde_json::Value;
 const MTU: u64 = 1376;
 
 #[test]
+#[ignore = "needs root"]
 fn a_neighbour_by_sleeve_answers_by_name_nickname_and_address() {
     let Some(lab) = Lab::encrypted() else { return };
     let [a, b] = lab.hosts(["a", "b"]);
@@ -48,6 +49,7 @@ fn a_neighbour_by_sleeve_answers_by_name_nickname_and_address() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_container_is_found_by_the_fast_datapath_and_remembers_nothing_of_it() {
     let Some(lab) = Lab::plain() else { return };
     let [a, b] = pair(&lab);
@@ -66,6 +68,7 @@ fn a_container_is_found_by_the_fast_datapath_and_remembers_nothing_of_it() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn in_a_line_the_relay_is_named_and_the_narrow_path_behind_it_is_found() {
     let Some(lab) = Lab::encrypted() else { return };
     let [a, b, c] = lab.line(["a", "b", "c"]);
@@ -102,6 +105,7 @@ fn in_a_line_the_relay_is_named_and_the_narrow_path_behind_it_is_found() {
 }
 
 #[test]
+#[ignore = "needs root and Weave Net"]
 fn an_original_answers_and_relays_and_has_no_complaint() {
     let Some(mix) = Mix::start(Recipe::new("WOW", Shape::Line, true)) else {
         return;
@@ -123,6 +127,7 @@ fn an_original_answers_and_relays_and_has_no_complaint() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_peer_whose_datagrams_are_dropped_does_not_answer_though_its_link_stands() {
     let Some(lab) = Lab::encrypted() else { return };
     let [a, b] = lab.hosts(["a", "b"]);
@@ -147,6 +152,7 @@ fn a_peer_whose_datagrams_are_dropped_does_not_answer_though_its_link_stands() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn each_way_to_fail_has_its_status_and_its_reason() {
     let Some(lab) = Lab::plain() else { return };
     let [a] = lab.hosts(["a"]);

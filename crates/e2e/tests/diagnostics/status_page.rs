@@ -197,6 +197,7 @@ const ADD: &str = "const add = (nickname, loss) => {
 };";
 
 #[test]
+#[ignore = "needs root and Chromium"]
 fn labels_differ_and_cover_nothing_whatever_the_nicknames() {
     let Some(lab) = Lab::plain() else { return };
     let [a] = lab.hosts(["a"]);
@@ -218,6 +219,7 @@ fn labels_differ_and_cover_nothing_whatever_the_nicknames() {
 }
 
 #[test]
+#[ignore = "needs root and Chromium"]
 fn the_page_shows_loss_and_lost_peers_and_is_not_green_while_any_host_has_a_condition() {
     let Some(lab) = Lab::plain() else { return };
     let [a] = lab.hosts(["a"]);
@@ -261,6 +263,7 @@ fn the_page_shows_loss_and_lost_peers_and_is_not_green_while_any_host_has_a_cond
 }
 
 #[test]
+#[ignore = "needs root and Chromium"]
 fn the_status_gives_the_address_of_the_page_and_a_link_on_another_site_opens_it() {
     let Some(lab) = Lab::plain() else { return };
     let [a] = lab.hosts(["a"]);
@@ -278,6 +281,7 @@ fn the_status_gives_the_address_of_the_page_and_a_link_on_another_site_opens_it(
 }
 
 #[test]
+#[ignore = "needs root and Chromium"]
 fn the_page_shows_every_peer_of_a_sparse_mesh_of_1000() {
     let Some(lab) = Lab::encrypted() else { return };
     let [a] = lab.hosts(["a"]);
@@ -299,6 +303,7 @@ fn the_page_shows_every_peer_of_a_sparse_mesh_of_1000() {
 }
 
 #[test]
+#[ignore = "needs root and Chromium"]
 fn the_page_follows_three_daemons_and_stays_usable_with_200_peers() {
     let Some(lab) = Lab::encrypted() else { return };
     let [a, b, c] = lab.hosts(["a", "b", "c"]);

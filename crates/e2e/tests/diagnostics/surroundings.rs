@@ -42,6 +42,7 @@ fn overlap_severity(host: &Host) -> Option<String> {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_lack_of_addresses_is_named_with_its_cause_until_one_is_free() {
     let Some(lab) = Lab::plain() else { return };
     let [a, b] = lab.hosts(["a", "b"]);
@@ -78,6 +79,7 @@ fn a_lack_of_addresses_is_named_with_its_cause_until_one_is_free() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn faults_around_a_gateway_are_named_while_they_last() {
     let Some(lab) = Lab::plain() else { return };
     let [a, outside] = lab.hosts(["a", "outside"]);
@@ -123,6 +125,7 @@ fn faults_around_a_gateway_are_named_while_they_last() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn an_overlapping_route_breaks_a_host_only_if_it_stops_a_launch_or_traffic() {
     let Some(lab) = Lab::plain() else { return };
     let [a] = lab.hosts(["a"]);
@@ -143,6 +146,7 @@ fn an_overlapping_route_breaks_a_host_only_if_it_stops_a_launch_or_traffic() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_full_conntrack_table_is_named_until_its_limit_is_raised() {
     let Some(lab) = Lab::plain() else { return };
     let [a] = lab.hosts(["a"]);

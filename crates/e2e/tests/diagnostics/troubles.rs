@@ -47,6 +47,7 @@ fn pair(lab: &Lab) -> [Rc<Host>; 2] {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn with_nothing_wrong_the_status_begins_as_the_originals_and_ends_with_more() {
     let Some(lab) = Lab::plain() else { return };
     let host = lab.host("a");
@@ -76,6 +77,7 @@ fn with_nothing_wrong_the_status_begins_as_the_originals_and_ends_with_more() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_host_with_a_namesake_says_so_and_is_not_ready() {
     let Some(lab) = Lab::plain() else { return };
     let [a, b] = lab.hosts(["a", "b"]);
@@ -96,6 +98,7 @@ fn a_host_with_a_namesake_says_so_and_is_not_ready() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_host_that_was_removed_and_returns_names_the_address_that_is_used_twice() {
     let Some(lab) = Lab::plain() else { return };
     let [a, b] = pair(&lab);
@@ -114,6 +117,7 @@ fn a_host_that_was_removed_and_returns_names_the_address_that_is_used_twice() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_peer_whose_name_has_no_address_is_named_until_it_is_forgotten() {
     let Some(lab) = Lab::plain() else { return };
     let host = lab.host("a");
@@ -128,6 +132,7 @@ fn a_peer_whose_name_has_no_address_is_named_until_it_is_forgotten() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_stranger_that_has_the_name_of_the_bridge_is_named_until_it_is_gone() {
     let Some(lab) = Lab::plain() else { return };
     let host = lab.host("a");
@@ -145,6 +150,7 @@ fn a_stranger_that_has_the_name_of_the_bridge_is_named_until_it_is_gone() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_firewall_that_cannot_be_put_right_is_named_until_it_can() {
     let Some(lab) = Lab::plain() else {
         return;
@@ -171,6 +177,7 @@ fn a_firewall_that_cannot_be_put_right_is_named_until_it_can() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn clocks_that_are_a_day_apart_are_named_at_both_ends() {
     let Some(lab) = Lab::plain() else {
         return;
@@ -220,6 +227,7 @@ fn steps(guide: &str) -> Vec<Step<'_>> {
 
 /// The hosts of the guide begin with its trouble: a firewall on the second drops UDP.
 #[test]
+#[ignore = "needs root"]
 fn every_command_of_the_guide_says_what_the_guide_says_and_the_last_finds_all_well() {
     let Some(lab) = Lab::encrypted() else {
         return;

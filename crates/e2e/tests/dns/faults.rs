@@ -134,6 +134,7 @@ fn look_up(
 }
 
 #[test]
+#[ignore = "needs root and musl"]
 fn no_question_of_a_c_library_is_ever_asked_twice() {
     let Some(scene) = Scene::new(&[]) else { return };
     let list = format!("nameserver {}\n", scene.server);
@@ -202,6 +203,7 @@ fn no_question_of_a_c_library_is_ever_asked_twice() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_next_resolver_answers_when_the_first_is_silent_gone_or_unwilling() {
     let Some(scene) = Scene::new(&["127.0.0.8", "127.0.0.9"]) else {
         return;
@@ -229,6 +231,7 @@ fn the_next_resolver_answers_when_the_first_is_silent_gone_or_unwilling() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn who_asks_in_vain_is_told_so_and_why() {
     let Some(scene) = Scene::new(&["127.0.0.8"]) else {
         return;
@@ -248,6 +251,7 @@ fn who_asks_in_vain_is_told_so_and_why() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_changed_list_of_resolvers_is_noticed_also_when_its_file_is_replaced() {
     let Some(scene) = Scene::new(&["127.0.0.8"]) else {
         return;
@@ -272,6 +276,7 @@ fn a_changed_list_of_resolvers_is_noticed_also_when_its_file_is_replaced() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_list_that_leads_back_is_noticed_and_named() {
     let Some(scene) = Scene::new(&["127.0.0.53"]) else {
         return;
@@ -307,6 +312,7 @@ fn a_list_that_leads_back_is_noticed_and_named() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_resolver_that_sends_only_some_queries_back_stays_in_use() {
     let Some(scene) = Scene::new(&["127.0.0.53"]) else {
         return;
@@ -330,6 +336,7 @@ fn a_resolver_that_sends_only_some_queries_back_stays_in_use() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn names_are_answered_where_containers_are_and_move_with_them() {
     let Some(lab) = Lab::plain() else { return };
     let host = lab.host("a");
@@ -373,6 +380,7 @@ fn add_bridge(host: &Host) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn beside_docker_attached_namespaces_can_ask_once_the_host_is_exposed_and_are_told_so() {
     let Some(lab) = Lab::plain() else { return };
     let host = lab.host("a");
@@ -403,6 +411,7 @@ fn beside_docker_attached_namespaces_can_ask_once_the_host_is_exposed_and_are_to
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_port_that_is_taken_is_named_and_used_when_it_is_free() {
     let Some(lab) = Lab::plain() else { return };
     let host = lab.host("a");
@@ -429,6 +438,7 @@ fn a_port_that_is_taken_is_named_and_used_when_it_is_free() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_crowd_that_wants_everything_costs_others_no_answer_and_little_memory() {
     let Some(scene) = Scene::new(&["127.0.0.8"]) else {
         return;

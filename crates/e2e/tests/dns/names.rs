@@ -52,6 +52,7 @@ fn address_of(container: &Container) -> String {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn f15_f16_one_name_of_three_containers_gives_each_first_a_third_of_the_time() {
     let Some(lab) = lab() else { return };
     let (host, container, server) = launched(&lab, &[]);
@@ -85,6 +86,7 @@ fn f15_f16_one_name_of_three_containers_gives_each_first_a_third_of_the_time() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn f17_f18_a_container_that_dies_is_gone_from_all_answers_while_its_siblings_stay() {
     let Some(lab) = lab() else { return };
     let (_hosts, containers) = three_hosts(&lab);
@@ -124,6 +126,7 @@ fn f17_f18_a_container_that_dies_is_gone_from_all_answers_while_its_siblings_sta
 }
 
 #[test]
+#[ignore = "needs root"]
 fn t200_a_container_has_a_name_its_address_has_it_too_and_so_has_the_host() {
     let Some(lab) = lab() else { return };
     let (host, container, server) = launched(&lab, &[]);
@@ -152,6 +155,7 @@ fn t200_a_container_has_a_name_its_address_has_it_too_and_so_has_the_host() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn t205_without_names_there_are_no_arguments_and_other_names_resolve() {
     let Some(lab) = lab() else { return };
     let host = lab.host("a");
@@ -177,6 +181,7 @@ fn t205_without_names_there_are_no_arguments_and_other_names_resolve() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn t210_one_name_on_many_hosts_has_the_addresses_of_those_that_live() {
     let Some(lab) = lab() else { return };
     let (hosts, containers) = three_hosts(&lab);
@@ -209,6 +214,7 @@ fn t210_one_name_on_many_hosts_has_the_addresses_of_those_that_live() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn t215_the_names_of_a_peer_that_died_stay_dead_whoever_tells_of_them() {
     let Some(lab) = lab() else { return };
     let hosts = lab.line(["a", "b", "c"]);
@@ -249,6 +255,7 @@ fn t215_the_names_of_a_peer_that_died_stay_dead_whoever_tells_of_them() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn t220_a_domain_of_ones_own_is_taken_with_and_without_its_dot() {
     for domain in ["foo.bar", "foo.bar."] {
         let Some(lab) = lab() else { return };
@@ -271,6 +278,7 @@ fn t220_a_domain_of_ones_own_is_taken_with_and_without_its_dot() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn t225_sub_domains_are_searched_in_their_order() {
     let Some(lab) = lab() else { return };
     let (host, container, server) = launched(&lab, &[]);
@@ -295,6 +303,7 @@ fn t225_sub_domains_are_searched_in_their_order() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn t230_bare_names_resolve_also_for_resolvers_that_do_not_search() {
     let Some(lab) = lab() else { return };
     let (_host, container, server) = launched(&lab, &[]);
@@ -314,6 +323,7 @@ fn t230_bare_names_resolve_also_for_resolvers_that_do_not_search() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn t240_names_are_added_and_removed_by_container_and_by_address() {
     let Some(lab) = lab() else { return };
     let (host, container, server) = launched(&lab, &[]);
@@ -346,6 +356,7 @@ fn t240_names_are_added_and_removed_by_container_and_by_address() {
 
 /// T255.
 #[test]
+#[ignore = "needs root"]
 fn names_that_were_given_outlive_the_daemon_but_not_their_holders() {
     let Some(lab) = lab() else { return };
     let (host, container, _) = launched(&lab, &[]);
@@ -387,6 +398,7 @@ fn names_that_were_given_outlive_the_daemon_but_not_their_holders() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn t245_the_case_of_names_makes_no_difference() {
     let Some(lab) = lab() else { return };
     let (host, container, server) = launched(&lab, &[]);
@@ -415,6 +427,7 @@ fn t245_the_case_of_names_makes_no_difference() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn t250_what_there_is_not_is_said_at_once() {
     let Some(lab) = lab() else { return };
     let host = lab.host("a");
@@ -438,6 +451,7 @@ fn t250_what_there_is_not_is_said_at_once() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn t265_an_address_that_is_used_again_has_the_name_of_its_new_container() {
     let Some(lab) = lab() else { return };
     let (host, asker, server) = launched(&lab, &[]);
@@ -459,6 +473,7 @@ fn t265_an_address_that_is_used_again_has_the_name_of_its_new_container() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn t290_other_names_are_asked_for_where_the_host_asks() {
     let Some(lab) = lab() else { return };
     let host = lab.host("a");
@@ -489,6 +504,7 @@ fn t290_other_names_are_asked_for_where_the_host_asks() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn t295_fifty_addresses_fit_the_asker_whatever_it_can_take() {
     let Some(lab) = lab() else { return };
     let (host, container, server) = launched(&lab, &[]);

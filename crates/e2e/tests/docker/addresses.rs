@@ -8,6 +8,7 @@ use crate::docker::shell::Shell;
 const HELD: &str = r"curl -s 127.0.0.1:6784/ip | grep -o '10\.[0-9.]*' | sort";
 
 #[test]
+#[ignore = "needs root and Docker"]
 fn a_release_from_before_a_reset_frees_nothing_that_is_in_use() {
     let Some(lab) = Lab::plain() else { return };
     let shell = Shell::launched(&lab);
@@ -22,6 +23,7 @@ fn a_release_from_before_a_reset_frees_nothing_that_is_in_use() {
 }
 
 #[test]
+#[ignore = "needs root and Docker"]
 fn gateways_and_auxiliary_addresses_are_reserved_while_any_host_has_the_network() {
     let Some(lab) = Lab::plain() else { return };
     let [a, b] = lab.hosts(["a", "b"]).map(|host| Shell::new(host, &[]));
@@ -46,6 +48,7 @@ fn gateways_and_auxiliary_addresses_are_reserved_while_any_host_has_the_network(
 }
 
 #[test]
+#[ignore = "needs root and Docker"]
 fn any_pool_is_refused_if_docker_rejects_the_default_subnet() {
     let Some(lab) = Lab::plain() else { return };
     let shell = Shell::launched(&lab);
@@ -56,6 +59,7 @@ fn any_pool_is_refused_if_docker_rejects_the_default_subnet() {
 }
 
 #[test]
+#[ignore = "needs root and Docker"]
 fn an_address_on_a_network_of_another_driver_survives_a_reload() {
     let Some(lab) = Lab::plain() else { return };
     let shell = Shell::launched(&lab);
@@ -69,6 +73,7 @@ fn an_address_on_a_network_of_another_driver_survives_a_reload() {
 }
 
 #[test]
+#[ignore = "needs root and Docker"]
 fn a_late_release_does_not_free_an_address_of_another_pool() {
     let Some(lab) = Lab::plain() else { return };
     let shell = Shell::launched(&lab);

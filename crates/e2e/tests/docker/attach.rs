@@ -37,6 +37,7 @@ fn launch(host: &Rc<Host>, engine: &Engine, peers: &[&str]) {
 }
 
 #[test]
+#[ignore = "needs root and Docker"]
 fn docker_containers_on_two_hosts_reach_each_other() {
     let Some(lab) = Lab::encrypted() else { return };
     let hosts = lab.hosts(["a", "b"]);
@@ -73,6 +74,7 @@ fn docker_containers_on_two_hosts_reach_each_other() {
 }
 
 #[test]
+#[ignore = "needs root and Docker"]
 fn what_is_not_a_running_container_is_named_and_refused() {
     let Some(lab) = Lab::encrypted() else { return };
     let hosts = lab.hosts(["a", "b"]);
@@ -104,6 +106,7 @@ fn what_is_not_a_running_container_is_named_and_refused() {
 
 /// T100.
 #[test]
+#[ignore = "needs root and Docker"]
 fn addresses_follow_the_lives_of_containers() {
     let Some(lab) = Lab::encrypted() else { return };
     let hosts = lab.hosts(["a", "b"]);
@@ -143,6 +146,7 @@ fn addresses_follow_the_lives_of_containers() {
 
 /// F14: the engines' own containers are in our bridge, those of each host in a part of one subnet.
 #[test]
+#[ignore = "needs root and Docker"]
 fn engines_may_have_all_their_containers_in_the_bridge() {
     let Some(lab) = Lab::plain() else { return };
     let hosts = lab.hosts(["a", "b"]);
@@ -180,6 +184,7 @@ fn engines_may_have_all_their_containers_in_the_bridge() {
 
 /// T260, and the way without a proxy: the engine is told once where names are, and each container is attached.
 #[test]
+#[ignore = "needs root and Docker"]
 fn names_come_and_go_with_containers_that_are_attached_by_hand() {
     let Some(lab) = Lab::plain() else { return };
     let host = lab.host("a");
@@ -206,6 +211,7 @@ fn names_come_and_go_with_containers_that_are_attached_by_hand() {
 }
 
 #[test]
+#[ignore = "needs root and Docker"]
 fn docker_and_another_runtime_do_not_free_each_others_addresses() {
     let Some(Place { engine, host, .. }) = &mut Place::new(1, &[]) else {
         return;

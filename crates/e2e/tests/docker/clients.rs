@@ -35,6 +35,7 @@ fn both_ways(place: &Place, command: impl Fn() -> Command) -> [String; 2] {
 
 /// T601, T602, T603 and T604.
 #[test]
+#[ignore = "needs root, Docker and the Docker SDK"]
 fn programs_that_use_the_sdk_for_python_see_no_difference() {
     let Some(place) = Place::new(31, &[]) else {
         return;
@@ -52,6 +53,7 @@ fn programs_that_use_the_sdk_for_python_see_no_difference() {
 
 /// The last of T610: a client that hears that there is no such image fetches it, and asks again.
 #[test]
+#[ignore = "needs root, Docker and the Docker SDK"]
 fn an_image_that_is_not_there_is_pulled_through_the_proxy() {
     let Some(place) = Place::new(33, &[]) else {
         return;
@@ -76,8 +78,8 @@ fn an_image_that_is_not_there_is_pulled_through_the_proxy() {
     assert!(answer.ok().starts_with("10.32."));
 }
 
-/// Compose and Buildx come with the newer engine, so `.config/nextest.toml` runs this test only with that.
 #[test]
+#[ignore = "needs root, Docker and Compose"]
 fn compose_and_buildx_see_no_difference() {
     let Some(place) = Place::new(32, &[]) else {
         return;

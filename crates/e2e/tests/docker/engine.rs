@@ -5,6 +5,7 @@ use lab::Lab;
 use crate::docker::shell::Shell;
 
 #[test]
+#[ignore = "needs root and Docker"]
 fn the_proxy_is_never_taken_for_the_engine() {
     let Some(lab) = Lab::plain() else { return };
     let [host, other] = lab.hosts(["a", "b"]);
@@ -32,6 +33,7 @@ fn the_proxy_is_never_taken_for_the_engine() {
 }
 
 #[test]
+#[ignore = "needs root and Docker"]
 fn a_process_number_from_another_pid_namespace_is_not_used() {
     let Some(lab) = Lab::plain() else { return };
     let shell = Shell::new(lab.host("a"), &[]);
@@ -52,6 +54,7 @@ fn a_process_number_from_another_pid_namespace_is_not_used() {
 }
 
 #[test]
+#[ignore = "needs root and Docker"]
 fn only_the_user_of_a_rootless_engine_can_reach_the_wait_program() {
     let Some(lab) = Lab::plain() else { return };
     let shell = Shell::new(lab.host("a"), &[]);
@@ -71,6 +74,7 @@ fn only_the_user_of_a_rootless_engine_can_reach_the_wait_program() {
 }
 
 #[test]
+#[ignore = "needs root and Docker"]
 fn a_run_through_the_proxy_fails_with_the_reason_if_passphrases_differ() {
     let Some(lab) = Lab::encrypted() else { return };
     let [a, b] = lab.hosts(["a", "b"]);

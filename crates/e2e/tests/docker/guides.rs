@@ -158,6 +158,7 @@ impl Site {
 }
 
 #[test]
+#[ignore = "needs root and Docker"]
 fn the_readme_works_on_two_fresh_hosts() {
     let Some(mut site) = Site::new(200) else {
         return;
@@ -166,6 +167,7 @@ fn the_readme_works_on_two_fresh_hosts() {
 }
 
 #[test]
+#[ignore = "needs root and Docker"]
 fn getting_started_works_on_two_fresh_hosts() {
     let Some(mut site) = Site::new(202) else {
         return;
@@ -173,8 +175,8 @@ fn getting_started_works_on_two_fresh_hosts() {
     site.follow(include_str!("../../../../docs/getting-started.md"));
 }
 
-/// Compose comes with the newer engine, so `.config/nextest.toml` runs this test only with that.
 #[test]
+#[ignore = "needs root, Docker and Compose"]
 fn compose_works_on_two_hosts() {
     let Some(mut site) = Site::launched(206) else {
         return;
@@ -196,6 +198,7 @@ fn compose_works_on_two_hosts() {
 }
 
 #[test]
+#[ignore = "needs root and Docker"]
 fn the_guides_to_docker_dns_addresses_and_security_work() {
     let Some(mut site) = Site::launched(204) else {
         return;
@@ -210,6 +213,7 @@ fn the_guides_to_docker_dns_addresses_and_security_work() {
 
 /// `kubernetes/ipv6.rs` runs the sections about Kubernetes.
 #[test]
+#[ignore = "needs root and Docker"]
 fn the_guide_to_ipv6_works() {
     let Some(mut site) = Site::launched(208) else {
         return;
@@ -218,6 +222,7 @@ fn the_guide_to_ipv6_works() {
 }
 
 #[test]
+#[ignore = "needs root, Docker and Compose"]
 fn compose_and_a_sandbox_follow_the_guide_to_policy() {
     let Some(mut site) = Site::with_outside(216, true).map(Site::launch) else {
         return;

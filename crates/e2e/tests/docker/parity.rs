@@ -5,6 +5,7 @@ use lab::Lab;
 use crate::docker::shell::Shell;
 
 #[test]
+#[ignore = "needs root and Docker"]
 fn commands_have_the_same_status_and_output_as_at_the_engine() {
     let Some(lab) = Lab::plain() else { return };
     let shell = Shell::launched(&lab);
@@ -39,6 +40,7 @@ fn commands_have_the_same_status_and_output_as_at_the_engine() {
 }
 
 #[test]
+#[ignore = "needs root and Docker"]
 fn committed_images_run_with_and_without_the_proxy() {
     let Some(lab) = Lab::plain() else { return };
     let shell = Shell::launched(&lab);
@@ -59,6 +61,7 @@ fn committed_images_run_with_and_without_the_proxy() {
 }
 
 #[test]
+#[ignore = "needs root and Docker"]
 fn search_domains_are_kept_and_the_umask_does_not_matter() {
     let Some(lab) = Lab::plain() else { return };
     let shell = Shell::new(lab.host("a"), &[]);
@@ -72,6 +75,7 @@ fn search_domains_are_kept_and_the_umask_does_not_matter() {
 }
 
 #[test]
+#[ignore = "needs root and Docker"]
 fn a_noexec_state_directory_is_reported() {
     let Some(lab) = Lab::plain() else { return };
     let host = lab.host("a");
@@ -82,6 +86,7 @@ fn a_noexec_state_directory_is_reported() {
 }
 
 #[test]
+#[ignore = "needs root and Docker"]
 fn refusals_suit_head_requests_and_http2_clients() {
     let Some(lab) = Lab::plain() else { return };
     let host = lab.host("a");
@@ -105,6 +110,7 @@ fn refusals_suit_head_requests_and_http2_clients() {
 }
 
 #[test]
+#[ignore = "needs root and Docker"]
 fn a_shared_volume_at_the_place_of_the_wait_program_is_refused() {
     let Some(lab) = Lab::plain() else { return };
     let shell = Shell::launched(&lab);

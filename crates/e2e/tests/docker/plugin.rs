@@ -73,7 +73,7 @@ impl Place {
             if found.contains(address) {
                 Ok(())
             } else {
-                Err(format!("{found}{}", self.host.story()))
+                Err(found)
             }
         });
     }
@@ -88,6 +88,7 @@ impl Drop for Place {
 
 /// T800 and T810.
 #[test]
+#[ignore = "needs root and Docker"]
 fn containers_on_the_network_weave_find_each_other_across_hosts_and_restarts() {
     let Some(lab) = Lab::encrypted() else { return };
     let hosts = lab.hosts(["a", "b"]);
@@ -135,6 +136,7 @@ fn containers_on_the_network_weave_find_each_other_across_hosts_and_restarts() {
 
 /// Whatever the engine is asked of networks of ours, it answers by itself, though it may give their driver some time.
 #[test]
+#[ignore = "needs root and Docker"]
 fn nobody_hangs_on_the_driver_of_a_daemon_that_died() {
     let Some(lab) = Lab::plain() else { return };
     let host = lab.host("a");
@@ -161,6 +163,7 @@ fn nobody_hangs_on_the_driver_of_a_daemon_that_died() {
 
 /// The driver `weave` is for networks of a cluster, whose managers give out the addresses.
 #[test]
+#[ignore = "needs root and Docker"]
 fn the_driver_of_cluster_networks_says_what_it_is() {
     let Some(lab) = Lab::plain() else { return };
     let host = lab.host("a");
@@ -191,6 +194,7 @@ fn the_driver_of_cluster_networks_says_what_it_is() {
 
 /// T820, and T195 as far as networks go.
 #[test]
+#[ignore = "needs root and Docker"]
 fn a_network_may_have_its_own_subnet_addresses_and_multicast() {
     let Some(lab) = Lab::plain() else { return };
     let host = lab.host("a");
@@ -230,6 +234,7 @@ fn a_network_may_have_its_own_subnet_addresses_and_multicast() {
 }
 
 #[test]
+#[ignore = "needs root and Docker"]
 fn a_name_ends_when_its_container_is_disconnected() {
     let Some(lab) = Lab::plain() else { return };
     let [host] = lab.hosts(["a"]);
@@ -243,6 +248,7 @@ fn a_name_ends_when_its_container_is_disconnected() {
 }
 
 #[test]
+#[ignore = "needs root and Docker"]
 fn a_job_on_a_network_or_through_the_proxy_has_its_name_in_the_flows() {
     let Some(lab) = Lab::plain() else { return };
     let [host] = lab.hosts(["a"]);

@@ -77,6 +77,7 @@ pub(crate) fn serves(from: &Namespace, address: &str, options: &[&str]) -> bool 
 }
 
 #[test]
+#[ignore = "needs root and Docker"]
 fn the_first_instruction_and_every_restart_meet_the_rules() {
     let Some(mut place) = Place::new(210) else {
         return;
@@ -188,6 +189,7 @@ fn assert_reachable(place: &Place, is_proxied: bool) {
 }
 
 #[test]
+#[ignore = "needs root and Docker"]
 fn ports_are_published_with_the_clients_address_and_removed_with_the_container() {
     let Some(place) = Place::new(211) else { return };
     let (host, outside) = (&place.host, &place.outside.host.namespace);
@@ -248,6 +250,7 @@ fn ports_are_published_with_the_clients_address_and_removed_with_the_container()
 }
 
 #[test]
+#[ignore = "needs root and Docker"]
 fn mistakes_keep_a_container_from_starting_and_an_image_chooses_no_rule() {
     let Some(place) = Place::new(212) else { return };
     let (host, engine) = (&place.host, &place.engine);
@@ -300,6 +303,7 @@ fn mistakes_keep_a_container_from_starting_and_an_image_chooses_no_rule() {
 }
 
 #[test]
+#[ignore = "needs root and Docker"]
 fn rules_that_have_no_effect_or_can_be_bypassed_are_reported() {
     let Some(place) = Place::new(214) else { return };
     let (host, engine) = (&place.host, &place.engine);
@@ -330,6 +334,7 @@ fn rules_that_have_no_effect_or_can_be_bypassed_are_reported() {
 }
 
 #[test]
+#[ignore = "needs root and Docker"]
 fn a_health_check_can_reach_what_the_containers_name_may() {
     let Some(place) = Place::new(213) else { return };
     place

@@ -7,6 +7,7 @@ use lab::polling::wait_until;
 
 /// F1, F2, F6 and T615.
 #[test]
+#[ignore = "needs root and Docker"]
 fn a_container_has_address_name_and_hosts_file_before_its_first_instruction() {
     let Some(place) = Place::new(10, &[]) else {
         return;
@@ -53,6 +54,7 @@ fn a_container_has_address_name_and_hosts_file_before_its_first_instruction() {
 
 /// T610 but for the wait itself (`endpoints/wait_program.rs`), and T195 as far as the proxy goes.
 #[test]
+#[ignore = "needs root and Docker"]
 fn what_is_put_in_front_of_a_program_stands_in_nobodys_way() {
     let Some(place) = Place::new(11, &[]) else {
         return;
@@ -114,6 +116,7 @@ fn runs(engine: &Engine) -> bool {
 
 /// T195: a container that was made before gets at each start what containers get by then.
 #[test]
+#[ignore = "needs root and Docker"]
 fn the_route_for_multicast_is_given_as_long_as_that_is_wanted() {
     let Some(place) = Place::new(16, &[]) else {
         return;
@@ -145,6 +148,7 @@ fn the_route_for_multicast_is_given_as_long_as_that_is_wanted() {
 
 /// T620.
 #[test]
+#[ignore = "needs root and Docker"]
 fn entry_points_and_commands_mean_what_they_mean_without_us() {
     let Some(place) = Place::new(12, &[]) else {
         return;
@@ -179,6 +183,7 @@ fn entry_points_and_commands_mean_what_they_mean_without_us() {
 
 /// T660: who gets an interface, by network mode and WEAVE_CIDR, with and without addresses unasked.
 #[test]
+#[ignore = "needs root and Docker"]
 fn who_joins_is_the_users_choice() {
     let Some(place) = Place::new(13, &[]) else {
         return;
@@ -233,6 +238,7 @@ fn who_joins_is_the_users_choice() {
 
 /// T605.
 #[test]
+#[ignore = "needs root and Docker"]
 fn descriptions_show_the_address_in_the_network_if_that_is_wanted() {
     let Some(place) = Place::new(14, &["--rewrite-inspect"]) else {
         return;
@@ -252,6 +258,7 @@ fn descriptions_show_the_address_in_the_network_if_that_is_wanted() {
 
 /// T666: starts that say the host config anew, as clients of old do.
 #[test]
+#[ignore = "needs root and Docker"]
 fn starts_with_a_body_keep_a_container_in_the_network() {
     let Some(place) = Place::new(15, &[]) else {
         return;

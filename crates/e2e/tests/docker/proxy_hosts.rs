@@ -20,6 +20,7 @@ fn engines(hosts: &[Rc<Host>], first: u8) -> Vec<Engine> {
 
 /// The outer two hosts know each other by the middle one.
 #[test]
+#[ignore = "needs root and Docker"]
 fn containers_on_three_hosts_find_and_reach_each_other() {
     let Some(lab) = Lab::encrypted() else { return };
     let hosts = lab.hosts(["a", "b", "c"]);
@@ -52,6 +53,7 @@ fn containers_on_three_hosts_find_and_reach_each_other() {
 
 /// T320, as far as the proxy goes: who waits for an address is not forgotten, whatever its limit.
 #[test]
+#[ignore = "needs root and Docker"]
 fn a_container_waits_for_its_address_until_another_host_returns() {
     let Some(lab) = Lab::plain() else { return };
     let hosts = lab.hosts(["a", "b"]);

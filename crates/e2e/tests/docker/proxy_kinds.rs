@@ -10,6 +10,7 @@ use lab::namespace::{run, text};
 
 /// What `FROM scratch` makes: nothing that a shell, a library or a resolver would need.
 #[test]
+#[ignore = "needs root and Docker"]
 fn an_image_of_one_program_and_nothing_else_joins() {
     let Some(place) = Place::new(70, &[]) else {
         return;
@@ -25,6 +26,7 @@ fn an_image_of_one_program_and_nothing_else_joins() {
 
 /// Root in such a container is nobody on the host, who has to be able to run what is put in front.
 #[test]
+#[ignore = "needs root and Docker"]
 fn containers_whose_users_are_others_on_the_host_join() {
     let Some(lab) = Lab::plain() else { return };
     let host = lab.host("a");
@@ -50,6 +52,7 @@ fn containers_whose_users_are_others_on_the_host_join() {
 
 /// Names, labels, variables, programs and host entries are text of whoever makes a container.
 #[test]
+#[ignore = "needs root and Docker"]
 fn what_people_write_reaches_their_own_container_alone() {
     let Some(place) = Place::new(72, &["--hostname-from-label=role"]) else {
         return;

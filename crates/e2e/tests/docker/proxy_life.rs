@@ -20,13 +20,14 @@ fn wait_address(place: &Place, name: &str) -> String {
             .contains("sleep 100000");
         match address.filter(|_| runs) {
             Some(address) => Ok(address.to_owned()),
-            None => Err(format!("{shown}{}", place.host.story())),
+            None => Err(shown),
         }
     })
 }
 
 /// T640 and T310, F4 and F5.
 #[test]
+#[ignore = "needs root and Docker"]
 fn a_container_joins_at_every_start_with_the_address_it_had() {
     let Some(mut place) = Place::new(30, &[]) else {
         return;
@@ -96,8 +97,37 @@ fn a_container_joins_at_every_start_with_the_address_it_had() {
     assert_eq!(text(&log.stdout), "");
 }
 
+#[test]
+#[ignore = "needs root and Docker"]
+fn a_container_keeps_its_address_however_long_its_engine_is_away() {
+    let Some(mut place) = Place::new(32, &[]) else {
+        return;
+    };
+    // It has the lowest address, which the other would get if both were released.
+    place.engine.idle_through("job", &["--stop-timeout", "0"]);
+    let options = ["--restart", "always", "--stop-timeout", "0"];
+    place.engine.idle_through("web", &options);
+    let addresses = ["job", "web"].map(|name| wait_address(&place, name));
+    let is_held = |place: &Place, address: &str| {
+        let owned = place.host.shell("curl -sSf 127.0.0.1:6784/ip").ok();
+        owned.contains(address)
+    };
+
+    place.engine.stop();
+    let longer_than_the_grace_period = std::time::Duration::from_secs(40);
+    std::thread::sleep(longer_than_the_grace_period);
+    assert!(is_held(&place, &addresses[1]));
+
+    place.engine.start_again();
+    assert_eq!(wait_address(&place, "web"), addresses[1]);
+    lab::polling::wait_until("the release of the job's address", || {
+        !is_held(&place, &addresses[0])
+    });
+}
+
 /// The second half of T640: addresses of containers that are gone are given again, soon enough.
 #[test]
+#[ignore = "needs root and Docker"]
 fn fifty_short_lives_fit_into_fourteen_addresses() {
     let Some(place) = Place::new(31, &["--ipalloc-range", "10.32.0.0/28"]) else {
         return;

@@ -4,6 +4,7 @@ use lab::docker::Place;
 
 /// T270 and T680.
 #[test]
+#[ignore = "needs root and Docker"]
 fn host_names_come_from_names_labels_and_patterns() {
     let Some(place) = Place::new(20, &[]) else {
         return;
@@ -32,6 +33,7 @@ fn host_names_come_from_names_labels_and_patterns() {
 
 /// T630, T635, T200 and T280: with names, without them, and always with those the user added.
 #[test]
+#[ignore = "needs root and Docker"]
 fn containers_find_each_other_by_name() {
     let Some(place) = Place::new(21, &[]) else {
         return;

@@ -103,6 +103,7 @@ fn expect_end(stream: &mut UnixStream) {
 }
 
 #[test]
+#[ignore = "needs root and Docker"]
 fn upgrades_let_both_sides_talk_until_each_has_ended() {
     let Some(script) = Script::new() else { return };
     for (request, answer) in [
@@ -142,6 +143,7 @@ fn upgrades_let_both_sides_talk_until_each_has_ended() {
 }
 
 #[test]
+#[ignore = "needs root and Docker"]
 fn interim_answers_chunks_and_trailers_pass_as_they_came() {
     let Some(script) = Script::new() else { return };
     let request = "POST /v1.52/images/load HTTP/1.1\r\nHost: docker\r\nExpect: 100-continue\r\n\
@@ -176,6 +178,7 @@ fn interim_answers_chunks_and_trailers_pass_as_they_came() {
 }
 
 #[test]
+#[ignore = "needs root and Docker"]
 fn nobody_waits_for_an_engine_that_has_gone_or_does_not_listen() {
     let Some(script) = Script::new() else { return };
     let request = "GET /info HTTP/1.1\r\nHost: docker\r\n\r\n";
@@ -201,6 +204,7 @@ fn nobody_waits_for_an_engine_that_has_gone_or_does_not_listen() {
 }
 
 #[test]
+#[ignore = "needs root and Docker"]
 fn who_started_a_container_hears_why_no_interface_came_before_it_gives_up() {
     let Some(script) = Script::new() else { return };
     let request = format!("POST /containers/{STUCK}/start HTTP/1.1\r\nHost: docker\r\n\r\n");
@@ -215,6 +219,7 @@ fn who_started_a_container_hears_why_no_interface_came_before_it_gives_up() {
 }
 
 #[test]
+#[ignore = "needs root and Docker"]
 fn nonsense_is_refused_and_the_next_client_served() {
     let Some(script) = Script::new() else { return };
     for nonsense in [

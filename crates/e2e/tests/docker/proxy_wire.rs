@@ -13,6 +13,7 @@ use lab::troubles::{wait_over, wait_trouble};
 
 /// T655, and streams in both directions with an end in one of them.
 #[test]
+#[ignore = "needs root and Docker"]
 fn streams_pass_byte_for_byte_in_both_directions() {
     let Some(place) = Place::new(40, &[]) else {
         return;
@@ -53,6 +54,7 @@ fn streams_pass_byte_for_byte_in_both_directions() {
 
 /// The proxy is the engine, and the engine is root.
 #[test]
+#[ignore = "needs root and Docker"]
 fn who_may_use_the_proxy_is_who_may_use_the_engine() {
     let Some(place) = Place::new(44, &[]) else {
         return;
@@ -77,6 +79,7 @@ fn who_may_use_the_proxy_is_who_may_use_the_engine() {
 
 /// For three seconds, or as many as `WEFT_TRIAL_SECS` says.
 #[test]
+#[ignore = "needs root and Docker"]
 fn logs_are_followed_line_by_line_to_their_end() {
     let Some(place) = Place::new(43, &[]) else {
         return;
@@ -103,6 +106,7 @@ fn logs_are_followed_line_by_line_to_their_end() {
 
 /// T650 and T690.
 #[test]
+#[ignore = "needs root and Docker"]
 fn clients_are_told_the_way_and_find_nobody_where_nobody_is() {
     let Some(place) = Place::new(41, &["--proxy=false"]) else {
         return;
@@ -184,6 +188,7 @@ pub(crate) fn make_certificates(directory: &Path) {
 
 /// T670.
 #[test]
+#[ignore = "needs root and Docker"]
 fn clients_by_tcp_need_a_certificate_if_that_is_asked_for() {
     let Some(place) = Place::new(42, &["--proxy=false"]) else {
         return;
@@ -211,6 +216,7 @@ fn clients_by_tcp_need_a_certificate_if_that_is_asked_for() {
 }
 
 #[test]
+#[ignore = "needs root and Docker"]
 fn a_tcp_port_verifies_clients_while_the_engine_does_and_is_closed_while_that_is_unknown() {
     let Some(lab) = Lab::plain() else { return };
     let [host] = lab.hosts(["a"]);

@@ -7,6 +7,7 @@ use crate::docker::shell::Shell;
 const NAMES: &str = "weft status dns | cut -d ' ' -f 1";
 
 #[test]
+#[ignore = "needs root and Docker"]
 fn names_follow_connect_rename_and_disconnect() {
     let Some(lab) = Lab::plain() else { return };
     let shell = Shell::launched(&lab);
@@ -27,6 +28,7 @@ fn names_follow_connect_rename_and_disconnect() {
 }
 
 #[test]
+#[ignore = "needs root and Docker"]
 fn a_removed_name_stays_away_and_no_name_outlives_its_address() {
     let Some(lab) = Lab::plain() else { return };
     let shell = Shell::launched(&lab);
@@ -38,6 +40,7 @@ fn a_removed_name_stays_away_and_no_name_outlives_its_address() {
 }
 
 #[test]
+#[ignore = "needs root and Docker"]
 fn a_labelled_container_is_in_dns_only_while_it_is_healthy() {
     let Some(lab) = Lab::plain() else { return };
     let shell = Shell::launched(&lab);
@@ -61,6 +64,7 @@ fn a_labelled_container_is_in_dns_only_while_it_is_healthy() {
 }
 
 #[test]
+#[ignore = "needs root and Docker"]
 fn a_detach_and_a_change_of_subnet_last_until_the_container_restarts() {
     let Some(lab) = Lab::plain() else { return };
     let shell = Shell::launched(&lab);
@@ -88,6 +92,7 @@ fn a_detach_and_a_change_of_subnet_last_until_the_container_restarts() {
 }
 
 #[test]
+#[ignore = "needs root and Docker"]
 fn a_stopped_container_starts_after_a_relaunch_and_after_a_prune() {
     let Some(lab) = Lab::plain() else { return };
     let shell = Shell::launched(&lab);
@@ -112,6 +117,7 @@ fn a_stopped_container_starts_after_a_relaunch_and_after_a_prune() {
 
 /// The kernel keeps a namespace for a while after its last process. An open handle makes that last for the whole test.
 #[test]
+#[ignore = "needs root and Docker"]
 fn the_name_and_address_of_a_removed_container_do_not_wait_for_its_namespace() {
     let Some(lab) = Lab::plain() else { return };
     let shell = Shell::launched(&lab);

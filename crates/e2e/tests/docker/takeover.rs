@@ -146,6 +146,7 @@ impl Place {
 }
 
 #[test]
+#[ignore = "needs root and Docker"]
 fn a_host_is_taken_over_around_its_containers_which_start_again_when_the_original_is_gone() {
     let Some(place) = Place::new(70) else { return };
     let Place { engine, host, .. } = &place;
@@ -233,6 +234,7 @@ fn remove_the_original(place: &Place) {
 }
 
 #[test]
+#[ignore = "needs root and Docker"]
 fn a_takeover_and_its_undo_that_are_killed_at_any_step_go_on_or_back() {
     let Some(place) = Place::new(71) else { return };
     let mut attached = Vec::new();
@@ -278,6 +280,7 @@ fn a_takeover_and_its_undo_that_are_killed_at_any_step_go_on_or_back() {
 }
 
 #[test]
+#[ignore = "needs root and Docker"]
 fn what_the_original_gives_out_after_an_interrupted_takeover_is_never_forgotten() {
     let Some(place) = Place::new(73) else { return };
     let give_out = |last: u8| {
@@ -315,6 +318,7 @@ fn what_the_original_gives_out_after_an_interrupted_takeover_is_never_forgotten(
 }
 
 #[test]
+#[ignore = "needs root and Docker"]
 fn what_cannot_be_taken_over_or_given_back_is_refused_by_name_and_nothing_changes() {
     let Some(place) = Place::new(72) else { return };
     let refuses = |flags: &str, why: &str| {

@@ -9,6 +9,7 @@ const PROXY_PORTS: &str = "ss -Hltn sport = :12375 | awk '{ print $4 }'";
 
 /// T690, and T610 for commits.
 #[test]
+#[ignore = "needs root and Docker"]
 fn only_weave_opens_a_proxy_port_beside_an_engine_on_tcp() {
     let Some(lab) = Lab::plain() else { return };
     let [host] = lab.hosts(["a"]);
@@ -49,6 +50,7 @@ fn only_weave_opens_a_proxy_port_beside_an_engine_on_tcp() {
 }
 
 #[test]
+#[ignore = "needs root and Docker"]
 fn the_proxy_port_of_weave_verifies_clients_as_the_engine_does() {
     let Some(lab) = Lab::plain() else { return };
     make_certificates(lab.directory());
@@ -72,6 +74,7 @@ fn the_proxy_port_of_weave_verifies_clients_as_the_engine_does() {
 
 /// T280.
 #[test]
+#[ignore = "needs root and Docker"]
 fn attach_rewrites_the_hosts_file_and_can_leave_dns_alone() {
     let Some(lab) = Lab::plain() else { return };
     let shell = Shell::launched(&lab);
@@ -91,6 +94,7 @@ fn attach_rewrites_the_hosts_file_and_can_leave_dns_alone() {
 }
 
 #[test]
+#[ignore = "needs root and Docker"]
 fn containers_on_attached_bridges_reach_each_other_with_their_own_addresses() {
     let Some(lab) = Lab::plain() else { return };
     let [a, b] = lab.hosts(["a", "b"]);

@@ -58,6 +58,7 @@ fn address(endpoint: &Value) -> &str {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn an_endpoint_has_its_address_interface_and_names_until_it_is_deleted() {
     let Some(lab) = Lab::plain() else { return };
     let [a] = lab.hosts(["a"]);
@@ -115,6 +116,7 @@ fn an_endpoint_has_its_address_interface_and_names_until_it_is_deleted() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_namespace_has_several_endpoints_and_garbage_collection_stays_in_its_network() {
     let Some(lab) = Lab::plain() else { return };
     let [a] = lab.hosts(["a"]);
@@ -155,6 +157,7 @@ fn a_namespace_has_several_endpoints_and_garbage_collection_stays_in_its_network
 }
 
 #[test]
+#[ignore = "needs root"]
 fn an_address_from_weave_nets_route_is_listed_if_its_owner_has_the_id_of_an_endpoint() {
     let Some(lab) = Lab::plain() else { return };
     let [a] = lab.hosts(["a"]);
@@ -173,6 +176,7 @@ fn an_address_from_weave_nets_route_is_listed_if_its_owner_has_the_id_of_an_endp
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_bad_request_is_refused_and_leaves_nothing() {
     let Some(lab) = Lab::plain() else { return };
     let [a] = lab.hosts(["a"]);
@@ -216,6 +220,7 @@ fn a_bad_request_is_refused_and_leaves_nothing() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_stream_reports_additions_deletions_and_ended_namespaces() {
     let Some(lab) = Lab::plain() else { return };
     let [a] = lab.hosts(["a"]);

@@ -13,6 +13,7 @@ fn launched(lab: &Lab) -> Rc<Host> {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn attach_gives_addresses_and_says_which() {
     let Some(lab) = Lab::plain() else { return };
     let host = launched(&lab);
@@ -33,6 +34,7 @@ fn attach_gives_addresses_and_says_which() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn attach_again_adds_what_is_missing() {
     let Some(lab) = Lab::plain() else { return };
     let host = launched(&lab);
@@ -47,6 +49,7 @@ fn attach_again_adds_what_is_missing() {
 
 /// T195.
 #[test]
+#[ignore = "needs root"]
 fn attach_without_the_multicast_route_leaves_it_out() {
     let Some(lab) = Lab::plain() else { return };
     let host = launched(&lab);
@@ -59,6 +62,7 @@ fn attach_without_the_multicast_route_leaves_it_out() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn attach_takes_a_process_id() {
     let Some(lab) = Lab::plain() else { return };
     let host = launched(&lab);
@@ -83,6 +87,7 @@ fn attach_takes_a_process_id() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn attach_takes_the_path_of_a_namespace() {
     let Some(lab) = Lab::plain() else { return };
     let host = launched(&lab);
@@ -94,6 +99,7 @@ fn attach_takes_the_path_of_a_namespace() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_refused_attach_leaves_nothing_behind() {
     let Some(lab) = Lab::plain() else { return };
     let host = launched(&lab);
@@ -128,6 +134,7 @@ fn a_refused_attach_leaves_nothing_behind() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_network_of_the_host_itself_is_not_attached() {
     let Some(lab) = Lab::plain() else { return };
     let host = launched(&lab);
@@ -137,6 +144,7 @@ fn the_network_of_the_host_itself_is_not_attached() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn attach_without_a_daemon_says_so() {
     let Some(lab) = Lab::plain() else { return };
     let host = lab.host("a");
@@ -147,6 +155,7 @@ fn attach_without_a_daemon_says_so() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn detach_removes_addresses_and_with_the_last_the_interface() {
     let Some(lab) = Lab::plain() else { return };
     let host = launched(&lab);
@@ -171,6 +180,7 @@ fn detach_removes_addresses_and_with_the_last_the_interface() {
 
 /// T130.
 #[test]
+#[ignore = "needs root"]
 fn an_exposed_host_reaches_containers_until_it_hides() {
     let Some(lab) = Lab::plain() else { return };
     let hosts = lab.hosts(["a", "b"]);
@@ -196,6 +206,7 @@ fn an_exposed_host_reaches_containers_until_it_hides() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn ps_lists_what_is_attached() {
     let Some(lab) = Lab::plain() else { return };
     let host = launched(&lab);
@@ -220,6 +231,7 @@ fn ps_lists_what_is_attached() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn what_is_no_namespace_is_refused_and_keeps_nobody_waiting() {
     let Some(lab) = Lab::plain() else { return };
     let host = launched(&lab);

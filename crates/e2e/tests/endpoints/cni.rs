@@ -157,6 +157,7 @@ fn address(result: &Value) -> &str {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn every_version_gets_a_working_interface_and_loses_it_without_a_trace() {
     let Some(site) = Site::new(&[]) else { return };
     let report = site.try_call("VERSION", None, &config(&json!({}))).unwrap();
@@ -206,6 +207,7 @@ fn every_version_gets_a_working_interface_and_loses_it_without_a_trace() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_options_of_an_interface_survive_a_restart_and_a_repair() {
     let Some(site) = Site::new(&[]) else { return };
     let sandbox = site.sandbox("0123456789abcdef");
@@ -277,6 +279,7 @@ fn the_options_of_an_interface_survive_a_restart_and_a_repair() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn check_says_what_differs() {
     let Some(site) = Site::new(&[]) else { return };
     let config = config(&json!({}));
@@ -316,6 +319,7 @@ fn check_says_what_differs() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn bad_input_gets_an_error_object_and_leaves_nothing() {
     let Some(site) = Site::new(&[]) else { return };
     let sandbox = site.sandbox("web");
@@ -365,6 +369,7 @@ fn bad_input_gets_an_error_object_and_leaves_nothing() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn no_address_left_fails_add_but_not_status_and_a_freed_address_rests() {
     let flags = ["--ipalloc-range", "10.32.0.0/29"];
     let Some(site) = Site::new(&flags) else {
@@ -406,6 +411,7 @@ fn no_address_left_fails_add_but_not_status_and_a_freed_address_rests() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn gc_frees_what_ended_containers_left_and_spares_those_that_may_run() {
     let Some(site) = Site::new(&[]) else { return };
     let [listed, unlisted, bare, ended] =
@@ -447,6 +453,7 @@ fn gc_frees_what_ended_containers_left_and_spares_those_that_may_run() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn metrics_count_the_calls_and_errors_of_the_cni_plugin_alone() {
     let Some(site) = Site::new(&[]) else { return };
     let (sandbox, usual) = (site.sandbox("a"), config(&json!({})));
@@ -467,6 +474,7 @@ fn metrics_count_the_calls_and_errors_of_the_cni_plugin_alone() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn del_releases_what_weave_nets_plugin_allocated() {
     let Some(site) = Site::new(&[]) else { return };
     site.host
@@ -477,6 +485,7 @@ fn del_releases_what_weave_nets_plugin_allocated() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_container_is_listed_although_the_daemon_cannot_find_its_namespace() {
     let Some(site) = Site::new(&[]) else { return };
     let sandbox = site.sandbox("web");
@@ -492,6 +501,7 @@ fn a_container_is_listed_although_the_daemon_cannot_find_its_namespace() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn over_tcp_a_path_that_leads_the_daemon_to_another_namespace_is_refused() {
     let Some(site) = Site::new(&[]) else { return };
     let (sandbox, decoy, config) = (

@@ -70,6 +70,7 @@ impl Sandbox {
 
 /// T610, F2.
 #[test]
+#[ignore = "needs root"]
 fn the_program_runs_once_its_network_is_whole_and_as_the_same_process() {
     let Some(sandbox) = Sandbox::new(Variant::Route) else {
         return;
@@ -86,6 +87,7 @@ fn the_program_runs_once_its_network_is_whole_and_as_the_same_process() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn without_a_route_for_multicast_the_interface_is_enough() {
     let Some(sandbox) = Sandbox::new(Variant::Interface) else {
         return;
@@ -99,6 +101,7 @@ fn without_a_route_for_multicast_the_interface_is_enough() {
 
 /// F3 and F5.
 #[test]
+#[ignore = "needs root"]
 fn who_finds_no_interface_says_so_and_does_not_run_the_program() {
     let Some(sandbox) = Sandbox::new(Variant::Route) else {
         return;
@@ -111,6 +114,7 @@ fn who_finds_no_interface_says_so_and_does_not_run_the_program() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn what_cannot_be_run_is_named() {
     let Some(sandbox) = Sandbox::new(Variant::Nothing) else {
         return;
@@ -137,6 +141,7 @@ fn what_cannot_be_run_is_named() {
 
 /// The kernel keeps signals from the first process of a container unless it asks for them.
 #[test]
+#[ignore = "needs root"]
 fn the_first_process_of_a_container_ends_its_wait_when_told() {
     let Some(sandbox) = Sandbox::new(Variant::Route) else {
         return;

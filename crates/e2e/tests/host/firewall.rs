@@ -102,11 +102,13 @@ fn iptables_is_opened(backend: &str) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn iptables_nft_is_opened_behind_specific_rules() {
     iptables_is_opened("nft");
 }
 
 #[test]
+#[ignore = "needs root"]
 fn iptables_legacy_is_opened_behind_specific_rules() {
     let works = || {
         lab::namespace::run(std::process::Command::new("unshare").args([
@@ -123,6 +125,7 @@ fn iptables_legacy_is_opened_behind_specific_rules() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn nftables_is_opened_behind_specific_rules_also_in_a_table_that_iptables_cannot_read() {
     let close = "nft 'table inet wall { chain mine { }
             chain zone { ip saddr 192.0.2.1 drop; jump mine; counter reject; }
@@ -149,6 +152,7 @@ pub(crate) fn add_set_of_newer_nft(host: &Namespace) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_firewall_with_a_set_of_a_newer_nft_is_opened() {
     let Some(lab) = Lab::plain() else { return };
     let Some(site) = Site::new(&lab) else { return };
@@ -165,6 +169,7 @@ fn a_firewall_with_a_set_of_a_newer_nft_is_opened() {
 
 /// A daemon that lacks the program iptables writes such a rule.
 #[test]
+#[ignore = "needs root"]
 fn a_rule_that_netlink_added_to_the_table_of_iptables_is_removed() {
     let Some(lab) = Lab::plain() else { return };
     let Some(site) = Site::new(&lab) else { return };
@@ -182,6 +187,7 @@ fn a_rule_that_netlink_added_to_the_table_of_iptables_is_removed() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn traffic_that_stays_blocked_is_reported_with_a_command_that_allows_it() {
     let Some(lab) = Lab::plain() else { return };
     let Some(site) = Site::new(&lab) else { return };
@@ -216,6 +222,7 @@ fn traffic_that_stays_blocked_is_reported_with_a_command_that_allows_it() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn containers_do_not_see_probes() {
     let Some(lab) = Lab::plain() else { return };
     let Some(site) = Site::new(&lab) else { return };
@@ -233,6 +240,7 @@ fn containers_do_not_see_probes() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_new_bridge_is_guarded_before_the_daemon_sees_it_and_is_no_tampering() {
     let Some(lab) = Lab::plain() else { return };
     let Some(site) = Site::new(&lab) else { return };
@@ -257,6 +265,7 @@ fn a_new_bridge_is_guarded_before_the_daemon_sees_it_and_is_no_tampering() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn common_hardening_rules_neither_block_dns_nor_cause_a_false_alarm() {
     let Some(lab) = Lab::plain() else { return };
     let Some(site) = Site::new(&lab) else { return };

@@ -10,6 +10,7 @@ use lab::traffic::{
 };
 
 #[test]
+#[ignore = "needs root"]
 fn the_tripwire_sees_payload_in_clear() {
     let Some(lab) = Lab::plain() else { return };
     let hosts = lab.hosts(["a", "b"]);
@@ -29,6 +30,7 @@ fn the_tripwire_sees_payload_in_clear() {
 
 /// One datagram with one marker among a lab's sealed traffic ends the test that has the lab.
 #[test]
+#[ignore = "needs root"]
 fn the_tripwire_is_set_off_by_one_frame_in_clear() {
     let Some(lab) = Lab::encrypted() else { return };
     let hosts = lab.hosts(["a", "b"]);
@@ -50,6 +52,7 @@ fn the_tripwire_is_set_off_by_one_frame_in_clear() {
 
 /// So is one that daemons carry for containers, if they do it in clear.
 #[test]
+#[ignore = "needs root"]
 fn the_tripwire_is_set_off_by_daemons_that_seal_nothing() {
     let Some(lab) = Lab::encrypted() else { return };
     let hosts = lab.hosts(["a", "b"]);
@@ -69,12 +72,14 @@ fn the_tripwire_is_set_off_by_daemons_that_seal_nothing() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_tripwire_is_silent_without_payload() {
     let Some(_lab) = Lab::encrypted() else { return };
     assert_eq!(count(b"WEFT-TRIPWIRE-0WEFT-TRIPWIRE-01", MARKER), 1);
 }
 
 #[test]
+#[ignore = "needs root"]
 fn cables_can_be_cut_and_the_ends_of_a_line_are_apart() {
     let Some(lab) = Lab::plain() else { return };
     let hosts = lab.line(["a", "b", "c"]);
@@ -89,6 +94,7 @@ fn cables_can_be_cut_and_the_ends_of_a_line_are_apart() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn shouts_are_counted() {
     let Some(lab) = Lab::plain() else { return };
     let hosts = lab.hosts(["a", "b", "c"]);

@@ -38,6 +38,7 @@ fn kill_and_wait(host: &Host) {
 
 /// T191.
 #[test]
+#[ignore = "needs root"]
 fn a_deleted_bridge_is_back_with_its_ports_and_addresses_and_the_same_daemon() {
     let Some(lab) = Lab::encrypted() else { return };
     let ([a, _b], [one, two]) = two_hosts(&lab);
@@ -55,6 +56,7 @@ fn a_deleted_bridge_is_back_with_its_ports_and_addresses_and_the_same_daemon() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn bridge_and_ports_that_are_set_down_or_unplugged_are_put_right() {
     let Some(lab) = Lab::encrypted() else { return };
     let ([a, _b], [one, _two]) = two_hosts(&lab);
@@ -74,6 +76,7 @@ fn bridge_and_ports_that_are_set_down_or_unplugged_are_put_right() {
 
 /// T135.
 #[test]
+#[ignore = "needs root"]
 fn firewall_rules_of_ours_come_back_and_a_closed_forward_chain_is_opened_again() {
     let Some(lab) = Lab::plain() else { return };
     let host = lab.host("a");
@@ -97,6 +100,7 @@ fn firewall_rules_of_ours_come_back_and_a_closed_forward_chain_is_opened_again()
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_name_that_is_used_again_while_its_first_namespace_lives_gets_another_address() {
     let Some(lab) = Lab::plain() else { return };
     let host = lab.host("a");
@@ -122,6 +126,7 @@ fn a_name_that_is_used_again_while_its_first_namespace_lives_gets_another_addres
 }
 
 #[test]
+#[ignore = "needs root"]
 fn an_interface_is_found_whatever_its_container_calls_it() {
     let Some(lab) = Lab::plain() else { return };
     let host = lab.host("a");
@@ -143,6 +148,7 @@ fn an_interface_is_found_whatever_its_container_calls_it() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn what_a_container_loses_inside_is_put_back_but_what_it_does_itself_stays() {
     let Some(lab) = Lab::plain() else { return };
     let host = lab.host("a");
@@ -175,6 +181,7 @@ fn what_a_container_loses_inside_is_put_back_but_what_it_does_itself_stays() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_holder_keeps_its_address_whatever_its_host_end_is_called() {
     let Some(lab) = Lab::plain() else { return };
     let host = lab.host("a");
@@ -198,6 +205,7 @@ fn a_holder_keeps_its_address_whatever_its_host_end_is_called() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn who_is_detached_does_not_wait_behind_one_who_waits_for_an_address() {
     let Some(lab) = Lab::plain() else { return };
     let host = lab.host("a");
@@ -218,6 +226,7 @@ fn who_is_detached_does_not_wait_behind_one_who_waits_for_an_address() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn addresses_a_container_gave_itself_cost_few_claims_and_one_line() {
     let Some(lab) = Lab::plain() else { return };
     let host = lab.host("a");
@@ -250,6 +259,7 @@ fn addresses_a_container_gave_itself_cost_few_claims_and_one_line() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn an_interface_that_somebody_deleted_is_back_with_all_it_had() {
     let Some(lab) = Lab::plain() else { return };
     let host = lab.host("a");
@@ -280,6 +290,7 @@ fn an_interface_that_somebody_deleted_is_back_with_all_it_had() {
 
 /// As containers come and go: the kernel uses numbers and handles of namespaces again at once.
 #[test]
+#[ignore = "needs root"]
 fn who_follows_one_that_ended_is_not_given_its_interface() {
     let Some(lab) = Lab::plain() else { return };
     let host = lab.host("a");
@@ -316,6 +327,7 @@ fn who_follows_one_that_ended_is_not_given_its_interface() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn an_address_is_kept_for_an_interface_that_lost_its_label_or_was_moved_away() {
     let Some(lab) = Lab::plain() else { return };
     let host = lab.host("a");
@@ -340,6 +352,7 @@ fn an_address_is_kept_for_an_interface_that_lost_its_label_or_was_moved_away() {
 
 /// Also when their engine cannot say who they are.
 #[test]
+#[ignore = "needs root"]
 fn addresses_of_interfaces_that_nobody_labelled_before_the_start_are_kept_while_they_live() {
     let Some(lab) = Lab::plain() else { return };
     let host = lab.host("a");
@@ -363,6 +376,7 @@ fn addresses_of_interfaces_that_nobody_labelled_before_the_start_are_kept_while_
 }
 
 #[test]
+#[ignore = "needs root"]
 fn addresses_of_short_lives_are_given_back() {
     let Some(lab) = Lab::plain() else { return };
     let host = lab.host("a");
@@ -384,6 +398,7 @@ fn addresses_of_short_lives_are_given_back() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn who_is_attached_again_at_once_may_wait_for_an_address() {
     let Some(lab) = Lab::plain() else { return };
     let host = lab.host("a");

@@ -7,6 +7,7 @@ use lab::traffic::wait_ping;
 use lab::troubles::{wait_over, wait_trouble};
 
 #[test]
+#[ignore = "needs root"]
 fn a_full_bridge_is_explained_and_its_ports_are_still_repaired() {
     let Some(lab) = Lab::plain() else { return };
     let host = lab.host("a");
@@ -36,6 +37,7 @@ fn a_full_bridge_is_explained_and_its_ports_are_still_repaired() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_bridge_with_an_alias_that_is_not_utf8_is_found_and_a_local_resolver_is_the_default() {
     let Some(lab) = Lab::plain() else { return };
     let host = lab.host("a");
@@ -55,6 +57,7 @@ fn a_bridge_with_an_alias_that_is_not_utf8_is_found_and_a_local_resolver_is_the_
 }
 
 #[test]
+#[ignore = "needs root"]
 fn launch_works_in_an_unprivileged_container_and_keeps_systemd_run_from_expanding_arguments() {
     let Some(lab) = Lab::plain() else { return };
     let host = lab.host("a");

@@ -36,6 +36,7 @@ fn get(host: &Host, address: &str, path: &str) -> (u16, String) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn unknown_paths_and_wrong_methods_answer_as_the_original() {
     let Some(lab) = Lab::plain() else { return };
     let host = launched(&lab);
@@ -64,6 +65,7 @@ fn unknown_paths_and_wrong_methods_answer_as_the_original() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_status_address_cannot_change_anything() {
     let Some(lab) = Lab::plain() else { return };
     let host = launched(&lab);
@@ -77,6 +79,7 @@ fn the_status_address_cannot_change_anything() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn requests_for_other_hosts_are_refused() {
     let Some(lab) = Lab::plain() else { return };
     let host = launched(&lab);
@@ -91,6 +94,7 @@ fn requests_for_other_hosts_are_refused() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn peers_are_connected_and_forgotten_by_form() {
     let Some(lab) = Lab::plain() else { return };
     let host = launched(&lab);
@@ -111,6 +115,7 @@ fn peers_are_connected_and_forgotten_by_form() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn an_address_is_exposed_by_path_and_bad_ones_change_nothing() {
     let Some(lab) = Lab::plain() else { return };
     let host = launched(&lab);
@@ -139,6 +144,7 @@ fn an_address_is_exposed_by_path_and_bad_ones_change_nothing() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn reports_are_json_or_a_template() {
     let Some(lab) = Lab::plain() else { return };
     let host = launched(&lab);
@@ -167,6 +173,7 @@ fn reports_are_json_or_a_template() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_socket_and_directories_that_were_open_are_for_root_only() {
     let Some(lab) = Lab::plain() else { return };
     let host = lab.host("a");
@@ -187,6 +194,7 @@ fn the_socket_and_directories_that_were_open_are_for_root_only() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_quit_signal_does_not_end_the_daemon() {
     let Some(lab) = Lab::plain() else { return };
     let host = launched(&lab);

@@ -5,6 +5,7 @@ use lab::polling::wait_until;
 use lab::troubles::{wait_over, wait_trouble};
 
 #[test]
+#[ignore = "needs root"]
 fn a_file_that_is_too_large_is_refused_with_its_name_and_the_limit() {
     let Some(lab) = Lab::plain() else { return };
     let [host] = lab.hosts(["a"]);
@@ -33,6 +34,7 @@ fn a_file_that_is_too_large_is_refused_with_its_name_and_the_limit() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_file_in_another_encoding_is_refused_with_the_encoding_or_the_line() {
     let Some(lab) = Lab::plain() else { return };
     let [host] = lab.hosts(["a"]);
@@ -57,6 +59,7 @@ fn a_file_in_another_encoding_is_refused_with_the_encoding_or_the_line() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_missing_upstream_resolver_is_reported_until_the_file_has_one() {
     let Some(lab) = Lab::plain() else { return };
     let [host] = lab.hosts(["a"]);
@@ -73,6 +76,7 @@ fn a_missing_upstream_resolver_is_reported_until_the_file_has_one() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn values_that_are_probably_not_meant_are_accepted_with_a_warning() {
     let Some(lab) = Lab::plain() else { return };
     let [host] = lab.hosts(["a"]);
@@ -99,6 +103,7 @@ fn values_that_are_probably_not_meant_are_accepted_with_a_warning() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_host_name_without_a_domain_gets_the_daemons_unless_the_program_is_called_weave() {
     let Some(lab) = Lab::plain() else { return };
     let [host] = lab.hosts(["a"]);

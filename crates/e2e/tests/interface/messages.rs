@@ -16,6 +16,7 @@ use lab::polling::wait_for;
 use lab::traffic::{transfer, wait_ping};
 
 #[test]
+#[ignore = "needs root"]
 fn both_ends_say_that_their_passphrases_differ() {
     let Some(lab) = Lab::encrypted() else { return };
     let [a, b] = lab.hosts(["a", "b"]);
@@ -38,6 +39,7 @@ fn both_ends_say_that_their_passphrases_differ() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_blocked_port_is_told_of_by_the_first_dial_and_the_next_one_waits_for_a_slow_answer() {
     let Some(lab) = Lab::plain() else { return };
     let [a, b] = lab.hosts(["a", "b"]);
@@ -64,6 +66,7 @@ fn a_blocked_port_is_told_of_by_the_first_dial_and_the_next_one_waits_for_a_slow
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_taken_port_is_named_with_what_to_do() {
     let Some(lab) = Lab::plain() else { return };
     let host = lab.host("a");
@@ -96,6 +99,7 @@ fn a_taken_port_is_named_with_what_to_do() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn what_an_operator_changes_leaves_one_line_each() {
     let Some(lab) = Lab::plain() else { return };
     let [a, b] = lab.hosts(["a", "b"]);
@@ -157,6 +161,7 @@ fn what_an_operator_changes_leaves_one_line_each() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn an_address_keeps_its_prefix_and_another_one_is_refused() {
     let Some(lab) = Lab::plain() else { return };
     for (name, range) in [
@@ -195,6 +200,7 @@ fn an_address_keeps_its_prefix_and_another_one_is_refused() {
 }
 
 #[test]
+#[ignore = "needs root and Prometheus"]
 fn promtool_finds_only_a_name_of_the_original_and_probes_are_no_drops() {
     // Sleeve where it is encrypted, and the fast datapath where it is not.
     for lab in [Lab::encrypted, Lab::plain] {

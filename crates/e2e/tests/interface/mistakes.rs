@@ -4,6 +4,7 @@ use lab::Lab;
 use lab::troubles::{wait_over, wait_trouble};
 
 #[test]
+#[ignore = "needs root"]
 fn a_wrong_or_missing_passphrase_is_named_on_both_hosts_until_it_is_corrected() {
     let Some(lab) = Lab::encrypted() else { return };
     let [a, wrong, without] = lab.hosts(["a", "b", "c"]);
@@ -32,6 +33,7 @@ fn a_wrong_or_missing_passphrase_is_named_on_both_hosts_until_it_is_corrected() 
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_peer_that_refuses_or_drops_tcp_is_named_until_either_direction_works() {
     let Some(lab) = Lab::plain() else { return };
     let [a, b] = lab.hosts(["a", "b"]);
@@ -52,6 +54,7 @@ fn a_peer_that_refuses_or_drops_tcp_is_named_until_either_direction_works() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_terminal_gets_tables_and_ping_takes_names() {
     let Some(lab) = Lab::plain() else { return };
     let [a, b] = lab.hosts(["a", "b"]);

@@ -50,6 +50,7 @@ fn by(host: &Host, program: &str, words: &[&str]) -> Command {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn launch_says_in_one_line_what_it_started() {
     let Some(lab) = Lab::encrypted() else { return };
     let [a, b] = lab.hosts(["a", "b"]);
@@ -64,6 +65,7 @@ fn launch_says_in_one_line_what_it_started() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_wrong_flag_is_refused_before_anybody_is_asked_or_started() {
     let Some(lab) = Lab::plain() else { return };
     let host = lab.host("a");
@@ -87,6 +89,7 @@ fn a_wrong_flag_is_refused_before_anybody_is_asked_or_started() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn no_verb_waits_for_a_daemon_that_is_stopped_and_each_says_what_hangs() {
     let Some(lab) = Lab::plain() else { return };
     let host = lab.host("a");
@@ -124,6 +127,7 @@ fn no_verb_waits_for_a_daemon_that_is_stopped_and_each_says_what_hangs() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_name_server_that_is_silent_is_named() {
     let Some(lab) = Lab::plain() else { return };
     let host = lab.host("a");
@@ -136,6 +140,7 @@ fn a_name_server_that_is_silent_is_named() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_verb_that_waits_says_what_for_and_ends_when_the_daemon_no_longer_lives() {
     let Some(lab) = Lab::plain() else { return };
     let host = lab.host("a");
@@ -153,6 +158,7 @@ fn a_verb_that_waits_says_what_for_and_ends_when_the_daemon_no_longer_lives() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_launch_that_takes_long_says_how_far_the_daemon_is_and_ends_when_that_is_stopped() {
     let Some(lab) = Lab::plain() else { return };
     let host = lab.host("a");
@@ -176,6 +182,7 @@ fn a_launch_that_takes_long_says_how_far_the_daemon_is_and_ends_when_that_is_sto
 }
 
 #[test]
+#[ignore = "needs root"]
 fn who_is_not_root_is_told_that_permission_is_denied() {
     let Some(lab) = Lab::plain() else { return };
     let host = lab.host("a");
@@ -213,6 +220,7 @@ fn who_is_not_root_is_told_that_permission_is_denied() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_daemon_with_other_directories_is_pointed_to_and_left_alone() {
     let Some(lab) = Lab::plain() else { return };
     let host = lab.host("a");
@@ -245,6 +253,7 @@ fn a_daemon_with_other_directories_is_pointed_to_and_left_alone() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn nobody_but_root_can_pose_as_a_daemon_with_other_directories() {
     let Some(lab) = Lab::plain() else { return };
     let (host, lair) = (lab.host("a"), lab.directory().join("lair"));
@@ -262,6 +271,7 @@ fn nobody_but_root_can_pose_as_a_daemon_with_other_directories() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn an_address_without_a_prefix_length_is_refused_with_the_one_to_add() {
     let Some(lab) = Lab::plain() else { return };
     let host = lab.host("a");
@@ -284,6 +294,7 @@ fn an_address_without_a_prefix_length_is_refused_with_the_one_to_add() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn ps_has_a_header_on_a_terminal_only_and_refuses_what_nobody_knows() {
     let Some(lab) = Lab::plain() else { return };
     let host = lab.host("a");
@@ -313,6 +324,7 @@ fn ps_has_a_header_on_a_terminal_only_and_refuses_what_nobody_knows() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_log_is_followed_and_narrowed_to_a_peer_by_any_of_its_names() {
     let Some(lab) = Lab::plain() else { return };
     let [a, b, c] = lab.hosts(["a", "b", "c"]);
@@ -448,6 +460,7 @@ fn assert_answers_in_json(container: &Container, commands: &str) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn every_verb_answers_in_json_of_one_way_of_naming_also_when_it_fails() {
     let Some(lab) = Lab::encrypted() else { return };
     let [a, b] = lab.hosts(["a", "b"]);
@@ -482,6 +495,7 @@ fn every_verb_answers_in_json_of_one_way_of_naming_also_when_it_fails() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_log_in_json_is_an_object_a_line_and_the_report_ends_with_a_line_end() {
     let Some(lab) = Lab::plain() else { return };
     let host = lab.host("a");

@@ -44,6 +44,7 @@ fn silent(code: i32, err: &str) -> Answer {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn running_twice_and_not_running_have_the_words_of_the_name() {
     let Some(lab) = Lab::plain() else { return };
     let host = lab.host("a");
@@ -78,6 +79,7 @@ fn running_twice_and_not_running_have_the_words_of_the_name() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn exit_statuses_and_data_do_not_depend_on_the_name() {
     let Some(lab) = Lab::plain() else { return };
     let host = lab.host("a");
@@ -123,6 +125,7 @@ fn exit_statuses_and_data_do_not_depend_on_the_name() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn what_is_not_there_is_4_for_the_originals_verbs_and_1_for_our_own() {
     let Some(lab) = Lab::plain() else { return };
     let host = lab.host("a");

@@ -37,6 +37,7 @@ fn assert_unique(given: &[String]) {
 }
 
 #[test]
+#[ignore = "needs root and Weave Net"]
 fn three_electors_share_out_addresses_in_every_order() {
     for kinds in ["OOW", "OWO", "WOO", "WWO", "WOW", "OWW"] {
         share_out(kinds, &["consensus=3"; 3]);
@@ -44,6 +45,7 @@ fn three_electors_share_out_addresses_in_every_order() {
 }
 
 #[test]
+#[ignore = "needs root and Weave Net"]
 fn observers_of_either_kind_get_addresses() {
     let roles = ["consensus=2", "consensus=2", "observer"];
     for kinds in ["OWO", "OWW", "WOW", "WOO", "WWO", "OOW"] {
@@ -52,6 +54,7 @@ fn observers_of_either_kind_get_addresses() {
 }
 
 #[test]
+#[ignore = "needs root and Weave Net"]
 fn an_observer_that_starts_first_calls_an_election() {
     let roles = ["observer", "consensus=2", "consensus=2"];
     for kinds in ["OWW", "WOO", "OWO", "WOW"] {
@@ -60,6 +63,7 @@ fn an_observer_that_starts_first_calls_an_election() {
 }
 
 #[test]
+#[ignore = "needs root and Weave Net"]
 fn seeded_peers_share_what_they_were_told() {
     let roles = ["seed=::1,::2,::3"; 3];
     for kinds in ["OWO", "WOW", "WWO"] {
@@ -68,6 +72,7 @@ fn seeded_peers_share_what_they_were_told() {
 }
 
 #[test]
+#[ignore = "needs root and Weave Net"]
 fn a_seed_an_elector_and_an_observer_become_one_ring() {
     // The elector gets the ring before it needs one.
     let roles = ["seed=::1", "consensus=3", "observer"];
@@ -95,11 +100,13 @@ fn donate(kinds: &str) {
 }
 
 #[test]
+#[ignore = "needs root and Weave Net"]
 fn an_original_donates_to_a_weft() {
     donate("OW");
 }
 
 #[test]
+#[ignore = "needs root and Weave Net"]
 fn a_weft_donates_to_an_original() {
     donate("WO");
 }
@@ -141,16 +148,19 @@ fn claim(kinds: &str) {
 }
 
 #[test]
+#[ignore = "needs root and Weave Net"]
 fn a_weft_claims_from_an_original() {
     claim("OW");
 }
 
 #[test]
+#[ignore = "needs root and Weave Net"]
 fn an_original_claims_from_a_weft() {
     claim("WO");
 }
 
 #[test]
+#[ignore = "needs root and Weave Net"]
 fn an_original_reads_a_ring_behind_which_a_weft_says_what_it_uses() {
     let Some(ring) = Ring::start("OW", RANGE, &["seed=::1", "observer"]) else {
         return;
@@ -205,11 +215,13 @@ fn take_over(kinds: &str) {
 }
 
 #[test]
+#[ignore = "needs root and Weave Net"]
 fn a_weft_takes_over_the_space_of_a_dead_original() {
     take_over("WO");
 }
 
 #[test]
+#[ignore = "needs root and Weave Net"]
 fn an_original_takes_over_the_space_of_a_dead_weft() {
     take_over("OW");
 }
@@ -241,16 +253,19 @@ fn hand_over(kinds: &str) {
 }
 
 #[test]
+#[ignore = "needs root and Weave Net"]
 fn a_weft_that_is_reset_hands_its_space_to_an_original() {
     hand_over("OW");
 }
 
 #[test]
+#[ignore = "needs root and Weave Net"]
 fn an_original_that_is_reset_hands_its_space_to_a_weft() {
     hand_over("WO");
 }
 
 #[test]
+#[ignore = "needs root and Weave Net"]
 fn five_thousand_addresses_given_out_by_both_kinds_at_once_are_all_different() {
     let roles = ["consensus=4"; 4];
     let Some(ring) = Ring::start("OWOW", "10.40.0.0/18", &roles) else {

@@ -7,6 +7,7 @@ use lab::traffic::{assert_pings, wait_ping};
 /// An original refuses frames of its own containers whose MAC it knows elsewhere, so it can lose one
 /// at once but gain one only after ten minutes.
 #[test]
+#[ignore = "needs root and Weave Net"]
 fn a_mac_is_followed_to_a_weft_whoever_held_it_before() {
     let Some(mix) = Mix::start(Recipe::new("OOWW", Shape::Flat, true)) else {
         return;
@@ -26,6 +27,7 @@ fn a_mac_is_followed_to_a_weft_whoever_held_it_before() {
 
 /// Nobody could be told to send smaller ones.
 #[test]
+#[ignore = "needs root and Weave Net"]
 fn an_original_hears_groups_over_narrow_underlays_and_a_relay() {
     let Some(mix) = Mix::start(Recipe::new("WWO", Shape::Line, true)) else {
         return;
@@ -36,6 +38,7 @@ fn an_original_hears_groups_over_narrow_underlays_and_a_relay() {
 }
 
 #[test]
+#[ignore = "needs root and Weave Net"]
 fn an_original_without_udp_in_one_direction_is_named_and_gone_around() {
     for (deaf, reason) in [
         (0, "reason=udp-to-peer-blocked"),

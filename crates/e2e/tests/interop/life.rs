@@ -33,16 +33,19 @@ fn restart_each(kinds: &str, is_encrypted: bool) {
 }
 
 #[test]
+#[ignore = "needs root and Weave Net"]
 fn peers_of_either_kind_come_back_after_a_restart() {
     restart_each("OW", false);
 }
 
 #[test]
+#[ignore = "needs root and Weave Net"]
 fn peers_of_either_kind_come_back_after_a_restart_encrypted() {
     restart_each("OWO", true);
 }
 
 #[test]
+#[ignore = "needs root and Weave Net"]
 fn an_original_takes_our_daemon_back_after_a_crash() {
     let Some(mix) = mix("OW", true) else { return };
     let Peer::Weft(host, _) = &mix.peers[1] else {
@@ -58,6 +61,7 @@ fn an_original_takes_our_daemon_back_after_a_crash() {
 }
 
 #[test]
+#[ignore = "needs root and Weave Net"]
 fn connections_outlive_quiet_minutes() {
     let Some(mix) = mix("OWW", true) else { return };
     let without_counts = || {

@@ -90,67 +90,80 @@ fn stream_between_ends(mix: &Mix, shape: Shape) {
 }
 
 #[test]
+#[ignore = "needs root and Weave Net"]
 fn two_originals_and_a_weft_are_one_network() {
     try_mix("OOW", Shape::Flat, false);
 }
 
 #[test]
+#[ignore = "needs root and Weave Net"]
 fn two_originals_and_a_weft_are_one_network_encrypted() {
     try_mix("OOW", Shape::Flat, true);
 }
 
 #[test]
+#[ignore = "needs root and Weave Net"]
 fn two_wefts_and_an_original_are_one_network() {
     try_mix("WWO", Shape::Flat, false);
 }
 
 #[test]
+#[ignore = "needs root and Weave Net"]
 fn two_wefts_and_an_original_are_one_network_encrypted() {
     try_mix("WWO", Shape::Flat, true);
 }
 
 #[test]
+#[ignore = "needs root and Weave Net"]
 fn a_weft_relays_between_originals() {
     try_mix("OWO", Shape::Line, false);
 }
 
 #[test]
+#[ignore = "needs root and Weave Net"]
 fn a_weft_relays_between_originals_encrypted() {
     try_mix("OWO", Shape::Line, true);
 }
 
 #[test]
+#[ignore = "needs root and Weave Net"]
 fn an_original_relays_between_wefts() {
     try_mix("WOW", Shape::Line, false);
 }
 
 #[test]
+#[ignore = "needs root and Weave Net"]
 fn an_original_relays_between_wefts_encrypted() {
     try_mix("WOW", Shape::Line, true);
 }
 
 #[test]
+#[ignore = "needs root and Weave Net"]
 fn an_original_relays_between_an_original_and_a_weft() {
     try_mix("OOW", Shape::Line, false);
 }
 
 #[test]
+#[ignore = "needs root and Weave Net"]
 fn an_original_relays_between_an_original_and_a_weft_encrypted() {
     try_mix("OOW", Shape::Line, true);
 }
 
 #[test]
+#[ignore = "needs root and Weave Net"]
 fn a_weft_relays_between_a_weft_and_an_original() {
     try_mix("WWO", Shape::Line, false);
 }
 
 #[test]
+#[ignore = "needs root and Weave Net"]
 fn a_weft_relays_between_a_weft_and_an_original_encrypted() {
     try_mix("WWO", Shape::Line, true);
 }
 
 /// Without this the silence of the other tests would say nothing.
 #[test]
+#[ignore = "needs root and Weave Net"]
 fn originals_among_themselves_say_nothing_else_either() {
     for shape in [Shape::Flat, Shape::Line] {
         let Some(mix) = Mix::start(Recipe::new("OOO", shape, true)) else {
@@ -166,6 +179,7 @@ fn originals_among_themselves_say_nothing_else_either() {
 }
 
 #[test]
+#[ignore = "needs root and Weave Net"]
 fn three_wefts_and_an_original_are_one_encrypted_network_in_which_each_pair_has_its_path() {
     let Some(mix) = Mix::start(Recipe::new("WWWO", Shape::Flat, true)) else {
         return;

@@ -89,11 +89,13 @@ fn narrowing(is_encrypted: bool, overhead: usize) {
 }
 
 #[test]
+#[ignore = "needs root and Weave Net"]
 fn an_original_is_reached_over_a_path_that_narrows_in_silence() {
     narrowing(false, 62);
 }
 
 #[test]
+#[ignore = "needs root and Weave Net"]
 fn an_original_is_reached_over_a_path_that_narrows_in_silence_encrypted() {
     narrowing(true, 86);
 }

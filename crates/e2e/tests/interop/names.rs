@@ -112,6 +112,7 @@ fn tell_each_other(kinds: &str, shape: Shape) {
 }
 
 #[test]
+#[ignore = "needs root and Weave Net"]
 fn two_peers_of_either_kind_know_each_others_names() {
     for kinds in ["WO", "OW"] {
         tell_each_other(kinds, Shape::Flat);
@@ -119,6 +120,7 @@ fn two_peers_of_either_kind_know_each_others_names() {
 }
 
 #[test]
+#[ignore = "needs root and Weave Net"]
 fn names_pass_through_peers_of_either_kind() {
     for kinds in ["WOWW", "OWWO", "OWO"] {
         tell_each_other(kinds, Shape::Line);
@@ -126,6 +128,7 @@ fn names_pass_through_peers_of_either_kind() {
 }
 
 #[test]
+#[ignore = "needs root and Weave Net"]
 fn names_are_known_in_a_full_mesh_of_both_kinds() {
     tell_each_other("OWOW", Shape::Flat);
 }

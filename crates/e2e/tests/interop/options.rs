@@ -35,26 +35,31 @@ fn speak_version_1(kinds: &str, is_encrypted: bool) {
 }
 
 #[test]
+#[ignore = "needs root and Weave Net"]
 fn version_1_works_when_we_dial() {
     speak_version_1("OW", false);
 }
 
 #[test]
+#[ignore = "needs root and Weave Net"]
 fn version_1_works_when_we_dial_encrypted() {
     speak_version_1("OW", true);
 }
 
 #[test]
+#[ignore = "needs root and Weave Net"]
 fn version_1_works_when_we_are_dialled() {
     speak_version_1("WO", false);
 }
 
 #[test]
+#[ignore = "needs root and Weave Net"]
 fn version_1_works_when_we_are_dialled_encrypted() {
     speak_version_1("WO", true);
 }
 
 #[test]
+#[ignore = "needs root and Weave Net"]
 fn version_1_and_2_live_in_one_network() {
     speak_version_1("OOW", true);
 }
@@ -92,21 +97,25 @@ fn trust(originals: Option<&'static str>, wefts: Option<&'static str>, is_clear:
 }
 
 #[test]
+#[ignore = "needs root and Weave Net"]
 fn mutual_trust_leaves_data_in_clear() {
     trust(Some(UNDERLAY), Some(UNDERLAY), true);
 }
 
 #[test]
+#[ignore = "needs root and Weave Net"]
 fn trust_of_the_original_alone_changes_nothing() {
     trust(Some(UNDERLAY), None, false);
 }
 
 #[test]
+#[ignore = "needs root and Weave Net"]
 fn our_trust_alone_changes_nothing() {
     trust(None, Some(UNDERLAY), false);
 }
 
 #[test]
+#[ignore = "needs root and Weave Net"]
 fn trust_in_other_subnets_changes_nothing() {
     trust(Some("10.0.0.0/8"), Some("10.0.0.0/8"), false);
 }
@@ -138,6 +147,7 @@ fn stay_apart(originals: bool, weft_password: Option<&str>, words: &[&str]) {
 const RESET: &str = "connection reset by peer";
 
 #[test]
+#[ignore = "needs root and Weave Net"]
 fn different_passwords_keep_peers_apart() {
     stay_apart(
         true,
@@ -148,6 +158,7 @@ fn different_passwords_keep_peers_apart() {
 }
 
 #[test]
+#[ignore = "needs root and Weave Net"]
 fn an_original_with_a_password_refuses_a_weft_without() {
     let ours = "but peer requested an encrypted connection";
     let theirs = "password specified, but peer requested an unencrypted connection";
@@ -155,6 +166,7 @@ fn an_original_with_a_password_refuses_a_weft_without() {
 }
 
 #[test]
+#[ignore = "needs root and Weave Net"]
 fn a_weft_with_a_password_refuses_an_original_without() {
     let ours = "password specified, but peer requested an unencrypted connection";
     let theirs = "no password specificed, but peer requested an encrypted connection";

@@ -122,6 +122,7 @@ impl Drop for Place {
 }
 
 #[test]
+#[ignore = "needs root, Docker, Weave Net and an idle machine"]
 fn three_originals_become_wefts_one_by_one_and_go_back_while_their_containers_talk() {
     let Some((router, lab)) = find_weaver().zip(Lab::encrypted()) else {
         return;

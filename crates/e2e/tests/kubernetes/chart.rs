@@ -40,6 +40,7 @@ fn the_chart_has_the_version_of_the_workspace() {
 }
 
 #[test]
+#[ignore = "needs Helm"]
 fn the_chart_renders_the_objects_of_the_manifest() {
     let options = [
         (
@@ -75,6 +76,7 @@ fn the_chart_renders_the_objects_of_the_manifest() {
 }
 
 #[test]
+#[ignore = "needs Helm"]
 fn the_values_that_the_manifest_lacks_reach_their_objects() {
     let digest = format!("sha256:{}", "0".repeat(64));
     let values = json!({
@@ -125,6 +127,7 @@ fn the_values_that_the_manifest_lacks_reach_their_objects() {
 }
 
 #[test]
+#[ignore = "needs Helm"]
 fn a_mistake_names_its_value_and_renders_nothing() {
     for (namespace, values, expected) in [
         ("default", "", "-n kube-system"),

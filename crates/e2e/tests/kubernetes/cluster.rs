@@ -402,6 +402,7 @@ fn delete_a_node(site: &Site) {
 }
 
 #[test]
+#[ignore = "needs root and Kubernetes"]
 fn a_plain_cluster_passes_its_scenarios() {
     let scenarios: &[Scenario<Rc<Site>>] = &[
         ("reference_plugins", |site| {
@@ -436,6 +437,7 @@ fn a_plain_cluster_passes_its_scenarios() {
 }
 
 #[test]
+#[ignore = "needs root and Kubernetes"]
 fn an_encrypted_cluster_passes_its_scenarios() {
     let start = || {
         let site = Lab::encrypted().and_then(Site::new)?;

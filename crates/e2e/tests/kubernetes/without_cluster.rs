@@ -5,6 +5,7 @@ use lab::node::Node;
 use lab::troubles::{wait_over, wait_trouble};
 
 #[test]
+#[ignore = "needs root"]
 fn a_pod_says_why_it_is_not_ready() {
     let Some(lab) = Lab::plain() else { return };
     let [a, b] = lab.hosts(["a", "b"]);
@@ -30,6 +31,7 @@ fn a_pod_says_why_it_is_not_ready() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_liveness_probe_fails_only_for_a_daemon_that_hangs() {
     let Some(lab) = Lab::plain() else { return };
     let host = lab.host("a");
@@ -54,6 +56,7 @@ fn the_liveness_probe_fails_only_for_a_daemon_that_hangs() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_range_with_services_is_refused_at_the_first_start_and_reported_later() {
     let Some(lab) = Lab::plain() else { return };
     let host = lab.host("a");
@@ -77,6 +80,7 @@ fn a_range_with_services_is_refused_at_the_first_start_and_reported_later() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn fixed_peers_replace_the_remembered_nodes_but_not_what_was_connected_since() {
     let Some(lab) = Lab::plain() else { return };
     let host = lab.host("a");

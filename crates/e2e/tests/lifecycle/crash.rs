@@ -162,12 +162,12 @@ impl Scene {
         let old = wait_for("a daemon", || {
             self.hosts[index]
                 .daemon_pid()
-                .ok_or_else(|| self.hosts[index].story())
+                .ok_or_else(|| self.hosts[index].log())
         });
         signal(old, Signal::KILL);
         wait_for("another daemon", || match self.hosts[index].daemon_pid() {
             Some(pid) if pid != old => Ok(()),
-            other => Err(format!("{other:?} {}", self.hosts[index].story())),
+            other => Err(format!("{other:?}")),
         });
     }
 
@@ -235,6 +235,7 @@ fn assert_nothing_left(host: &Host, interfaces: &[String], containers: &[&Contai
 }
 
 #[test]
+#[ignore = "needs root"]
 fn daemons_killed_at_any_moment_come_back_unnoticed_on_their_host_and_leave_nothing() {
     let Some(lab) = Lab::encrypted() else { return };
     let scene = Scene::new(&lab);
@@ -277,6 +278,7 @@ fn daemons_killed_at_any_moment_come_back_unnoticed_on_their_host_and_leave_noth
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_repeated_detach_removes_the_rules_that_a_crash_has_left() {
     let Some(lab) = Lab::plain() else { return };
     let host = lab.host("a");

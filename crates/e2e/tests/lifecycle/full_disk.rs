@@ -125,6 +125,7 @@ fn ring(host: &Host) -> String {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_full_disk_refuses_what_needs_a_write_and_heals_when_there_is_room() {
     let Some(site) = Site::new(Lab::encrypted()) else {
         return;
@@ -169,6 +170,7 @@ fn a_full_disk_refuses_what_needs_a_write_and_heals_when_there_is_room() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_donation_that_cannot_be_written_is_not_announced() {
     let Some(site) = Site::new(Lab::plain()) else {
         return;
@@ -201,6 +203,7 @@ fn a_donation_that_cannot_be_written_is_not_announced() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_daemon_starts_reloads_and_stops_without_a_write() {
     for is_read_only in [true, false] {
         let Some(site) = Site::new(Lab::encrypted()) else {
@@ -229,6 +232,7 @@ fn a_daemon_starts_reloads_and_stops_without_a_write() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn unsaved_changes_outlast_a_reload_and_the_mark_of_a_stop_goes_when_the_disk_heals() {
     let Some(site) = Site::new(Lab::plain()) else {
         return;
@@ -271,6 +275,7 @@ fn unsaved_changes_outlast_a_reload_and_the_mark_of_a_stop_goes_when_the_disk_he
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_warning_that_cannot_be_written_does_not_end_the_program() {
     let Some(lab) = Lab::plain() else { return };
     let host = lab.host("a");

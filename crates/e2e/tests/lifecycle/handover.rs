@@ -4,8 +4,8 @@
 //!   a ─── b           a ─── b ─── c
 //! ```
 //!
-//! `WEFT_PREVIOUS` names the release before this one; without it this one stands in. With `WEFT_FULL_LOAD` the streams are as
-//! fast as they can be, beside so many datagrams a second, and nothing is captured: a measurement, for a quiet machine.
+//! With `WEFT_FULL_LOAD` the streams are as fast as they can be, beside so many datagrams a second, and nothing is captured: a
+//! measurement, for a quiet machine.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use lab::host::{Container, Host, built_weft, built_weft_path};
 use lab::polling::{during, wait_until};
+use lab::releases::PREVIOUS;
 use lab::steady::{self, Load};
 use lab::traffic::wait_ping;
 use lab::{Lab, PASSWORD, names};
@@ -20,28 +21,97 @@ use serde_json::Value;
 
 const BY_WIREGUARD: &str = "--encrypted-path=wireguard";
 
+/// A kind of tunnel: how to get it, and how `status connections` shows it.
+struct Tunnel {
+    is_encrypted: bool,
+    flags: &'static [&'static str],
+    path: &'static str,
+}
+
+const FAST_DATAPATH: Tunnel = Tunnel {
+    is_encrypted: false,
+    flags: &[],
+    path: " fastdp ",
+};
+const PLAIN_SLEEVE: Tunnel = Tunnel {
+    is_encrypted: false,
+    flags: &["--no-fastdp", "--mtu=1376"],
+    path: " sleeve ",
+};
+const ENCRYPTED_SLEEVE: Tunnel = Tunnel {
+    is_encrypted: true,
+    flags: &["--encrypted-path=sleeve"],
+    path: "encrypted   sleeve ",
+};
+const WIREGUARD: Tunnel = Tunnel {
+    is_encrypted: true,
+    flags: &[BY_WIREGUARD],
+    path: "encrypted   wireguard ",
+};
+
 #[test]
-fn streams_by_the_fast_datapath_outlast_upgrades() {
-    outlast(false, &[], " fastdp ");
+#[ignore = "needs root and an idle machine"]
+fn streams_by_the_fast_datapath_outlast_handovers_within_a_release() {
+    outlast(FAST_DATAPATH, &built_weft());
 }
 
 #[test]
-fn streams_by_sleeve_in_clear_outlast_upgrades() {
-    outlast(false, &["--no-fastdp", "--mtu=1376"], " sleeve ");
+#[ignore = "needs root and an idle machine"]
+fn streams_by_sleeve_in_clear_outlast_handovers_within_a_release() {
+    outlast(PLAIN_SLEEVE, &built_weft());
 }
 
 #[test]
-fn streams_by_sealed_sleeve_outlast_upgrades() {
-    outlast(true, &["--encrypted-path=sleeve"], "encrypted   sleeve ");
+#[ignore = "needs root and an idle machine"]
+fn streams_by_encrypted_sleeve_outlast_handovers_within_a_release() {
+    outlast(ENCRYPTED_SLEEVE, &built_weft());
 }
 
 #[test]
-fn streams_by_wireguard_outlast_upgrades() {
-    outlast(true, &[BY_WIREGUARD], "encrypted   wireguard ");
+#[ignore = "needs root and an idle machine"]
+fn streams_by_wireguard_outlast_handovers_within_a_release() {
+    outlast(WIREGUARD, &built_weft());
 }
 
-/// Each end goes from the release before to this one and back.
-fn outlast(is_encrypted: bool, flags: &[&str], path: &str) {
+#[test]
+#[ignore = "needs root, the previous release and an idle machine"]
+fn streams_by_the_fast_datapath_outlast_an_upgrade_and_a_rollback() {
+    if let Some(previous) = PREVIOUS.require() {
+        outlast(FAST_DATAPATH, &previous);
+    }
+}
+
+#[test]
+#[ignore = "needs root, the previous release and an idle machine"]
+fn streams_by_sleeve_in_clear_outlast_an_upgrade_and_a_rollback() {
+    if let Some(previous) = PREVIOUS.require() {
+        outlast(PLAIN_SLEEVE, &previous);
+    }
+}
+
+#[test]
+#[ignore = "needs root, the previous release and an idle machine"]
+fn streams_by_encrypted_sleeve_outlast_an_upgrade_and_a_rollback() {
+    if let Some(previous) = PREVIOUS.require() {
+        outlast(ENCRYPTED_SLEEVE, &previous);
+    }
+}
+
+#[test]
+#[ignore = "needs root, the previous release and an idle machine"]
+fn streams_by_wireguard_outlast_an_upgrade_and_a_rollback() {
+    if let Some(previous) = PREVIOUS.require() {
+        outlast(WIREGUARD, &previous);
+    }
+}
+
+/// Each end goes from the `previous` binary to this one and back.
+fn outlast(tunnel: Tunnel, previous: &Path) {
+    let Tunnel {
+        is_encrypted,
+        flags,
+        path,
+    } = tunnel;
     let full = std::env::var("WEFT_FULL_LOAD").ok().map(|rate| Load {
         pause: Duration::ZERO,
         per_second: rate.parse().expect("datagrams a second"),
@@ -53,11 +123,10 @@ fn outlast(is_encrypted: bool, flags: &[&str], path: &str) {
     };
     let Some(lab) = lab else { return };
     let this = std::env::var_os("WEFT_NEXT").map_or_else(built_weft, PathBuf::from);
-    let previous = std::env::var_os("WEFT_PREVIOUS").map_or_else(|| this.clone(), PathBuf::from);
     let hosts = lab.hosts(["a", "b"]);
     for (host, peers) in hosts.iter().zip([vec![], vec![hosts[0].address(0)]]) {
         host.set_password(is_encrypted.then_some(PASSWORD));
-        host.set_program(&previous);
+        host.set_program(previous);
         host.launch(&[flags, &peers.iter().map(String::as_str).collect::<Vec<_>>()].concat());
     }
     let [a, b] = [0, 1].map(|n| lab.attached(&hosts[n], "c", &[&format!("10.32.0.{}/24", n + 1)]));
@@ -76,7 +145,7 @@ fn outlast(is_encrypted: bool, flags: &[&str], path: &str) {
         lab::say(&format!("{path}without upgrades: {seen:?}\n"));
     }
     let seen = steady::during(&a.namespace, to, load, || {
-        for program in [&this, &previous] {
+        for program in [&this, previous] {
             for host in &hosts {
                 upgrade(host, program);
                 rest();
@@ -92,6 +161,7 @@ fn outlast(is_encrypted: bool, flags: &[&str], path: &str) {
 }
 
 #[test]
+#[ignore = "needs root and an idle machine"]
 fn a_relay_is_upgraded_and_names_and_addresses_are_there_all_the_time() {
     let Some(lab) = Lab::encrypted() else {
         return;
@@ -149,6 +219,7 @@ fn a_relay_is_upgraded_and_names_and_addresses_are_there_all_the_time() {
 }
 
 #[test]
+#[ignore = "needs root and an idle machine"]
 fn a_successor_that_fails_at_any_stage_leaves_the_daemon_as_it_was() {
     let Some(lab) = Lab::encrypted() else { return };
     let [a, b] = lab.hosts(["a", "b"]);
@@ -207,6 +278,7 @@ fn a_successor_that_fails_at_any_stage_leaves_the_daemon_as_it_was() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_new_program_is_the_one_that_is_started_again_and_stopped() {
     let Some(lab) = Lab::plain() else { return };
     let [a] = lab.hosts(["a"]);
@@ -226,6 +298,7 @@ fn the_new_program_is_the_one_that_is_started_again_and_stopped() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_reload_takes_all_of_the_file_or_nothing_and_names_what_needs_a_restart() {
     let Some(lab) = Lab::encrypted() else { return };
     let [a, b, c] = lab.hosts(["a", "b", "c"]);

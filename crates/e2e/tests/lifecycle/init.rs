@@ -38,6 +38,7 @@ fn follow(host: &Host, line: &Value) -> Answer {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_printed_line_joins_the_next_host_and_a_second_run_changes_nothing() {
     let Some(lab) = Lab::plain() else { return };
     let [a, b, c] = lab.hosts(["a", "b", "c"]);
@@ -105,6 +106,7 @@ fn the_printed_line_joins_the_next_host_and_a_second_run_changes_nothing() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_launched_daemon_keeps_its_flags_its_passphrase_and_its_containers() {
     let Some(lab) = Lab::encrypted() else { return };
     let [a, b] = lab.hosts(["a", "b"]);
@@ -152,6 +154,7 @@ fn a_launched_daemon_keeps_its_flags_its_passphrase_and_its_containers() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn settings_with_which_the_daemon_cannot_start_are_taken_back() {
     let Some(lab) = Lab::plain() else { return };
     let [a, b] = lab.hosts(["a", "b"]);
@@ -179,6 +182,7 @@ fn settings_with_which_the_daemon_cannot_start_are_taken_back() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_reload_that_would_disconnect_the_host_warns_and_asks_on_a_terminal() {
     const WARNING: &str = "disconnect this host from all its peers";
     let Some(lab) = Lab::plain() else { return };
@@ -223,6 +227,7 @@ fn a_reload_that_would_disconnect_the_host_warns_and_asks_on_a_terminal() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_host_whose_only_configured_peer_has_died_finds_the_others_after_a_restart() {
     let Some(lab) = Lab::encrypted() else { return };
     let [a, b, c] = lab.hosts(["a", "b", "c"]);

@@ -25,6 +25,7 @@ fn pair_of(lab: &Lab, hosts: [Rc<Host>; 2]) -> ([Rc<Host>; 2], [Container; 2]) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn containers_stay_attached_over_a_restart_of_the_daemon() {
     let Some(lab) = Lab::encrypted() else { return };
     let (hosts, containers) = pair(&lab);
@@ -44,6 +45,7 @@ fn containers_stay_attached_over_a_restart_of_the_daemon() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn containers_on_one_host_talk_while_the_daemon_is_stopped() {
     let Some(lab) = Lab::plain() else { return };
     let host = lab.host("a");
@@ -56,6 +58,7 @@ fn containers_on_one_host_talk_while_the_daemon_is_stopped() {
 
 /// T090.
 #[test]
+#[ignore = "needs root"]
 fn a_killed_daemon_comes_back_with_its_peers_and_containers() {
     let Some(lab) = Lab::encrypted() else { return };
     let (hosts, containers) = pair(&lab);
@@ -72,6 +75,7 @@ fn a_killed_daemon_comes_back_with_its_peers_and_containers() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_daemon_whose_data_plane_dies_says_so_and_is_started_again() {
     let Some(lab) = Lab::encrypted() else { return };
     let hosts = lab.hosts(["a", "b"]);
@@ -91,6 +95,7 @@ fn a_daemon_whose_data_plane_dies_says_so_and_is_started_again() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_host_whose_processes_all_died_can_launch_again() {
     let Some(lab) = Lab::encrypted() else { return };
     let (hosts, containers) = pair(&lab);
@@ -103,6 +108,7 @@ fn a_host_whose_processes_all_died_can_launch_again() {
 
 /// T175.
 #[test]
+#[ignore = "needs root"]
 fn connected_peers_are_remembered_only_when_resuming() {
     let Some(lab) = Lab::plain() else { return };
     let hosts = lab.hosts(["a", "b"]);
@@ -132,6 +138,7 @@ fn connected_peers_are_remembered_only_when_resuming() {
 
 /// T140: it was for running the original's script outside of its container.
 #[test]
+#[ignore = "needs root"]
 fn the_word_local_changes_nothing() {
     let Some(lab) = Lab::plain() else { return };
     let host = lab.host("a");
@@ -149,6 +156,7 @@ fn the_word_local_changes_nothing() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_second_launch_is_refused() {
     let Some(lab) = Lab::plain() else { return };
     let host = lab.host("a");
@@ -160,6 +168,7 @@ fn a_second_launch_is_refused() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_peer_keeps_its_name_over_restarts() {
     let Some(lab) = Lab::plain() else { return };
     let host = lab.host("a");
@@ -173,6 +182,7 @@ fn a_peer_keeps_its_name_over_restarts() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn reset_leaves_nothing_behind() {
     let Some(lab) = Lab::plain() else { return };
     let host = lab.host("a");
@@ -196,6 +206,7 @@ fn reset_leaves_nothing_behind() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn reset_of_a_stopped_daemon_wants_force() {
     let Some(lab) = Lab::plain() else { return };
     let host = lab.host("a");
@@ -206,6 +217,7 @@ fn reset_of_a_stopped_daemon_wants_force() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn stop_of_nothing_is_no_error() {
     let Some(lab) = Lab::plain() else { return };
     let host = lab.host("a");
@@ -215,6 +227,7 @@ fn stop_of_nothing_is_no_error() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_launch_that_cannot_work_says_why_and_leaves_nothing() {
     let Some(lab) = Lab::plain() else { return };
     let host = lab.host("a");
@@ -241,6 +254,7 @@ fn a_launch_that_cannot_work_says_why_and_leaves_nothing() {
 
 /// T700.
 #[test]
+#[ignore = "needs root"]
 fn status_tells_what_was_asked_for() {
     let Some(lab) = Lab::plain() else { return };
     let hosts = lab.hosts(["a", "b"]);

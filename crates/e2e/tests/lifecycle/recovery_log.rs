@@ -13,6 +13,7 @@ fn assert_never_logged(host: &Host, words: &str) {
 
 /// Each pair has two links for a moment, and each end gets datagrams with the key of the one that it does not keep.
 #[test]
+#[ignore = "needs root"]
 fn peers_that_dial_each_other_at_once_report_no_decryption_failure() {
     let Some(lab) = Lab::encrypted() else { return };
     let hosts = lab.hosts(["a", "b", "c", "d"]);
@@ -42,6 +43,7 @@ fn peers_that_dial_each_other_at_once_report_no_decryption_failure() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_peer_may_ask_for_the_tcp_tunnel_that_a_reload_has_turned_off() {
     let Some(lab) = Lab::plain() else { return };
     let [a, b] = lab.hosts(["a", "b"]);

@@ -4,16 +4,23 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
+use api::v1::flows::Verdict;
 use lab::Lab;
 use lab::control::request;
-use lab::host::Host;
+use lab::host::{Host, built_weft};
 use lab::polling::wait_for;
+use lab::releases::PREVIOUS;
 use lab::traffic::wait_ping;
-use serde_json::Value;
+use serde_json::{Value, json};
+
+use crate::endpoints::api::{id, post};
+use crate::policy::containers::site::{Server, Site, ip};
+use crate::policy::flows::with_verdict;
 
 const RECORDINGS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../weft/testdata/released");
+const OPTIONAL_FEATURES: [&str; 3] = ["--policy", "--flows", "--ipv6-prefix=fd32::/96"];
 /// Commands whose JSON is recorded.
-const COMMANDS: [&str; 10] = [
+const COMMANDS: [&str; 13] = [
     "status --json",
     "status connections --json",
     "status peers --json",
@@ -24,13 +31,20 @@ const COMMANDS: [&str; 10] = [
     "expose --json",
     "version --json",
     "report",
+    "status policy --json",
+    "flows --json",
+    "ping b --json",
 ];
 /// Routes whose JSON is recorded.
-const DOCUMENTS: [&str; 6] = [
+const DOCUMENTS: [&str; 10] = [
     "/v1/status",
     "/v1/ps",
     "/v1/pulse",
     "/v1/names/server",
+    "/v1/hosts",
+    "/v1/endpoints",
+    "/v1/policy",
+    "/v1/flows",
     "/ip",
     "/name",
 ];
@@ -40,8 +54,8 @@ const DATA_LABELS: [&str; 5] = ["peer", "nickname", "version", "le", "commit"];
 /// The release to record, if one is: its name, and a binary of it.
 fn release_to_record() -> Option<(String, PathBuf)> {
     let name = std::env::var("WEFT_RECORD_RELEASE").ok()?;
-    let program = std::env::var_os("WEFT_PREVIOUS").expect("WEFT_PREVIOUS names its binary");
-    Some((name, program.into()))
+    let program = PREVIOUS.require();
+    Some((name, program.expect("the release is built")))
 }
 
 /// Adds the path and type of every value.
@@ -128,25 +142,39 @@ fn survey(host: &Host, recorded: &BTreeSet<String>, found: &mut BTreeSet<String>
 }
 
 #[test]
+#[ignore = "needs root"]
 fn every_released_route_json_field_and_metric_is_still_there() {
     let file = Path::new(RECORDINGS).join("http.txt");
     let recorded = std::fs::read_to_string(&file).expect("the recording");
     let recorded: BTreeSet<String> = recorded.lines().map(str::to_owned).collect();
     let (release, mut found) = (release_to_record(), BTreeSet::new());
-    let (Some(plain), Some(encrypted)) = (Lab::plain(), Lab::encrypted()) else {
+    let [Some(plain), Some(encrypted), Some(optional)] =
+        [Lab::plain(), Lab::encrypted(), Lab::plain()]
+    else {
         return;
     };
-    let sites = [&plain, &encrypted].map(|lab| {
+    let sites = [
+        (&plain, &[][..]),
+        (&encrypted, &[]),
+        (&optional, &OPTIONAL_FEATURES),
+    ]
+    .map(|(lab, flags)| {
         let hosts = lab.hosts(["a", "b"]);
         release
             .iter()
             .for_each(|(_, program)| hosts.iter().for_each(|host| host.set_program(program)));
-        hosts[1].launch(&[]);
+        hosts[1].launch(flags);
         let far = lab.attached(&hosts[1], "c", &["10.32.0.9/12"]);
         // Nothing listens on the second port.
-        hosts[0].launch(&[&hosts[1].address(0), &format!("{}:9", hosts[1].address(0))]);
+        let peers = [hosts[1].address(0), format!("{}:9", hosts[1].address(0))];
+        hosts[0].launch(&[flags, &[&peers[0], &peers[1]]].concat());
         hosts[0].wait_established(1);
-        let near = lab.attached(&hosts[0], "c", &[]);
+        let rules: &[&str] = if flags.is_empty() {
+            &[]
+        } else {
+            &["--ingress", "far:80"]
+        };
+        let near = lab.attached(&hosts[0], "c", rules);
         hosts[0].weft(&["dns-add", "10.32.0.9", "-h", "far.weave.local"]);
         wait_ping(&near.namespace, "10.32.0.9");
         (hosts, near, far)
@@ -231,6 +259,7 @@ fn record_state(lab: &Lab, (name, program): &(String, PathBuf)) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_state_of_every_release_opens_whole() {
     let Some(lab) = Lab::encrypted() else { return };
     if let Some(release) = release_to_record() {
@@ -260,4 +289,67 @@ fn the_state_of_every_release_opens_whole() {
         }
         host.weft(&["reset", "--force"]).ok();
     }
+}
+
+/// These records belong to living interfaces and to a running daemon, so no recorded file can stand in for the release.
+#[test]
+#[ignore = "needs root and the previous release"]
+fn the_rules_ports_and_flows_of_the_previous_release_outlast_an_upgrade_and_a_restart() {
+    const ONLY_TCP: [bool; 2] = [true, false];
+    let Some((previous, site)) = PREVIOUS.require().zip(Site::new(["a"])) else {
+        return;
+    };
+    let [host] = &site.hosts;
+    let flags = [&site.outside.flags()[..], &["--flows"]].concat();
+    host.weft(&["reset"]).ok();
+    host.set_program(&previous);
+    host.launch(&flags);
+
+    let [web, stranger] = ["web", "stranger"].map(|name| site.guest(0, name, &[]));
+    let db = site.lab.container(host, "db");
+    let mut request = id("db@cni/weave/eth0");
+    request["netns"] = json!(lab::netns::path(db.namespace.name()));
+    request["addresses"] = json!(["10.32.0.77/12"]);
+    request["gateway"] = json!("host");
+    request["routes"] = json!([{"destination": "0.0.0.0/0"}]);
+    request["policy"] = json!({"weft.ingress": "web:80 192.168.77.0/24:80"});
+    request["ports"] = json!([{"protocol": "tcp", "host_port": 8080, "port": 80}]);
+    post(host, "add", &request);
+
+    let server = Server::new(&db.namespace, 80);
+    let published = std::net::SocketAddr::new(ip(&host.address(0)), 8080);
+    let check_rules_and_port = || {
+        server.wait(&web, ip("10.32.0.77"), ONLY_TCP);
+        server.assert_blocked(&stranger, ip("10.32.0.77"));
+        wait_for("a connection to the published port", || {
+            let connect = || {
+                std::net::TcpStream::connect_timeout(&published, std::time::Duration::from_secs(1))
+            };
+            site.outside
+                .host
+                .namespace
+                .within(connect)
+                .map_err(|error| error.to_string())
+        });
+    };
+    check_rules_and_port();
+    let flows = wait_for("the blocked flows", || {
+        let blocked = with_verdict(host, Verdict::Blocked);
+        blocked
+            .iter()
+            .any(|flow| flow.starts_with("stranger "))
+            .then_some(blocked)
+            .ok_or_else(String::new)
+    });
+
+    host.set_program(&built_weft());
+    host.weft(&["upgrade"]).ok();
+    assert!(with_verdict(host, Verdict::Blocked).is_superset(&flows));
+    check_rules_and_port();
+
+    // Without the kernel's tables, the next daemon has only the stored records.
+    host.kill_everything();
+    host.namespace.run("nft", &["flush ruleset"]);
+    host.launch(&flags);
+    check_rules_and_port();
 }

@@ -17,6 +17,7 @@ fn request(host: &Host, method: &str, path: &str) -> String {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn damage_to_the_last_commit_is_refused_after_a_stop_and_after_a_crash() {
     let Some(lab) = Lab::plain() else { return };
     let [host] = lab.hosts(["a"]);
@@ -73,6 +74,7 @@ fn peers_and_name(host: &Host) -> (Vec<u8>, bool) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn only_the_users_stop_discards_the_effect_of_connect_forget_and_dns_add() {
     let Some(lab) = Lab::plain() else { return };
     let [host] = lab.hosts(["a"]);
@@ -118,6 +120,7 @@ fn only_the_users_stop_discards_the_effect_of_connect_forget_and_dns_add() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn an_upgrade_and_a_start_after_a_crash_restore_names_without_writing() {
     let Some(lab) = Lab::plain() else { return };
     let [host] = lab.hosts(["a"]);
@@ -145,6 +148,7 @@ fn an_upgrade_and_a_start_after_a_crash_restore_names_without_writing() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_command_that_is_under_way_during_an_upgrade_finishes() {
     let Some(lab) = Lab::plain() else { return };
     let [a, b] = lab.hosts(["a", "b"]);

@@ -65,6 +65,7 @@ fn assert_comes_of(host: &Host, victim: Victim, how: Signal, outcome: Outcome) {
 
 /// T175 and T090.
 #[test]
+#[ignore = "needs root"]
 fn a_daemon_is_started_again_unless_it_or_its_supervisor_was_told_otherwise() {
     let Some(lab) = Lab::plain() else { return };
     let once = &["--no-restart"][..];
@@ -94,6 +95,7 @@ fn a_daemon_is_started_again_unless_it_or_its_supervisor_was_told_otherwise() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_daemon_that_lost_its_supervisor_is_watched_again_as_it_was_launched() {
     let Some(lab) = Lab::plain() else { return };
     for (arguments, outcome) in [
@@ -115,6 +117,7 @@ fn a_daemon_that_lost_its_supervisor_is_watched_again_as_it_was_launched() {
 
 /// With another passphrase it would be alone once it is started again.
 #[test]
+#[ignore = "needs root"]
 fn a_daemon_whose_supervisor_died_is_watched_again_by_its_own_passphrase_alone() {
     let Some(lab) = Lab::encrypted() else { return };
     let host = lab.host("a");
@@ -142,6 +145,7 @@ fn a_daemon_whose_supervisor_died_is_watched_again_by_its_own_passphrase_alone()
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_daemon_whose_supervisor_died_can_be_stopped_and_launched() {
     let Some(lab) = Lab::plain() else { return };
     let host = lab.host("a");

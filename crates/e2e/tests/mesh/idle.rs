@@ -12,6 +12,7 @@ use rustix::process::Signal;
 const MEBIBYTE: u64 = 1 << 20;
 
 #[test]
+#[ignore = "needs root"]
 fn a_starved_daemon_does_not_blame_its_paths() {
     let Some(lab) = Lab::plain() else { return };
     let hosts = lab.hosts(["a", "b"]);
@@ -70,6 +71,7 @@ fn map_bytes(host: &Host) -> u64 {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_mac_table_is_sized_by_a_setting_that_a_reload_applies() {
     let Some(lab) = Lab::plain() else { return };
     let hosts = lab.hosts(["a", "b"]);

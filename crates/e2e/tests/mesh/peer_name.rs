@@ -38,6 +38,7 @@ fn leave_bridge_of_original(host: &Host, mac: &str) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_name_stays_when_the_bridge_is_made_anew_or_gets_another_address() {
     let Some(lab) = Lab::plain() else { return };
     let host = lab.host("a");
@@ -68,6 +69,7 @@ fn the_name_stays_when_the_bridge_is_made_anew_or_gets_another_address() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_first_start_takes_the_address_of_whatever_is_called_like_the_bridge() {
     let Some(lab) = Lab::plain() else { return };
     let host = lab.host("a");
@@ -122,6 +124,7 @@ fn on_machine(host: &Host, script: &str) -> BTreeMap<String, String> {
 
 /// T390.
 #[test]
+#[ignore = "needs root"]
 fn the_name_is_that_of_the_machine_until_it_is_reset_or_another_machine() {
     let Some(lab) = Lab::plain() else { return };
     let host = lab.host("a");
@@ -145,6 +148,7 @@ fn the_name_is_that_of_the_machine_until_it_is_reset_or_another_machine() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_copied_disk_makes_another_peer_and_loses_nothing() {
     let Some(lab) = Lab::plain() else { return };
     let host = lab.host("a");
@@ -174,6 +178,7 @@ fn a_copied_disk_makes_another_peer_and_loses_nothing() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_copy_with_the_same_identity_harms_nobody_and_has_its_own_name_after_a_reset() {
     let Some(lab) = Lab::plain() else { return };
     let [peer, original, copy] = lab.hosts(["peer", "original", "copy"]);
@@ -223,6 +228,7 @@ fn a_copy_with_the_same_identity_harms_nobody_and_has_its_own_name_after_a_reset
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_reset_of_a_copy_that_was_accepted_first_does_not_give_the_addresses_away() {
     let Some(lab) = Lab::plain() else { return };
     let [peer, original, copy] = lab.hosts(["peer", "original", "copy"]);
@@ -242,6 +248,7 @@ fn the_reset_of_a_copy_that_was_accepted_first_does_not_give_the_addresses_away(
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_bridge_of_another_original_is_not_taken_over() {
     let Some(lab) = Lab::plain() else { return };
     let host = lab.host("a");
@@ -256,6 +263,7 @@ fn the_bridge_of_another_original_is_not_taken_over() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_port_is_called_as_the_originals_unless_that_is_there() {
     let Some(lab) = Lab::plain() else { return };
     let host = lab.host("a");
@@ -284,6 +292,7 @@ fn the_port_is_called_as_the_originals_unless_that_is_there() {
 
 /// T705.
 #[test]
+#[ignore = "needs root"]
 fn hairpin_mode_of_the_port_is_logged() {
     let Some(lab) = Lab::plain() else { return };
     let host = lab.host("a");

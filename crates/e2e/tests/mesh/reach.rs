@@ -101,6 +101,7 @@ fn wait_relayed(host: &Host, why: &str) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn two_hosts_in_one_office_connect_over_their_lan_unless_discovery_is_off() {
     let Some(lab) = Lab::encrypted() else { return };
     let internet = Internet::new(&lab);
@@ -134,6 +135,7 @@ fn two_hosts_in_one_office_connect_over_their_lan_unless_discovery_is_off() {
 
 /// Both offices use the same subnet, so the address that `b` announces is that of a stranger in the office of `a`.
 #[test]
+#[ignore = "needs root"]
 fn another_network_at_an_announced_address_is_not_joined() {
     let Some(lab) = Lab::plain() else { return };
     let internet = Internet::new(&lab);
@@ -211,6 +213,7 @@ fn through_two_nats(lab: &Lab, path: &str) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn hosts_behind_two_nats_find_keep_and_find_again_a_direct_path() {
     std::thread::scope(|scope| {
         for path in ["auto", "sleeve", "wireguard"] {
@@ -227,8 +230,9 @@ fn hosts_behind_two_nats_find_keep_and_find_again_a_direct_path() {
 }
 
 #[test]
+#[ignore = "needs root and the previous release"]
 fn links_that_the_previous_release_made_carry_introductions_after_an_upgrade() {
-    let Some(previous) = lab::require::given("WEFT_PREVIOUS") else {
+    let Some(previous) = lab::releases::PREVIOUS.require() else {
         return;
     };
     let Some(lab) = Lab::encrypted() else { return };
@@ -249,6 +253,7 @@ fn links_that_the_previous_release_made_carry_introductions_after_an_upgrade() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn behind_a_nat_that_changes_ports_the_relay_stays_and_status_and_ping_say_why() {
     let Some(lab) = Lab::encrypted() else { return };
     let internet = Internet::new(&lab);
@@ -323,16 +328,19 @@ fn without_udp(lab: &Lab, is_encrypted: bool) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn without_udp_frames_take_tcp_through_reloads_until_udp_works() {
     Lab::plain().inspect(|lab| without_udp(lab, false));
 }
 
 #[test]
+#[ignore = "needs root"]
 fn without_udp_frames_take_tcp_encrypted() {
     Lab::encrypted().inspect(|lab| without_udp(lab, true));
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_flood_over_tcp_is_dropped_and_does_not_hold_up_gossip() {
     let Some(lab) = Lab::encrypted() else { return };
     let [a, b] = lab.hosts(["a", "b"]);
@@ -368,6 +376,7 @@ fn a_flood_over_tcp_is_dropped_and_does_not_hold_up_gossip() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn no_tcp_fallback_on_one_host_keeps_frames_off_tcp() {
     let Some(lab) = Lab::plain() else { return };
     let [a, b] = lab.hosts(["a", "b"]);
@@ -380,6 +389,7 @@ fn no_tcp_fallback_on_one_host_keeps_frames_off_tcp() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_newcomer_joins_through_a_full_host_and_both_say_so() {
     let Some(lab) = Lab::encrypted() else { return };
     let [full, member, newcomer] = lab.hosts(["full", "member", "newcomer"]);

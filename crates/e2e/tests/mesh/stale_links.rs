@@ -14,6 +14,7 @@ use lab::polling::holds_for;
 use lab::traffic::wait_ping;
 
 #[test]
+#[ignore = "needs root"]
 fn a_link_whose_ends_are_out_of_step_is_named_and_made_anew() {
     let Some(lab) = Lab::encrypted() else { return };
     let hosts = connected(&lab);
@@ -31,6 +32,7 @@ fn a_link_whose_ends_are_out_of_step_is_named_and_made_anew() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_link_outlasts_the_loss_of_all_that_goes_one_way() {
     let Some(lab) = Lab::encrypted() else { return };
     let hosts = connected(&lab);
@@ -46,6 +48,7 @@ fn a_link_outlasts_the_loss_of_all_that_goes_one_way() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn who_finds_that_its_link_was_given_up_unheard_dials_who_had_dialled() {
     let Some(lab) = Lab::encrypted() else { return };
     let [a, b] = connected(&lab);

@@ -58,6 +58,7 @@ fn resolver(at: &Namespace, reply: Reply) -> Option<Service> {
 
 /// Only a resolver that knows better refuses a launch, and only one that would be alone.
 #[test]
+#[ignore = "needs root"]
 fn whatever_resolvers_say_a_launch_is_refused_only_where_its_one_peer_does_not_exist() {
     std::thread::scope(|scope| {
         let replies = [Reply::Closed, Reply::Silence, SERVER_FAILURE, REFUSED];
@@ -99,6 +100,7 @@ fn launch_with(reply: Reply, peers: &[&str]) {
 
 /// Hosts of one Ethernet need no other address.
 #[test]
+#[ignore = "needs root"]
 fn hosts_meet_by_an_address_that_is_valid_on_one_interface_alone() {
     let Some(lab) = Lab::encrypted() else { return };
     let hosts = ["a", "b"].map(|name| lab.host(name));
@@ -132,6 +134,7 @@ fn launch_resolving(lab: &Lab, host: &Host, list: &str, arguments: &[&str]) -> A
 }
 
 #[test]
+#[ignore = "needs root"]
 fn peers_given_by_names_that_nobody_could_look_up_are_remembered() {
     let Some(lab) = Lab::plain() else { return };
     let host = lab.host("a");
@@ -146,6 +149,7 @@ fn peers_given_by_names_that_nobody_could_look_up_are_remembered() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_peer_whose_name_gets_other_addresses_is_found_again() {
     let Some(lab) = Lab::plain() else { return };
     let hosts = lab.hosts(["a", "b"]);

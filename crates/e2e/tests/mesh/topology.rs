@@ -96,6 +96,7 @@ fn square(lab: &Lab) {
 
 /// T101.
 #[test]
+#[ignore = "needs root"]
 fn containers_on_two_hosts_reach_each_other() {
     let Some(lab) = Lab::plain() else { return };
     two_hosts(&lab);
@@ -103,42 +104,49 @@ fn containers_on_two_hosts_reach_each_other() {
 
 /// F26: the lab fails this test if container bytes are seen on the underlay in clear.
 #[test]
+#[ignore = "needs root"]
 fn containers_on_two_hosts_reach_each_other_encrypted() {
     let Some(lab) = Lab::encrypted() else { return };
     two_hosts(&lab);
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_ends_of_a_line_reach_each_other_through_the_middle() {
     let Some(lab) = Lab::plain() else { return };
     line(&lab);
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_ends_of_a_line_reach_each_other_through_the_middle_encrypted() {
     let Some(lab) = Lab::encrypted() else { return };
     line(&lab);
 }
 
 #[test]
+#[ignore = "needs root"]
 fn containers_in_a_triangle_reach_each_other() {
     let Some(lab) = Lab::plain() else { return };
     triangle(&lab);
 }
 
 #[test]
+#[ignore = "needs root"]
 fn containers_in_a_triangle_reach_each_other_encrypted() {
     let Some(lab) = Lab::encrypted() else { return };
     triangle(&lab);
 }
 
 #[test]
+#[ignore = "needs root"]
 fn containers_in_a_square_reach_each_other() {
     let Some(lab) = Lab::plain() else { return };
     square(&lab);
 }
 
 #[test]
+#[ignore = "needs root"]
 fn containers_in_a_square_reach_each_other_encrypted() {
     let Some(lab) = Lab::encrypted() else { return };
     square(&lab);
@@ -146,6 +154,7 @@ fn containers_in_a_square_reach_each_other_encrypted() {
 
 /// The question for the address goes first, and is not repeated here.
 #[test]
+#[ignore = "needs root"]
 fn the_first_ping_over_an_established_connection_is_answered() {
     for lab in [Lab::encrypted(), Lab::plain()] {
         let Some(lab) = lab else { return };
@@ -165,6 +174,7 @@ fn the_first_ping_over_an_established_connection_is_answered() {
 
 /// T120.
 #[test]
+#[ignore = "needs root"]
 fn peers_find_each_other_through_a_third() {
     let Some(lab) = Lab::plain() else { return };
     let hosts = lab.hosts(["a", "b", "c"]);
@@ -181,6 +191,7 @@ fn peers_find_each_other_through_a_third() {
 
 /// T120.
 #[test]
+#[ignore = "needs root"]
 fn without_discovery_only_named_peers_are_connected() {
     let Some(lab) = Lab::plain() else { return };
     let hosts = lab.hosts(["a", "b", "c"]);
@@ -196,6 +207,7 @@ fn without_discovery_only_named_peers_are_connected() {
 
 /// T150.
 #[test]
+#[ignore = "needs root"]
 fn connect_adds_peers_and_forget_removes_them() {
     let Some(lab) = Lab::plain() else { return };
     let hosts = lab.hosts(["a", "b"]);
@@ -224,6 +236,7 @@ fn connect_adds_peers_and_forget_removes_them() {
 
 /// More than there are cores on small machines.
 #[test]
+#[ignore = "needs root"]
 fn no_frame_of_a_flow_overtakes_another_where_four_pairs_of_threads_carry_them() {
     let Some(lab) = Lab::encrypted() else { return };
     let hosts = lab.hosts(["a", "b"]);
@@ -253,11 +266,13 @@ fn no_frame_of_a_flow_overtakes_another_where_four_pairs_of_threads_carry_them()
 
 /// Machines that were terminated answer nothing, not even that they are gone.
 #[test]
+#[ignore = "needs root"]
 fn one_that_lives_is_joined_among_a_thousand_dead() {
     join_among(&[Dead::Silent], 1000);
 }
 
 #[test]
+#[ignore = "needs root"]
 fn one_that_lives_is_joined_among_peers_dead_in_every_way() {
     join_among(&Dead::ALL, 100);
 }

@@ -24,6 +24,7 @@ const UDP: [bool; 2] = [false, true];
 const BOTH: [bool; 2] = [true; 2];
 
 #[test]
+#[ignore = "needs root"]
 fn a_connection_needs_the_consent_of_both_ends_on_any_host() {
     let Some(site) = Site::new(["a", "b"]) else {
         return;
@@ -115,6 +116,7 @@ fn assert_groups(senders: [&Guest; 2], open: &Guest, host: &Namespace, gateway: 
 }
 
 #[test]
+#[ignore = "needs root"]
 fn without_egress_a_container_reaches_only_the_dns_server_of_its_host() {
     let Some(site) = Site::new(["a"]) else { return };
     let (host, outside) = (&site.hosts[0], &site.outside.host.namespace);
@@ -170,6 +172,7 @@ fn without_egress_a_container_reaches_only_the_dns_server_of_its_host() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn cni_labels_are_enforced_before_the_first_packet() {
     let Some(site) = Site::new(["a"]) else { return };
     let (host, target) = (&site.hosts[0], site.guest(0, "target", &[]));
@@ -236,6 +239,7 @@ fn assert_refused(answer: &Answer, reason: &str) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn policy_is_turned_on_and_off_by_a_reload_and_costs_nothing_while_off() {
     let Some(lab) = Lab::plain() else { return };
     let [a, b] = lab.hosts(["a", "b"]);

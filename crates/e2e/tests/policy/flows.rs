@@ -156,12 +156,14 @@ fn count_on_tunnel(flags: &[&str], is_encrypted: bool, tunnel: &str) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_third_host_counts_each_connection_once_on_the_plain_tunnels() {
     count_on_tunnel(&[], false, "fastdp");
     count_on_tunnel(&["--no-fastdp"], false, "sleeve");
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_third_host_counts_each_connection_once_on_the_encrypted_tunnels() {
     count_on_tunnel(&["--encrypted-path=wireguard"], true, "wireguard");
     count_on_tunnel(&["--encrypted-path=sleeve"], true, "sleeve");
@@ -169,6 +171,7 @@ fn a_third_host_counts_each_connection_once_on_the_encrypted_tunnels() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_connection_stays_with_its_container_when_the_address_passes_on() {
     let Some(site) = site(["a", "b"]) else { return };
     let db = site.guest(0, "db", &[]);
@@ -202,6 +205,7 @@ fn a_connection_stays_with_its_container_when_the_address_passes_on() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn audit_marks_what_enforcement_blocks_and_a_suggestion_allows_what_was_seen() {
     let Some(site) = site(["a", "b"]) else { return };
     let [a, b] = &site.hosts;
@@ -287,6 +291,7 @@ fn resident_kib(host: &Host) -> usize {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_scan_of_all_ports_leaves_room_for_others() {
     let Some(site) = site(["a"]) else { return };
     let host = &site.hosts[0];
@@ -334,6 +339,7 @@ fn a_scan_of_all_ports_leaves_room_for_others() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn rows_outlast_a_reload_and_gaps_and_missing_hosts_are_reported() {
     let Some(site) = site(["a", "b"]) else { return };
     let [a, b] = &site.hosts;
@@ -400,6 +406,7 @@ fn rows_outlast_a_reload_and_gaps_and_missing_hosts_are_reported() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_connection_from_before_the_observation_is_listed_the_right_way_round() {
     let Some(lab) = Lab::plain() else { return };
     let host = lab.host("a");
@@ -436,6 +443,7 @@ fn a_connection_from_before_the_observation_is_listed_the_right_way_round() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_table_that_cannot_be_loaded_is_reported_and_stops_no_traffic() {
     let Some(lab) = Lab::plain() else { return };
     let host = lab.host("a");

@@ -254,11 +254,13 @@ fn at(host: u8, port: u16) -> SocketAddrV4 {
 }
 
 #[test]
+#[ignore = "needs root and the policy tables"]
 fn the_kernel_gives_every_verdict_of_the_truth_tables() {
     check_truth_tables(None);
 }
 
 #[test]
+#[ignore = "needs root and the policy tables"]
 fn the_kernel_gives_every_verdict_of_the_truth_tables_over_ipv6() {
     check_truth_tables("fd32::/96".parse().ok());
 }
@@ -299,6 +301,7 @@ fn check_truth_tables(prefix: Option<Ipv6Prefix>) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn port_ranges_and_excepted_blocks_end_where_they_say() {
     let Some(_lab) = Lab::plain() else { return };
     let (mut switch, mut node) = (Switch::new(), Node::new());
@@ -331,6 +334,7 @@ fn port_ranges_and_excepted_blocks_end_where_they_say() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn no_packet_passes_while_the_tables_are_replaced() {
     let Some(_lab) = Lab::plain() else { return };
     let mut switch = Switch::new();
@@ -358,6 +362,7 @@ fn no_packet_passes_while_the_tables_are_replaced() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn only_changes_by_others_to_these_tables_count_as_damage() {
     let Some(_lab) = Lab::plain() else { return };
     let mut switch = Switch::new();

@@ -170,6 +170,7 @@ fn try_options(node: &Node) {
 }
 
 #[test]
+#[ignore = "needs root, containerd and Podman"]
 fn the_guide_to_podman_works_and_leaves_nothing() {
     let Some(lab) = Lab::plain() else { return };
     let [a, outside] = lab.hosts(["a", "outside"]);
@@ -233,6 +234,7 @@ fn the_guide_to_podman_works_and_leaves_nothing() {
 
 /// The daemon runs outside the node, so it sees neither the processes nor the namespaces of the runtimes.
 #[test]
+#[ignore = "needs root, containerd and Podman"]
 fn a_daemon_in_a_container_serves_runtimes_that_are_killed() {
     let Some(lab) = Lab::plain() else { return };
     let [a] = lab.hosts(["a"]);
@@ -281,6 +283,7 @@ fn a_daemon_in_a_container_serves_runtimes_that_are_killed() {
 }
 
 #[test]
+#[ignore = "needs root, Docker, containerd and Podman"]
 fn four_kinds_of_container_on_three_encrypted_hosts_find_each_other_by_name() {
     let Some(lab) = Lab::encrypted() else { return };
     let [a, b, c] = lab.hosts(["a", "b", "c"]);
@@ -345,6 +348,7 @@ fn four_kinds_of_container_on_three_encrypted_hosts_find_each_other_by_name() {
 }
 
 #[test]
+#[ignore = "needs root, containerd and Podman"]
 fn podman_enforces_rules_and_publishes_ports() {
     let Some(lab) = Lab::plain() else { return };
     let host = lab.host("a");

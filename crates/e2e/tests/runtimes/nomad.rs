@@ -142,6 +142,7 @@ fn assert_doctor_reads_the_configuration(node: &Node) {
 }
 
 #[test]
+#[ignore = "needs root, Docker, containerd and Nomad"]
 fn the_guide_to_nomad_works_on_two_clients_and_leaves_nothing() {
     let Some(lab) = Lab::plain() else { return };
     let Some((nomad, reference)) = NOMAD.require().zip(CONTAINERD.require()) else {

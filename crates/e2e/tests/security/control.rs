@@ -76,6 +76,7 @@ fn assert_may_only_look(address: &str) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_user_without_rights_may_look_and_nothing_else() {
     let Some(lab) = Lab::plain() else { return };
     let host = lab.host("a");
@@ -91,6 +92,7 @@ fn a_user_without_rights_may_look_and_nothing_else() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn another_host_may_look_and_nothing_else() {
     let Some(lab) = Lab::plain() else { return };
     let hosts = lab.hosts(["a", "b"]);
@@ -120,6 +122,7 @@ const HAS_SENT_ALL: &str = "05";
 /// A socket that is closed belongs to nobody, which the kernel shows as user 0. While there is more to read the daemon
 /// does not notice the end of its connection.
 #[test]
+#[ignore = "needs root"]
 fn who_sends_and_closes_at_once_is_not_taken_for_root() {
     let Some(lab) = Lab::plain() else { return };
     let host = lab.host("a");
@@ -148,6 +151,7 @@ fn who_sends_and_closes_at_once_is_not_taken_for_root() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn members_of_the_control_group_may_do_what_root_may() {
     let Some(lab) = Lab::plain() else { return };
     let groups = std::fs::read_to_string("/etc/group").expect("a host has groups");
@@ -177,6 +181,7 @@ fn members_of_the_control_group_may_do_what_root_may() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn an_operator_is_answered_while_strangers_use_up_the_descriptors() {
     let Some(lab) = Lab::plain() else { return };
     let hosts = lab.hosts(["a", "b"]);

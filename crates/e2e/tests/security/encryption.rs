@@ -40,6 +40,7 @@ fn assert_apart(lab: &Lab, hosts: &[Rc<Host>; 2]) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn wefts_link_by_version_3_and_status_advises_to_allow_nothing_older() {
     let Some(lab) = Lab::encrypted() else { return };
     let hosts = lab.hosts(["a", "b"]);
@@ -65,6 +66,7 @@ fn wefts_link_by_version_3_and_status_advises_to_allow_nothing_older() {
 
 /// F36.
 #[test]
+#[ignore = "needs root"]
 fn keys_are_renewed_on_demand_and_by_themselves_under_load_and_nothing_is_lost() {
     for (path, cipher) in [
         ("sleeve", "auto"),
@@ -114,6 +116,7 @@ fn keys_are_renewed_on_demand_and_by_themselves_under_load_and_nothing_is_lost()
 
 /// F22, F33, F40: another password, another key; the log says why.
 #[test]
+#[ignore = "needs root"]
 fn a_peer_with_another_password_is_kept_out() {
     let Some(lab) = Lab::encrypted() else { return };
     let hosts = lab.hosts(["a", "b"]);
@@ -135,6 +138,7 @@ fn a_peer_with_another_password_is_kept_out() {
 
 /// F39: a peer without a password joins none with one.
 #[test]
+#[ignore = "needs root"]
 fn a_peer_without_a_password_is_kept_out() {
     let Some(lab) = Lab::encrypted() else { return };
     let hosts = lab.hosts(["a", "b"]);
@@ -149,6 +153,7 @@ fn a_peer_without_a_password_is_kept_out() {
 
 /// F39, from the other side.
 #[test]
+#[ignore = "needs root"]
 fn a_peer_with_a_password_does_not_join_one_without() {
     let Some(lab) = Lab::encrypted() else { return };
     let hosts = lab.hosts(["a", "b"]);
@@ -161,6 +166,7 @@ fn a_peer_with_a_password_does_not_join_one_without() {
 /// F22: networks on the same wire that have a port or a password of their own stay apart, and so do
 /// their containers, though all have addresses of one subnet.
 #[test]
+#[ignore = "needs root"]
 fn networks_on_one_underlay_do_not_mix() {
     let Some(lab) = Lab::encrypted() else { return };
     let hosts = lab.hosts(["a", "b", "c", "d"]);
@@ -191,6 +197,7 @@ fn networks_on_one_underlay_do_not_mix() {
 
 /// F41: a password that could be guessed is taken, with a warning.
 #[test]
+#[ignore = "needs root"]
 fn a_password_that_could_be_guessed_is_warned_about() {
     let Some(lab) = Lab::encrypted() else { return };
     let host = lab.host("a");
@@ -239,6 +246,7 @@ const SHORT: &str = "kQ7mXz2RwB9tLp4VnH8sJd";
 
 /// In the daemon after handshakes, and in its supervisor.
 #[test]
+#[ignore = "needs root"]
 fn each_process_has_one_copy_of_the_password_and_dumps_no_core() {
     let Some(lab) = Lab::encrypted() else { return };
     let hosts = lab.hosts(["a", "b"]);
@@ -278,6 +286,7 @@ fn assert_hidden(pid: i32, line: &str) {
 
 /// However it got it. It stays the process that was started, with its other words and variables.
 #[test]
+#[ignore = "needs root"]
 fn a_daemon_in_the_foreground_has_one_copy_of_the_password_too() {
     let Some(lab) = Lab::encrypted() else { return };
     let hosts = lab.hosts(["a", "b", "c"]);
@@ -313,6 +322,7 @@ fn a_daemon_in_the_foreground_has_one_copy_of_the_password_too() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_right_password_still_works_after_wrong_ones() {
     let Some(lab) = Lab::encrypted() else { return };
     let hosts = lab.hosts(["a", "b"]);
@@ -328,6 +338,7 @@ fn the_right_password_still_works_after_wrong_ones() {
 
 /// T110, F27: the password is all there is to configure.
 #[test]
+#[ignore = "needs root"]
 fn status_says_that_a_connection_is_encrypted() {
     let Some(lab) = Lab::encrypted() else { return };
     let hosts = lab.hosts(["a", "b"]);
@@ -346,6 +357,7 @@ fn status_says_that_a_connection_is_encrypted() {
 
 /// F27, F28: whatever each offers, two Wefts agree on what seals their datagrams.
 #[test]
+#[ignore = "needs root"]
 fn two_wefts_seal_datagrams_by_what_both_offer() {
     let Some(lab) = Lab::encrypted() else { return };
     let hosts = lab.hosts(["a", "b"]);
@@ -405,6 +417,7 @@ fn encrypted_connections(host: &Host, kind: &str) -> [String; 2] {
 
 /// T115.
 #[test]
+#[ignore = "needs root"]
 fn mutually_trusted_subnets_talk_in_clear() {
     let Some(lab) = Lab::plain() else { return };
     let hosts = lab.hosts(["a", "b"]);
@@ -428,6 +441,7 @@ fn mutually_trusted_subnets_talk_in_clear() {
 
 /// T115.
 #[test]
+#[ignore = "needs root"]
 fn trust_from_one_side_alone_stays_encrypted() {
     let Some(lab) = Lab::encrypted() else { return };
     let hosts = lab.hosts(["a", "b"]);
@@ -444,6 +458,7 @@ fn trust_from_one_side_alone_stays_encrypted() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_password_is_in_no_process_list() {
     let Some(lab) = Lab::encrypted() else { return };
     let hosts = lab.hosts(["a", "b"]);
@@ -463,6 +478,7 @@ fn the_password_is_in_no_process_list() {
 
 /// F30, F35: neither the password nor its hash is ever sent.
 #[test]
+#[ignore = "needs root"]
 fn the_password_is_never_on_the_underlay() {
     let Some(lab) = Lab::plain() else { return };
     let hosts = lab.hosts(["a", "b"]);
@@ -500,6 +516,7 @@ fn sha256(text: &str) -> Vec<u8> {
 
 /// F24: one port number, TCP and UDP, and of UDP at both ends.
 #[test]
+#[ignore = "needs root"]
 fn only_one_port_is_used_between_hosts() {
     let Some(lab) = Lab::plain() else { return };
     let hosts = lab.hosts(["a", "b"]);
@@ -518,6 +535,7 @@ fn only_one_port_is_used_between_hosts() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn control_is_not_reachable_from_other_hosts() {
     let Some(lab) = Lab::plain() else { return };
     let hosts = lab.hosts(["a", "b"]);
@@ -535,6 +553,7 @@ fn control_is_not_reachable_from_other_hosts() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn strangers_and_their_noise_do_not_disturb() {
     let Some(lab) = Lab::encrypted() else { return };
     let hosts = lab.hosts(["a", "b", "stranger"]);

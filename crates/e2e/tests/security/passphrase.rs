@@ -22,6 +22,7 @@ fn settings_with_passphrase(host: &Host, text: &str, mode: u32) -> String {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_host_that_had_a_passphrase_starts_without_one_only_on_request() {
     let Some(lab) = Lab::encrypted() else { return };
     let [host] = lab.hosts(["a"]);
@@ -51,6 +52,7 @@ fn a_host_that_had_a_passphrase_starts_without_one_only_on_request() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_passphrase_that_did_not_arrive_gets_a_warning_that_names_its_source() {
     let Some(lab) = Lab::plain() else { return };
     let [host] = lab.hosts(["a"]);
@@ -88,6 +90,7 @@ fn a_passphrase_that_did_not_arrive_gets_a_warning_that_names_its_source() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn weft_password_works_like_weave_password_and_stays_in_no_process() {
     let Some(lab) = Lab::encrypted() else { return };
     let [a, b] = lab.hosts(["a", "b"]);
@@ -110,6 +113,7 @@ fn weft_password_works_like_weave_password_and_stays_in_no_process() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn stray_characters_are_named_and_stay_part_of_the_passphrase() {
     let Some(lab) = Lab::encrypted() else { return };
     let [a, b] = lab.hosts(["a", "b"]);
@@ -133,6 +137,7 @@ fn stray_characters_are_named_and_stay_part_of_the_passphrase() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_passphrase_file_that_other_users_can_read_gets_a_warning() {
     let Some(lab) = Lab::plain() else { return };
     let [host] = lab.hosts(["a"]);
@@ -153,6 +158,7 @@ fn a_passphrase_file_that_other_users_can_read_gets_a_warning() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn usual_settings_that_are_skipped_for_another_state_directory_are_named() {
     let Some(lab) = Lab::plain() else { return };
     let [host] = lab.hosts(["a"]);

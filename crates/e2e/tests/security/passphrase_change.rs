@@ -126,6 +126,7 @@ fn assert_no_passphrase_trouble(hosts: &[Rc<Host>]) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn three_rounds_keep_connections_between_containers() {
     for (path, order) in PATHS.into_iter().zip([[0, 1, 2], [2, 0, 1]]) {
         let Some(lab) = Lab::encrypted() else { return };
@@ -165,6 +166,7 @@ fn three_rounds_keep_connections_between_containers() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn hosts_restart_and_crash_in_the_middle_of_a_change() {
     let Some(lab) = Lab::encrypted() else { return };
     let ((hosts, containers), commands) = (network(&lab, "sleeve"), Commands::of_guide());
@@ -199,6 +201,7 @@ fn hosts_restart_and_crash_in_the_middle_of_a_change() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_typo_and_a_missed_round_are_reported_and_a_bad_file_changes_nothing() {
     let Some(lab) = Lab::encrypted() else { return };
     let ((hosts, containers), commands) = (network(&lab, "sleeve"), Commands::of_guide());
@@ -257,6 +260,7 @@ fn a_typo_and_a_missed_round_are_reported_and_a_bad_file_changes_nothing() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_file_that_another_user_puts_in_a_shared_directory_is_not_read() {
     let Some(lab) = Lab::encrypted() else { return };
     let [a, b] = lab.hosts(["a", "b"]);
@@ -307,6 +311,7 @@ fn prepared(lab: &Lab, commands: &Commands) -> Rc<Host> {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn no_round_succeeds_on_a_daemon_that_was_not_told_its_passphrase_file() {
     let Some(lab) = Lab::encrypted() else { return };
     let commands = Commands::of_guide();
@@ -338,6 +343,7 @@ fn no_round_succeeds_on_a_daemon_that_was_not_told_its_passphrase_file() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_reload_says_when_the_passphrase_has_no_file_and_a_swap_then_fails() {
     let Some(lab) = Lab::encrypted() else { return };
     let commands = Commands::of_guide();
@@ -357,6 +363,7 @@ fn a_reload_says_when_the_passphrase_has_no_file_and_a_swap_then_fails() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_supervisor_that_adopts_a_daemon_does_not_bring_the_old_passphrase_back() {
     let Some(lab) = Lab::encrypted() else { return };
     let commands = Commands::of_guide();
@@ -396,6 +403,7 @@ fn pin_neighbour(from: &Container, to: &Container, address: &str) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn an_expelled_host_that_keeps_its_keys_neither_sends_nor_receives_nor_connects() {
     for path in PATHS {
         let Some(lab) = Lab::encrypted() else { return };

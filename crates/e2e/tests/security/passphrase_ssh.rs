@@ -143,6 +143,7 @@ fn sshd_log(host: &Host) -> String {
 }
 
 #[test]
+#[ignore = "needs root and sshd"]
 fn one_command_changes_the_passphrase_on_the_named_hosts_under_traffic() {
     let Some(network) = Network::new(["a", "b", "c"]) else {
         return;
@@ -210,6 +211,7 @@ fn one_command_changes_the_passphrase_on_the_named_hosts_under_traffic() {
 }
 
 #[test]
+#[ignore = "needs root and sshd"]
 fn an_interrupted_change_is_run_again_and_a_host_that_was_down_is_let_back_in() {
     let Some(mut network) = Network::new(["a", "b", "c", "d"]) else {
         return;
@@ -259,6 +261,7 @@ fn an_interrupted_change_is_run_again_and_a_host_that_was_down_is_let_back_in() 
 }
 
 #[test]
+#[ignore = "needs root and sshd"]
 fn an_expelled_host_gets_nothing_and_loses_its_connections_and_addresses() {
     let Some(network) = Network::new(["a", "b", "c", "d"]) else {
         return;
@@ -318,6 +321,7 @@ fn an_expelled_host_gets_nothing_and_loses_its_connections_and_addresses() {
 }
 
 #[test]
+#[ignore = "needs root and sshd"]
 fn a_host_that_joins_while_the_plan_waits_is_not_locked_out() {
     let Some(network) = Network::new(["a", "b"]) else {
         return;

@@ -153,6 +153,7 @@ fn assert_closed(container: &Namespace, address: IpAddr) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn containers_reach_no_port_of_ours_on_any_host_by_any_address() {
     let Some(lab) = Lab::plain() else { return };
     let hosts = lab.hosts(["a", "b"]);
@@ -190,6 +191,7 @@ fn containers_reach_no_port_of_ours_on_any_host_by_any_address() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_host_forwards_nothing_from_its_containers_to_ports_of_a_peer_over_ipv6() {
     let Some(lab) = Lab::encrypted() else { return };
     let [a, b] = ["a", "b"].map(|name| lab.host(name));
@@ -230,6 +232,7 @@ fn bridge_uplink(host: &Host) {
 
 /// By a bridge that leads to a peer all stays open, whatever it is called.
 #[test]
+#[ignore = "needs root"]
 fn peers_behind_a_bridge_of_the_engine_connect() {
     let Some(lab) = Lab::plain() else { return };
     let [a, b] = lab.hosts(["a", "b"]);
@@ -244,6 +247,7 @@ fn peers_behind_a_bridge_of_the_engine_connect() {
 
 /// It knows of no peer before one has dialled it.
 #[test]
+#[ignore = "needs root"]
 fn a_first_host_whose_default_route_is_by_a_bridge_of_the_engine_can_be_joined() {
     let Some(lab) = Lab::plain() else { return };
     let [a, b] = lab.hosts(["a", "b"]);
@@ -256,6 +260,7 @@ fn a_first_host_whose_default_route_is_by_a_bridge_of_the_engine_can_be_joined()
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_host_that_is_not_exposed_has_no_address_in_the_network_and_containers_use_ipv6() {
     let Some(lab) = Lab::encrypted() else { return };
     let [a, b] = lab.hosts(["a", "b"]);

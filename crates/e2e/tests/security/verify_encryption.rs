@@ -16,6 +16,7 @@ use serde_json::{Value, json};
 
 /// F26.
 #[test]
+#[ignore = "needs root"]
 fn sealed_tunnels_pass_by_either_family_and_on_the_narrowest_path() {
     let underlays = [("192.168.77", 1500), ("192.168.77", 576), ("fd77::", 1280)];
     let cases = ["sleeve", "wireguard"].map(|path| underlays.map(|underlay| (path, underlay)));
@@ -43,6 +44,7 @@ fn sealed_tunnels_pass_by_either_family_and_on_the_narrowest_path() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_sleeve_that_is_full_passes_if_it_seals_and_is_seen_in_clear_if_not() {
     for (lab, error) in [
         (Lab::encrypted(), ""),
@@ -60,6 +62,7 @@ fn a_sleeve_that_is_full_passes_if_it_seals_and_is_seen_in_clear_if_not() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn without_a_passphrase_it_is_loud_by_either_tunnel() {
     for (kind, fastdp) in [("fastdp", "on"), ("sleeve", "off")] {
         let Some(lab) = Lab::plain() else { return };
@@ -80,6 +83,7 @@ fn without_a_passphrase_it_is_loud_by_either_tunnel() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_trusted_neighbour_is_told_from_one_that_is_not() {
     let Some(lab) = Lab::plain() else { return };
     let [a, b, c] = lab.line(["a", "b", "c"]);
@@ -110,6 +114,7 @@ fn a_trusted_neighbour_is_told_from_one_that_is_not() {
 
 /// `status` says "encrypted" all the while.
 #[test]
+#[ignore = "needs root"]
 fn a_tunnel_of_somebody_elses_on_the_bridge_is_found_wherever_it_leads() {
     let Some(lab) = Lab::plain() else { return };
     let [a, b, stranger] = lab.hosts(["a", "b", "stranger"]);
@@ -134,6 +139,7 @@ fn a_tunnel_of_somebody_elses_on_the_bridge_is_found_wherever_it_leads() {
 
 /// A card that is made on top of another stands for one of metal.
 #[test]
+#[ignore = "needs root"]
 fn a_network_card_on_the_bridge_is_found() {
     let Some(lab) = Lab::encrypted() else { return };
     let [a, _b] = pair(&lab);
@@ -148,6 +154,7 @@ fn a_network_card_on_the_bridge_is_found() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn frames_that_never_leave_are_not_taken_for_sealed() {
     let Some(lab) = Lab::encrypted() else { return };
     let [a, b] = pair(&lab);

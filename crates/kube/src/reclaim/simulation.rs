@@ -221,6 +221,7 @@ impl World {
 }
 
 #[test]
+#[ignore = "slow"]
 fn no_range_gets_two_owners_and_every_deleted_nodes_range_comes_back() {
     let (mut removals, mut conflicts) = (0, 0);
     for seed in 0..120 {

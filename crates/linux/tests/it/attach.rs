@@ -22,6 +22,7 @@ fn host() -> Space {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn two_attached_containers_reach_each_other() {
     if !lab::require::root() {
         return;
@@ -40,6 +41,7 @@ fn two_attached_containers_reach_each_other() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn an_attached_interface_is_as_specified() {
     if !lab::require::root() {
         return;
@@ -86,6 +88,7 @@ fn an_attached_interface_is_as_specified() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn subnets_do_not_reach_each_other() {
     if !lab::require::root() {
         return;
@@ -100,6 +103,7 @@ fn subnets_do_not_reach_each_other() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn multicast_is_heard_within_a_subnet_only() {
     if !lab::require::root() {
         return;
@@ -134,6 +138,7 @@ fn multicast_is_heard_within_a_subnet_only() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn attaching_again_adds_only_what_is_new() {
     if !lab::require::root() {
         return;
@@ -153,6 +158,7 @@ fn attaching_again_adds_only_what_is_new() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn attaching_again_plugs_into_a_bridge_that_was_made_anew() {
     if !lab::require::root() {
         return;
@@ -173,6 +179,7 @@ fn attaching_again_plugs_into_a_bridge_that_was_made_anew() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn hairpin_mode_follows_the_configuration() {
     if !lab::require::root() {
         return;
@@ -190,6 +197,7 @@ fn hairpin_mode_follows_the_configuration() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn detaching_the_last_address_removes_everything() {
     if !lab::require::root() {
         return;
@@ -226,6 +234,7 @@ fn detaching_the_last_address_removes_everything() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_refused_address_leaves_nothing_behind() {
     if !lab::require::root() {
         return;
@@ -243,6 +252,7 @@ fn a_refused_address_leaves_nothing_behind() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_refused_address_leaves_an_existing_attachment_as_it_was() {
     if !lab::require::root() {
         return;
@@ -264,6 +274,7 @@ fn a_refused_address_leaves_an_existing_attachment_as_it_was() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_foreign_interface_of_that_name_is_left_alone() {
     if !lab::require::root() {
         return;
@@ -285,6 +296,7 @@ fn a_foreign_interface_of_that_name_is_left_alone() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_taken_pair_name_is_an_error_that_names_the_pair() {
     if !lab::require::root() {
         return;
@@ -304,6 +316,7 @@ fn a_taken_pair_name_is_an_error_that_names_the_pair() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn attaching_without_a_bridge_says_so() {
     if !lab::require::root() {
         return;
@@ -319,6 +332,7 @@ fn attaching_without_a_bridge_says_so() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_hosts_own_namespace_is_refused() {
     if !lab::require::root() {
         return;
@@ -335,6 +349,7 @@ fn the_hosts_own_namespace_is_refused() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_container_that_died_is_reported_and_leaves_nothing() {
     if !lab::require::root() {
         return;
@@ -355,6 +370,7 @@ fn a_container_that_died_is_reported_and_leaves_nothing() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn attaching_announces_the_new_addresses() {
     if !lab::require::root() {
         return;
@@ -383,6 +399,7 @@ fn attaching_announces_the_new_addresses() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_label_says_whose_an_interface_is_whatever_it_is_called() {
     if !lab::require::root() {
         return;
@@ -409,6 +426,7 @@ fn a_label_says_whose_an_interface_is_whatever_it_is_called() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn an_interface_is_found_among_any_number_a_container_made() {
     if !lab::require::root() {
         return;
@@ -425,6 +443,7 @@ fn an_interface_is_found_among_any_number_a_container_made() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_namespace_whose_interface_was_moved_away_gets_no_second_one() {
     if !lab::require::root() {
         return;
@@ -455,6 +474,7 @@ fn a_namespace_whose_interface_was_moved_away_gets_no_second_one() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn each_interface_of_a_container_is_found_by_the_name_it_was_made_with() {
     if !lab::require::root() {
         return;
@@ -498,6 +518,7 @@ fn each_interface_of_a_container_is_found_by_the_name_it_was_made_with() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn an_interface_that_is_announced_is_down_until_it_is_attached_or_withdrawn() {
     if !lab::require::root() {
         return;

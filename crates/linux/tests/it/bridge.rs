@@ -8,6 +8,7 @@ use linux::netlink::{Netlink, Watch};
 use wire::ethernet::MacAddr;
 
 #[test]
+#[ignore = "needs root"]
 fn a_bridge_is_made_once_and_then_left_alone() {
     if !lab::require::root() {
         return;
@@ -36,6 +37,7 @@ fn a_bridge_is_made_once_and_then_left_alone() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_bridge_keeps_its_operators_link_local_address_and_gets_none_of_the_kernels() {
     if !lab::require::root() {
         return;
@@ -53,6 +55,7 @@ fn a_bridge_keeps_its_operators_link_local_address_and_gets_none_of_the_kernels(
 }
 
 #[test]
+#[ignore = "needs root"]
 fn what_others_changed_is_repaired() {
     if !lab::require::root() {
         return;
@@ -70,6 +73,7 @@ fn what_others_changed_is_repaired() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_mtu_does_not_follow_the_ports() {
     if !lab::require::root() {
         return;
@@ -88,6 +92,7 @@ fn the_mtu_does_not_follow_the_ports() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_link_of_another_kind_is_named_in_the_error() {
     if !lab::require::root() {
         return;
@@ -105,6 +110,7 @@ fn a_link_of_another_kind_is_named_in_the_error() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_port_is_plugged_in_and_repaired() {
     if !lab::require::root() {
         return;
@@ -132,6 +138,7 @@ fn a_port_is_plugged_in_and_repaired() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_tap_on_a_bridge_of_the_largest_mtu_gets_as_much_as_it_can_take() {
     if !lab::require::root() {
         return;
@@ -154,6 +161,7 @@ fn a_tap_on_a_bridge_of_the_largest_mtu_gets_as_much_as_it_can_take() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_port_of_another_bridge_is_not_taken() {
     if !lab::require::root() {
         return;
@@ -179,6 +187,7 @@ fn a_port_of_another_bridge_is_not_taken() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn values_no_interface_can_have_are_refused_by_name() {
     if !lab::require::root() {
         return;
@@ -222,6 +231,7 @@ fn values_no_interface_can_have_are_refused_by_name() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_watch_tells_that_the_bridge_went_down() {
     if !lab::require::root() {
         return;
@@ -239,6 +249,7 @@ fn a_watch_tells_that_the_bridge_went_down() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn no_link_has_the_index_zero() {
     if !lab::require::root() {
         return;

@@ -35,6 +35,7 @@ fn rules(exposed: &[(&str, bool)]) -> HostRules {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn an_exposed_host_reaches_its_subnet_only() {
     if !lab::require::root() {
         return;
@@ -60,6 +61,7 @@ fn an_exposed_host_reaches_its_subnet_only() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn masquerading_hides_containers_behind_the_host() {
     if !lab::require::root() {
         return;
@@ -90,6 +92,7 @@ fn masquerading_hides_containers_behind_the_host() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn host_rules_are_replaced_watched_and_removed() {
     if !lab::require::root() {
         return;
@@ -121,6 +124,7 @@ fn host_rules_are_replaced_watched_and_removed() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn allocated_addresses_change_in_place_and_outlast_a_reload() {
     if !lab::require::root() {
         return;
@@ -142,6 +146,7 @@ fn allocated_addresses_change_in_place_and_outlast_a_reload() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_control_port_is_closed_to_routed_packets_only() {
     if !lab::require::root() {
         return;
@@ -175,6 +180,7 @@ fn the_control_port_is_closed_to_routed_packets_only() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn attachments_are_found_by_their_ports() {
     if !lab::require::root() {
         return;
@@ -205,6 +211,7 @@ fn attachments_are_found_by_their_ports() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn overlapping_routes_are_found_but_the_bridges_own() {
     if !lab::require::root() {
         return;
@@ -231,6 +238,7 @@ fn overlapping_routes_are_found_but_the_bridges_own() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn reset_leaves_nothing_behind() {
     if !lab::require::root() {
         return;

@@ -69,6 +69,7 @@ fn most_merged(pair: &UdpSocketGroup, bytes: usize) -> usize {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn every_fresh_pair_of_sockets_receives_merged_datagrams_from_every_fresh_sender() {
     if !lab::require::root() {
         return;
@@ -98,6 +99,7 @@ fn every_fresh_pair_of_sockets_receives_merged_datagrams_from_every_fresh_sender
 
 /// For firewalls of the receiving host, which see what was merged.
 #[test]
+#[ignore = "needs root"]
 fn datagrams_that_are_not_to_be_merged_arrive_one_by_one() {
     if !lab::require::root() {
         return;

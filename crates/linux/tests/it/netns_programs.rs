@@ -97,6 +97,7 @@ fn heartbeats_are_the_originals() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_recorded_conversation_of_originals_is_carried_byte_for_byte() {
     with_rig(|rig| {
         rig.fastdp.write_tables(tables(B, &A_AND_C[..1])).unwrap();
@@ -122,6 +123,7 @@ fn a_recorded_conversation_of_originals_is_carried_byte_for_byte() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn what_an_original_relayed_is_relayed_alike() {
     with_rig(|rig| {
         rig.fastdp.write_tables(tables(B, &A_AND_C)).unwrap();
@@ -137,6 +139,7 @@ fn what_an_original_relayed_is_relayed_alike() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn one_flow_goes_on_with_the_originals_tunnel_ids_as_short_ids_change() {
     with_rig(|rig| {
         let (id, ip) = crowd(1)[0];
@@ -158,6 +161,7 @@ fn one_flow_goes_on_with_the_originals_tunnel_ids_as_short_ids_change() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn each_of_up_to_1024_neighbours_gets_one_copy_of_a_flood() {
     with_rig(|rig| {
         for count in [1, 31, 32, 33, 128, 1023, 1024] {
@@ -187,6 +191,7 @@ fn each_of_up_to_1024_neighbours_gets_one_copy_of_a_flood() {
 }
 
 #[test]
+#[ignore = "needs root and an idle machine"]
 fn neighbours_that_come_faster_than_the_kernel_makes_room_are_all_taken() {
     with_rig(|rig| {
         let mut tables = tables(0, &crowd(8000));
@@ -213,6 +218,7 @@ fn neighbours_that_come_faster_than_the_kernel_makes_room_are_all_taken() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_frame_for_a_peer_that_cannot_be_reached_is_counted_against_its_sender() {
     with_rig(|rig| {
         let mut tables = tables(B, &A_AND_C);
@@ -227,6 +233,7 @@ fn a_frame_for_a_peer_that_cannot_be_reached_is_counted_against_its_sender() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn at_the_hub_of_1000_spokes_the_kernel_floods_for_each_and_leaves_to_the_daemon_what_has_no_room()
 {
     with_rig(|rig| {
@@ -264,6 +271,7 @@ fn at_the_hub_of_1000_spokes_the_kernel_floods_for_each_and_leaves_to_the_daemon
 }
 
 #[test]
+#[ignore = "needs root"]
 fn new_and_moved_machines_and_busy_neighbours_are_told_once_however_many_frames_there_are() {
     with_rig(|rig| {
         let crowd = crowd(2);
@@ -296,6 +304,7 @@ fn new_and_moved_machines_and_busy_neighbours_are_told_once_however_many_frames_
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_full_table_is_named_and_the_next_that_fits_is_taken() {
     with_rig(|rig| {
         let error = rig
@@ -318,6 +327,7 @@ fn outward_programs() -> Option<Vec<String>> {
 }
 
 #[test]
+#[ignore = "needs root"]
 #[expect(unsafe_code, reason = "no library detaches the program of another")]
 fn a_detached_program_is_put_back_in_front_of_another_products() {
     with_rig(|rig| {

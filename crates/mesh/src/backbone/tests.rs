@@ -220,6 +220,7 @@ impl World {
 }
 
 #[test]
+#[ignore = "slow"]
 fn it_stays_connected_through_joins_and_leaves_and_when_a_fifth_dies() {
     for mut world in worlds() {
         world.start(&world.share(0, 70), world.order[0]);
@@ -233,6 +234,7 @@ fn it_stays_connected_through_joins_and_leaves_and_when_a_fifth_dies() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn it_heals_after_a_long_partition_although_the_named_peer_is_gone() {
     for mut world in worlds() {
         world.start(&world.share(0, 100), world.order[0]);
@@ -248,6 +250,7 @@ fn it_heals_after_a_long_partition_although_the_named_peer_is_gone() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn it_connects_peers_of_which_nine_in_ten_are_behind_nat() {
     for mut world in worlds() {
         world.change(world.share(10, 100), |host| host.is_behind_nat = true);
@@ -259,6 +262,7 @@ fn it_connects_peers_of_which_nine_in_ten_are_behind_nat() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn it_keeps_the_only_link_between_two_sites_of_any_sizes() {
     for mut world in worlds() {
         let border = 5 + world.seed as usize % 46;

@@ -171,6 +171,7 @@ proptest! {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn routes_are_those_of_one_search_for_each_origin(
         size in 2..140_u64,
         pairs in prop::collection::vec((any::<u64>(), any::<u64>(), 0..16), 0..500),

@@ -69,6 +69,7 @@ fn a_copy_stays_outside_whomever_it_meets_and_whoever_dials() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_copy_stays_outside_a_sparse_mesh() {
     let mut net = Net::new((0..70).map(config).collect());
     (1..70).for_each(|n| net.connect(n, n / 2));

@@ -254,6 +254,7 @@ impl Recording {
 
 /// F26: no byte of an encrypted conversation can be changed unnoticed, in either version.
 #[test]
+#[ignore = "slow"]
 fn every_changed_byte_of_every_conversation_is_survived_and_never_a_wrong_key() {
     let _guard = tracing::subscriber::set_default(Reasons);
     for recording in Recording::all() {

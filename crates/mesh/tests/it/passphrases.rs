@@ -83,6 +83,7 @@ fn assert_full(net: &Net, count: usize, story: &str) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn hosts_change_in_any_order_with_any_pause_and_may_restart() {
     for seed in 0..60 {
         let (mut rng, mut expected) = (StdRng::seed_from_u64(seed), [Old; 5]);

@@ -12,6 +12,7 @@ fn links(net: &Net, n: usize) -> usize {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_mesh_is_full_up_to_64_peers_and_a_reload_keeps_or_changes_the_choice() {
     let mut net = Net::new((0..66).map(config).collect());
     for n in 1..64 {

@@ -1,19 +1,17 @@
 //! Seeded histories of addresses: no address is used twice, nothing acknowledged is lost,
 //! and whoever waits is served once the network is whole.
 //!
-//! In two parts, so that the test threads share them. Together they apply every rule that the first 10,000 seeds apply
+//! In parts, so that the test threads share them. Together they apply every rule that the first 10,000 seeds apply
 //! (`sim --addresses --rules`).
+
+use std::ops::Range;
 
 use sim::addresses::plan::Setting;
 use sim::addresses::{self, Summary};
 
-use crate::seeds;
-
-const PART: u64 = 1250;
-
-fn part_is_right(part: u64) -> Summary {
+fn all_are_right(seeds: Range<u64>) -> Summary {
     let mut total = Summary::default();
-    for seed in seeds::sample(part * PART..(part + 1) * PART) {
+    for seed in seeds {
         let setting = Setting {
             seed,
             ..Setting::default()
@@ -27,9 +25,15 @@ fn part_is_right(part: u64) -> Summary {
 }
 
 #[test]
-fn histories_0_to_1249_are_right_and_full_of_events() {
-    let total = part_is_right(0);
-    let tried = seeds::sample(0..PART).count() as u64;
+fn histories_0_to_249_are_right() {
+    all_are_right(0..250);
+}
+
+#[test]
+#[ignore = "slow"]
+fn histories_250_to_1499_are_right_and_full_of_events() {
+    let total = all_are_right(250..1500);
+    let tried = 1250;
     assert_eq!(total.histories, tried);
     assert!(total.with_ring > tried * 8 / 10, "{total:?}");
     for (what, least) in [
@@ -48,20 +52,21 @@ fn histories_0_to_1249_are_right_and_full_of_events() {
         ("blank, with a gift that nobody who runs knows", 1),
         ("takeover", 100),
     ] {
-        // The least of all the part's histories; a quick run expects its share, in whole numbers.
-        let (found, expected) = (total.faults.get(what).copied(), (least + 1) * tried / PART);
-        assert!(found.unwrap_or(0) >= expected, "{what}: {total:?}");
+        let found = total.faults.get(what).copied();
+        assert!(found.unwrap_or(0) > least, "{what}: {total:?}");
     }
 }
 
 #[test]
-fn histories_1250_to_2499_are_right() {
-    part_is_right(1);
+#[ignore = "slow"]
+fn histories_1500_to_2499_are_right() {
+    all_are_right(1500..2500);
 }
 
 #[test]
+#[ignore = "slow"]
 fn histories_of_thirty_peers_are_right() {
-    for seed in seeds::sample(0..10) {
+    for seed in 0..10 {
         let setting = Setting {
             seed,
             peers: Some(30),
@@ -74,8 +79,18 @@ fn histories_of_thirty_peers_are_right() {
 }
 
 #[test]
-fn one_short_request_at_a_time_gets_an_address_if_any_peer_has_one() {
-    let outcomes = seeds::sample(0..1000).map(|seed| (seed, addresses::sequential::run(seed)));
+fn one_short_request_at_a_time_gets_an_address_in_histories_0_to_99() {
+    each_request_gets_an_address_if_any_peer_has_one(0..100);
+}
+
+#[test]
+#[ignore = "slow"]
+fn one_short_request_at_a_time_gets_an_address_in_histories_100_to_999() {
+    each_request_gets_an_address_if_any_peer_has_one(100..1000);
+}
+
+fn each_request_gets_an_address_if_any_peer_has_one(seeds: Range<u64>) {
+    let outcomes = seeds.map(|seed| (seed, addresses::sequential::run(seed)));
     let (mut allocated, mut failures) = (0, Vec::new());
     for (seed, outcome) in outcomes {
         match outcome {

@@ -35,6 +35,7 @@ fn twelve_peers_are_a_full_mesh_within_seconds() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_quiet_mesh_sends_little() {
     let (mut world, plan) = undisturbed();
     come_to_rest(&mut world, &plan).expect("no rule is broken");
@@ -54,6 +55,7 @@ const CHURN_BYTES_MAX: f64 = 8_000.0;
 const JOIN_BYTES_MAX: f64 = 900_000.0;
 
 #[test]
+#[ignore = "slow"]
 fn peers_that_come_and_go_cost_little_and_everybody_knows_soon() {
     let churn = Churn {
         seed: 7,

@@ -4,10 +4,8 @@ use std::ops::Range;
 
 use sim::plan::Setting;
 
-use crate::seeds::sample;
-
 fn all_are_right(seeds: Range<u64>, peers: Option<usize>, events: Option<usize>) {
-    for seed in sample(seeds) {
+    for seed in seeds {
         let setting = Setting {
             seed,
             peers,
@@ -21,11 +19,18 @@ fn all_are_right(seeds: Range<u64>, peers: Option<usize>, events: Option<usize>)
 }
 
 #[test]
-fn histories_0_to_249_are_right() {
-    all_are_right(0..250, None, None);
+fn histories_0_to_49_are_right() {
+    all_are_right(0..50, None, None);
 }
 
 #[test]
+#[ignore = "slow"]
+fn histories_50_to_249_are_right() {
+    all_are_right(50..250, None, None);
+}
+
+#[test]
+#[ignore = "slow"]
 fn histories_250_to_499_are_right() {
     all_are_right(250..500, None, None);
 }
@@ -53,11 +58,13 @@ fn a_pair_and_a_single_peer_are_right() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn histories_of_thirty_peers_are_right() {
     all_are_right(0..4, Some(30), Some(10));
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_history_of_a_hundred_peers_is_right() {
     all_are_right(1..2, Some(100), Some(10));
 }
@@ -89,10 +96,14 @@ fn is_right_among_liars(seed: u64, events: usize) {
 }
 
 #[test]
-fn ill_will_breaks_no_rule() {
-    for seed in sample(0..150) {
-        is_right_among_liars(seed, 4);
-    }
+fn histories_0_to_14_with_lying_peers_break_no_rule() {
+    (0..15).for_each(|seed| is_right_among_liars(seed, 4));
+}
+
+#[test]
+#[ignore = "slow"]
+fn histories_15_to_149_with_lying_peers_break_no_rule() {
+    (15..150).for_each(|seed| is_right_among_liars(seed, 4));
 }
 
 #[test]

@@ -1,4 +1,6 @@
 //! Simulated clusters, from fixed seeds. `cargo xtask bench histories` tries new ones.
+//!
+//! The first seeds of each kind run with the quick tests, and the others are marked `slow`.
 
 mod addresses;
 mod budgets;
@@ -9,5 +11,4 @@ mod reach;
 mod real_daemons;
 mod scale;
 mod second_kind;
-mod seeds;
 mod transitions;

@@ -1,5 +1,6 @@
 //! Names among many peers: two thousand seeded histories, hosts that were cut off, and what it costs.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use sim::registries::plan::{Event, Named, Plan, Setting};
@@ -7,14 +8,11 @@ use sim::registries::world::World;
 use sim::registries::{self, Summary, check, cost};
 use sim::violation::Violation;
 
-use crate::seeds;
-
-const PART: u64 = 500;
-
-fn part_is_right(part: u64) {
+/// Of up to 500 histories.
+fn all_are_right(seeds: Range<u64>) {
     let mut total = Summary::default();
     let mut tried = 0;
-    for seed in seeds::sample(part * PART..(part + 1) * PART) {
+    for seed in seeds {
         tried += 1;
         let setting = Setting {
             seed,
@@ -27,28 +25,37 @@ fn part_is_right(part: u64) {
     }
     assert!(total.names > 5 * tried, "{total:?}");
     // Where weather kept an original from telling its time.
-    // Single histories have many, so a sample of the seeds is held to the limit of the whole part.
-    assert!(total.rejections < PART / 10, "{total:?}");
+    // Single histories have many, so fewer seeds have the same limit.
+    assert!(total.rejections < 50, "{total:?}");
 }
 
 #[test]
-fn histories_0_to_499_are_right() {
-    part_is_right(0);
+fn histories_0_to_199_are_right() {
+    all_are_right(0..200);
 }
 
 #[test]
+#[ignore = "slow"]
+fn histories_200_to_499_are_right() {
+    all_are_right(200..500);
+}
+
+#[test]
+#[ignore = "slow"]
 fn histories_500_to_999_are_right() {
-    part_is_right(1);
+    all_are_right(500..1000);
 }
 
 #[test]
+#[ignore = "slow"]
 fn histories_1000_to_1499_are_right() {
-    part_is_right(2);
+    all_are_right(1000..1500);
 }
 
 #[test]
+#[ignore = "slow"]
 fn histories_1500_to_1999_are_right() {
-    part_is_right(3);
+    all_are_right(1500..2000);
 }
 
 /// Found by a fresh seed: a Weft corrects a name whose origin is an original.
@@ -226,14 +233,24 @@ fn restart_unnoticed(plan: &Plan, seed: u64) -> Result<(), Violation> {
 }
 
 #[test]
-fn a_name_of_an_earlier_run_never_comes_back() {
+fn a_name_of_an_earlier_run_stays_away_in_histories_0_to_19() {
+    a_name_of_an_earlier_run_never_comes_back(0..20);
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_name_of_an_earlier_run_stays_away_in_histories_20_to_199() {
+    a_name_of_an_earlier_run_never_comes_back(20..200);
+}
+
+fn a_name_of_an_earlier_run_never_comes_back(seeds: Range<u64>) {
     let plans = [
         Plan::line(&[false; 3]),
         Plan::line(&[false; 4]),
         Plan::full_mesh(4),
     ];
     for (number, plan) in plans.iter().enumerate() {
-        for seed in seeds::sample(0..200) {
+        for seed in seeds.clone() {
             if let Err(violation) = restart_unnoticed(plan, seed) {
                 panic!("{violation} (plan {number}, seed {seed})");
             }
@@ -257,6 +274,7 @@ const RETURN_BYTES_MAX: u64 = 64_000;
 
 /// Prints the memory of a peer, too: `cargo test -p sim --test it -- --nocapture names::cost`.
 #[test]
+#[ignore = "slow"]
 fn ten_thousand_names_of_a_hundred_peers_cost_little() {
     let cost = cost::measure(100, 100).expect("all know all");
     eprintln!("{}{cost}", cost::HEAD);

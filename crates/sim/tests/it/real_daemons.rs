@@ -46,12 +46,14 @@ fn idle_traffic_is_as_simulated(lab: &Lab, encrypted: bool) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn idle_links_in_clear_send_little_and_as_much_as_simulated() {
     let Some(lab) = Lab::plain() else { return };
     idle_traffic_is_as_simulated(&lab, false);
 }
 
 #[test]
+#[ignore = "needs root"]
 fn idle_encrypted_links_send_little_and_as_much_as_simulated() {
     let Some(lab) = Lab::encrypted() else { return };
     idle_traffic_is_as_simulated(&lab, true);

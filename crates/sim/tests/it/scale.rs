@@ -69,6 +69,7 @@ fn topology(crowd: &Crowd, site: usize) -> Vec<wire::topology::PeerSummary> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_hundred_peers_start_change_split_and_heal_with_eight_links_each() {
     let mut figures = BTreeMap::new();
     run(100, 1, |what, figure| figures.extend([(what, figure)])).unwrap();
@@ -84,6 +85,7 @@ fn a_hundred_peers_start_change_split_and_heal_with_eight_links_each() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_hundred_peers_that_join_twenty_a_second_build_no_full_mesh_first() {
     let mut plan = plan(100);
     for (site, n) in plan.sites.iter_mut().zip(0..) {
@@ -106,6 +108,7 @@ fn a_hundred_peers_that_join_twenty_a_second_build_no_full_mesh_first() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_first_frame_makes_a_direct_link_that_ends_only_after_ten_idle_minutes() {
     let mut crowd = settled(&plan(70));
     let far = Vec::from_iter((2..70).filter(|n| !is_direct(&crowd, 1, *n)));
@@ -130,6 +133,7 @@ fn the_first_frame_makes_a_direct_link_that_ends_only_after_ten_idle_minutes() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn peers_behind_nat_attach_to_public_ones_and_still_get_direct_links() {
     let mut plan = plan(80);
     for (site, n) in plan.sites.iter_mut().zip(0..).filter(|(_, n)| n % 10 != 0) {
@@ -157,6 +161,7 @@ fn peers_behind_nat_attach_to_public_ones_and_still_get_direct_links() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn two_sites_keep_their_only_link_and_regain_it() {
     let mut plan = plan(80);
     for (n, site) in plan.sites.iter_mut().enumerate() {
@@ -179,6 +184,7 @@ fn two_sites_keep_their_only_link_and_regain_it() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn peers_that_are_all_given_each_other_as_in_kubernetes_keep_few_links() {
     let mut plan = plan(90);
     plan.sites
@@ -195,6 +201,7 @@ fn peers_that_are_all_given_each_other_as_in_kubernetes_keep_few_links() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn weave_net_and_full_mesh_peers_see_a_legal_topology_and_reach_everybody() {
     let mut plan = plan(76);
     for (n, limit) in [(2, 200), (75, 20)] {
@@ -230,6 +237,7 @@ fn weave_net_and_full_mesh_peers_see_a_legal_topology_and_reach_everybody() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn gossip_avoids_silent_peers_and_a_peer_survives_the_stop_of_all_its_neighbours() {
     let mut crowd = settled(&plan(80));
     (70..80).for_each(|site| crowd.world.befall(&Fault::PowerOff(site)).unwrap());

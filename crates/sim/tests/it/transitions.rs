@@ -98,6 +98,7 @@ fn relayed_hosts_lose_nothing_when_a_newcomer_becomes_their_relay() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn in_a_sparse_mesh_hosts_that_talk_lose_nothing_while_another_joins_and_leaves() {
     let mut plan = sim::scale::plan(70);
     plan.sites

@@ -170,6 +170,8 @@ fn the_http_reference_names_every_released_route() {
         .lines()
         .filter_map(|line| line.strip_prefix("route ")?.split(' ').next())
     {
-        assert!(page.contains(&format!("{path}`")), "{path}");
+        // A query may follow the path.
+        let is_named = |end| page.contains(&format!("{path}{end}"));
+        assert!(["`", "?", "[?"].into_iter().any(is_named), "{path}");
     }
 }

@@ -1,5 +1,6 @@
 //! What is generated from the declaration of the command line: completions and manual pages.
 
+use std::ffi::OsStr;
 use std::io::Write;
 use std::process::{Command, Output, Stdio};
 
@@ -52,8 +53,8 @@ fn flags(verb: &str) -> Vec<String> {
 }
 
 /// Runs a program on a text.
-fn run_on(program: &str, arguments: &[&str], input: &str) -> Output {
-    let mut child = Command::new(lab::require::program(program))
+fn run_on(program: impl AsRef<OsStr>, arguments: &[&str], input: &str) -> Output {
+    let mut child = Command::new(program)
         .args(arguments)
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
@@ -69,6 +70,7 @@ fn run_on(program: &str, arguments: &[&str], input: &str) -> Output {
 }
 
 #[test]
+#[ignore = "needs zsh and fish"]
 fn completions_know_every_command_and_flag_and_nothing_hidden() {
     for shell in ["bash", "zsh", "fish"] {
         let script = weft(&["completion", shell]);
@@ -87,7 +89,7 @@ fn completions_know_every_command_and_flag_and_nothing_hidden() {
             let is_of_flows = line.contains("--suggest") || line.contains("Ask no other host");
             assert!(is_of_flows, "{shell}: {line}");
         }
-        let output = run_on(shell, &["-n"], &script);
+        let output = run_on(lab::require::program(shell), &["-n"], &script);
         assert!(
             output.status.success() && output.stderr.is_empty(),
             "{shell}: {output:?}"
@@ -147,6 +149,7 @@ fn the_manual_names_every_command_and_each_command_has_a_page() {
 }
 
 #[test]
+#[ignore = "needs groff"]
 fn manual_pages_are_sound_roff() {
     for page in [
         &["man"][..],
@@ -156,7 +159,11 @@ fn manual_pages_are_sound_roff() {
     ] {
         let page_text = weft(page);
         assert!(page_text.is_ascii(), "{page_text}");
-        let output = run_on("groff", &["-man", "-ww", "-Tutf8"], &page_text);
+        let output = run_on(
+            lab::require::program("groff"),
+            &["-man", "-ww", "-Tutf8"],
+            &page_text,
+        );
         assert!(
             output.status.success() && output.stderr.is_empty(),
             "{page:?}: {output:?}"

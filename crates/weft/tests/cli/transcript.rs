@@ -17,13 +17,31 @@ const NOBODY: &str = "127.0.0.1:1";
 
 #[test]
 fn the_command_line_says_what_the_transcripts_say() {
+    check_commands_with("$ ");
+}
+
+#[test]
+#[ignore = "needs root"]
+fn the_command_line_says_to_root_what_the_transcripts_say() {
+    if lab::require::root() {
+        check_commands_with("# ");
+    }
+}
+
+/// Repeats the commands that have this prompt.
+fn check_commands_with(prompt: &'static str) {
     let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("testdata/cli");
     let rewrite = std::env::var_os("WEFT_REWRITE_TRANSCRIPTS").is_some();
+    // When both tests rewrite the transcripts, each must read what the other has written.
+    let lock = std::fs::File::open(&directory).expect("the transcripts are there");
+    if rewrite {
+        lock.lock().expect("the directory can be locked");
+    }
     let mut count = 0;
     for entry in std::fs::read_dir(directory).expect("the transcripts are there") {
         let path = entry.expect("readable").path();
         let text = std::fs::read_to_string(&path).expect("a transcript is text");
-        let host = Host::new(&path);
+        let host = Host::new(&path, prompt);
         let told = host.replay(&text);
         if rewrite {
             std::fs::write(&path, &told).expect("writable");
@@ -55,21 +73,20 @@ fn commands(text: &str) -> impl Iterator<Item = String> {
 /// A place without a daemon.
 struct Host {
     directory: PathBuf,
-    is_root: bool,
+    /// The prompt of the commands that it runs.
+    prompt: &'static str,
 }
 
 impl Host {
-    fn new(transcript: &Path) -> Self {
+    fn new(transcript: &Path, prompt: &'static str) -> Self {
         let name = transcript.file_stem().expect("a name").to_string_lossy();
-        let directory =
-            std::env::temp_dir().join(format!("weft-transcript-{name}-{}", std::process::id()));
+        let directory = std::env::temp_dir().join(format!(
+            "weft-transcript-{name}-{}",
+            lab::namespace::next_id()
+        ));
         std::fs::create_dir_all(&directory).expect("a temporary directory");
         std::fs::write(directory.join("file"), "").expect("a file");
-        Self {
-            directory,
-            // Without root, the other commands are still checked.
-            is_root: lab::require::root(),
-        }
+        Self { directory, prompt }
     }
 
     /// Gives the commands of a transcript again and returns it with what they give.
@@ -77,21 +94,10 @@ impl Host {
         let mut told = String::new();
         for piece in commands(text) {
             let command = piece.lines().next().unwrap_or_default();
-            let Some((prompt, line)) = command.split_at_checked(2) else {
+            let Some(line) = command.strip_prefix(self.prompt) else {
                 told.push_str(&piece);
                 continue;
             };
-            match prompt {
-                "# " if !self.is_root => {
-                    told.push_str(&piece);
-                    continue;
-                }
-                "$ " | "# " => {}
-                _ => {
-                    told.push_str(&piece);
-                    continue;
-                }
-            }
             let _ = writeln!(told, "{command}");
             told.push_str(&self.answer(line));
             let headings = piece
@@ -134,18 +140,20 @@ impl Host {
 
     /// The lines of a stream, with what differs from run to run taken out.
     fn stream(&self, name: &str, bytes: &[u8]) -> String {
-        let commit = match env!("BUILT_FROM_COMMIT") {
-            "" => r#""commit": null"#.to_owned(),
-            commit => format!(r#""commit": "{commit}""#),
-        };
         let text = String::from_utf8_lossy(bytes)
-            .replace(&commit, r#""commit": $COMMIT"#)
             .replace(&*self.directory.to_string_lossy(), "$DIR")
             // With what precedes it, because the digits of a version also occur in addresses.
             .replace(concat!(" ", env!("CARGO_PKG_VERSION")), " $VERSION")
             .replace(concat!("\"", env!("CARGO_PKG_VERSION")), "\"$VERSION");
         let mut told = String::new();
         for line in text.lines() {
+            let line = match line.split_once(r#""commit": "#) {
+                Some((indent, value)) => {
+                    let comma = if value.ends_with(',') { "," } else { "" };
+                    format!(r#"{indent}"commit": $COMMIT{comma}"#)
+                }
+                None => line.to_owned(),
+            };
             let _ = writeln!(told, "{}", format!("{name}| {line}").trim_end());
         }
         if !text.is_empty() && !text.ends_with('\n') {

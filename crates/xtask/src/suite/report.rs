@@ -1,12 +1,11 @@
-//! The verdicts of all stages of a test run, and the summary that ends it.
+//! The verdicts and times of a test run, and the summary that ends it.
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::time::Duration;
 
-use lab::polling::Stopwatch;
-use lab::require;
-
-use super::timing::Timing;
+/// How many of the most expensive jobs the summary names.
+const MOST_EXPENSIVE: usize = 10;
 
 /// How a test ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -24,96 +23,91 @@ pub(super) struct Report {
     failures: Vec<String>,
     /// How many tests were skipped for each reason.
     skips: BTreeMap<String, usize>,
-    timing: Timing,
+    /// Each job's CPU time, or else its duration, with the line that describes it.
+    costs: Vec<(Duration, String)>,
+    stages: Vec<(String, Duration)>,
+    notes: Vec<String>,
 }
 
 impl Report {
-    /// Counts one test. A skip for a reason that [`require`] does not list is a failure.
-    pub(super) fn add(&mut self, stage: &str, test: &str, verdict: Verdict) {
+    /// Counts one test.
+    pub(super) fn add(&mut self, test: &str, verdict: Verdict) {
         match verdict {
             Verdict::Passed => self.passed += 1,
-            Verdict::Failed => self.failures.push(format!("{stage}: {test}")),
-            Verdict::Skipped(reason) if require::is_allowed(&reason) => {
-                *self.skips.entry(reason).or_default() += 1;
-            }
-            Verdict::Skipped(reason) => {
-                let failure = format!("{stage}: {test} may not skip for this reason: {reason}");
-                self.failures.push(failure);
-            }
+            Verdict::Failed => self.failures.push(test.to_owned()),
+            Verdict::Skipped(reason) => *self.skips.entry(reason).or_default() += 1,
         }
     }
 
-    /// Counts the tests in a JUnit report of nextest. XML escapes every `<` in their output, so each one begins a tag.
-    pub(super) fn add_junit(&mut self, stage: &str, junit: &str) {
-        for case in junit.split("<testcase").skip(1) {
-            let attribute = |name: &str| {
-                let (_, rest) = case.split_once(&format!(" {name}=\"")).unwrap_or_default();
-                rest.split('"').next().unwrap_or_default()
-            };
-            let test = format!("{} {}", attribute("classname"), attribute("name"));
-            self.timing
-                .add_test(stage, &test, attribute("timestamp"), attribute("time"));
-            self.add(stage, &test, verdict_of(case));
-        }
-    }
-
-    /// Counts the tests in the output of Rust's own test runner.
-    pub(super) fn add_libtest(&mut self, stage: &str, printed: &str) {
-        let lines = printed.lines();
-        for (test, word) in lines.filter_map(|line| line.strip_prefix("test ")?.split_once(" ... "))
-        {
-            let verdict = if word == "ok" {
-                Verdict::Passed
-            } else {
-                Verdict::Failed
-            };
-            self.add(stage, test, verdict);
-        }
+    /// Notes what a job took, and returns that as a line.
+    pub(super) fn add_cost(
+        &mut self,
+        job: &str,
+        duration: Duration,
+        cpu: Option<Duration>,
+    ) -> String {
+        let cpu_text = cpu.map(|cpu| format!(" {:6.1} s of CPU", cpu.as_secs_f64()));
+        let line = format!(
+            "{:6.1} s{}  {job}",
+            duration.as_secs_f64(),
+            cpu_text.unwrap_or_default()
+        );
+        self.costs.push((cpu.unwrap_or(duration), line.clone()));
+        line
     }
 
     /// Notes the time that a stage took.
-    pub(super) fn took(&mut self, stage: &str, watch: &Stopwatch) {
-        self.timing.add_stage(stage, watch.elapsed());
+    pub(super) fn took(&mut self, stage: &str, duration: Duration) {
+        self.stages.push((stage.to_owned(), duration));
+    }
+
+    /// Adds a line to the summary.
+    pub(super) fn note(&mut self, line: String) {
+        self.notes.push(line);
     }
 
     pub(super) const fn failed(&self) -> usize {
         self.failures.len()
     }
 
-    pub(super) fn is_empty(&self) -> bool {
-        self.passed == 0 && self.failures.is_empty() && self.skips.is_empty()
+    /// A run in which every test was skipped has shown nothing, and is no success.
+    pub(super) const fn is_success(&self) -> bool {
+        self.failures.is_empty() && self.passed > 0
     }
-
-    pub(super) fn is_success(&self) -> bool {
-        self.failures.is_empty() && !self.is_empty()
-    }
-}
-
-fn verdict_of(case: &str) -> Verdict {
-    if case.contains("<failure") || case.contains("<error") {
-        return Verdict::Failed;
-    }
-    let lines = case.split(['\n', '<', '>']);
-    let reasons = lines.filter_map(|line| line.strip_prefix(require::SKIPPED));
-    // A reason that is not allowed counts before one that is.
-    let reason = reasons.min_by_key(|reason| require::is_allowed(reason));
-    reason.map_or(Verdict::Passed, |reason| {
-        Verdict::Skipped(reason.to_owned())
-    })
 }
 
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}", self.timing)?;
+        if self.costs.len() > MOST_EXPENSIVE {
+            let mut costs = Vec::from_iter(&self.costs);
+            costs.sort_by_key(|(cost, _)| std::cmp::Reverse(*cost));
+            writeln!(f, "most expensive:")?;
+            for (_, line) in &costs[..MOST_EXPENSIVE] {
+                writeln!(f, "{line}")?;
+            }
+            writeln!(f, "stages:")?;
+        }
+        for (stage, duration) in &self.stages {
+            writeln!(f, "{:6.1} s  {stage}", duration.as_secs_f64())?;
+        }
+
+        for note in &self.notes {
+            writeln!(f, "{note}")?;
+        }
         for (reason, count) in &self.skips {
             writeln!(f, "SKIPPED {count}: {reason}")?;
         }
         for failure in &self.failures {
             writeln!(f, "FAILED {failure}")?;
         }
-        let (passed, failed) = (self.passed, self.failed());
+
         let skipped: usize = self.skips.values().sum();
-        write!(f, "{passed} passed, {failed} failed, {skipped} skipped")
+        write!(
+            f,
+            "{} passed, {} failed, {skipped} skipped",
+            self.passed,
+            self.failed()
+        )
     }
 }
 
@@ -122,82 +116,36 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_skip_is_not_a_pass() {
-        let report = of(&[
-            "<system-out>ok</system-out>",
-            "<system-err>\nskipped: not root\n</system-err>",
-            "<system-err>skipped: the kernel lacks TCX</system-err>",
-        ]);
-        assert!(report.is_success());
-        let summary = report.to_string();
-        assert!(
-            summary.contains("SKIPPED 1: the kernel lacks TCX\n"),
-            "{summary}"
-        );
-        assert!(
-            summary.ends_with("\n1 passed, 0 failed, 2 skipped"),
-            "{summary}"
-        );
-    }
-
-    #[test]
-    fn a_skip_for_a_reason_that_is_not_listed_fails() {
-        let report = of(&[
-            "<system-err>skipped: not root\nskipped: the engine does not start\n</system-err>",
-        ]);
+    fn a_run_succeeds_only_with_a_pass_and_no_failure() {
+        let mut report = Report::default();
+        report.add("a", Verdict::Skipped("not root".to_owned()));
         assert!(!report.is_success());
-        let summary = report.to_string();
-        let line =
-            "FAILED all: weft::it t0 may not skip for this reason: the engine does not start\n";
-        assert!(summary.contains(line), "{summary}");
-    }
-
-    #[test]
-    fn a_test_that_skips_a_part_and_then_fails_has_failed() {
-        let report = of(&[
-            "<failure type=\"test failure\"/><system-err>skipped: not root\n</system-err>",
-            "<error type=\"execution failure\"/>",
-            "<system-out>&lt;failure</system-out>",
-        ]);
-        assert!(
-            report
-                .to_string()
-                .ends_with("1 passed, 2 failed, 0 skipped")
+        report.add("b", Verdict::Passed);
+        assert!(report.is_success());
+        report.add("c", Verdict::Failed);
+        assert!(!report.is_success());
+        assert_eq!(
+            report.to_string(),
+            "SKIPPED 1: not root\nFAILED c\n1 passed, 1 failed, 1 skipped"
         );
     }
 
     #[test]
-    fn the_times_of_a_junit_report_come_before_the_closing_line() {
+    fn the_jobs_with_the_most_cpu_time_are_named_first() {
         let mut report = Report::default();
-        let case = r#"<testcase name="t" classname="api" timestamp="2027-01-01T04:34:01.806+00:00" time="2.500"/>"#;
-        report.add_junit("all", case);
-        let summary =
-            "slowest tests:\n     2.5 s  all: api t\nstages:\n1 passed, 0 failed, 0 skipped";
-        assert_eq!(report.to_string(), summary);
-    }
-
-    #[test]
-    fn a_run_without_tests_is_no_success() {
-        assert!(!of(&[]).is_success());
-    }
-
-    #[test]
-    fn documentation_examples_are_counted() {
-        let mut report = Report::default();
-        let printed = "test a.rs - f (line 1) ... ok\ntest a.rs - g (line 9) ... FAILED\ntest result: FAILED. 1 passed";
-        report.add_libtest("docs", printed);
-        let end = "FAILED docs: a.rs - g (line 9)\n1 passed, 1 failed, 0 skipped";
-        assert!(report.to_string().ends_with(end), "{report}");
-    }
-
-    /// The report of test cases with these contents.
-    fn of(cases: &[&str]) -> Report {
-        let case = |(number, content)| {
-            format!("<testcase name=\"t{number}\" classname=\"weft::it\">{content}</testcase>\n")
-        };
-        let junit: String = cases.iter().enumerate().map(case).collect();
-        let mut report = Report::default();
-        report.add_junit("all", &format!("<testsuite name=\"s\">{junit}</testsuite>"));
-        report
+        for seconds in 1..=12 {
+            let cpu = Duration::from_secs(seconds);
+            report.add_cost(
+                &format!("job{seconds}"),
+                Duration::from_secs(20 - seconds),
+                Some(cpu),
+            );
+        }
+        let summary = report.to_string();
+        assert!(
+            summary.starts_with("most expensive:\n   8.0 s   12.0 s of CPU  job12\n"),
+            "{summary}"
+        );
+        assert!(summary.contains("job3\nstages:"), "{summary}");
     }
 }

@@ -24,6 +24,7 @@ const DAEMON: &str = "systemctl show --value --property MainPID weft";
 const INTERFACE: &str = "docker exec proxied ip -o link show ethwe";
 
 #[test]
+#[ignore = "needs root, a booted machine and Docker"]
 fn a_machine_is_set_up_booted_upgraded_and_cleared_by_the_guides() {
     let Some(mut machine) = Machine::new(&["docker.io", "network-manager"]) else {
         return;
@@ -67,6 +68,7 @@ fn a_machine_is_set_up_booted_upgraded_and_cleared_by_the_guides() {
 }
 
 #[test]
+#[ignore = "needs root, a booted machine and Docker"]
 fn firewalld_and_ufw_pass_container_traffic_also_after_a_reload() {
     let Some(mut machine) = Machine::new(&["docker.io", "firewalld", "ufw"]) else {
         return;

@@ -203,6 +203,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn six_hundred_strangers_keep_a_peer_out_for_a_moment_and_a_new_one_for_half_a_minute() {
         let stranger = |n: u32| IpAddr::from((0x0a01_0000 + n % 600).to_be_bytes());
         assert!(longest_wait(GOOD, true, stranger) <= Duration::from_secs(2));

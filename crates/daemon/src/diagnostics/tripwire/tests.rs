@@ -62,6 +62,7 @@ fn an_on_demand_connection_is_judged_by_unicast_alone_and_never_without_evidence
 }
 
 #[test]
+#[ignore = "slow"]
 fn other_traffic_is_not_taken_for_marked_frames_however_dense() {
     for count in [1, 5, 20, 100, 1000] {
         for seed in 0..20 {

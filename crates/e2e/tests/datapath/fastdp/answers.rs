@@ -40,6 +40,7 @@ fn newcomer(lab: &Lab, host: &Rc<Host>, number: u8) -> Container {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_request_for_a_known_address_stays_on_its_host_unless_that_is_switched_off() {
     for (flags, stays) in [(&[][..], true), (&["--no-arp-answers"], false)] {
         let Some(lab) = Lab::plain() else { return };
@@ -56,6 +57,7 @@ fn a_request_for_a_known_address_stays_on_its_host_unless_that_is_switched_off()
 }
 
 #[test]
+#[ignore = "needs root"]
 fn an_address_is_known_for_a_minute_after_it_was_heard() {
     let Some(lab) = Lab::plain() else { return };
     let (hosts, [a, b]) = pair(&lab);
@@ -79,6 +81,7 @@ fn an_address_is_known_for_a_minute_after_it_was_heard() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_solicitation_is_answered_as_the_owner_would_and_duplicates_are_still_found() {
     let Some(lab) = Lab::plain() else { return };
     let (hosts, [a, b]) = pair(&lab);
@@ -119,6 +122,7 @@ fn a_solicitation_is_answered_as_the_owner_would_and_duplicates_are_still_found(
 
 /// The original's test 300, across hosts.
 #[test]
+#[ignore = "needs root"]
 fn an_address_that_is_used_again_is_reached_at_once() {
     let Some(lab) = Lab::plain() else { return };
     let (hosts, [a, mut owner]) = pair(&lab);
@@ -133,6 +137,7 @@ fn an_address_that_is_used_again_is_reached_at_once() {
 
 /// The asker is kept from asking again, which would put all right by itself, but later.
 #[test]
+#[ignore = "needs root"]
 fn an_address_that_moves_without_a_word_is_put_right_for_who_got_a_wrong_answer() {
     let Some(lab) = Lab::plain() else { return };
     let (hosts, [a, b]) = pair(&lab);
@@ -173,6 +178,7 @@ fn an_address_that_moves_without_a_word_is_put_right_for_who_got_a_wrong_answer(
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_request_for_an_address_that_is_attached_here_stays_though_nobody_was_heard_to_have_it() {
     let Some(lab) = Lab::plain() else { return };
     let (hosts, [a, _b]) = pair(&lab);

@@ -70,6 +70,7 @@ fn frame(from: u32, to: u32, tags: &[u8]) -> Vec<u8> {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn tagged_frames_arrive_as_they_were_by_the_kernel_and_by_sleeve_behind_it() {
     let Some(lab) = Lab::plain() else { return };
     let hosts = lab.line(["a", "b", "c"]);
@@ -92,6 +93,7 @@ fn tagged_frames_arrive_as_they_were_by_the_kernel_and_by_sleeve_behind_it() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn probes_and_announcements_of_a_known_address_travel_where_a_question_stays() {
     const KNOWN: [u8; 4] = [10, 32, 0, 2];
     let Some(lab) = Lab::plain() else { return };
@@ -123,6 +125,7 @@ fn probes_and_announcements_of_a_known_address_travel_where_a_question_stays() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn more_machines_than_the_table_holds_keep_nobody_out() {
     let Some(lab) = Lab::plain() else { return };
     let (hosts, [a, _b]) = pair(&lab);
@@ -147,6 +150,7 @@ fn socket(host: &Host, address: &str) -> UdpSocket {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn what_a_neighbour_should_not_have_sent_is_counted_against_it() {
     let Some(lab) = Lab::plain() else { return };
     let (hosts, _containers) = pair(&lab);
@@ -170,6 +174,7 @@ fn what_a_neighbour_should_not_have_sent_is_counted_against_it() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn an_ipv6_address_that_begins_as_that_of_a_neighbour_is_a_strangers() {
     let Some(lab) = Lab::plain() else { return };
     let (hosts, _containers) = pair(&lab);
@@ -192,6 +197,7 @@ fn an_ipv6_address_that_begins_as_that_of_a_neighbour_is_a_strangers() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_storm_of_a_strangers_heartbeats_ends_in_the_kernel() {
     let Some(lab) = Lab::plain() else { return };
     let (hosts, _containers) = pair(&lab);

@@ -7,6 +7,7 @@ use lab::polling::wait_until;
 use lab::traffic::{assert_no_pings, transfer, wait_ping};
 
 #[test]
+#[ignore = "needs root"]
 fn t101_tcp_passes_both_ways_and_metrics_count_one_connection_in_clear() {
     let Some(lab) = Lab::plain() else { return };
     let (hosts, [a, b]) = pair(&lab);
@@ -21,6 +22,7 @@ fn t101_tcp_passes_both_ways_and_metrics_count_one_connection_in_clear() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn t130_subnets_stay_apart_and_a_host_is_reached_only_while_exposed() {
     let Some(lab) = Lab::plain() else { return };
     let (hosts, [a, _b]) = pair(&lab);
@@ -37,6 +39,7 @@ fn t130_subnets_stay_apart_and_a_host_is_reached_only_while_exposed() {
 
 /// Nobody has heard of this address, so nobody answers in its place.
 #[test]
+#[ignore = "needs root"]
 fn a_host_answers_by_itself_who_asks_from_elsewhere_for_its_address() {
     let Some(lab) = Lab::plain() else { return };
     let (hosts, [a, _b]) = pair(&lab);
@@ -48,6 +51,7 @@ fn a_host_answers_by_itself_who_asks_from_elsewhere_for_its_address() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn t130_an_exposed_host_forwards_an_address_of_its_own_to_a_container_elsewhere() {
     let Some(lab) = Lab::plain() else { return };
     let (hosts, [_a, b]) = pair(&lab);
@@ -67,6 +71,7 @@ fn t130_an_exposed_host_forwards_an_address_of_its_own_to_a_container_elsewhere(
 }
 
 #[test]
+#[ignore = "needs root"]
 fn t190_without_the_fast_datapath_containers_have_the_largest_mtu_and_tcp_passes() {
     let Some(lab) = Lab::plain() else { return };
     let hosts = lab.hosts(["a", "b"]);
@@ -85,6 +90,7 @@ fn t190_without_the_fast_datapath_containers_have_the_largest_mtu_and_tcp_passes
 }
 
 #[test]
+#[ignore = "needs root"]
 fn t191_the_daemon_after_a_killed_one_restores_links_and_rules_as_they_were() {
     for kind in ["fastdp", "sleeve"] {
         let Some(lab) = Lab::plain() else { return };

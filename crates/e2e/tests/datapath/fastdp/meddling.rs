@@ -19,6 +19,7 @@ pub(crate) fn shell(host: &Host, line: &str) -> String {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn what_somebody_breaks_is_made_again() {
     let Some(lab) = Lab::plain() else { return };
     let (hosts, [a, _b]) = pair(&lab);
@@ -53,6 +54,7 @@ pub(crate) fn table(host: &Host, name: &str) -> MapData {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn while_a_table_is_full_sleeve_carries_and_afterwards_the_kernel_again() {
     let Some(lab) = Lab::plain() else { return };
     let hosts = lab.hosts(["a", "b", "c"]);
@@ -94,6 +96,7 @@ fn while_a_table_is_full_sleeve_carries_and_afterwards_the_kernel_again() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_filter_of_another_product_has_its_say_and_outlives_a_daemon() {
     let Some(lab) = Lab::plain() else { return };
     let (hosts, [a, _b]) = pair(&lab);
@@ -117,6 +120,7 @@ fn the_filter_of_another_product_has_its_say_and_outlives_a_daemon() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn filters_of_others_on_interfaces_that_stay_outlive_stop_launch_and_reset() {
     let Some(lab) = Lab::plain() else { return };
     let (hosts, [a, _b]) = pair(&lab);
@@ -143,6 +147,7 @@ fn filters_of_others_on_interfaces_that_stay_outlive_stop_launch_and_reset() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_queue_on_the_port_is_named() {
     let Some(lab) = Lab::plain() else { return };
     let (hosts, _containers) = pair(&lab);
@@ -157,6 +162,7 @@ fn a_queue_on_the_port_is_named() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_card_that_gets_checksums_wrong_is_named_and_sleeve_carries() {
     let Some(lab) = Lab::plain() else { return };
     let hosts = lab.hosts(["a", "b"]);

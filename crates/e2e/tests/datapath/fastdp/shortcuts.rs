@@ -33,6 +33,7 @@ fn busy_pair() -> Option<(Lab, [Rc<Host>; 2], [Container; 2])> {
 
 /// With the plaintext tripwire.
 #[test]
+#[ignore = "needs root"]
 fn frames_that_the_daemon_seals_go_past_the_bridge_too_until_somebody_filters() {
     for path in ["wireguard", "sleeve"] {
         let Some(lab) = Lab::encrypted().filter(|_| lab::require::tcx()) else {
@@ -53,6 +54,7 @@ fn frames_that_the_daemon_seals_go_past_the_bridge_too_until_somebody_filters() 
 }
 
 #[test]
+#[ignore = "needs root"]
 fn whatever_filters_shapes_or_watches_gets_all_frames_back() {
     let Some((_lab, hosts, containers)) = busy_pair() else {
         return;
@@ -83,6 +85,7 @@ fn whatever_filters_shapes_or_watches_gets_all_frames_back() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_container_with_a_shortcut_reaches_neither_other_subnets_nor_hosts() {
     let Some((lab, hosts, containers)) = busy_pair() else {
         return;
@@ -97,6 +100,7 @@ fn a_container_with_a_shortcut_reaches_neither_other_subnets_nor_hosts() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn no_shortcut_outlives_the_daemon_that_watches_over_it() {
     let Some((_lab, hosts, containers)) = busy_pair() else {
         return;
@@ -119,6 +123,7 @@ fn no_shortcut_outlives_the_daemon_that_watches_over_it() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_bridge_keeps_learning_who_is_elsewhere_though_nobody_asks_for_addresses() {
     let Some((_lab, hosts, containers)) = busy_pair() else {
         return;
@@ -151,6 +156,7 @@ fn the_bridge_keeps_learning_who_is_elsewhere_though_nobody_asks_for_addresses()
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_container_that_claims_the_address_of_the_bridge_gets_nothing_of_the_hosts() {
     let Some((_lab, hosts, containers)) = busy_pair() else {
         return;

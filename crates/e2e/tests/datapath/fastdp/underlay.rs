@@ -7,6 +7,7 @@ use lab::polling::wait_until;
 use lab::traffic::{assert_pings, transfer, wait_ping};
 
 #[test]
+#[ignore = "needs root"]
 fn ipv6_carries_vxlan_between_wefts() {
     let Some(lab) = Lab::plain() else { return };
     let hosts = lab.hosts(["a", "b"]);
@@ -28,6 +29,7 @@ fn ipv6_carries_vxlan_between_wefts() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn segments_that_a_card_has_cut_have_checksums_and_are_merged_again() {
     let Some(lab) = Lab::plain() else { return };
     let (hosts, [a, b]) = pair(&lab);
@@ -49,6 +51,7 @@ fn segments_that_a_card_has_cut_have_checksums_and_are_merged_again() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_cable_between_the_bridges_of_two_hosts_makes_no_storm() {
     let Some(lab) = Lab::plain() else { return };
     let (hosts, [a, _b]) = pair(&lab);
@@ -79,6 +82,7 @@ fn a_cable_between_the_bridges_of_two_hosts_makes_no_storm() {
 
 /// The bridge's own frames come by no port, and those that it routes by any.
 #[test]
+#[ignore = "needs root"]
 fn what_a_host_routes_is_not_taken_for_an_echo_of_its_own_questions() {
     let Some(lab) = Lab::plain() else { return };
     let (hosts, [a, _b]) = pair_with(&lab, &["--no-arp-answers"]);

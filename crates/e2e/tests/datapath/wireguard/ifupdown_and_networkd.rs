@@ -28,6 +28,7 @@ fn assert_is_managed(interface: &Interface, mut manage: impl FnMut(bool)) {
 }
 
 #[test]
+#[ignore = "needs root and ifupdown"]
 fn ifupdown_gives_an_interface_its_address_and_takes_it_away() {
     let Some((lab, hosts)) = hosts(Lab::plain()) else {
         return;
@@ -52,6 +53,7 @@ fn ifupdown_gives_an_interface_its_address_and_takes_it_away() {
 }
 
 #[test]
+#[ignore = "needs root and networkd"]
 fn networkd_gives_an_interface_its_address_and_takes_it_away() {
     let Some((lab, hosts)) = hosts(Lab::plain()) else {
         return;

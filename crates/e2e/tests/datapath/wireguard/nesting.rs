@@ -21,6 +21,7 @@ fn drop_from(host: &Host, other: &Host, what: &str) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_vpn_carries_a_link_until_it_roams_into_the_overlay() {
     let Some(lab) = Lab::encrypted() else { return };
     lab::require::program("wg");
@@ -77,6 +78,7 @@ fn a_vpn_carries_a_link_until_it_roams_into_the_overlay() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_peer_is_reached_if_only_routing_rules_keep_the_router_ports_off_the_bridge() {
     let Some(lab) = Lab::plain() else { return };
     let [a, b] = lab.hosts(["a", "b"]);

@@ -13,6 +13,7 @@ use lab::traffic::{assert_pings, ping, transfer, wait_ping};
 
 /// In a container, the interface may have the same name as one of the host's.
 #[test]
+#[ignore = "needs root"]
 fn an_interface_that_was_moved_does_not_follow_a_namesake_where_it_was_made() {
     let Some((lab, hosts)) = hosts(Lab::encrypted()) else {
         return;
@@ -29,6 +30,7 @@ fn an_interface_that_was_moved_does_not_follow_a_namesake_where_it_was_made() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn an_interface_that_was_moved_pads_no_packet_beyond_the_mtu_it_has_there() {
     let Some((lab, hosts)) = hosts(Lab::plain()) else {
         return;
@@ -51,6 +53,7 @@ fn an_interface_that_was_moved_pads_no_packet_beyond_the_mtu_it_has_there() {
 
 /// A cookie for a forged address on our own link waits for a neighbour who never answers, and takes room meanwhile.
 #[test]
+#[ignore = "needs root"]
 fn cookies_for_neighbours_that_do_not_exist_leave_room_for_the_packets_of_peers() {
     let Some((lab, hosts)) = hosts(Lab::plain()) else {
         return;
@@ -107,6 +110,7 @@ fn cookies_for_neighbours_that_do_not_exist_leave_room_for_the_packets_of_peers(
 }
 
 #[test]
+#[ignore = "needs root"]
 fn congestion_on_the_way_reaches_those_who_want_to_know_also_in_merged_segments() {
     let Some((lab, hosts)) = hosts(Lab::encrypted()) else {
         return;
@@ -129,6 +133,7 @@ fn congestion_on_the_way_reaches_those_who_want_to_know_also_in_merged_segments(
 }
 
 #[test]
+#[ignore = "needs root"]
 fn congestion_is_carried_into_ipv6_from_ipv6() {
     let Some((lab, hosts)) = hosts(Lab::plain()) else {
         return;
@@ -149,6 +154,7 @@ fn congestion_is_carried_into_ipv6_from_ipv6() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn in_the_background_it_warns_in_the_log_of_the_system() {
     let Some((lab, hosts)) = hosts(Lab::plain()) else {
         return;
@@ -188,6 +194,7 @@ fn is_in_memory(pid: i32, bytes: &[u8]) -> bool {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn keys_that_were_taken_away_are_nowhere_in_memory() {
     let Some((lab, hosts)) = hosts(Lab::encrypted()) else {
         return;

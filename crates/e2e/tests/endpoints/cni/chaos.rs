@@ -60,6 +60,7 @@ impl Chaos {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn nothing_leaks_and_nothing_living_is_released_whatever_is_killed() {
     let Some(site) = Site::new(&FLAGS) else {
         return;
@@ -171,7 +172,7 @@ fn record_names(file: &std::path::Path) -> Vec<String> {
     let mut names = Vec::new();
     for record in table.iter().expect("the table is readable") {
         let (name, value) = record.expect("the record is readable");
-        serde_json::from_slice::<serde_json::Value>(value.value()).expect("the record is JSON");
+        serde_json::from_slice::<Value>(value.value()).expect("the record is JSON");
         names.push(name.value().to_owned());
     }
     names

@@ -7,6 +7,7 @@ use lab::Lab;
 use lab::polling::wait_until;
 
 #[test]
+#[ignore = "needs root"]
 fn a_client_keeps_its_address_for_a_local_container_and_also_reaches_one_elsewhere() {
     let Some(lab) = Lab::plain() else { return };
     let [a, b, outside] = lab.hosts(["a", "b", "outside"]);

@@ -11,6 +11,7 @@ use serde_json::json;
 use super::{Sandbox, Site, address, config, with};
 
 #[test]
+#[ignore = "needs root and containerd"]
 fn weave_net_takes_its_addresses_from_host_local_and_gives_them_back() {
     let Some(site) = Site::with_reference_plugins(&[]) else {
         return;
@@ -49,6 +50,7 @@ fn weave_net_takes_its_addresses_from_host_local_and_gives_them_back() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn gc_tells_another_ipam_plugin_to_keep_the_addresses_of_running_containers() {
     let Some(site) = Site::new(&[]) else { return };
     // No reference plugin implements GC, so this one records its input.
@@ -73,6 +75,7 @@ fn gc_tells_another_ipam_plugin_to_keep_the_addresses_of_running_containers() {
 }
 
 #[test]
+#[ignore = "needs root, Docker and containerd"]
 fn an_address_of_weave_ipam_lasts_as_long_as_its_namespace_even_beside_docker() {
     let Some(site) = Site::with_reference_plugins(&[]) else {
         return;
@@ -122,6 +125,7 @@ fn an_address_of_weave_ipam_lasts_as_long_as_its_namespace_even_beside_docker() 
 }
 
 #[test]
+#[ignore = "needs root and containerd"]
 fn chained_plugins_work_and_a_released_address_loses_its_connections() {
     let Some(site) = Site::with_reference_plugins(&[]) else {
         return;

@@ -3,6 +3,7 @@
 use super::*;
 
 #[test]
+#[ignore = "needs root"]
 fn each_subnet_gets_its_own_gateway_and_dns_server_in_any_order() {
     let Some(site) = Site::new(&[]) else { return };
     let small = json!({"ipam": {"subnet": "10.32.8.0/24"}});
@@ -34,6 +35,7 @@ fn each_subnet_gets_its_own_gateway_and_dns_server_in_any_order() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn other_machines_reach_containers_only_after_an_explicit_expose() {
     let Some(site) = Site::new(&[]) else { return };
     let outside = site.lab.host("outside");
@@ -59,6 +61,7 @@ fn other_machines_reach_containers_only_after_an_explicit_expose() {
 
 /// Until the host is exposed, Weft's DNS server tries to listen on 127.0.0.1.
 #[test]
+#[ignore = "needs root"]
 fn the_first_container_gets_the_dns_server_although_a_resolver_listens_on_loopback() {
     let Some(lab) = Lab::plain() else { return };
     let [host] = lab.hosts(["a"]);

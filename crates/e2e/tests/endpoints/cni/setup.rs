@@ -21,6 +21,7 @@ fn events(watch: &OwnedFd) -> Vec<(Flags, bool)> {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn setup_replaces_weave_nets_files_by_renaming_and_keeps_the_configuration() {
     let Some(lab) = Lab::plain() else { return };
     let host = lab.host("a");

@@ -5,6 +5,7 @@ use std::io::{BufRead, BufReader};
 use super::*;
 
 #[test]
+#[ignore = "needs root"]
 fn only_add_waits_and_only_for_a_daemon_that_was_not_stopped_on_purpose() {
     let Some(site) = Site::new(&[]) else { return };
     let (config, [old, new]) = (

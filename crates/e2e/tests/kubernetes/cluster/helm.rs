@@ -67,6 +67,7 @@ fn make_mistakes(cluster: &Cluster) {
 }
 
 #[test]
+#[ignore = "needs root, Kubernetes and Helm"]
 fn the_chart_is_installed_upgraded_rolled_back_and_uninstalled() {
     let (Some(helm), Some(bundles)) = (HELM.require(), require_bundles()) else {
         return;

@@ -59,11 +59,13 @@ const SCENARIOS: &[Scenario<Rc<Site>>] = &[
 ];
 
 #[test]
+#[ignore = "needs root, Kubernetes and Helm"]
 fn a_dual_stack_cluster_passes_its_scenarios() {
     scenarios::run(|| start(Stack::Dual, "Dual stack"), SCENARIOS);
 }
 
 #[test]
+#[ignore = "needs root, Kubernetes and Helm"]
 fn an_ipv6_only_cluster_passes_its_scenarios() {
     // The next daemon finds a pod's IPv4 number only in its IPv6 address.
     let update: Scenario<Rc<Site>> = ("rolling_update", |site| {

@@ -207,6 +207,7 @@ fn addresses(database: &Database) -> impl Iterator<Item = (String, String)> {
 const HEADINGS: [&str; 2] = ["Migrate from Weave Net", "Return to Weave Net"];
 
 #[test]
+#[ignore = "needs root and Kubernetes"]
 fn recorded_state_of_weave_net_is_taken_over_and_given_back() {
     let Some(site) = Lab::encrypted().and_then(Site::new) else {
         return;
@@ -239,6 +240,7 @@ fn recorded_state_of_weave_net_is_taken_over_and_given_back() {
 
 /// With `WEFT_TEST_KEEP`, each node's directory keeps the `recorded.db` that `testdata/kubernetes` has.
 #[test]
+#[ignore = "needs root, Kubernetes and Weave Net"]
 fn a_connection_survives_the_migration_from_a_live_router_and_the_way_back() {
     let Some(router) = lab::weave::find_weaver() else {
         return;

@@ -346,6 +346,7 @@ impl Shop {
 }
 
 #[test]
+#[ignore = "needs root and Kubernetes"]
 fn a_cluster_with_policies_passes_its_scenarios() {
     let start = || {
         let shop = Shop::new(Lab::plain().and_then(Site::new)?);

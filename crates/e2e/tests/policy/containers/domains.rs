@@ -40,6 +40,7 @@ fn synthetic(number: u16) -> String {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_connection_directly_after_the_response_always_passes() {
     let Some(site) = Site::new(["a"]) else { return };
     let (host, job) = (
@@ -64,6 +65,7 @@ fn a_connection_directly_after_the_response_always_passes() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn only_the_public_addresses_that_a_container_has_looked_up_are_open_to_it() {
     let Some(site) = Site::new(["a"]) else { return };
     let host = &site.hosts[0];
@@ -132,6 +134,7 @@ fn only_the_public_addresses_that_a_container_has_looked_up_are_open_to_it() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_container_that_has_learned_too_much_gets_a_server_failure() {
     let Some(site) = Site::new(["a"]) else { return };
     let [job, twin] =

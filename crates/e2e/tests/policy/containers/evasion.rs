@@ -59,6 +59,7 @@ fn forge(sender: &Guest, web: &Guest, db: &Guest, server: &Server) -> Vec<u16> {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn raw_sockets_give_no_other_address() {
     let Some(site) = Site::new(["a", "b"]) else {
         return;
@@ -133,6 +134,7 @@ fn raw_sockets_give_no_other_address() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_next_holder_of_an_address_gains_nothing() {
     let Some(site) = Site::new(["a", "b"]) else {
         return;

@@ -191,6 +191,7 @@ fn wait_for_names(site: &Site<3>, models: &[Model]) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn packets_agree_with_explain() {
     let Some(site) = Site::new(["a", "b", "c"]) else {
         return;

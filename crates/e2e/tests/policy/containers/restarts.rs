@@ -17,6 +17,7 @@ fn wait_connection(client: &lab::namespace::Namespace, to: SocketAddr) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn no_restart_opens_anything_or_closes_what_is_allowed() {
     let Some(site) = Site::new(["a", "b"]) else {
         return;
@@ -92,6 +93,7 @@ fn no_restart_opens_anything_or_closes_what_is_allowed() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_container_stays_closed_if_the_state_is_lost_and_keeps_its_rules_if_its_interface_is() {
     let Some(site) = Site::new(["a"]) else { return };
     let host = &site.hosts[0];

@@ -35,6 +35,7 @@ fn passes(flow: &UdpSocket, control: &Guest, server: &Server) -> bool {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn an_icmp_error_passes_egress_rules_only_from_an_end_of_its_flow() {
     let Some(site) = Site::new(["a"]) else { return };
     let closed = site.guest(0, "closed", &["--egress", "none"]);
@@ -60,6 +61,7 @@ fn an_icmp_error_passes_egress_rules_only_from_an_end_of_its_flow() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn what_connected_while_the_rules_were_flushed_is_cut_off_afterwards() {
     let Some(site) = Site::new(["a"]) else { return };
     let host = &site.hosts[0];
@@ -82,6 +84,7 @@ fn what_connected_while_the_rules_were_flushed_is_cut_off_afterwards() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn an_address_that_passed_on_while_the_daemon_was_stopped_keeps_no_connection() {
     let Some(site) = Site::new(["a", "b"]) else {
         return;

@@ -7,6 +7,7 @@ use super::{Node, Switch, at, pair};
 use crate::host::firewall::add_set_of_newer_nft;
 
 #[test]
+#[ignore = "needs root"]
 fn policies_are_loaded_and_updated_beside_a_set_of_a_newer_nft() {
     let Some(_lab) = Lab::plain() else { return };
     let (mut switch, mut node) = (Switch::new(), Node::new());

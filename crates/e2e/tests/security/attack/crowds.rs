@@ -116,6 +116,7 @@ fn pester(number: usize) {
 /// F38: while strangers hold connections open, speak a byte at a time and guess passwords as fast as they can, the
 /// daemon accepts no faster than it says, and a peer with the password joins within five seconds.
 #[test]
+#[ignore = "needs root"]
 fn a_good_peer_joins_within_five_seconds_of_a_flood() {
     let Some(lab) = Lab::encrypted() else { return };
     let hosts = lab.hosts(["a", "b", "stranger"]);
@@ -187,6 +188,7 @@ fn connect_from(source: Ipv4Addr) -> Option<OwnedFd> {
 
 /// A hundred connections a second from 600 addresses: who is configured is let in past them, and who is new soon.
 #[test]
+#[ignore = "needs root"]
 fn a_crowd_from_many_addresses_keeps_no_peer_out() {
     let Some(lab) = Lab::encrypted() else { return };
     let hosts = lab.hosts(["a", "known", "new", "stranger"]);
@@ -223,6 +225,7 @@ fn a_crowd_from_many_addresses_keeps_no_peer_out() {
 /// F38: ten thousand attempts to connect cost the daemon a bounded number of descriptors and some
 /// memory while they last, and nothing afterwards.
 #[test]
+#[ignore = "needs root"]
 fn ten_thousand_attempts_leave_nothing_behind() {
     let Some(lab) = Lab::encrypted() else { return };
     let hosts = lab.hosts(["a", "b", "stranger"]);
@@ -309,6 +312,7 @@ fn impersonate(host: &Host, victim: &Host, other: &str) {
 /// Datagrams in a neighbour's name, with its address as their source, and from elsewhere, with bodies that mean
 /// nothing: what containers say still gets through, no tunnel moves, and memory is bounded.
 #[test]
+#[ignore = "needs root"]
 fn floods_of_datagrams_in_a_peers_name_change_nothing() {
     let Some(lab) = Lab::encrypted() else { return };
     let hosts = lab.hosts(["a", "b", "stranger"]);

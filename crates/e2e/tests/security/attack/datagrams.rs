@@ -132,6 +132,7 @@ fn saying(number: u32) -> Vec<u8> {
 /// F42, F46: recorded datagrams sent again, once and often, soon and late, from where they came and
 /// from elsewhere, reach no container, are not answered, and move no tunnel.
 #[test]
+#[ignore = "needs root"]
 fn repeated_datagrams_are_delivered_once() {
     let Some(lab) = Lab::encrypted() else { return };
     let scene = Scene::new(&lab);
@@ -174,6 +175,7 @@ fn repeated_datagrams_are_delivered_once() {
 
 /// F48: after a restart there is another key, and what was recorded before is worth nothing.
 #[test]
+#[ignore = "needs root"]
 fn datagrams_of_an_earlier_session_are_refused() {
     let Some(lab) = Lab::encrypted() else { return };
     let scene = Scene::new(&lab);
@@ -192,6 +194,7 @@ fn datagrams_of_an_earlier_session_are_refused() {
 
 /// F26: a changed bit anywhere, or a missing end, and the datagram is not delivered; the others are.
 #[test]
+#[ignore = "needs root"]
 fn changed_and_cut_datagrams_are_not_delivered() {
     let Some(lab) = Lab::encrypted() else { return };
     let scene = Scene::new(&lab);
@@ -218,6 +221,7 @@ fn changed_and_cut_datagrams_are_not_delivered() {
 
 /// F43: datagrams that overtake each other are all delivered, once.
 #[test]
+#[ignore = "needs root"]
 fn reordered_datagrams_are_each_delivered_once() {
     let Some(lab) = Lab::encrypted() else { return };
     let scene = Scene::new(&lab);
@@ -244,6 +248,7 @@ fn reordered_datagrams_are_each_delivered_once() {
 /// F47, F48: every datagram of a session carries a number, counted from its beginning, that no other
 /// of its sequence space has.
 #[test]
+#[ignore = "needs root"]
 fn numbers_of_datagrams_are_consecutive_and_used_once() {
     let Some(lab) = Lab::encrypted() else { return };
     let hosts = lab.line(["a", "m", "b"]);

@@ -102,6 +102,7 @@ fn edge(remote: PeerName, address: &str) -> ConnectionSummary {
 /// is there honest peers stay connected; when it is gone their tables say the truth again, and
 /// news still spreads.
 #[test]
+#[ignore = "needs root"]
 fn lies_about_others_break_no_connection_and_are_forgotten() {
     let Some(lab) = Lab::encrypted() else { return };
     let scene = Scene::new(&lab);
@@ -141,6 +142,7 @@ fn lies_about_others_break_no_connection_and_are_forgotten() {
 /// Peers that do not exist, in great number, with words in their names that are orders to terminals: bounded
 /// memory, nothing raw on the terminal or in the log, and all forgotten with the liar.
 #[test]
+#[ignore = "needs root"]
 fn invented_peers_are_bounded_escaped_and_forgotten() {
     let Some(lab) = Lab::encrypted() else { return };
     let scene = Scene::new(&lab);
@@ -195,6 +197,7 @@ fn assert_plain(text: &str, what: &str) {
 
 /// Messages of known and unknown kinds that make no sense end the link at most.
 #[test]
+#[ignore = "needs root"]
 fn nonsense_from_a_peer_ends_its_link_at_most() {
     let Some(lab) = Lab::encrypted() else { return };
     let scene = Scene::new(&lab);
@@ -291,6 +294,7 @@ fn faults(us: PeerName, n: u64) -> [(&'static str, Vec<u8>); 8] {
 /// What the daemon has to say about a member is a few lines, with the right counts, however often the member
 /// gives it reason to.
 #[test]
+#[ignore = "needs root"]
 fn a_member_cannot_fill_the_log() {
     const TIMES: u64 = 3000;
     let Some(lab) = Lab::encrypted() else { return };
@@ -325,6 +329,7 @@ fn a_member_cannot_fill_the_log() {
 
 /// Somebody who comes again and again, by name, in silence or only to leave, is said as little of as somebody who stays.
 #[test]
+#[ignore = "needs root"]
 fn who_comes_again_and_again_cannot_fill_the_log() {
     const TIMES: u64 = 60;
     let Some(lab) = Lab::encrypted() else { return };

@@ -71,6 +71,7 @@ fn post(path: &str, length: &str, body: &[u8]) -> Vec<u8> {
 
 /// Bodies, headers and paths beyond all measure are refused, and cost little.
 #[test]
+#[ignore = "needs root"]
 fn oversized_requests_are_refused() {
     let Some(lab) = Lab::plain() else { return };
     let (host, pid, before) = launched(&lab);
@@ -116,6 +117,7 @@ fn oversized_requests_are_refused() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_head_of_a_request_may_have_64_kib_and_no_more() {
     let Some(lab) = Lab::plain() else { return };
     let (host, ..) = launched(&lab);
@@ -133,6 +135,7 @@ fn the_head_of_a_request_may_have_64_kib_and_no_more() {
 /// Paths, queries, forms and templates that make no sense get an answer of the 400s, or 500 with a
 /// reason; nothing ends or grows.
 #[test]
+#[ignore = "needs root"]
 fn senseless_requests_get_an_answer() {
     let Some(lab) = Lab::plain() else { return };
     let (host, pid, before) = launched(&lab);
@@ -185,6 +188,7 @@ fn senseless_requests_get_an_answer() {
 /// Clients that say nothing, or a byte at a time, or never read, hold a bounded number of connections for a
 /// bounded time, and the operator is answered all the while.
 #[test]
+#[ignore = "needs root"]
 fn slow_clients_are_bounded_and_let_go() {
     let Some(lab) = Lab::plain() else { return };
     let (host, pid, before) = launched(&lab);
@@ -260,6 +264,7 @@ fn worst_template() -> String {
 /// A thousand clients that ask for the worst template at once, and take their answers late, cost a daemon 50 MiB at
 /// most. Its links stay, and it answers others meanwhile.
 #[test]
+#[ignore = "needs root"]
 fn a_thousand_templates_cost_little_and_hold_up_nobody() {
     let Some(lab) = Lab::plain() else { return };
     let hosts = lab.hosts(["a", "b"]);

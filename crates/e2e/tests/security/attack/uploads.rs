@@ -61,6 +61,7 @@ fn assert_growth_within(pid: i32, limit_mib: usize, work: impl FnOnce()) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_client_without_rights_is_answered_without_its_body_being_kept() {
     let Some(lab) = Lab::plain() else { return };
     let [a, b] = lab.hosts(["a", "b"]);
@@ -85,6 +86,7 @@ fn a_client_without_rights_is_answered_without_its_body_being_kept() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn unfinished_request_heads_of_clients_without_rights_have_a_total() {
     let Some(lab) = Lab::plain() else { return };
     let [a, b] = lab.hosts(["a", "b"]);
@@ -99,6 +101,7 @@ fn unfinished_request_heads_of_clients_without_rights_have_a_total() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn unfinished_bodies_of_root_have_a_total_and_do_not_delay_commands() {
     let Some(lab) = Lab::plain() else { return };
     let [a] = lab.hosts(["a"]);

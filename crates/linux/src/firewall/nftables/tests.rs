@@ -85,6 +85,7 @@ fn load_rules(nft: &dyn Fn(&str) -> String) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn rules_are_read_by_what_they_do() {
     in_new_namespace(|nft| {
         load_rules(nft);
@@ -104,6 +105,7 @@ fn rules_are_read_by_what_they_do() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn damaged_expressions_never_panic_and_unknown_ones_make_a_rule_specific() {
     in_new_namespace(|nft| {
         load_rules(nft);
@@ -124,6 +126,7 @@ fn damaged_expressions_never_panic_and_unknown_ones_make_a_rule_specific() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn written_rules_are_those_that_their_comments_describe() {
     let subnets = ["10.32.0.0/12", "10.1.2.3/32", "10.2.0.0/16", "fd00:32::/61"];
     let mut flows = Vec::from_iter(subnets.map(|subnet| {
@@ -176,6 +179,7 @@ fn written_rules_are_those_that_their_comments_describe() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn an_open_table_is_read_again_only_when_it_closes() {
     in_new_namespace(|nft| {
         nft(&format!(

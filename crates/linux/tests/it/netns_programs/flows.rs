@@ -88,6 +88,7 @@ fn with_container(test: impl FnOnce(&mut Rig, Container) + Send) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn flows_that_share_a_place_in_the_cache_each_go_their_own_way() {
     with_container(|rig, container| {
         for _ in 0..TRIES {
@@ -100,6 +101,7 @@ fn flows_that_share_a_place_in_the_cache_each_go_their_own_way() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn nothing_passes_to_or_from_a_neighbour_from_the_moment_it_is_forgotten() {
     with_container(|rig, container| {
         let (first, second) = (crowd(2)[0], crowd(2)[1]);
@@ -126,6 +128,7 @@ fn nothing_passes_to_or_from_a_neighbour_from_the_moment_it_is_forgotten() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_machine_that_is_new_or_has_moved_is_learned_from_its_first_frame() {
     with_container(|rig, _container| {
         let (first, second) = (crowd(2)[0], crowd(2)[1]);

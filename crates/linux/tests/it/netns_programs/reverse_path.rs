@@ -42,6 +42,7 @@ fn dropped(rig: &Rig) -> u64 {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_flood_is_passed_on_only_from_the_parent_and_delivered_from_two_more_neighbours() {
     with_rig(|rig| {
         rig.fastdp.write_tables(behind_two()).unwrap();
@@ -60,6 +61,7 @@ fn a_flood_is_passed_on_only_from_the_parent_and_delivered_from_two_more_neighbo
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_frame_is_relayed_only_from_the_parent_or_to_its_destination_by_a_leaf() {
     with_rig(|rig| {
         let (mut tables, name) = (behind_two(), PeerName::from_u64);
@@ -78,6 +80,7 @@ fn a_frame_is_relayed_only_from_the_parent_or_to_its_destination_by_a_leaf() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_broadcast_of_a_neighbour_is_accepted_only_from_that_neighbour() {
     with_rig(|rig| {
         rig.fastdp.write_tables(tables(0, &crowd(2))).unwrap();

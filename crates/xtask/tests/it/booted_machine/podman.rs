@@ -31,6 +31,7 @@ const LATE_DAEMON: &str = r#"[Service]
 ExecStartPre=sh -c "touch /run/held; until journalctl -b --cursor-file /run/seen -t shop | grep waiting.up.to; do sleep 0.2; done""#;
 
 #[test]
+#[ignore = "needs root, a booted machine, Docker and Podman"]
 fn podman_containers_and_the_names_on_the_host_survive_a_boot_and_a_restart() {
     let Some(bundle) = PODMAN.require() else {
         return;

@@ -1,0 +1,182 @@
+//! Compiles the test programs that the selected tests are in, and no others.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use lab::Outcome;
+use lab::cargo::cargo;
+use lab::program::{output, text};
+
+use super::catalogue::{Target, TargetKind, Test};
+use super::needs::Need;
+use super::tiers::Run;
+
+/// Packages that every build names.
+///
+/// Cargo chooses the features of dependencies by the named packages, and compiles a dependency again for each set of features.
+/// Together these three ask for all the features that the workspace uses, so every selection shares one build. They
+/// have no library, so nothing of them is compiled unless it is selected.
+const FEATURE_PACKAGES: [&str; 3] = ["bench", "e2e", "weft"];
+
+/// The crates whose tests run the `weft` binary, if they need anything.
+const RUN_THE_BINARY: [&str; 2] = ["e2e", "xtask"];
+
+/// The test programs that were built, by their first source file.
+pub(super) struct Programs(BTreeMap<PathBuf, Program>);
+
+/// A test program.
+pub(super) struct Program {
+    pub(super) file: PathBuf,
+    /// The names of its tests.
+    pub(super) tests: BTreeSet<String>,
+}
+
+impl Programs {
+    pub(super) fn of(&self, target: &Target) -> Outcome<&Program> {
+        let program = self.0.get(&target.root);
+        program.ok_or_else(|| format!("Cargo built no tests of {}", target.root.display()))
+    }
+
+    /// Fails if a program has a test that is not in the catalogue, and that would therefore never run.
+    pub(super) fn check_against(&self, catalogue: &[Test]) -> Outcome<()> {
+        let known = catalogue.iter().map(|test| (&test.target.root, &test.name));
+        let known = BTreeSet::from_iter(known);
+        for (root, program) in &self.0 {
+            if let Some(name) = program
+                .tests
+                .iter()
+                .find(|name| !known.contains(&(root, name)))
+            {
+                return Err(format!(
+                    "{} has the test {name}, which was not found in its sources; declare it with `#[test]` and `fn` on lines of their own, and run `cargo fmt`",
+                    root.display()
+                ));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Builds the programs for these runs, and `weft` if they run it.
+pub(super) fn build(runs: &[Run<'_>]) -> Outcome<Programs> {
+    let mut command = cargo(&[
+        "test",
+        "--no-run",
+        "--message-format=json-render-diagnostics",
+    ]);
+    command.args(
+        cargo_arguments(runs)
+            .iter()
+            .flat_map(|option| option.split(' ')),
+    );
+    let built = command.stderr(Stdio::inherit()).output();
+    let built = built.map_err(|error| format!("cargo: {error}"))?;
+    if !built.status.success() {
+        return Err("the tests do not build".to_owned());
+    }
+
+    let mut programs = BTreeMap::new();
+    for (root, file) in text(&built.stdout).lines().filter_map(test_program) {
+        let listed = output(Command::new(file).args(["--list", "--format=terse"]))?;
+        let names = listed
+            .lines()
+            .filter_map(|line| line.strip_suffix(": test"));
+        let tests = names.map(str::to_owned).collect();
+        programs.insert(
+            root.to_owned(),
+            Program {
+                file: file.to_owned(),
+                tests,
+            },
+        );
+    }
+    Ok(Programs(programs))
+}
+
+fn cargo_arguments(runs: &[Run<'_>]) -> BTreeSet<String> {
+    let mut arguments = BTreeSet::from(FEATURE_PACKAGES.map(|name| format!("--package {name}")));
+    for Run { test, .. } in runs {
+        let package = test.target.package.as_str();
+        arguments.insert(format!("--package {package}"));
+        arguments.insert(match &test.target.kind {
+            TargetKind::Library => "--lib".to_owned(),
+            TargetKind::Binary => format!("--bin {package}"),
+            TargetKind::Integration(name) => format!("--test {name}"),
+        });
+
+        let is_integration = matches!(test.target.kind, TargetKind::Integration(_));
+        let runs_binary = (RUN_THE_BINARY.contains(&package) && is_integration && !test.is_plain())
+            || (package == "sim" && test.needs(Need::Root));
+        if runs_binary {
+            // Cargo builds a package's binary for its integration tests.
+            arguments.insert("--test cli".to_owned());
+        }
+    }
+    arguments
+}
+
+/// Returns the first source file and the executable in a message of Cargo that announces a test program.
+fn test_program(message: &str) -> Option<(&Path, &Path)> {
+    let (_, profile) = message.split_once(r#""profile":{"#)?;
+    let (profile, _) = profile.split_once('}')?;
+    if !profile.contains(r#""test":true"#) {
+        return None;
+    }
+    let path = |field: &str| {
+        let (_, rest) = message.split_once(&format!(r#""{field}":""#))?;
+        rest.split('"').next().map(Path::new)
+    };
+    path("src_path").zip(path("executable"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::selection::Selection;
+    use super::super::{catalogue, tiers};
+    use super::*;
+
+    fn arguments_for(word: &str) -> String {
+        let tests = catalogue::read(&lab::cargo::workspace_root()).unwrap();
+        let runs = Selection::read(&[word])
+            .unwrap()
+            .select(&tiers::runs(&tests))
+            .unwrap();
+        let mut arguments = cargo_arguments(&runs);
+        for name in FEATURE_PACKAGES {
+            arguments.remove(&format!("--package {name}"));
+        }
+        Vec::from_iter(arguments).join(" ")
+    }
+
+    #[test]
+    fn a_word_builds_only_the_programs_of_its_tests() {
+        assert_eq!(arguments_for("ipam"), "--lib --package ipam --test it");
+        assert_eq!(arguments_for("datapath::fastdp::"), "--test cli --test e2e");
+    }
+
+    #[test]
+    fn the_feature_packages_ask_for_every_feature_of_the_workspace() {
+        let features = |packages: &[&str]| {
+            let mut tree = cargo(&[
+                "tree",
+                "--offline",
+                "--edges=normal,build,dev",
+                "--prefix=none",
+                "--format={p} {f}",
+            ]);
+            let listed = output(tree.args(packages)).unwrap();
+            let foreign = listed
+                .lines()
+                .filter(|line| !line.is_empty() && !line.contains("(/"));
+            BTreeSet::from_iter(foreign.map(|line| line.replace(" (*)", "")))
+        };
+        let of_three = features(&FEATURE_PACKAGES.map(|name| ["--package", name]).concat());
+        let of_all = features(&["--workspace"]);
+        let different = Vec::from_iter(of_three.difference(&of_all));
+        assert!(
+            different.is_empty(),
+            "add the crate that asks for more features of these to the dev-dependencies of bench: {different:#?}"
+        );
+    }
+}

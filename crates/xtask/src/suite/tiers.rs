@@ -1,0 +1,195 @@
+//! Says how often each test runs, and in which tier. Each run belongs to exactly one.
+
+use std::fmt;
+
+use super::catalogue::Test;
+use super::needs::Need;
+
+/// The tests of `e2e` that the quick tier runs: real traffic through each tunnel and each main feature.
+const QUICK_END_TO_END: &[&str] = &[
+    // The fast datapath, encrypted sleeve, plain sleeve, WireGuard and TCP.
+    "datapath::fastdp::a_stream_crosses_in_large_segments_is_counted_and_costs_daemons_nothing",
+    "datapath::encrypted_paths::broadcast_multicast_and_streams_cross_a_relay_from_wireguard_to_sleeve_and_back",
+    "datapath::fastdp::where_its_port_is_taken_everything_goes_by_sleeve",
+    "datapath::encrypted_paths::wireguard_carries_on_one_more_port_and_status_says_all_about_it",
+    "mesh::reach::without_udp_frames_take_tcp_encrypted",
+    // One switch across a mesh.
+    "mesh::topology::containers_on_two_hosts_reach_each_other",
+    "mesh::topology::the_ends_of_a_line_reach_each_other_through_the_middle_encrypted",
+    "mesh::topology::peers_find_each_other_through_a_third",
+    "datapath::switch::broadcast_and_multicast_reach_everyone_once_in_a_full_mesh",
+    // Addresses and names.
+    "addresses::commands::subnets_span_hosts_and_do_not_mix",
+    "addresses::ipv6::records_follow_the_interface_and_an_address_can_move",
+    "dns::names::t210_one_name_on_many_hosts_has_the_addresses_of_those_that_live",
+    "dns::names::t290_other_names_are_asked_for_where_the_host_asks",
+    // Ways to attach a container.
+    "endpoints::attach::an_exposed_host_reaches_containers_until_it_hides",
+    "endpoints::cni::every_version_gets_a_working_interface_and_loses_it_without_a_trace",
+    "docker::proxy_hosts::containers_on_three_hosts_find_and_reach_each_other",
+    "docker::plugin::a_network_may_have_its_own_subnet_addresses_and_multicast",
+    // Policy and flows.
+    "policy::containers::a_connection_needs_the_consent_of_both_ends_on_any_host",
+    "policy::network_policy::port_ranges_and_excepted_blocks_end_where_they_say",
+    "policy::flows::audit_marks_what_enforcement_blocks_and_a_suggestion_allows_what_was_seen",
+    // Setting up, upgrading and examining a host.
+    "lifecycle::init::the_printed_line_joins_the_next_host_and_a_second_run_changes_nothing",
+    "datapath::fastdp::a_stream_goes_on_while_the_binary_is_replaced",
+    "lifecycle::handover::the_new_program_is_the_one_that_is_started_again_and_stopped",
+    "lifecycle::released::the_state_of_every_release_opens_whole",
+    "diagnostics::doctor::healthy_hosts_of_each_kind_get_no_finding_and_are_not_changed",
+    // The encrypted tests above rely on it.
+    "host::lab::the_tripwire_is_set_off_by_daemons_that_seal_nothing",
+];
+
+/// Crates that the quick tier does not compile.
+const EXTENDED_CRATES: [&str; 2] = ["bench", "fuzzing"];
+
+/// The modules of `e2e` whose tests depend on the version of Docker Engine.
+const ENGINE_DEPENDENT: [&str; 8] = [
+    "docker::addresses::",
+    "docker::clients::",
+    "docker::parity::",
+    "docker::plugin::",
+    "docker::proxy::",
+    "docker::proxy_life::",
+    "docker::proxy_wire::",
+    "docker::reconcile::",
+];
+/// The module whose tests also depend on the versions of the API that the Engine accepts.
+const API_DEPENDENT: &str = "docker::proxy::";
+
+/// The Docker Engine that a run finds in its search path.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Engine {
+    /// The distribution's, if any.
+    System,
+    Newer,
+    /// The newer one, refusing old clients as its successors do.
+    NewestApi,
+}
+
+/// A test with one Docker Engine.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Run<'a> {
+    pub(super) test: &'a Test,
+    pub(super) engine: Engine,
+}
+
+/// `cargo xtask test` runs the quick tier, and `--extended` the other.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Tier {
+    Quick,
+    Extended(Part),
+}
+
+/// A share of the extended tier, for one of several machines.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Part {
+    Core,
+    Docker,
+    Kubernetes,
+}
+
+impl Part {
+    /// Each part with its name on the command line.
+    pub(super) const NAMED: [(&str, Self); 3] = [
+        ("core", Self::Core),
+        ("docker", Self::Docker),
+        ("kubernetes", Self::Kubernetes),
+    ];
+}
+
+/// Returns all runs of these tests.
+pub(super) fn runs(tests: &[Test]) -> Vec<Run<'_>> {
+    let mut runs = Vec::new();
+    for test in tests {
+        runs.extend(engines(test).iter().map(|&engine| Run { test, engine }));
+    }
+    runs
+}
+
+fn engines(test: &Test) -> &'static [Engine] {
+    let is_in = |module: &&str| test.target.package == "e2e" && test.name.starts_with(module);
+    if test.needs(Need::Compose) {
+        &[Engine::Newer]
+    } else if is_in(&API_DEPENDENT) {
+        &[Engine::System, Engine::Newer, Engine::NewestApi]
+    } else if ENGINE_DEPENDENT.iter().any(is_in) {
+        &[Engine::System, Engine::Newer]
+    } else {
+        &[Engine::System]
+    }
+}
+
+impl Run<'_> {
+    pub(super) fn tier(&self) -> Tier {
+        let test = self.test;
+        let is_quick = if test.is_plain() {
+            !EXTENDED_CRATES.contains(&test.target.package.as_str())
+        } else {
+            self.engine == Engine::System && QUICK_END_TO_END.contains(&test.name.as_str())
+        };
+
+        if is_quick {
+            Tier::Quick
+        } else if test.needs(Need::Kubernetes) || test.needs(Need::Helm) {
+            Tier::Extended(Part::Kubernetes)
+        } else if self.has_runtime() {
+            Tier::Extended(Part::Docker)
+        } else {
+            Tier::Extended(Part::Core)
+        }
+    }
+
+    /// Whether it needs a container runtime.
+    pub(super) fn has_runtime(&self) -> bool {
+        let runtimes = [Need::Docker, Need::Containerd, Need::Podman];
+        runtimes.iter().any(|runtime| self.test.needs(*runtime))
+    }
+
+    /// The needs of its test, and that for its Engine.
+    pub(super) fn needs(&self) -> impl Iterator<Item = Need> {
+        let engine = (self.engine != Engine::System).then_some(Need::Compose);
+        self.test.all_needs.iter().copied().chain(engine)
+    }
+}
+
+impl fmt::Display for Run<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let engine = match self.engine {
+            Engine::System => "",
+            Engine::Newer => " (newer Engine)",
+            Engine::NewestApi => " (newest API)",
+        };
+        write!(f, "{} {}{engine}", self.test.target.package, self.test.name)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::catalogue;
+    use super::*;
+
+    #[test]
+    fn the_lists_name_tests_that_exist_and_the_quick_tier_needs_at_most_docker() {
+        let tests = catalogue::read(&lab::cargo::workspace_root()).unwrap();
+        for name in QUICK_END_TO_END {
+            let named = tests.iter().filter(|test| test.name == *name);
+            assert_eq!(named.count(), 1, "{name}");
+        }
+        for module in ENGINE_DEPENDENT {
+            assert!(
+                tests.iter().any(|test| test.name.starts_with(module)),
+                "{module}"
+            );
+        }
+        for run in runs(&tests).iter().filter(|run| run.tier() == Tier::Quick) {
+            assert!(
+                run.needs()
+                    .all(|need| [Need::Root, Need::Docker].contains(&need)),
+                "{run}"
+            );
+        }
+    }
+}
