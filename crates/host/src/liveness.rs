@@ -57,7 +57,7 @@ impl Liveness {
                 self.ended.insert(id.clone());
                 self.events.push_back((id.clone(), LivenessEvent::Died));
             } else if let Some(event) = self.ending.remove(id) {
-                self.push_late_exit(id, event);
+                self.push_event(id, event);
             }
         }
         for id in &self.plugged {
@@ -76,12 +76,12 @@ impl Liveness {
     pub fn handle_vacated(&mut self, id: &EndpointId) {
         if let Some(event) = self.ending.remove(id) {
             self.plugged.remove(id);
-            self.push_late_exit(id, event);
+            self.push_event(id, event);
         }
     }
 
-    /// Announces an exit that had waited for the interface to go. The runtime may have left meanwhile.
-    fn push_late_exit(&mut self, id: &EndpointId, event: LivenessEvent) {
+    /// Announces an event. An exit while the runtime is away only suspends the owner.
+    fn push_event(&mut self, id: &EndpointId, event: LivenessEvent) {
         self.events.push_back((id.clone(), event));
         let is_away = reporter_of(id).is_some_and(|runtime| self.away.contains(runtime));
         if is_away && event == LivenessEvent::Died {
@@ -111,7 +111,7 @@ impl Liveness {
             self.ending.insert(id.clone(), event);
             return;
         }
-        self.events.push_back((id.clone(), event));
+        self.push_event(id, event);
     }
 
     /// Handles a runtime's list of running containers. Its other `owners` exited while it was not being watched.

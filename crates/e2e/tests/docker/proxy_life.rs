@@ -100,28 +100,44 @@ fn a_container_joins_at_every_start_with_the_address_it_had() {
 #[test]
 #[ignore = "needs root and Docker"]
 fn a_container_keeps_its_address_however_long_its_engine_is_away() {
-    let Some(mut place) = Place::new(32, &[]) else {
+    assert_address_outlasts(32, "0", |place| place.engine.stop());
+}
+
+#[test]
+#[ignore = "needs root and Docker"]
+fn a_container_keeps_its_address_however_long_its_engine_waits_for_another_to_stop() {
+    assert_address_outlasts(33, "45", |place| {
+        let pid = std::fs::read_to_string(place.host.path("docker/pid")).expect("the Engine runs");
+        signal(pid.trim().parse().expect("a pid"), Signal::TERM);
+    });
+}
+
+/// Shuts the Engine down for longer than the grace period, beside a job that takes `stop_seconds` to stop and does not return.
+fn assert_address_outlasts(number: u8, stop_seconds: &str, shut_down: fn(&mut Place)) {
+    let Some(mut place) = Place::new(number, &[]) else {
         return;
     };
     // It has the lowest address, which the other would get if both were released.
-    place.engine.idle_through("job", &["--stop-timeout", "0"]);
+    place
+        .engine
+        .idle_through("job", &["--stop-timeout", stop_seconds]);
     let options = ["--restart", "always", "--stop-timeout", "0"];
     place.engine.idle_through("web", &options);
-    let addresses = ["job", "web"].map(|name| wait_address(&place, name));
+    let [job, web] = ["job", "web"].map(|name| wait_address(&place, name));
     let is_held = |place: &Place, address: &str| {
         let owned = place.host.shell("curl -sSf 127.0.0.1:6784/ip").ok();
         owned.contains(address)
     };
 
-    place.engine.stop();
-    let longer_than_the_grace_period = std::time::Duration::from_secs(40);
-    std::thread::sleep(longer_than_the_grace_period);
-    assert!(is_held(&place, &addresses[1]));
+    shut_down(&mut place);
+    std::thread::sleep(ipam::GRACE * 4 / 3);
+    assert!(is_held(&place, &web));
 
+    place.engine.stop();
     place.engine.start_again();
-    assert_eq!(wait_address(&place, "web"), addresses[1]);
+    assert_eq!(wait_address(&place, "web"), web);
     lab::polling::wait_until("the release of the job's address", || {
-        !is_held(&place, &addresses[0])
+        !is_held(&place, &job)
     });
 }
 

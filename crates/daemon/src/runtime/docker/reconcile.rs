@@ -32,6 +32,9 @@ use crate::endpoint::{Endpoints, Refresh};
 /// The interval between passes over everything. The first one after a subscription comes sooner, for what was in progress.
 const PERIOD: Duration = Duration::from_secs(30);
 const FIRST_PERIOD: Duration = Duration::from_secs(5);
+/// How soon after a container's exit the Engine is asked whether it still serves requests. During its shutdown it does not, but it
+/// keeps sending events until its slowest container has stopped, and that can outlast the grace period of the others' addresses.
+const SHUTDOWN_CHECK_DELAY: Duration = Duration::from_secs(10);
 /// The initial and maximum backoff before resubscribing to events. It is short, because containers may wait for Weft.
 const BACKOFF_MIN: Duration = Duration::from_millis(500);
 const BACKOFF_MAX: Duration = Duration::from_secs(3);
@@ -161,24 +164,46 @@ impl Reconciler {
         mut events: Events,
         state: &mut Following,
     ) -> Result<(), DockerError> {
-        let docker = &self.containers.docker;
         let mut timer = tokio::time::interval(PERIOD);
         timer.reset_after(FIRST_PERIOD);
+        let mut shutdown_check = None;
+        let mut is_away = false;
         loop {
             tokio::select! {
-                event = events.next() => match event? {
-                    Some(event) => self.handle_event(event, &mut state.running).await,
-                    None => return Ok(()),
-                },
+                event = events.next() => {
+                    let Some(event) = event? else { return Ok(()) };
+                    if matches!(event, Event::Died(_)) && shutdown_check.is_none() {
+                        shutdown_check = Some(Box::pin(tokio::time::sleep(SHUTDOWN_CHECK_DELAY)));
+                    }
+                    self.handle_event(event, &mut state.running).await;
+                }
+                Some(()) = async { shutdown_check.as_mut()?.await; Some(()) } => {
+                    shutdown_check = None;
+                    self.list_running(&mut is_away).await;
+                }
                 _ = timer.tick() => {
-                    match docker.running().await {
-                        Ok(running) => self.handle_list(running, state).await,
-                        Err(error) => tracing::debug!(%error, "cannot list Docker's containers"),
+                    if let Some(running) = self.list_running(&mut is_away).await {
+                        self.handle_list(running, state).await;
                     }
                     timer.reset();
                 }
             }
         }
+    }
+
+    /// Lists the running containers, and tells the garbage collector when the Engine stops answering and when it answers again.
+    async fn list_running(&self, is_away: &mut bool) -> Option<BTreeSet<String>> {
+        let listed = self.containers.docker.running().await;
+        match &listed {
+            Ok(running) if *is_away => self.endpoints.gc().running(DOCKER, running.clone()).await,
+            Ok(_) => {}
+            Err(error) => {
+                tracing::debug!(%error, "cannot list Docker's containers");
+                self.endpoints.gc().away(DOCKER).await;
+            }
+        }
+        *is_away = listed.is_err();
+        listed.ok()
     }
 
     async fn handle_list(self: &Arc<Self>, running: BTreeSet<String>, state: &mut Following) {
