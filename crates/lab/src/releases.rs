@@ -11,7 +11,8 @@ use crate::{Outcome, require};
 /// A release, and the commit that it was made from.
 pub struct Release {
     version: &'static str,
-    commit: &'static str,
+    /// The name of its recordings too.
+    pub commit: &'static str,
     /// The environment variable that can name another binary in its place.
     variable: Option<&'static str>,
 }

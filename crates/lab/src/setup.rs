@@ -85,6 +85,7 @@ pub const FOR_TEST: &[Program] = &[
     program("script", "bsdutils"),
     program("sysctl", "procps"),
     program("openssl", "openssl"),
+    program("python3", "python3"),
 ];
 
 /// What a Kubernetes cluster needs besides its bundles.
@@ -170,6 +171,7 @@ pub const FOR_IMAGES: &[Program] = &[
 
 /// Asked by Debian's packages before they start a service; 101 means "no".
 const SERVICE_POLICY: &str = "/usr/sbin/policy-rc.d";
+const NO_SERVICES: &str = "#!/bin/sh\n# Written by Weft's tests while they install packages. It is safe to remove.\nexit 101\n";
 
 /// Installs what is missing. What cannot be installed is said and returned.
 pub fn ensure(programs: &[Program]) -> Vec<&'static str> {
@@ -261,8 +263,10 @@ fn apt_get(step: &[&str], packages: &[&str]) -> Option<ExitStatus> {
 /// its own.
 fn without_services(work: impl FnOnce()) {
     let policy = Path::new(SERVICE_POLICY);
-    let ours = !policy.exists()
-        && fs::write(policy, "#!/bin/sh\nexit 101\n").is_ok()
+    // An installation that was interrupted has left ours behind.
+    let is_left_over = fs::read_to_string(policy).is_ok_and(|text| text == NO_SERVICES);
+    let ours = (is_left_over || !policy.exists())
+        && fs::write(policy, NO_SERVICES).is_ok()
         && fs::set_permissions(policy, fs::Permissions::from_mode(0o755)).is_ok();
     work();
     if ours && let Err(error) = fs::remove_file(policy) {

@@ -61,6 +61,7 @@ fn test(selection: &Selection) -> Outcome<bool> {
         println!("\n== tests");
         let jobs = job::plan(&possible, &programs, &mut report)?;
         queue::run(jobs, &mut report);
+        cpu_meter::remove_leftovers();
     }
     if selection.has_examples() {
         run_examples(&mut report);

@@ -24,7 +24,7 @@ fn metric(member: &Member, name: &str) -> u64 {
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "needs root and an idle machine"]
 fn many_clients_share_the_wait_for_the_disk() {
     let Some(ring) = Ring::start("W", RANGE, &["consensus=1"]) else {
         return;

@@ -438,7 +438,7 @@ fn a_port_that_is_taken_is_named_and_used_when_it_is_free() {
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "needs root and an idle machine"]
 fn a_crowd_that_wants_everything_costs_others_no_answer_and_little_memory() {
     let Some(scene) = Scene::new(&["127.0.0.8"]) else {
         return;

@@ -235,7 +235,7 @@ fn assert_nothing_left(host: &Host, interfaces: &[String], containers: &[&Contai
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "needs root and an idle machine"]
 fn daemons_killed_at_any_moment_come_back_unnoticed_on_their_host_and_leave_nothing() {
     let Some(lab) = Lab::encrypted() else { return };
     let scene = Scene::new(&lab);

@@ -48,6 +48,8 @@ const DOCUMENTS: [&str; 10] = [
     "/ip",
     "/name",
 ];
+/// A debug build has null there. `cargo xtask package --check` checks the field in a release build.
+const ONLY_IN_RELEASE_BUILDS: &str = "json weft version --json: .commit string";
 /// Labels of metrics whose values are data, not names.
 const DATA_LABELS: [&str; 5] = ["peer", "nickname", "version", "le", "commit"];
 
@@ -195,7 +197,8 @@ fn every_released_route_json_field_and_metric_is_still_there() {
         return std::fs::write(file, lines).expect("written");
     }
     wait_for("everything that was released", || {
-        let missing: Vec<String> = recorded.difference(&look()).cloned().collect();
+        let mut missing: Vec<String> = recorded.difference(&look()).cloned().collect();
+        missing.retain(|line| line != ONLY_IN_RELEASE_BUILDS);
         missing
             .is_empty()
             .then_some(())
@@ -273,7 +276,8 @@ fn the_state_of_every_release_opens_whole() {
     let states: Vec<String> = files
         .filter_map(|file| Some(file.strip_suffix(".redb.gz")?.to_owned()))
         .collect();
-    assert!(states.len() >= 2, "{states:?}");
+    let has_previous = states.iter().any(|state| state.ends_with(PREVIOUS.commit));
+    assert!(states.len() >= 4 && has_previous, "{states:?}");
     for state in states {
         let expected = std::fs::read_to_string(format!("{state}.txt")).expect("its contents");
         let directory = host.path("state").display().to_string();

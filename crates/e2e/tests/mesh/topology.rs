@@ -236,7 +236,7 @@ fn connect_adds_peers_and_forget_removes_them() {
 
 /// More than there are cores on small machines.
 #[test]
-#[ignore = "needs root"]
+#[ignore = "needs root and an idle machine"]
 fn no_frame_of_a_flow_overtakes_another_where_four_pairs_of_threads_carry_them() {
     let Some(lab) = Lab::encrypted() else { return };
     let hosts = lab.hosts(["a", "b"]);

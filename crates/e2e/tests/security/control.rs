@@ -181,7 +181,7 @@ fn members_of_the_control_group_may_do_what_root_may() {
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "needs root and an idle machine"]
 fn an_operator_is_answered_while_strangers_use_up_the_descriptors() {
     let Some(lab) = Lab::plain() else { return };
     let hosts = lab.hosts(["a", "b"]);

@@ -66,7 +66,7 @@ fn wefts_link_by_version_3_and_status_advises_to_allow_nothing_older() {
 
 /// F36.
 #[test]
-#[ignore = "needs root"]
+#[ignore = "needs root and an idle machine"]
 fn keys_are_renewed_on_demand_and_by_themselves_under_load_and_nothing_is_lost() {
     for (path, cipher) in [
         ("sleeve", "auto"),

@@ -44,7 +44,7 @@ fn sealed_tunnels_pass_by_either_family_and_on_the_narrowest_path() {
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "needs root and an idle machine"]
 fn a_sleeve_that_is_full_passes_if_it_seals_and_is_seen_in_clear_if_not() {
     for (lab, error) in [
         (Lab::encrypted(), ""),

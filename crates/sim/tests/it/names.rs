@@ -272,7 +272,7 @@ const STEADY_BYTES_MAX: f64 = 600.0;
 /// Bytes a peer may be told that was away for half a minute.
 const RETURN_BYTES_MAX: u64 = 64_000;
 
-/// Prints the memory of a peer, too: `cargo test -p sim --test it -- --nocapture names::cost`.
+/// Prints the memory of a peer, too: `cargo test -p sim --test it -- --ignored --nocapture ten_thousand_names`.
 #[test]
 #[ignore = "slow"]
 fn ten_thousand_names_of_a_hundred_peers_cost_little() {

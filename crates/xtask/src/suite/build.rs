@@ -160,7 +160,7 @@ mod tests {
         let features = |packages: &[&str]| {
             let mut tree = cargo(&[
                 "tree",
-                "--offline",
+                "--locked",
                 "--edges=normal,build,dev",
                 "--prefix=none",
                 "--format={p} {f}",

@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use lab::bundle::NEWER_ENGINE;
 use lab::cargo::workspace_root;
-use lab::polling::Stopwatch;
+use lab::polling::{Stopwatch, since_1970};
 use lab::program::{in_front_of, search_path, text};
 use lab::{Outcome, require};
 
@@ -23,6 +24,9 @@ use super::tiers::{Engine, Run};
 const TIME_LIMIT: Duration = Duration::from_mins(20);
 /// The same for simulations, which get only the processor time that other tests leave.
 const TIME_LIMIT_AT_LOW_PRIORITY: Duration = Duration::from_mins(60);
+
+/// Tells this run from others, so that its tests can share the files that they build.
+static RUN_ID: LazyLock<String> = LazyLock::new(|| since_1970().as_nanos().to_string());
 
 /// What a job takes of the machine. Jobs start in this order, so that the long ones do not come last.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -111,6 +115,7 @@ impl Job {
             &run.test.name,
         ]);
         command.env(require::RUNNER_COUNTS_SKIPS, "1");
+        command.env("WEFT_TEST_RUN", &*RUN_ID);
         if run.engine != Engine::System {
             command.env("PATH", path_with_newer_engine()?);
         }

@@ -128,7 +128,7 @@ fn build_packages() -> PathBuf {
     let directory = Path::new(env!("CARGO_TARGET_TMPDIR")).join("packages");
     let lock = File::create(directory.with_extension("lock")).expect("it is Cargo's directory");
     lock.lock().expect("it is a local file");
-    let run = std::env::var("NEXTEST_RUN_ID").unwrap_or_else(|_| std::process::id().to_string());
+    let run = std::env::var("WEFT_TEST_RUN").unwrap_or_else(|_| std::process::id().to_string());
     let stamp = directory.with_extension("run");
     if !fs::read_to_string(&stamp).is_ok_and(|built| built == run) {
         let _ = fs::remove_dir_all(&directory);

@@ -125,7 +125,7 @@ fn probes_and_announcements_of_a_known_address_travel_where_a_question_stays() {
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "needs root and an idle machine"]
 fn more_machines_than_the_table_holds_keep_nobody_out() {
     let Some(lab) = Lab::plain() else { return };
     let (hosts, [a, _b]) = pair(&lab);
@@ -197,7 +197,7 @@ fn an_ipv6_address_that_begins_as_that_of_a_neighbour_is_a_strangers() {
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "needs root and an idle machine"]
 fn a_storm_of_a_strangers_heartbeats_ends_in_the_kernel() {
     let Some(lab) = Lab::plain() else { return };
     let (hosts, _containers) = pair(&lab);

@@ -116,7 +116,7 @@ fn pester(number: usize) {
 /// F38: while strangers hold connections open, speak a byte at a time and guess passwords as fast as they can, the
 /// daemon accepts no faster than it says, and a peer with the password joins within five seconds.
 #[test]
-#[ignore = "needs root"]
+#[ignore = "needs root and an idle machine"]
 fn a_good_peer_joins_within_five_seconds_of_a_flood() {
     let Some(lab) = Lab::encrypted() else { return };
     let hosts = lab.hosts(["a", "b", "stranger"]);
@@ -225,7 +225,7 @@ fn a_crowd_from_many_addresses_keeps_no_peer_out() {
 /// F38: ten thousand attempts to connect cost the daemon a bounded number of descriptors and some
 /// memory while they last, and nothing afterwards.
 #[test]
-#[ignore = "needs root"]
+#[ignore = "needs root and an idle machine"]
 fn ten_thousand_attempts_leave_nothing_behind() {
     let Some(lab) = Lab::encrypted() else { return };
     let hosts = lab.hosts(["a", "b", "stranger"]);
@@ -312,7 +312,7 @@ fn impersonate(host: &Host, victim: &Host, other: &str) {
 /// Datagrams in a neighbour's name, with its address as their source, and from elsewhere, with bodies that mean
 /// nothing: what containers say still gets through, no tunnel moves, and memory is bounded.
 #[test]
-#[ignore = "needs root"]
+#[ignore = "needs root and an idle machine"]
 fn floods_of_datagrams_in_a_peers_name_change_nothing() {
     let Some(lab) = Lab::encrypted() else { return };
     let hosts = lab.hosts(["a", "b", "stranger"]);

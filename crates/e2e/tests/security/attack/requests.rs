@@ -264,7 +264,7 @@ fn worst_template() -> String {
 /// A thousand clients that ask for the worst template at once, and take their answers late, cost a daemon 50 MiB at
 /// most. Its links stay, and it answers others meanwhile.
 #[test]
-#[ignore = "needs root"]
+#[ignore = "needs root and an idle machine"]
 fn a_thousand_templates_cost_little_and_hold_up_nobody() {
     let Some(lab) = Lab::plain() else { return };
     let hosts = lab.hosts(["a", "b"]);

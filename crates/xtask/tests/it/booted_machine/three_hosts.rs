@@ -112,7 +112,7 @@ impl Site {
 }
 
 #[test]
-#[ignore = "needs root, a booted machine and Docker"]
+#[ignore = "needs root, a booted machine, Docker and sshd"]
 fn three_hosts_are_set_up_rekeyed_and_replaced_by_the_guides() {
     let Some(mut site) = Site::new() else { return };
     site.follow(GETTING_STARTED, "2. Set up the first host");
