@@ -73,6 +73,7 @@ fn packaged(need: Need) -> Vec<Program> {
         Need::Musl => vec![program("musl-gcc", "musl-tools")],
         Need::Networkd => vec![program("/lib/systemd/systemd-networkd", "systemd")],
         Need::Clang => vec![program("clang-14", "clang-14")],
+        Need::Openssl => vec![program("openssl", "openssl")],
         Need::Groff => vec![program("groff", "groff-base")],
         Need::Zsh => vec![program("zsh", "zsh")],
         Need::Fish => vec![program("fish", "fish")],

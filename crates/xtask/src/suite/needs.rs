@@ -33,6 +33,7 @@ pub(super) enum Need {
     Ifupdown,
     Clang,
     Actionlint,
+    Openssl,
     Groff,
     Zsh,
     Fish,
@@ -43,7 +44,7 @@ pub(super) enum Need {
     PolicyTables,
 }
 
-const NAMES: [(&str, Need); 27] = [
+const NAMES: [(&str, Need); 28] = [
     ("root", Need::Root),
     ("an idle machine", Need::IdleMachine),
     ("a booted machine", Need::BootedMachine),
@@ -63,6 +64,7 @@ const NAMES: [(&str, Need); 27] = [
     ("ifupdown", Need::Ifupdown),
     ("clang", Need::Clang),
     ("actionlint", Need::Actionlint),
+    ("openssl", Need::Openssl),
     ("groff", Need::Groff),
     ("zsh", Need::Zsh),
     ("fish", Need::Fish),

@@ -90,6 +90,7 @@ async fn serve(
 const OK: &str = "HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n{}";
 
 #[tokio::test]
+#[ignore = "needs openssl"]
 async fn a_rotated_token_is_used_at_once_and_never_sent_to_a_stranger() {
     let scratch = Scratch::new("kubernetes-token");
     let responses = &[
@@ -117,6 +118,7 @@ async fn a_rotated_token_is_used_at_once_and_never_sent_to_a_stranger() {
 }
 
 #[tokio::test]
+#[ignore = "needs openssl"]
 async fn a_server_that_stalls_closes_or_throttles_fails_one_request() {
     let scratch = Scratch::new("kubernetes-faults");
     let responses = &[
@@ -160,6 +162,7 @@ async fn a_server_that_stalls_closes_or_throttles_fails_one_request() {
 }
 
 #[tokio::test]
+#[ignore = "needs openssl"]
 async fn one_connection_carries_compressed_refused_and_slow_responses() {
     let scratch = Scratch::new("kubernetes-connection");
     let responses = &[

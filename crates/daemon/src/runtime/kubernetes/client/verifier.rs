@@ -189,6 +189,7 @@ mod tests {
         sign client CA:TRUE root -addext extendedKeyUsage=clientAuth";
 
     #[test]
+    #[ignore = "needs openssl"]
     fn a_handmade_certificate_is_accepted_only_with_its_chain_name_time_and_purpose() {
         let scratch = Scratch::new("kubernetes-certificates");
         let mut shell = Command::new("sh");
