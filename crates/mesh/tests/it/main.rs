@@ -11,6 +11,7 @@ mod gossip;
 mod introductions;
 mod liars;
 mod links;
+mod log;
 mod mutations;
 mod net;
 mod passphrases;

@@ -1,7 +1,7 @@
 //! Conversations of two meshes, in both versions, both roles, in clear and encrypted, repeated to one
 //! of them with each byte changed, cut anywhere, and by somebody in the middle.
 
-use crate::net;
+use crate::{log, net};
 use std::cell::RefCell;
 use std::net::SocketAddr;
 use std::time::Instant;
@@ -10,8 +10,6 @@ use wire::LinkId;
 use crate::net::{base, config, direct, encrypted, name, secs, seed};
 use mesh::{GossipContent, Mesh, MeshConfig, MeshOutput};
 use tracing::field::{Field, Visit};
-use tracing::span::{Attributes, Id, Record};
-use tracing::{Event, Metadata, Subscriber};
 use wire::handshake::{FLAG_ENCRYPTED, FLAG_PLAIN, Features, encode_header};
 
 /// Header and flag in front of the public key of version 2.
@@ -34,20 +32,8 @@ impl Visit for Reasons {
     }
 }
 
-impl Subscriber for Reasons {
-    fn enabled(&self, _: &Metadata<'_>) -> bool {
-        true
-    }
-    fn new_span(&self, _: &Attributes<'_>) -> Id {
-        Id::from_u64(1)
-    }
-    fn record(&self, _: &Id, _: &Record<'_>) {}
-    fn record_follows_from(&self, _: &Id, _: &Id) {}
-    fn event(&self, event: &Event<'_>) {
-        event.record(&mut Self);
-    }
-    fn enter(&self, _: &Id) {}
-    fn exit(&self, _: &Id) {}
+fn record_reasons() {
+    log::listen(|event| event.record(&mut Reasons));
 }
 
 /// One end of one link.
@@ -256,7 +242,7 @@ impl Recording {
 #[test]
 #[ignore = "slow"]
 fn every_changed_byte_of_every_conversation_is_survived_and_never_a_wrong_key() {
-    let _guard = tracing::subscriber::set_default(Reasons);
+    record_reasons();
     for recording in Recording::all() {
         let mut bytes = recording.heard.clone();
         for at in 0..bytes.len() {
@@ -289,7 +275,7 @@ fn every_changed_byte_of_every_conversation_is_survived_and_never_a_wrong_key() 
 
 #[test]
 fn every_truncation_waits_and_then_ends_with_a_reason() {
-    let _guard = tracing::subscriber::set_default(Reasons);
+    record_reasons();
     for recording in Recording::all() {
         for cut in 0..recording.heard.len() {
             let mut end = recording.repeat(&recording.heard[..cut]);
@@ -312,7 +298,7 @@ fn every_truncation_waits_and_then_ends_with_a_reason() {
 /// F26, and the counters of F47 on TCP: what is dropped, doubled or out of order does not open.
 #[test]
 fn frames_left_out_repeated_or_swapped_end_an_encrypted_link() {
-    let _guard = tracing::subscriber::set_default(Reasons);
+    record_reasons();
     for dials in [false, true] {
         let settings = MeshSettings {
             version: 2,
@@ -369,7 +355,7 @@ fn frames_left_out_repeated_or_swapped_end_an_encrypted_link() {
 /// F39: the key stripped from the handshake, in both versions and both roles.
 #[test]
 fn a_stripped_public_key_ends_the_introduction_of_whoever_has_a_password() {
-    let _guard = tracing::subscriber::set_default(Reasons);
+    record_reasons();
     let expected = "password specified, but peer requested an unencrypted connection";
     for recording in Recording::all().filter(|r| r.settings.is_encrypted) {
         let features = Features {
@@ -415,7 +401,7 @@ fn a_stripped_public_key_ends_the_introduction_of_whoever_has_a_password() {
 /// F34: somebody in the middle puts its own keys in the place of both.
 #[test]
 fn swapped_public_keys_connect_nobody() {
-    let _guard = tracing::subscriber::set_default(Reasons);
+    record_reasons();
     let now = base();
     let settings = MeshSettings {
         version: 2,

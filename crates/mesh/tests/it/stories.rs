@@ -3,15 +3,16 @@
 //! Lines starting with `> ` are commands; what follows is the output expected. With
 //! `WEFT_REWRITE_STORIES` set, the files are written anew.
 
+use std::cell::RefCell;
 use std::fmt::Write as _;
 use std::path::Path;
-use std::sync::{Arc, Mutex};
+use std::rc::Rc;
 
+use crate::log;
 use crate::net::{Net, SPEAKER, config, direct, name, secs};
 use mesh::{Credentials, MeshConfig};
+use tracing::Level;
 use tracing::field::{Field, Visit};
-use tracing::span::{Attributes, Id, Record};
-use tracing::{Event, Level, Metadata, Subscriber};
 
 #[test]
 fn the_stories_are_told_as_before() {
@@ -34,16 +35,14 @@ fn the_stories_are_told_as_before() {
 
 /// Carries out the commands of a story and returns it with the output they gave.
 fn tell(text: &str) -> String {
-    let log = Log::default();
-    let _guard = tracing::subscriber::set_default(log.clone());
+    let log = collect_log();
     let mut net = Net::new(Vec::new());
     let mut told = String::new();
     for line in text.lines() {
         if let Some(command) = line.strip_prefix("> ") {
             writeln!(told, "{line}").unwrap();
             told.push_str(&obey(&mut net, command));
-            let logged = std::mem::take(&mut *log.lines.lock().unwrap());
-            told.push_str(&logged);
+            told.push_str(&log.take());
         } else if line.starts_with('#') {
             writeln!(told, "{line}").unwrap();
         }
@@ -142,34 +141,17 @@ fn without_times(state: &str) -> String {
 }
 
 /// Collects log lines as the daemon prints them, behind the number of the peer that spoke.
-#[derive(Clone, Default)]
-struct Log {
-    lines: Arc<Mutex<String>>,
-}
-
-impl Subscriber for Log {
-    fn enabled(&self, metadata: &Metadata<'_>) -> bool {
-        *metadata.level() <= Level::INFO
-    }
-
-    fn new_span(&self, _: &Attributes<'_>) -> Id {
-        Id::from_u64(1)
-    }
-
-    fn record(&self, _: &Id, _: &Record<'_>) {}
-
-    fn record_follows_from(&self, _: &Id, _: &Id) {}
-
-    fn event(&self, event: &Event<'_>) {
-        let mut line = Line::default();
-        event.record(&mut line);
-        let mut lines = self.lines.lock().unwrap();
-        writeln!(lines, "  {}: {}", SPEAKER.get(), line.print()).unwrap();
-    }
-
-    fn enter(&self, _: &Id) {}
-
-    fn exit(&self, _: &Id) {}
+fn collect_log() -> Rc<RefCell<String>> {
+    let lines = Rc::new(RefCell::new(String::new()));
+    let collected = Rc::clone(&lines);
+    log::listen(move |event| {
+        if *event.metadata().level() <= Level::INFO {
+            let mut line = Line::default();
+            event.record(&mut line);
+            writeln!(lines.borrow_mut(), "  {}: {}", SPEAKER.get(), line.print()).unwrap();
+        }
+    });
+    collected
 }
 
 #[derive(Default)]
