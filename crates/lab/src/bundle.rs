@@ -1,7 +1,9 @@
-//! Programs that are newer than the distribution's, unpacked below `target`. Nothing is installed on the system.
+//! Programs of other versions than the distribution's, unpacked below `target`. Nothing is installed on the system.
 #![expect(clippy::print_stdout, reason = "the user waits for the download")]
 
 use std::fs;
+use std::io;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -26,6 +28,12 @@ pub struct Bundle {
 enum Source {
     /// The system's `runc` has to do for these, because a newer one needs a newer C library.
     Debian(&'static [&'static str]),
+    /// One program of a release of Debian with all its libraries, so that it runs on any system. It is in `start`.
+    SelfContained {
+        suite: &'static str,
+        package: &'static str,
+        program: &'static str,
+    },
     CondaForge(&'static [&'static str]),
 }
 
@@ -111,6 +119,28 @@ pub const ETCD: Bundle = Bundle {
     source: Source::Debian(&["etcd-server"]),
 };
 
+/// QEMU. It is not installed, because a distribution's package conflicts with other versions of QEMU's tools.
+pub const QEMU: Bundle = Bundle {
+    title: "QEMU",
+    directory: "qemu",
+    source: Source::SelfContained {
+        suite: crate::kernels::CURRENT.suite,
+        package: "qemu-system-x86",
+        program: "usr/bin/qemu-system-x86_64",
+    },
+};
+
+/// The oldest `nft` that Weft supports.
+pub const OLDEST_NFT: Bundle = Bundle {
+    title: "nft 0.9.8",
+    directory: "oldest-nft",
+    source: Source::SelfContained {
+        suite: crate::kernels::OLDEST.suite,
+        package: "nftables",
+        program: "usr/sbin/nft",
+    },
+};
+
 impl Bundle {
     /// Fetches it if it is missing, and returns its directory; `None` on a system without its source of packages.
     pub fn ensure(&self) -> Outcome<Option<PathBuf>> {
@@ -119,6 +149,12 @@ impl Bundle {
                 Source::Debian(names) => {
                     debian_source().map(|source| self.fetch_debian(names, &source))
                 }
+                Source::SelfContained {
+                    suite,
+                    package,
+                    program,
+                } => debian_source()
+                    .map(|source| self.fetch_self_contained((&source, suite), package, program)),
                 Source::CondaForge(names) => {
                     find("micromamba").map(|program| self.fetch_conda(names, &program))
                 }
@@ -133,7 +169,7 @@ impl Bundle {
     /// Like [`ensure`](Self::ensure), but a system without its source of packages is an error.
     pub fn get(&self) -> Outcome<PathBuf> {
         let tool = match self.source {
-            Source::Debian(_) => "Debian's apt-get",
+            Source::Debian(_) | Source::SelfContained { .. } => "Debian's apt-get",
             Source::CondaForge(_) => "micromamba",
         };
         let why = || format!("cannot get {}: that needs {tool}", self.title);
@@ -158,7 +194,7 @@ impl Bundle {
     /// Returns its directory, if it has been fetched.
     pub fn find(&self) -> Option<PathBuf> {
         Some(self.root()).filter(|root| match self.source {
-            Source::Debian(_) => root.is_dir(),
+            Source::Debian(_) | Source::SelfContained { .. } => root.is_dir(),
             Source::CondaForge(names) => {
                 root.join(COMPLETE).exists() && names.iter().all(|name| has_package(root, name))
             }
@@ -174,6 +210,24 @@ impl Bundle {
         fs::rename(part, &root).map_err(|error| error.to_string())
     }
 
+    fn fetch_self_contained(
+        &self,
+        source: (&str, &str),
+        package: &str,
+        program: &str,
+    ) -> Outcome<()> {
+        let root = self.root();
+        println!("fetching {} into {}", self.title, root.display());
+        let part = root.with_extension("part");
+        let _ = fs::remove_dir_all(&part);
+        let apt = Apt::new(&root.with_extension("apt"), None, &[source])?;
+        let names = apt.with_dependencies(&[package])?;
+        apt.unpack(&Vec::from_iter(names.iter().map(String::as_str)), &part)?;
+
+        let written = write_start_script(&part, program).and_then(|()| fs::rename(part, &root));
+        written.map_err(|error| error.to_string())
+    }
+
     fn fetch_conda(&self, names: &[&str], micromamba: &Path) -> Outcome<()> {
         let root = self.root();
         println!("fetching {} into {}", self.title, root.display());
@@ -186,6 +240,26 @@ impl Bundle {
         output(create.arg("--prefix").arg(&root).args(names))?;
         fs::write(root.join(COMPLETE), "").map_err(|error| error.to_string())
     }
+}
+
+/// Writes the script that starts a program with the loader and the libraries of its bundle.
+fn write_start_script(root: &Path, program: &str) -> io::Result<()> {
+    const LIBRARIES: [&str; 2] = ["lib/x86_64-linux-gnu", "usr/lib/x86_64-linux-gnu"];
+    let loaders = LIBRARIES.map(|directory| format!("{directory}/ld-linux-x86-64.so.2"));
+    let loader = loaders.iter().find(|loader| root.join(loader).exists());
+    let loader = loader.ok_or_else(|| io::Error::other("its C library is not that of x86-64"))?;
+    let path = LIBRARIES
+        .map(|directory| format!("$root/{directory}"))
+        .join(":");
+    let script = format!(
+        "#!/bin/sh\nroot=${{0%/*}}/..\nexec \"$root/{loader}\" --library-path \"{path}\" \"$root/{program}\" \"$@\"\n"
+    );
+
+    let name = Path::new(program).file_name().unwrap_or_default();
+    let file = root.join("start").join(name);
+    fs::create_dir(root.join("start"))?;
+    fs::write(&file, script)?;
+    fs::set_permissions(file, fs::Permissions::from_mode(0o755))
 }
 
 /// Returns whether a directory of conda-forge has a package, which may be given with a version.

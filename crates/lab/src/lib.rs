@@ -31,6 +31,7 @@ pub mod dockerd;
 pub mod generator;
 pub mod host;
 pub mod image;
+pub mod kernels;
 pub mod kubernetes;
 pub mod namespace;
 pub mod netns;
@@ -75,6 +76,7 @@ pub mod steady;
 pub mod traffic;
 #[cfg(feature = "harness")]
 pub mod troubles;
+pub mod vm;
 #[cfg(feature = "harness")]
 pub mod weave;
 

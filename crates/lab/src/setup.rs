@@ -100,6 +100,16 @@ pub const FOR_KUBERNETES: &[Program] = &[
     program("busybox", "busybox-static"),
 ];
 
+/// What prepares a kernel and starts the emulator.
+pub const FOR_VM: &[Program] = &[
+    program("busybox", "busybox-static"),
+    program("depmod", "kmod"),
+    program("xz", "xz-utils"),
+    program("zstd", "zstd"),
+    program("setpriv", "util-linux"),
+    program(KEYRING, "debian-archive-keyring"),
+];
+
 /// What tries other kernels, in a machine that is emulated; that machine gets some of these too.
 pub const FOR_KERNELS: &[Program] = &[
     program("ip", "iproute2"),
@@ -108,6 +118,7 @@ pub const FOR_KERNELS: &[Program] = &[
     program("busybox", "busybox-static"),
     program("wg", "wireguard-tools"),
     program("depmod", "kmod"),
+    program("xz", "xz-utils"),
     program("qemu-system-x86_64", "qemu-system-x86"),
 ];
 
@@ -116,6 +127,7 @@ pub const FOR_EMULATED_SYSTEMS: &[Program] = &[
     program("ip", "iproute2"),
     program("busybox", "busybox-static"),
     program("depmod", "kmod"),
+    program("xz", "xz-utils"),
     program(KEYRING, "debian-archive-keyring"),
     program("qemu-system-x86_64", "qemu-system-x86"),
     program("qemu-system-aarch64", "qemu-system-arm"),

@@ -9,6 +9,7 @@ use std::process::ExitCode;
 use lab::apt::{Apt, MIRROR};
 use lab::cargo::cargo;
 use lab::cargo::workspace_root;
+use lab::kernels::CURRENT;
 use lab::program::{command, output};
 use lab::{Outcome, setup};
 
@@ -21,8 +22,6 @@ use crate::pins::Pins;
 use crate::static_build::Profile;
 
 const SCRIPT: &str = include_str!("emulated/machine.sh");
-/// The kernel, and the release of Debian that has it.
-const KERNEL: (&str, &str) = ("6.12", "trixie");
 /// The machine's programs, and their release.
 const PACKAGES: [&str; 10] = [
     "busybox-static",
@@ -120,11 +119,11 @@ fn boot(architecture: Architecture, files: &[(PathBuf, String)], peer: &Path) ->
     setup::require(setup::FOR_EMULATED_SYSTEMS)?;
     println!(
         "\n== Debian's kernel {} for {}, emulated",
-        KERNEL.0,
+        CURRENT.version,
         architecture.name()
     );
     let (guest, script) = (
-        Guest::get(architecture, KERNEL.0, KERNEL.1)?,
+        Guest::get(architecture, CURRENT)?,
         format!("{LINE}\n{SCRIPT}"),
     );
     let system = system(architecture)?;

@@ -24,6 +24,7 @@ use crate::options::{Options, exit_code};
 use guest::Load;
 use lab::Outcome;
 use lab::cargo::build_release;
+use lab::kernels::{ALL, Kernel};
 use lab::polling::Stopwatch;
 use lab::program::own_program;
 use lab::setup;
@@ -48,21 +49,14 @@ const NAMES: [&str; 6] = [
 ];
 /// What stands in front of those with cables.
 pub(crate) const LINE: &str = include_str!("kernels/line.sh");
-const MIXED: usize = 1;
+/// The kernel on which other programs are peers.
+const MIXED: Kernel = lab::kernels::PREVIOUS;
 /// No kernel may take longer, in seconds, time asleep not counted; emulation is slow.
 const TIME_MAX: u64 = 3600;
 /// How long an emulated machine sleeps if nothing else was asked for, in seconds.
 const ASLEEP: u64 = 30;
 /// How long the script gets to clean up after that.
 const GRACE: &str = "--kill-after=70";
-
-/// A kernel, and the release of Debian that has it.
-const DEBIAN: [(&str, &str); 4] = [
-    ("5.10", "bullseye"),
-    ("6.1", "bookworm"),
-    ("6.12", "trixie"),
-    ("6.18", "trixie-backports"),
-];
 
 /// What was asked for on the command line.
 struct Plan {
@@ -133,7 +127,7 @@ impl Plan {
         let own = own.map_err(|error| format!("version of this kernel: {error}"))?;
         let own = own.trim();
         let known = |asked: &String| {
-            is_release(own, asked) || DEBIAN.iter().any(|(version, _)| is_release(version, asked))
+            is_release(own, asked) || ALL.iter().any(|kernel| is_release(kernel.version, asked))
         };
         if let Some(unknown) = self.only.iter().find(|asked| !known(asked)) {
             return Err(format!("there is no kernel {unknown} to try"));
@@ -150,9 +144,10 @@ impl Plan {
             println!("\n== this machine's own kernel");
             reports.push(run_script(&mut on_this_machine(SCRIPT, &weft, &xtask))?);
         }
-        for (version, suite) in DEBIAN.iter().filter(|(version, _)| self.wants(version)) {
+        for kernel in ALL.into_iter().filter(|kernel| self.wants(kernel.version)) {
+            let Kernel { version, suite } = kernel;
             println!("\n== kernel {version} of Debian {suite}, emulated");
-            let guest = Guest::get(Architecture::Amd64, version, suite)?;
+            let guest = Guest::get(Architecture::Amd64, kernel)?;
             let paths = format!("{LINE}\n{PATHS}");
             for (name, script, asleep) in [("hosts", SCRIPT, self.asleep), ("paths", &paths, 0)] {
                 if self.runs(name) {
@@ -166,7 +161,7 @@ impl Plan {
                 reports.push(run_script(&mut outside(&script, &weft, &machine))?);
             }
         }
-        if self.wants(DEBIAN[MIXED].0) {
+        if self.wants(MIXED.version) {
             reports.extend(self.run_with_peers(&weft, &xtask)?);
         }
         println!();
@@ -178,8 +173,8 @@ impl Plan {
 
     /// The scripts that have another's program as a peer, on one kernel.
     fn run_with_peers(&self, weft: &Path, xtask: &Path) -> Outcome<Vec<Report>> {
-        let (version, suite) = DEBIAN[MIXED];
-        let (guest, mut reports) = (Guest::get(Architecture::Amd64, version, suite)?, Vec::new());
+        let version = MIXED.version;
+        let (guest, mut reports) = (Guest::get(Architecture::Amd64, MIXED)?, Vec::new());
         if self.runs("wireguard") {
             println!("\n== with the WireGuard of kernel {version}, emulated");
             reports.push(run_script(
@@ -329,7 +324,7 @@ mod tests {
         assert!(is_release("6.18.44-x", "6.18"));
         assert!(!is_release("6.12", "6.1"));
         let plan = Plan::read(&["--kernel", "6.12", "--kernel", "5.10"]).unwrap();
-        let wanted = DEBIAN.iter().filter(|(version, _)| plan.wants(version));
+        let wanted = ALL.iter().filter(|kernel| plan.wants(kernel.version));
         assert_eq!(wanted.count(), 2);
         assert!(Plan::read(&[]).unwrap().wants("6.1"));
     }

@@ -48,6 +48,9 @@ usage: cargo xtask <command>
   test --extended [--part core|docker|kubernetes]
                        all other tests, or a part of them
   test WORD...         the tests of the crates with these names, and for other words those whose name contains one
+  test --kernel VERSION [WORD...]
+                       the tests that need root, or those that the words select, in emulated machines with Debian's
+                       kernel 5.10 (and nft 0.9.8), 6.1, 6.12 or 6.18
   test --compat        builds earlier releases from git's history, keeps them, and runs the tests that need them
   test --vm [--kernel VERSION]... [--script NAME] [--asleep SECONDS] [--weft PATH]
                        one script on this machine's kernel and on Debian's 5.10, 6.1, 6.12 and 6.18, which are

@@ -11,6 +11,7 @@
 mod build;
 mod catalogue;
 mod cpu_meter;
+mod emulated;
 mod install;
 mod job;
 mod needs;
@@ -60,8 +61,13 @@ fn test(selection: &Selection) -> Outcome<bool> {
 
         println!("\n== tests");
         let jobs = job::plan(&possible, &programs, &mut report)?;
-        queue::run(jobs, &mut report);
-        cpu_meter::remove_leftovers();
+        if let Selection::OnKernel(kernel, _) = selection {
+            lab::vm::ensure(*kernel)?;
+            emulated::run(*kernel, jobs, &mut report);
+        } else {
+            queue::run(jobs, &mut report);
+            cpu_meter::remove_leftovers();
+        }
     }
     if selection.has_examples() {
         run_examples(&mut report);

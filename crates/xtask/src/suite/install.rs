@@ -11,7 +11,7 @@ use lab::bundle::{self, Bundle};
 use lab::cargo::{find_tool, tools};
 use lab::program::{command, output};
 use lab::setup::{Program, program};
-use lab::{Outcome, netns, setup};
+use lab::{Outcome, kernels, netns, setup, vm};
 
 use super::needs::Need;
 
@@ -46,6 +46,15 @@ pub(super) fn ensure(needs: &BTreeSet<Need>) {
         );
     }
 
+    if needs.contains(&Need::EmulatedMachine) {
+        for kernel in [kernels::OLDEST, kernels::CURRENT] {
+            if let Err(error) = vm::ensure(kernel) {
+                let version = kernel.version;
+                println!("MISSING Linux {version}: {error}; tests that need it are skipped");
+            }
+        }
+    }
+
     if needs.contains(&Need::Root) {
         mount_namespace_directory();
     }
@@ -59,6 +68,10 @@ fn packaged(need: Need) -> Vec<Program> {
         Need::Docker => setup::DOCKER.to_vec(),
         Need::Kubernetes => setup::FOR_KUBERNETES.to_vec(),
         Need::BootedMachine => setup::FOR_PACKAGES.to_vec(),
+        Need::EmulatedMachine => {
+            let systemd = program("/lib/systemd/systemd", "systemd");
+            [setup::FOR_PACKAGES, &[systemd]].concat()
+        }
         Need::Containerd | Need::Podman => vec![program("runc", "runc")],
         Need::DockerSdk => vec![program(
             "/usr/lib/python3/dist-packages/docker/client.py",

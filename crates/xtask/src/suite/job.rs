@@ -169,6 +169,41 @@ impl Job {
         }
     }
 
+    /// Returns its command, for somebody else to run.
+    pub(super) fn command_in_its_directory(&self) -> Command {
+        let mut command = in_front_of("env", &[], &self.command);
+        command.current_dir(&self.directory);
+        command
+    }
+
+    /// Counts its tests by what its process printed, and prints the result. `cost` is its duration and its CPU time.
+    pub(super) fn count(
+        &self,
+        has_succeeded: bool,
+        out: &str,
+        err: &str,
+        cost: (Duration, Option<Duration>),
+        report: &mut Report,
+    ) {
+        let names = Vec::from_iter(self.tests.iter().map(|(name, _)| name.as_str()));
+        let verdicts = judge(&names, has_succeeded, out, err);
+        let word = match verdicts.as_slice() {
+            all if all.contains(&Verdict::Failed) => "FAILED",
+            [Verdict::Skipped(_)] => "skipped",
+            _ => "ok",
+        };
+        for ((_, name), verdict) in self.tests.iter().zip(verdicts) {
+            report.add(name, verdict);
+        }
+
+        let line = report.add_cost(&self.title, cost.0, cost.1);
+        println!("{word:<7} {line}");
+        if word == "FAILED" {
+            let lines = out.lines().filter(|line| !line.ends_with(" ... ok"));
+            println!("{}\n{err}", Vec::from_iter(lines).join("\n"));
+        }
+    }
+
     fn log(&self, extension: &str) -> PathBuf {
         let words = self
             .title
@@ -194,7 +229,7 @@ fn class_of(run: &Run<'_>) -> Class {
         Class::Runtime
     } else if needs(Need::WeaveNet) {
         Class::WeaveNet
-    } else if needs(Need::Time) {
+    } else if needs(Need::Time) || needs(Need::EmulatedMachine) {
         Class::Computation
     } else {
         Class::Lab
@@ -244,25 +279,9 @@ impl RunningJob {
         let read = |extension| text(&fs::read(self.job.log(extension)).unwrap_or_default());
         let (out, err) = (read("out"), read("err"));
         let has_succeeded = status.is_some_and(|status| status.success());
-
-        let names = Vec::from_iter(self.job.tests.iter().map(|(name, _)| name.as_str()));
-        let verdicts = judge(&names, has_succeeded, &out, &err);
-        let word = match verdicts.as_slice() {
-            all if all.contains(&Verdict::Failed) => "FAILED",
-            [Verdict::Skipped(_)] => "skipped",
-            _ => "ok",
-        };
-        for ((_, name), verdict) in self.job.tests.iter().zip(verdicts) {
-            report.add(name, verdict);
-        }
-
         let cpu = self.meter.as_ref().and_then(CpuMeter::read);
-        let line = report.add_cost(&self.job.title, self.watch.elapsed(), cpu);
-        println!("{word:<7} {line}");
-        if word == "FAILED" {
-            let lines = out.lines().filter(|line| !line.ends_with(" ... ok"));
-            println!("{}\n{err}", Vec::from_iter(lines).join("\n"));
-        }
+        let cost = (self.watch.elapsed(), cpu);
+        self.job.count(has_succeeded, &out, &err, cost, report);
     }
 }
 

@@ -16,6 +16,8 @@ pub(super) enum Need {
     IdleMachine,
     /// A copy of this machine's files, with systemd as its first process.
     BootedMachine,
+    /// Debian's oldest and current kernel in an emulator, and systemd.
+    EmulatedMachine,
     Docker,
     DockerSdk,
     /// The newer Docker Engine, which comes with Compose and Buildx.
@@ -44,10 +46,11 @@ pub(super) enum Need {
     PolicyTables,
 }
 
-const NAMES: [(&str, Need); 28] = [
+const NAMES: [(&str, Need); 29] = [
     ("root", Need::Root),
     ("an idle machine", Need::IdleMachine),
     ("a booted machine", Need::BootedMachine),
+    ("an emulated machine", Need::EmulatedMachine),
     ("Docker", Need::Docker),
     ("the Docker SDK", Need::DockerSdk),
     ("Compose", Need::Compose),

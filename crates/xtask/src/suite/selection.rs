@@ -1,7 +1,9 @@
 //! The arguments of `cargo xtask test`, and the runs that they select.
 
 use lab::Outcome;
+use lab::kernels::Kernel;
 
+use super::needs::Need;
 use super::tiers::{Part, Run, Tier};
 
 /// What the command line asks for.
@@ -14,6 +16,8 @@ pub(super) enum Selection {
     Compatibility,
     /// Crates, and parts of tests' names, of both tiers.
     Words(Vec<String>),
+    /// The tests that need root, on an emulated kernel: those that the words select, or else all that need nothing else.
+    OnKernel(Kernel, Vec<String>),
 }
 
 impl Selection {
@@ -29,11 +33,15 @@ impl Selection {
                 Ok(Self::Extended(Some(*part)))
             }
             ["--compat"] => Ok(Self::Compatibility),
+            ["--kernel", version, words @ ..] if words.iter().all(|word| is_word(word)) => {
+                let words = words.iter().map(|word| (*word).to_owned()).collect();
+                Ok(Self::OnKernel(Kernel::named(version)?, words))
+            }
             words if words.iter().all(|word| is_word(word)) => Ok(Self::Words(
                 words.iter().map(|word| (*word).to_owned()).collect(),
             )),
             _ => Err(format!(
-                "`{}` selects no tests; give --extended [--part NAME], --compat, or the names of crates or tests without an option",
+                "`{}` selects no tests; give --extended [--part NAME], --compat, or [--kernel VERSION] and the names of crates or tests",
                 arguments.join(" ")
             )),
         }
@@ -47,6 +55,8 @@ impl Selection {
             Self::Extended(Some(part)) => &|run| run.tier() == Tier::Extended(*part),
             Self::Compatibility => &|run| run.needs().any(|need| need.release().is_some()),
             Self::Words(words) => return select_by_words(words, all),
+            Self::OnKernel(_, words) if words.is_empty() => &needs_only_the_kernel,
+            Self::OnKernel(_, words) => return select_for_kernel(words, all),
         };
         Ok(all.iter().copied().filter(is_selected).collect())
     }
@@ -55,6 +65,20 @@ impl Selection {
     pub(super) const fn has_examples(&self) -> bool {
         matches!(self, Self::Extended(None | Some(Part::Core)))
     }
+}
+
+fn needs_only_the_kernel(run: &Run<'_>) -> bool {
+    let is_kernel = |need| [Need::Root, Need::IdleMachine].contains(&need);
+    run.test.needs(Need::Root) && run.needs().all(is_kernel)
+}
+
+fn select_for_kernel<'a>(words: &[String], all: &[Run<'a>]) -> Outcome<Vec<Run<'a>>> {
+    let mut runs = select_by_words(words, all)?;
+    runs.retain(|run| run.test.needs(Need::Root) && !run.test.needs(Need::EmulatedMachine));
+    if runs.is_empty() {
+        return Err("none of these tests depends on the kernel; leave out --kernel".to_owned());
+    }
+    Ok(runs)
 }
 
 fn is_word(argument: &str) -> bool {
@@ -135,6 +159,8 @@ mod tests {
         for arguments in [
             &["--extnded"][..],
             &[""],
+            &["--kernel"],
+            &["--kernel", "5.1"],
             &["--extended", "ipam"],
             &["--extended", "--part", "dns"],
         ] {
