@@ -12,6 +12,7 @@
 #include "discovery.h"
 #include "flows.h"
 #include "kernel.h"
+#include "path_mtu.h"
 #include "reverse_path.h"
 #include "settings.h"
 #include "tunnel_key.h"
@@ -56,7 +57,8 @@ enum { NO_SHORT_ID = 0xffff };
 struct kernel_next_hop {
 	u16 by; /* VXLAN only if the peer has a short id */
 	u16 short_id;
-	u32 how; /* KEY_... */
+	u16 how; /* KEY_... */
+	u16 mtu; /* of the path, or 0 if every frame of the bridge fits */
 	u32 address[4]; /* of the next hop, as in tunnel_key */
 	u32 local[4]; /* where it expects us */
 };
@@ -105,6 +107,7 @@ struct flood {
 	u32 count;
 	u32 skipped; /* index of an entry that gets no copy, so that origins can share a list */
 	u32 rest; /* what is punted to the daemon: 0, FLOOD or FLOOD_ALL */
+	u32 mtu; /* the lowest of the next hops, or 0 */
 };
 
 /* An entry of the MAC table. A time is 0 if the event never happened. */
@@ -378,6 +381,8 @@ INLINE int forward(struct __sk_buff *skb, const struct settings *our, u64 origin
 		return punt(skb, our, FRAME, origin, destination);
 	if (is_same_ip(hop->address, via))
 		return drop_from(via, RELAY_LOOP);
+	if (hop->mtu && !fit_to_path(skb, hop->mtu))
+		return punt(skb, our, FRAME, origin, destination);
 	if (set_tunnel(skb, tunnel_id(hop->short_id, from), hop->how, hop->address, hop->local))
 		return drop_from(via, NO_ROUTE);
 	struct neighbour *neighbour = note_traffic(skb, hop);
@@ -415,7 +420,8 @@ INLINE int flood(struct __sk_buff *skb, const struct settings *our, u64 origin, 
 	if (!flood || !from || !cursor)
 		return finish_frame(skb, our, origin, 0, hook);
 	u32 rest = flood->rest;
-	if (from->short_id == NO_SHORT_ID || !flood->count)
+	int is_too_long = flood->mtu && needed_mtu(skb, skb->len) > flood->mtu;
+	if (from->short_id == NO_SHORT_ID || !flood->count || is_too_long)
 		return finish_frame(skb, our, origin, flood->count ? FLOOD_ALL : rest, hook);
 	*cursor = (struct flood_cursor){
 		.next = flood->first,

@@ -30,6 +30,8 @@ struct __sk_buff {
 	u32 cb[5];
 	u32 unused[24];
 	u32 gso_segs;
+	u64 socket;
+	u32 gso_size;
 };
 
 /* Verdicts. PASS continues with other tc programs, if there are any (TC_ACT_UNSPEC, TCX_NEXT). */
@@ -79,6 +81,7 @@ static long (*delete)(const void *map, const void *key) = (void *)3;
 static u64 (*time_ns)(void) = (void *)5;
 static u32 (*random_number)(void) = (void *)7;
 static long (*store_bytes)(struct __sk_buff *, u32 at, const void *from, u32 bytes, u64 flags) = (void *)9;
+static long (*replace_in_checksum)(struct __sk_buff *, u32 at, u64 old, u64 new, u64 bytes) = (void *)11;
 static long (*clone_redirect)(struct __sk_buff *, u32 interface, u64 flags) = (void *)13;
 static long (*get_tunnel_key)(struct __sk_buff *, struct tunnel_key *, u32 bytes, u64 flags) = (void *)20;
 static long (*set_tunnel_key)(struct __sk_buff *, struct tunnel_key *, u32 bytes, u64 flags) = (void *)21;

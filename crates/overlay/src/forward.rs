@@ -295,6 +295,7 @@ fn hop(
         link: neighbour.link,
         remote: neighbour.remote,
         is_chosen: neighbour.chosen == Some(tunnel.kind()),
+        is_flooded_by_ebpf: false,
         tunnel: Arc::new(tunnel),
         limits: TunnelLimits {
             mtu_bytes: params.mtu_bytes,
@@ -350,7 +351,9 @@ fn wireguard_hop(
         },
     };
     let mut hop = hop(neighbour, &path, Tunnel::Wireguard(tunnel), link_counters);
-    hop.is_chosen &= !params.uses_ebpf;
+    // On a narrow path the threads get the long frames, whose ICMP errors must name this tunnel's MTU.
+    hop.is_chosen &= !params.uses_ebpf || params.is_narrow;
+    hop.is_flooded_by_ebpf = hop.is_chosen && params.uses_ebpf;
     hop
 }
 

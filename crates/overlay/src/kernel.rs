@@ -24,6 +24,8 @@ pub struct VxlanEndpoint {
     pub from: Option<IpAddr>,
     /// Whether the packets have UDP checksums.
     pub has_checksums: bool,
+    /// The path's MTU, if some frames of the bridge exceed it.
+    pub mtu_bytes: Option<usize>,
 }
 
 /// How the eBPF programs forward frames for a peer.
@@ -154,6 +156,7 @@ fn next_hop_to(neighbour: &Neighbour, inside: Option<VxlanEndpoint>) -> KernelNe
             to: params.remote_address.ip(),
             from: params.local_ip,
             has_checksums: params.has_checksums,
+            mtu_bytes: None,
         }),
         Some(TunnelParams::Wireguard(params)) if params.uses_ebpf => {
             inside.map_or(KernelNextHop::Userspace, KernelNextHop::Kernel)
@@ -170,12 +173,14 @@ fn inside(
     us: PeerName,
     neighbour: &Neighbour,
 ) -> Option<VxlanEndpoint> {
-    let pairing = neighbour.tunnels.wireguard()?.pairing;
+    let params = neighbour.tunnels.wireguard()?;
+    let pairing = params.pairing;
     let address = |peer| Some(pairing.range.address(*short_ids.get(peer)?).into());
     let way = VxlanEndpoint {
         to: address(&neighbour.remote)?,
         from: Some(address(&us)?),
         has_checksums: true,
+        mtu_bytes: params.is_narrow.then_some(params.path.mtu_bytes),
     };
     pairing.is_kernel.then_some(way)
 }
@@ -289,6 +294,7 @@ mod tests {
             to,
             from: None,
             has_checksums: true,
+            mtu_bytes: None,
         }
     }
 

@@ -53,9 +53,11 @@ pub struct WireguardParams {
     pub pairing: WireguardPairing,
     /// The neighbour's initial endpoint, derived from the link. WireGuard follows the peer if it roams.
     pub endpoint: SocketAddr,
-    /// Whether the eBPF programs can send every frame that the bridge accepts. If not, the threads send them, because
-    /// they can fragment, clamp the MSS and return ICMP errors.
+    /// Whether the eBPF programs send frames into the kernel's interface.
     pub uses_ebpf: bool,
+    /// Whether some frames of the bridge exceed the path's MTU. The programs leave those to the threads, which can fragment
+    /// them and return ICMP errors.
+    pub is_narrow: bool,
     /// Whether both ends are behind NAT, so that both must send first.
     pub is_punched: bool,
     /// How many times the tunnel was put on hold after a minute of silence. Each time, its WireGuard peer is recreated.
@@ -189,9 +191,10 @@ impl Wireguard {
     /// Returns the parameters that the data plane needs for this tunnel.
     pub fn params(&self) -> WireguardParams {
         let path = self.prober.params();
-        let fits = |bytes: usize| bytes <= path.mtu_bytes;
+        let is_too_long = |bytes: usize| bytes > path.mtu_bytes;
         WireguardParams {
-            uses_ebpf: self.programs_mtu_bytes.is_some_and(fits),
+            uses_ebpf: self.programs_mtu_bytes.is_some(),
+            is_narrow: self.programs_mtu_bytes.is_some_and(is_too_long),
             is_punched: self.is_punched,
             hold_count: self.holds,
             path,

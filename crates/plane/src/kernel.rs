@@ -512,7 +512,8 @@ const fn label_to(us: PeerName, neighbour: &Neighbour, address: ProbeEndpoint) -
 
 fn tables(table: &KernelTable) -> ForwardingTables {
     let by_vxlan = |id, vxlan: &kernel::VxlanEndpoint| {
-        KernelNextHop::via_vxlan(id, vxlan.to, vxlan.from, vxlan.has_checksums)
+        let hop = KernelNextHop::via_vxlan(id, vxlan.to, vxlan.from, vxlan.has_checksums);
+        vxlan.mtu_bytes.map_or(hop, |bytes| hop.with_mtu(bytes))
     };
     let way = |known: &kernel::KernelPeer| match (&known.next_hop, known.short_id) {
         (kernel::KernelNextHop::Unreachable, id) => KernelNextHop::unreachable(id),

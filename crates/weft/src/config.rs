@@ -360,8 +360,9 @@ pub(crate) fn queues() -> Result<usize, Failure> {
     })
 }
 
-/// A larger MTU is meant for sleeve: frames of that size fit no VXLAN packet.
-const FASTDP_MTU_BYTES_MAX: u32 = 65_450;
+/// The eBPF programs add metadata to the frames that they pass to the daemon, and the kernel does not let them grow a frame
+/// beyond `SKB_MAX_ALLOC`, which is a little under 16 KiB.
+const FASTDP_MTU_BYTES_MAX: u32 = 15_000;
 
 /// Whether the kernel forwards what it can.
 fn fastdp() -> Result<bool, Failure> {

@@ -427,3 +427,31 @@ fn syns_offer_what_the_path_carries() {
     let expected = path.mtu() - 40 - 12;
     assert_eq!(offered, [expected, expected]);
 }
+
+/// The eBPF programs cannot pass such frames to the daemon, so they must not run.
+#[test]
+#[ignore = "needs root"]
+fn the_largest_frames_arrive_with_and_without_the_ebpf_programs() {
+    for mtu_bytes in [15_000, 60_000] {
+        let Some(lab) = Lab::encrypted() else { return };
+        let [a, b] = lab.hosts(["a", "b"]);
+        lab.limit_underlay(65_000);
+        let flag = format!("--mtu={mtu_bytes}");
+        a.launch(&[&flag]);
+        b.launch(&[&flag, &a.address(0)]);
+        let client = lab.attached(&a, "client", &["10.32.0.1/24"]);
+        let server = lab.attached(&b, "server", &["10.32.0.2/24"]);
+
+        let payload = (mtu_bytes - 28).to_string();
+        wait_for("an answer to the largest ping", || {
+            let pings = ping(
+                &client.namespace,
+                ADDRESSES[1],
+                1,
+                &["-Mdo", "-s", &payload],
+            );
+            (pings.received == 1).then_some(()).ok_or(pings.text)
+        });
+        lab::traffic::transfer(&client.namespace, &server.namespace, ADDRESSES[1], MEBIBYTE);
+    }
+}

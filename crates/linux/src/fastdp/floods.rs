@@ -15,8 +15,8 @@ const HALF: u32 = 4096;
 /// An index that matches no entry of `copies`.
 const NOBODY: u32 = u32::MAX;
 
-/// `struct flood`: the first index, the count, the index to skip, and the [`FloodRemainder`].
-type Flood = [u32; 4];
+/// `struct flood`: the first index, the count, the index to skip, the [`FloodRemainder`], and the lowest MTU or 0.
+type Flood = [u32; 5];
 
 /// Both maps, and their current content.
 pub(super) struct Floods {
@@ -50,7 +50,7 @@ impl Floods {
             }
             self.written = (lists, start);
         }
-        for [first, _, skipped, _] in floods.values_mut().filter(|[_, count, ..]| *count > 0) {
+        for [first, _, skipped, ..] in floods.values_mut().filter(|[_, count, ..]| *count > 0) {
             *first += self.written.1;
             *skipped = skipped.saturating_add(self.written.1);
         }
@@ -92,9 +92,13 @@ fn lay_out<'a>(
             [0, 0, NOBODY, FloodRemainder::All as u32]
         }
     };
-    let floods = floods
-        .iter()
-        .map(|(origin, (copies, rest))| (number(origin.to_bytes()), place(copies, *rest)));
+    let floods = floods.iter().map(|(origin, (copies, rest))| {
+        let [first, count, skipped, rest] = place(copies, *rest);
+        let limits = copies.iter().map(|hop| u32::from(hop.mtu_bytes));
+        let mtu_bytes = limits.filter(|bytes| *bytes > 0).min().unwrap_or(0);
+        let flood = [first, count, skipped, rest, mtu_bytes];
+        (number(origin.to_bytes()), flood)
+    });
     let floods = floods.collect();
     (lists, floods)
 }

@@ -21,7 +21,9 @@ pub(super) const NO_SHORT_ID: u16 = u16::MAX;
 pub struct KernelNextHop {
     by: u16,
     pub(super) short_id: u16,
-    how: u32,
+    how: u16,
+    /// The path's MTU, or 0 if every frame of the bridge fits. Earlier releases have a zero here.
+    pub(super) mtu_bytes: u16,
     address: [u32; 4],
     local: [u32; 4],
 }
@@ -47,9 +49,19 @@ impl KernelNextHop {
         Self {
             by: 2,
             short_id,
-            how,
+            how: how as u16,
+            mtu_bytes: 0,
             address,
             local: from.map_or([0; 4], |ip| key_of(ip).1),
+        }
+    }
+
+    /// Leaves IP packets that are longer than this to the daemon, and has the MSS of TCP clamped to it.
+    #[must_use]
+    pub fn with_mtu(self, mtu_bytes: usize) -> Self {
+        Self {
+            mtu_bytes: u16::try_from(mtu_bytes).unwrap_or(u16::MAX),
+            ..self
         }
     }
 
@@ -77,6 +89,7 @@ impl KernelNextHop {
             by,
             short_id,
             how: 0,
+            mtu_bytes: 0,
             address: [0; 4],
             local: [0; 4],
         }

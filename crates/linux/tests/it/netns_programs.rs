@@ -2,6 +2,7 @@
 #![allow(unreachable_pub, reason = "a benchmark shares the rig")]
 
 mod flows;
+mod narrow_path;
 mod reverse_path;
 mod rig;
 

@@ -153,6 +153,7 @@ impl<F: Framing> CapturePath<F> {
                 PuntedWork::PartialFlood { .. } => match table.active_hop(hop) {
                     // The eBPF programs have sent this copy.
                     Err(DropReason::NoTunnel) => continue,
+                    Ok((hop, _)) if hop.is_flooded_by_ebpf => continue,
                     way => way,
                 },
                 PuntedWork::Unicast(_) | PuntedWork::FullFlood { .. } => table.any_hop(hop),

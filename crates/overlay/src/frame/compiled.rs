@@ -49,6 +49,8 @@ pub struct Hop<F: Framing> {
     pub path: Option<UdpPath>,
     /// Whether this tunnel is selected to carry traffic. Heartbeats and MTU probes are sent regardless.
     pub is_chosen: bool,
+    /// Whether the eBPF programs send its copy of a flooded frame, although the tunnel is selected.
+    pub is_flooded_by_ebpf: bool,
     /// Whether the tunnel has carried traffic since its last probe.
     pub activity: ActivityFlags,
     /// The link's counters, which last as long as the connection.

@@ -111,7 +111,22 @@ fn peers_that_the_interface_has_lost_are_told_again_and_those_of_others_named() 
 }
 
 #[test]
-fn the_programs_send_into_the_kernels_interface_only_where_all_frames_fit() {
+fn the_programs_get_the_mtu_of_a_narrow_path() {
+    let kernel = KernelTable::new(&table(2, |other, params| {
+        (params.pairing.is_kernel, params.uses_ebpf) = (true, true);
+        (params.is_narrow, params.path.mtu_bytes) = (other == 1, 1326);
+    }));
+    let mtus = [1, 3].map(|other| {
+        let KernelNextHop::Kernel(vxlan) = kernel.peers[&name(other)].next_hop else {
+            panic!("{kernel:?}");
+        };
+        vxlan.mtu_bytes
+    });
+    assert_eq!(mtus, [Some(1326), None]);
+}
+
+#[test]
+fn the_programs_send_into_the_kernels_interface_only_where_they_reach_the_peer() {
     let kernel = KernelTable::new(&table(2, |other, params| {
         (params.pairing.is_kernel, params.uses_ebpf) = (true, other == 1);
     }));

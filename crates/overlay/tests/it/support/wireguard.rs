@@ -96,6 +96,7 @@ pub(crate) fn table(us: u64, change: impl Fn(u64, &mut WireguardParams)) -> Forw
             },
             endpoint: address(),
             uses_ebpf: false,
+            is_narrow: false,
         };
         change(other, &mut lane);
         let neighbour = Arc::make_mut(neighbour);
