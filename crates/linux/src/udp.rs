@@ -10,6 +10,7 @@
 //! every socket enables it.
 
 mod distributor;
+mod gro_version;
 mod handover;
 mod lanes;
 
@@ -25,6 +26,7 @@ use socket2::{Domain, Protocol, SockAddr, Socket, Type};
 
 use crate::cmsg::{CONTROL_BYTES, CmsgBuffer, UDP_SEGMENT, UdpPeer, put_cmsg, write_control};
 pub use distributor::LaneScheme;
+pub use gro_version::gro_keeps_lanes_apart;
 
 /// The most bytes that one receive call can return, which is a full GRO batch.
 pub const RECEIVE_BYTES: usize = 65_536;

@@ -297,7 +297,14 @@ impl Plane {
             news: bpf_events,
             inbox,
         } = work;
-        self.steer(self.shared.marks.has_lanes)?;
+        let wants_lanes = self.shared.marks.has_lanes;
+        let has_lanes = wants_lanes && linux::udp::gro_keeps_lanes_apart();
+        if wants_lanes && !has_lanes {
+            tracing::info!(
+                "receiving without flow lanes, because this kernel's GRO may merge them"
+            );
+        }
+        self.steer(has_lanes)?;
         let (mut threads, next_waker) = (lock(&self.threads), ports.len());
         *threads = threads::spawn_all(&self.shared, ports)?;
         threads.push(threads::spawn_streams(
