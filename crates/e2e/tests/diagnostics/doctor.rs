@@ -252,3 +252,18 @@ fn each_port_of_a_peer_is_tried() {
     let udp = ["[udp-blocked] UDP 192.168.77.2:6785 is blocked"];
     expect(&a, peer, &udp, 1);
 }
+
+#[test]
+#[ignore = "needs root"]
+fn a_fallback_tunnel_is_reported_until_the_preferred_one_works() {
+    let Some(lab) = Lab::encrypted() else { return };
+    let [a, b] = lab.hosts(["a", "b"]);
+    b.shell("nft 'table inet wall { chain input { type filter hook input priority 0; udp dport 6785 drop; }; }'").ok();
+    a.launch(&["--encrypted-path=wireguard"]);
+    b.join(&[&a]);
+
+    let finding = "[preferred-path-unused] traffic to b takes ";
+    expect(&a, PLAIN, &[finding], 1);
+    b.shell("nft delete table inet wall").ok();
+    expect(&a, PLAIN, &[], 0);
+}

@@ -4,6 +4,7 @@ mod cni;
 mod daemon_state;
 mod host;
 mod network;
+mod paths;
 mod peer;
 mod podman;
 mod runtimes;
@@ -67,6 +68,7 @@ pub(crate) fn doctor(client: &Client, args: &DoctorArgs) -> Outcome {
         check("settings", "the settings are valid", of_settings),
     ];
     all.extend(network::acknowledged(setup));
+    all.push(paths::preferred(setup));
     all.extend(run_checks(client, setup, args));
     let hosts = args.all.then(|| network::hosts(client, setup));
     let (of_hosts, hosts) = hosts.unwrap_or_default();

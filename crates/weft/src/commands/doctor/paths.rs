@@ -1,0 +1,53 @@
+//! The check that traffic to each peer takes the preferred tunnel.
+
+use api::doctor::Check;
+use api::v1::status::{Connection, Trouble};
+use report::doctor::finding;
+use report::health::Kind;
+use wire::quote::printable;
+
+use super::setup::{Setup, check, skipped};
+
+/// How a tunnel's `reason` ends if the preferred kind is not in use, and what that says about this kind.
+const CAUSES: [(&str, &str); 6] = [
+    ("-not-established", "has had no answer yet"),
+    ("-blocked", "has stopped getting answers"),
+    ("-on-hold", "has had no answer for over a minute"),
+    ("-recovering", "has only just started to work again"),
+    ("-lossy", "loses packets"),
+    ("-unusable", "is unavailable on one of the two hosts"),
+];
+/// The kinds of tunnel that can be preferred.
+const KINDS: [&str; 3] = ["wireguard", "fastdp", "sleeve"];
+
+pub(super) fn preferred(setup: &Setup) -> Check {
+    let connections = setup
+        .daemon
+        .iter()
+        .flat_map(|(status, _)| &status.connections);
+    let established = Vec::from_iter(connections.filter(|link| link.state == "established"));
+    if established.is_empty() {
+        return skipped("paths", "no peer is connected");
+    }
+    let findings = established.into_iter().filter_map(fallback).collect();
+    check("paths", "no peer is on a fallback tunnel", findings)
+}
+
+fn fallback(connection: &Connection) -> Option<Trouble> {
+    let tunnel = connection.tunnel.as_ref()?;
+    let reason = tunnel.reason.as_deref()?;
+    let (preferred, cause) = CAUSES
+        .iter()
+        .find_map(|(ending, cause)| Some((reason.strip_suffix(ending)?, cause)))?;
+    // Other reasons, such as `udp-blocked`, are health conditions of the daemon.
+    if !KINDS.contains(&preferred) {
+        return None;
+    }
+
+    let peer = printable(connection.nickname.as_ref().or(connection.name.as_ref())?);
+    let evidence = format!(
+        "traffic to {peer} takes {}, because {preferred} {cause}",
+        tunnel.kind
+    );
+    Some(finding(Kind::PreferredPathUnused, evidence))
+}
