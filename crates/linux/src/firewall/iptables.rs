@@ -104,6 +104,7 @@ pub(super) fn matches(Opening { bridge, flow, .. }: &Opening) -> String {
         Flow::NeighbourDiscovery(kind) => {
             format!("-i {bridge} -p ipv6-icmp -m icmp6 --icmpv6-type {kind}")
         }
+        Flow::Decrypted(port) => format!("-i {bridge} -p udp -m udp --dport {port}"),
         Flow::Dns(server, transport) => {
             let (ip, port, transport) = (server.ip(), server.port(), transport.name());
             let bits = if ip.is_ipv4() { 32 } else { 128 };

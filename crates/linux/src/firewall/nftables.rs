@@ -9,7 +9,7 @@ use host::firewall::{Action, Chain, Hook, Rule};
 use wire::Cidr;
 
 use super::table::{Backend, OwnRule, Table, is_plain};
-use super::traffic::{Flow, Opening, Version};
+use super::traffic::{Flow, Opening, Transport, Version};
 use crate::netlink::expression::{self, Expression, Match, SetElement, Verdict};
 use crate::netlink::nftables::{BaseChain, ListedRule, Nftables, Transaction};
 use crate::{ipsec, netlink, nft, policy_tables, wireguard};
@@ -300,6 +300,7 @@ pub(super) fn matches(
         // `Inbound` covers the exposed subnets, and `ct state` would make the table unreadable to iptables.
         Flow::Replies => return None,
         Flow::NeighbourDiscovery(kind) => format!("iifname \"{bridge}\" icmpv6 type {kind}"),
+        Flow::Decrypted(port) => format!("iifname \"{bridge}\" udp dport {port}"),
         Flow::Dns(server, transport) => {
             format!(
                 "iifname \"{bridge}\" {ip} daddr {} {} dport {}",
@@ -336,6 +337,10 @@ fn conditions<'a>(table: &str, opening: &'a Opening) -> Vec<Match<'a>> {
             Match::InputInterface(bridge),
             version,
             Match::Icmpv6Type(kind),
+        ],
+        Flow::Decrypted(port) => vec![
+            Match::InputInterface(bridge),
+            Match::Port(Transport::Udp as u8, port),
         ],
         Flow::Dns(server, transport) => {
             let address = Cidr::new(server.ip(), if is_ipv4 { 32 } else { 128 });

@@ -7,6 +7,8 @@ use host::firewall::Hook;
 use host::{Desired, Observed};
 use wire::{Cidr, Ipv6Prefix};
 
+use crate::wireguard::NAME as WIREGUARD;
+
 /// The ICMPv6 types of neighbour solicitations and advertisements.
 const SOLICITATION: u8 = 135;
 const ADVERTISEMENT: u8 = 136;
@@ -19,6 +21,8 @@ pub struct TrafficSettings {
     pub dns: Option<SocketAddr>,
     /// The subnet that containers get their addresses from by default.
     pub subnet: Option<Cidr>,
+    /// The UDP port of the VXLAN packets inside WireGuard.
+    pub vxlan_port: u16,
 }
 
 /// An IP version.
@@ -59,6 +63,7 @@ impl Transport {
 /// The packets that one of Weft's rules accepts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Opening {
+    /// The bridge, or the WireGuard interface.
     pub(super) bridge: String,
     pub(super) version: Version,
     pub(super) flow: Flow,
@@ -79,12 +84,15 @@ pub(super) enum Flow {
     Dns(SocketAddr, Transport),
     /// To the host: the neighbour discovery messages of this ICMPv6 type. Unlike ARP, they pass the input chain.
     NeighbourDiscovery(u8),
+    /// To the host: the VXLAN packets for this port that the kernel's WireGuard has decrypted. Their source is a tunnel address,
+    /// which a rule for the peers' own addresses does not cover.
+    Decrypted(u16),
 }
 
 impl Flow {
     pub(super) const fn hook(self) -> Hook {
         match self {
-            Self::Dns(..) | Self::NeighbourDiscovery(_) => Hook::Input,
+            Self::Dns(..) | Self::NeighbourDiscovery(_) | Self::Decrypted(_) => Hook::Input,
             Self::Across | Self::Inbound(_) | Self::Outbound | Self::Replies => Hook::Forward,
         }
     }
@@ -113,6 +121,8 @@ pub(crate) struct RequiredTraffic {
     routed: BTreeSet<Version>,
     /// Whether the bridge has an address from the containers' IPv6 prefix.
     has_derived_address: bool,
+    /// The port of the VXLAN packets inside the kernel's WireGuard, if that is in use.
+    decrypted_port: Option<u16>,
 }
 
 impl RequiredTraffic {
@@ -171,7 +181,9 @@ impl RequiredTraffic {
         let on_bridge = exposed
             .clone()
             .chain(observed.exposed.iter().filter(|it| !it.is_link_local()));
+        let has_wireguard = observed.links.iter().any(|link| link.name == WIREGUARD);
         Self {
+            decrypted_port: has_wireguard.then_some(services.vxlan_port),
             bridge: own.clone(),
             dns,
             subnets: subnets.map(Cidr::network).collect(),
@@ -217,7 +229,12 @@ impl RequiredTraffic {
             .dns
             .iter()
             .flat_map(|path| Transport::ALL.map(|transport| path.opening(transport)));
-        forwarded.chain(dns).collect()
+        let decrypted = self.decrypted_port.map(|port| Opening {
+            bridge: WIREGUARD.to_owned(),
+            version: Version::V4,
+            flow: Flow::Decrypted(port),
+        });
+        forwarded.chain(dns).chain(decrypted).collect()
     }
 }
 

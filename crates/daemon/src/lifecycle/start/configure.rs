@@ -91,6 +91,7 @@ pub(super) fn host_config(config: &Config, name: PeerName) -> HostConfig {
         families: host.families,
         ports: guarded_ports(mesh, host, http),
         services: linux::firewall::TrafficSettings {
+            vxlan_port: overlay::kind::Kind::Fastdp.port(mesh.port),
             dns: config
                 .dns
                 .as_ref()
