@@ -16,6 +16,8 @@ License: Apache-2.0 AND LGPL-2.1-or-later AND MIT AND ISC AND BSD-3-Clause AND Z
 AutoReqProv: no
 Requires: nftables
 Recommends: iptables
+# RHEL 10 has br_netfilter there, which policy and flows need.
+Recommends: (kernel-modules-extra if (redhat-release >= 10 and kernel-core))
 
 %description
 Weft connects containers on multiple hosts to one virtual Ethernet switch. It

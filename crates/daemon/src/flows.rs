@@ -88,7 +88,7 @@ impl Flows {
     pub(crate) async fn start(self: &Arc<Self>, sources: Sources, tasks: &Tasks) -> [Task; 2] {
         let changes = sources.endpoints.subscribe();
         self.sources.get_or_init(|| sources);
-        task::run_blocking(linux::sysctl::load_bridge_netfilter).await;
+        task::run_blocking(linux::bridge_netfilter::load).await;
         self.read().await;
         let own = || Arc::clone(self);
         [

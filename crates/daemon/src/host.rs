@@ -21,6 +21,7 @@ use host::{
 };
 use linux::bridge::BridgeError;
 use linux::firewall::TrafficSettings;
+use linux::forwarding::Family;
 use linux::kernel::{ApplyError, FirewallConfig, FirewallInputs, Kernel};
 use linux::netlink::{LinkError, LinkKind, PORTS_MAX};
 use linux::sandbox_reconcile::Containers;
@@ -587,6 +588,11 @@ impl Host {
         if let Err(error) = self.kernel.set_allocated(addresses) {
             tracing::debug!(%error, "cannot update the allocated addresses in the firewall");
         }
+    }
+
+    /// Turns forwarding on for containers alone, if it is off. Returns whether it was.
+    pub(crate) fn enable_forwarding(&mut self, family: Family) -> std::io::Result<bool> {
+        self.kernel.enable_forwarding(family)
     }
 
     /// Returns the host's exposed addresses.

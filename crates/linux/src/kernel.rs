@@ -12,8 +12,9 @@ use wire::Ipv6Prefix;
 use crate::attach::{self, AttachError};
 use crate::bridge::{self, BridgeConfig, BridgeError, require_bridge};
 use crate::firewall::{Firewall, RequiredTraffic, TrafficSettings};
+use crate::forwarding::{Family, Scope};
 use crate::netlink::{Fingerprint, LinkError, LinkProperty, Netlink, check_name};
-use crate::nft::{self, BlockedPorts, Exposed, HostRules, NftError};
+use crate::nft::{self, BlockedPorts, Exposed, HostRules, NftError, Transit};
 use crate::sandbox_reconcile::{Containers, RepairError};
 use crate::{expose, sysctl};
 
@@ -112,6 +113,7 @@ impl Kernel {
             preserves_client_ip: ports.preserves_client_ip,
             allocation_subnet: services.subnet,
             ipv6_prefix: None,
+            transit: Transit::default(),
         };
         Self {
             gateway_only_addresses: BTreeSet::new(),
@@ -228,6 +230,7 @@ impl Kernel {
             allocation_subnet: self.services.subnet,
             ipv6_prefix: self.ipv6_prefix,
             attached_bridge_subnets: crate::bridge_link::subnets(&links, &addresses),
+            transit: transit(&links, None),
         };
         let is_news = self.rules != rules;
         self.rules = rules;
@@ -311,6 +314,25 @@ impl Kernel {
         self.firewall.blocked_traffic()
     }
 
+    /// Turns forwarding on for containers alone, if it is off. Returns whether it was.
+    pub fn enable_forwarding(&mut self, family: Family) -> io::Result<bool> {
+        if family.scope() != Scope::Nobody {
+            return Ok(false);
+        }
+        // The rule comes first, so that the host is never a router for others.
+        let links = crate::netlink::cached_links().map_err(io::Error::other)?;
+        self.rules.transit = transit(&links, Some(family));
+        self.load_table().map_err(io::Error::other)?;
+        family.set_scope(Scope::Containers).map(|()| true)
+    }
+
+    fn load_table(&mut self) -> Result<(), NftError> {
+        let fingerprint = nft::apply(&self.rules, self.allocated.as_ref())?;
+        self.loaded = Some((self.rules.clone(), fingerprint));
+        self.table = Rules::InPlace;
+        Ok(())
+    }
+
     /// Returns whether the bridge has not been created, deleted or replaced since `observed` was read.
     pub fn is_same_bridge(&self, desired: &Desired, observed: &Observed) -> bool {
         let name = &desired.bridge.name;
@@ -337,13 +359,23 @@ impl Kernel {
             Change::AddAddress(cidr) => {
                 expose::expose(&desired.bridge.name, *cidr)?;
             }
-            Change::LoadTable => {
-                let fingerprint = nft::apply(&self.rules, self.allocated.as_ref())?;
-                self.loaded = Some((self.rules.clone(), fingerprint));
-                self.table = Rules::InPlace;
-            }
+            Change::LoadTable => self.load_table()?,
         }
         Ok(())
+    }
+}
+
+/// Returns what the host must not route, including a family for which forwarding is about to be turned on.
+fn transit(links: &[Link], next: Option<Family>) -> Transit {
+    let is_limited = |family: &Family| family.scope() == Scope::Containers;
+    let families = BTreeSet::from_iter(Family::ALL.into_iter().filter(is_limited).chain(next));
+    if families.is_empty() {
+        return Transit::default();
+    }
+    let bridges = links.iter().filter(|link| link.kind == LinkKind::Bridge);
+    Transit {
+        families,
+        bridges: bridges.map(|bridge| bridge.index).collect(),
     }
 }
 

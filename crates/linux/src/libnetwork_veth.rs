@@ -143,6 +143,18 @@ impl LibnetworkVeth {
     }
 }
 
+/// Turns IPv6 off on the interfaces that Docker Engine attached to a container, which removes their IPv6 addresses.
+pub fn disable_ipv6(netns: &Netns) -> Result<(), AttachError> {
+    run_in(netns, || {
+        let links = Netlink::open()?.links()?;
+        let attached = links
+            .iter()
+            .filter(|link| link.name.starts_with(INSIDE_PREFIX));
+        attached.for_each(|link| sysctl::disable_ipv6(&link.name));
+        Ok(())
+    })?
+}
+
 /// Shortens the ARP cache timeout of a container that Docker Engine attached and sends gratuitous ARP, so that it and
 /// its neighbours quickly notice moved addresses.
 pub fn announce_addresses(netns: &Netns, families: IpFamilies) -> Result<(), AttachError> {

@@ -268,13 +268,17 @@ impl Netns {
     }
 
     /// Reads the resolver configuration of the process through which the namespace was opened. Returns `None` if there is no such
-    /// process, if it shares the host's `resolv.conf`, or if that file cannot be read safely within a second.
-    pub fn resolver_files(&self) -> Option<ResolverFiles> {
-        let pid = self.pid?;
+    /// process, or if it has no `resolv.conf` of its own. Fails if that file cannot be read safely within a second.
+    pub fn resolver_files(&self) -> io::Result<Option<ResolverFiles>> {
+        let Some(pid) = self.pid else {
+            return Ok(None);
+        };
         // All containers share one key, so that those whose file system hangs cannot use up the abandoned threads.
         let (key, timeout) = (Path::new("resolver files"), Duration::from_secs(1));
-        let files = safe_open::in_time(key, timeout, move |_| resolver_files::of_process(pid));
-        files.ok().flatten().filter(|_| !self.process_has_ended())
+        match safe_open::in_time(key, timeout, move |_| resolver_files::of_process(pid)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            files => Ok(files?.filter(|_| !self.process_has_ended())),
+        }
     }
 
     /// Fails if this is the host's namespace: the caller's own, or that of process 1.

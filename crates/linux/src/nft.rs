@@ -15,6 +15,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use wire::{Cidr, Ipv6Prefix};
 
+use crate::forwarding::Family;
 use crate::netlink::Fingerprint;
 use crate::netlink::nftables::{Nftables, Transaction};
 use crate::program;
@@ -45,6 +46,17 @@ pub struct HostRules {
     pub allocation_subnet: Option<Cidr>,
     /// The prefix of the containers' IPv6 addresses, if they have any.
     pub ipv6_prefix: Option<Ipv6Prefix>,
+    /// The traffic that the host must not route.
+    pub transit: Transit,
+}
+
+/// Keeps a host that [forwards only for its containers](crate::forwarding) from routing between its other networks.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Transit {
+    /// The IP versions to which this applies.
+    pub families: BTreeSet<Family>,
+    /// The interface indexes of the host's bridges. With `br_netfilter`, the frames that cross them pass the forward hook too.
+    pub bridges: BTreeSet<u32>,
 }
 
 /// Weft's ports, on this host and on its peers, that are blocked for containers.
@@ -116,6 +128,7 @@ impl HostRules {
         }
         self.render_input(&mut text);
         self.render_forward(&mut text);
+        self.render_transit(&mut text);
         self.render_bridged(&mut text);
         self.render_postrouting(&mut text);
         text.push_str("}\n");
@@ -205,6 +218,36 @@ impl HostRules {
             rule(
                 text,
                 format_args!("{leaving} meta l4proto {{ tcp, udp }} th dport {ports} drop"),
+            );
+        }
+        close_chain(text);
+    }
+
+    fn render_transit(&self, text: &mut String) {
+        let Transit { families, bridges } = &self.transit;
+        if families.is_empty() {
+            return;
+        }
+        open_chain(
+            text,
+            "transit",
+            "type filter hook forward priority 0; policy accept;",
+        );
+        for direction in ["iifname", "oifname"] {
+            rule(text, format_args!("{direction} \"{}\" accept", self.bridge));
+        }
+        for index in bridges {
+            rule(text, format_args!("iif {index} oif {index} accept"));
+        }
+        for family in families {
+            let protocol = match family {
+                Family::Ipv4 => "ipv4",
+                Family::Ipv6 => "ipv6",
+            };
+            let comment = format!("to route for others, set {}=1", family.sysctl());
+            rule(
+                text,
+                format_args!("meta nfproto {protocol} drop comment \"{comment}\""),
             );
         }
         close_chain(text);
@@ -477,7 +520,22 @@ fn check(output: &Output) -> Result<(), NftError> {
     }
     let complaint = program::failure_reason(output);
     let first = complaint.lines().next().unwrap_or_default();
-    Err(NftError::Refused(first.trim().to_owned()))
+    Err(NftError::Refused(with_remedy(first.trim())))
+}
+
+/// Adds the usual remedy to a complaint of `nft`.
+fn with_remedy(complaint: &str) -> String {
+    let lacks_module = ["rule: No such file", "rule: Operation not supported"];
+    if complaint.contains("syntax error") {
+        format!("{complaint} (Weft needs nft 0.9.8 or later)")
+    } else if lacks_module.iter().any(|words| complaint.contains(words)) {
+        format!(
+            "{complaint} (the kernel may lack a module of nftables: install all modules of the running kernel, or reboot \
+             if it was updated)"
+        )
+    } else {
+        complaint.to_owned()
+    }
 }
 
 /// Adding before deleting makes the deletion succeed whether or not the table exists.
@@ -545,6 +603,7 @@ mod tests {
             attached_bridge_subnets: BTreeSet::new(),
             preserves_client_ip: false,
             allocation_subnet: None,
+            transit: Transit::default(),
         }
     }
 

@@ -4,6 +4,7 @@
 
 use crate::attachments::find_attachments;
 use crate::firewall::{self, FirewallError};
+use crate::forwarding::{Family, Scope};
 use crate::ipsec::{self, IpsecError};
 use crate::iptables::{self, IptablesError};
 use crate::netlink::{LinkError, Netlink};
@@ -25,6 +26,9 @@ pub enum ResetError {
     /// One of Weft's own nftables tables could not be removed.
     #[error(transparent)]
     Nft(#[from] NftError),
+    /// Forwarding could not be turned off again.
+    #[error("cannot set {0}=0: {1}")]
+    Forwarding(&'static str, #[source] std::io::Error),
     /// IPsec security associations, policies or their nftables table could not be removed.
     #[error(transparent)]
     Ipsec(#[from] IpsecError),
@@ -66,6 +70,14 @@ pub fn reset(bridge: &str, own_links: &[&str]) -> Vec<ResetError> {
             .map(ResetError::Weave)
             .for_each(&mut note),
         Err(error) => note(error.into()),
+    }
+    // Without Weft's table, the host would route for everybody.
+    for family in Family::ALL {
+        if family.scope() == Scope::Containers
+            && let Err(error) = family.set_scope(Scope::Nobody)
+        {
+            note(ResetError::Forwarding(family.sysctl(), error));
+        }
     }
     match nft::remove() {
         Ok(()) => {}

@@ -16,6 +16,11 @@ pub(crate) fn disable_ipv6_link_local(interface: &str) {
     set("ipv6/conf", interface, "addr_gen_mode", 1);
 }
 
+/// Turns IPv6 off on an interface.
+pub(crate) fn disable_ipv6(interface: &str) {
+    set("ipv6/conf", interface, "disable_ipv6", 1);
+}
+
 /// Shortens an interface's ARP timers, so that it notices within seconds when an address moves to another container. An
 /// entry goes stale after about 5 s, and 2 s after its next use it is checked with one unicast ARP request.
 pub(crate) fn shorten_arp_cache(interface: &str) {
@@ -57,57 +62,9 @@ pub(crate) fn prepare_ipv6(interface: &str, may_enable: bool) -> bool {
     has_ipv6
 }
 
-/// Turns on IPv6 forwarding. Returns whether it was off before.
-///
-/// With forwarding, an interface whose `accept_ra` is 1 ignores router advertisements, and the kernel deletes the
-/// default routes that came from them. So that value becomes 2 first, also for interfaces that are yet to appear.
-pub fn enable_ipv6_forwarding() -> io::Result<bool> {
-    const PATH: &str = "/proc/sys/net/ipv6/conf/all/forwarding";
-    if fs::read_to_string(PATH)?.trim() != "0" {
-        return Ok(false);
-    }
-    let links = crate::netlink::cached_links().map_err(io::Error::other)?;
-    let names = links
-        .iter()
-        .filter(|it| it.master.is_none())
-        .map(|it| it.name.as_str());
-    // A VRF is a master too, but its interfaces have routes of their own.
-    let vrfs = Vec::from_iter(
-        links
-            .iter()
-            .filter(|it| it.kind.as_str() == "vrf")
-            .map(|it| Some(it.index)),
-    );
-    let in_vrfs = links
-        .iter()
-        .filter(|it| vrfs.contains(&it.master))
-        .map(|it| it.name.as_str());
-    for name in names.chain(in_vrfs).chain(["default"]) {
-        let read = |key| number(&format!("ipv6/conf/{name}/{key}"));
-        if (read("accept_ra"), read("forwarding")) == (Some(1), Some(0)) {
-            // Forwarding stays off if this fails, unless the interface has just gone.
-            match fs::write(format!("/proc/sys/net/ipv6/conf/{name}/accept_ra"), "2") {
-                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-                written => written?,
-            }
-        }
-    }
-    fs::write(PATH, "1").map(|()| true)
-}
-
 /// Returns the name of the sysctl that keeps IPv6 packets from being forwarded, if one does.
 pub fn ipv6_forwarding_obstacle() -> Option<String> {
     (number("ipv6/conf/all/forwarding")? == 0).then(|| "net.ipv6.conf.all.forwarding".to_owned())
-}
-
-/// Turns on IPv4 forwarding. Returns whether it was off before.
-pub fn enable_forwarding() -> io::Result<bool> {
-    const PATH: &str = "/proc/sys/net/ipv4/ip_forward";
-    let is_off = fs::read_to_string(PATH)?.trim() == "0";
-    if is_off {
-        fs::write(PATH, "1")?;
-    }
-    Ok(is_off)
 }
 
 /// Returns the name of the sysctl that keeps IPv4 packets from this interface from being forwarded, if one does.
@@ -139,7 +96,7 @@ pub fn unforwarded_packets() -> Option<u64> {
         .ok()
 }
 
-fn number(path: &str) -> Option<u64> {
+pub(crate) fn number(path: &str) -> Option<u64> {
     let text = fs::read_to_string(format!("/proc/sys/net/{path}")).ok()?;
     text.trim().parse().ok()
 }
@@ -147,18 +104,6 @@ fn number(path: &str) -> Option<u64> {
 /// Sets whether packets with addresses in 127.0.0.0/8 may be routed through an interface.
 pub fn set_route_localnet(interface: &str, is_on: bool) {
     set("ipv4/conf", interface, "route_localnet", is_on.into());
-}
-
-/// Returns whether bridges can pass packets to netfilter, which needs the module `br_netfilter`.
-pub fn has_bridge_netfilter() -> bool {
-    std::path::Path::new("/proc/sys/net/bridge/bridge-nf-call-iptables").exists()
-}
-
-/// Loads `br_netfilter` if it is missing, and returns whether it is there now.
-pub fn load_bridge_netfilter() -> bool {
-    has_bridge_netfilter()
-        || crate::program::output("modprobe", &["br_netfilter"], "").is_ok()
-            && has_bridge_netfilter()
 }
 
 fn set(area: &str, interface: &str, key: &str, value: u32) {

@@ -1,4 +1,4 @@
-//! Read-only queries to systemd about socket activation. Every call blocks.
+//! Asks systemd about socket activation, and to load a kernel module. Every call blocks.
 
 use std::io;
 use std::path::Path;
@@ -35,6 +35,11 @@ pub fn is_stopped(service: &str) -> io::Result<bool> {
     Ok(has("ActiveState=deactivating")
         || has("ActiveState=failed")
         || has("ActiveState=inactive") && !has("InactiveEnterTimestampMonotonic=0"))
+}
+
+/// Has systemd load a kernel module, and waits for that.
+pub(crate) fn load_module(name: &str) -> io::Result<()> {
+    systemctl(&["start", &format!("modprobe@{name}.service")]).map(drop)
 }
 
 fn systemctl(arguments: &[&str]) -> io::Result<String> {

@@ -296,7 +296,8 @@ pub fn flows_table(bridge: &str, has_ipv6: bool) -> String {
     add_connection_counter(&mut table, Counter::Passed, (bridge, has_ipv6));
     add_byte_counter(&mut table, has_ipv6);
     table.chain(
-        "count",
+        // `nft` 0.9.8 takes `count` for a keyword.
+        "flows_count",
         None,
         [Counter::Passed.call(), Counter::Bytes.call()],
     );
@@ -304,20 +305,23 @@ pub fn flows_table(bridge: &str, has_ipv6: bool) -> String {
     table.chain(
         "forward",
         Some("filter hook forward priority 150"),
-        [format!("{from} goto count"), format!("{to} goto count")],
+        [
+            format!("{from} goto flows_count"),
+            format!("{to} goto flows_count"),
+        ],
     );
     table.chain(
         "input",
         Some("filter hook input priority 150"),
-        [format!("{from} ct direction original goto count")],
+        [format!("{from} ct direction original goto flows_count")],
     );
     // The host's own connections are left out. IPVS sends those of Services through this hook.
     table.chain(
         "output",
         Some("filter hook output priority 150"),
         [
-            format!("{to} ct direction reply goto count"),
-            format!("{to} fib saddr type != local goto count"),
+            format!("{to} ct direction reply goto flows_count"),
+            format!("{to} fib saddr type != local goto flows_count"),
         ],
     );
     let name = format!("inet {FLOWS_TABLE}");

@@ -5,6 +5,7 @@ use std::future::pending;
 use host::{EndpointId, Placement};
 use ipam::address::Subnet;
 use ipam::{Order, Refusal, WaitPolicy};
+use linux::forwarding::Family;
 use tokio::sync::Mutex;
 use wire::{Cidr, IpFamilies, Ipv4Cidr};
 
@@ -12,7 +13,6 @@ use super::addresses::{AddressError, Owner, Wanted};
 use super::record::{Gateway, Record};
 use super::routing::Routing;
 use super::steps::Steps;
-use crate::base::task;
 
 /// The owner that holds an address for a moment, to find a free one for the host.
 const FINDER: &str = "weave:gateway";
@@ -30,13 +30,7 @@ impl Steps {
         let (routing, mut warnings) = self.prepare_ipv4_routing(record, &allocated).await?;
         let routing = routing.for_addresses(record, addresses);
         if routing.routes.iter().any(|it| it.destination.is_ipv6()) {
-            match task::run_blocking(linux::sysctl::enable_ipv6_forwarding).await {
-                Ok(true) => tracing::info!("set net.ipv6.conf.all.forwarding=1 to route for containers"),
-                Ok(false) => {}
-                Err(error) => warnings.push(format!(
-                    "the container cannot reach other networks over IPv6: set net.ipv6.conf.all.forwarding=1 on the host ({error})"
-                )),
-            }
+            warnings.extend(self.enable_forwarding(Family::Ipv6).await?);
         }
         Ok((routing, warnings))
     }
@@ -67,15 +61,7 @@ impl Steps {
         }
         let mut warnings = Vec::new();
         if !routing.routes.is_empty() {
-            match linux::sysctl::enable_forwarding() {
-                Ok(true) => tracing::info!("set net.ipv4.ip_forward=1 to route for containers"),
-                Ok(false) => {}
-                Err(error) => {
-                    warnings.push(format!(
-                        "the container cannot reach other networks: set net.ipv4.ip_forward=1 on the host ({error})"
-                    ));
-                }
-            }
+            warnings.extend(self.enable_forwarding(Family::Ipv4).await?);
         }
         if let Some(dns) = &self.dns
             && let Some(gateway) = routing.gateway
@@ -92,6 +78,24 @@ impl Steps {
             }
         }
         Ok((routing, warnings))
+    }
+
+    /// Turns forwarding on if it is off. Returns a warning if that fails.
+    async fn enable_forwarding(&self, family: Family) -> Result<Option<String>, AddressError> {
+        let enable = move |host: &mut crate::host::Host| Ok(host.enable_forwarding(family));
+        let sysctl = family.sysctl();
+        match self.host.call(enable).await? {
+            Ok(true) => tracing::info!(
+                "set {sysctl}=2 to route for containers alone; set it to 1 to route for other networks too"
+            ),
+            Ok(false) => {}
+            Err(error) => {
+                return Ok(Some(format!(
+                    "the container cannot reach other networks: set {sysctl}=1 on the host ({error})"
+                )));
+            }
+        }
+        Ok(None)
     }
 
     /// Gives the host an address in a subnet. Returns `None` if the allocator does not manage that subnet.

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use ::flows::{Change, Directory, Increment, Increments, Ledger};
 use api::v1::flows::{Page, PageRequest, Tuple};
-use linux::flow_table;
+use linux::{bridge_netfilter, flow_table};
 use policy::counters::{Counter, ELEMENT_LIFETIME, ELEMENTS_MAX};
 use serde::{Deserialize, Serialize};
 
@@ -65,8 +65,13 @@ impl Reader {
         dns: &[SocketAddr],
     ) -> Result<(), String> {
         let result = self.try_read(directory, dns).and_then(|()| {
-            let missing = "the kernel module br_netfilter is not loaded, so connections between containers are not counted";
-            linux::sysctl::has_bridge_netfilter().then_some(()).ok_or_else(|| missing.to_owned())
+            if bridge_netfilter::is_loaded() {
+                return Ok(());
+            }
+            Err(format!(
+                "--flows counts no connections between containers, because {}",
+                bridge_netfilter::MISSING
+            ))
         });
         if result.is_err() {
             self.state.ledger.mark_gap(clock::since_boot());

@@ -180,7 +180,7 @@ impl Enforcer {
         let Some(is_intact) = self.tables.as_mut().map(PolicyTables::is_intact) else {
             return true;
         };
-        let has_netfilter = linux::sysctl::has_bridge_netfilter();
+        let has_netfilter = linux::bridge_netfilter::is_loaded();
         let is_in_place = is_intact
             && self.view.error.is_none()
             && self.view.lacks_bridge_netfilter != has_netfilter;

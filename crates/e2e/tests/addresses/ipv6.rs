@@ -258,7 +258,7 @@ fn advertise(router: &Namespace, seconds: u8) {
 }
 
 /// Adds a container with its host as the gateway, and returns the plugin's result.
-fn add_by_cni(container: &Container) -> String {
+pub(crate) fn add_by_cni(container: &Container) -> String {
     let attachment = Attachment {
         container: "pod".to_owned(),
         netns: lab::netns::path(container.namespace.name()),

@@ -269,3 +269,25 @@ fn a_job_on_a_network_or_through_the_proxy_has_its_name_in_the_flows() {
     let found = crate::policy::flows::with_verdict(&host, api::v1::flows::Verdict::Allowed);
     assert_eq!(found, expected.collect());
 }
+
+#[test]
+#[ignore = "needs root and Docker"]
+fn a_container_that_turns_ipv6_off_has_no_such_address_and_no_such_record() {
+    let Some(lab) = Lab::plain() else { return };
+    let [host] = lab.hosts(["a"]);
+    let place = Place::new(&host, 49, &[crate::addresses::ipv6::PREFIX]);
+    let off = ["--sysctl", "net.ipv6.conf.all.disable_ipv6=1"];
+    let address = place.start("old", "weave", &off);
+
+    let server = lab::names::server(&host);
+    let wait_answer = |kind, wanted: &[&str]| {
+        lab::names::wait_answer(&host.namespace, &server, &["old.weave.local", kind], wanted);
+    };
+    wait_answer("A", &[&address]);
+    wait_answer("AAAA", &[]);
+    let addresses = place.engine.docker(&["exec", "old", "ip", "-o", "address"]);
+    assert!(
+        addresses.contains(&address) && !addresses.contains("fd32:"),
+        "{addresses}"
+    );
+}

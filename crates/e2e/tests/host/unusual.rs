@@ -77,3 +77,35 @@ fn launch_works_in_an_unprivileged_container_and_keeps_systemd_run_from_expandin
     ));
     assert!(words.ok().contains("--expand-environment=no"));
 }
+
+#[test]
+#[ignore = "needs root"]
+fn features_that_nft_refuses_are_named_at_launch_and_other_containers_start() {
+    let Some(lab) = Lab::plain() else { return };
+    let host = lab.host("a");
+    // Jumps to a missing chain get the answer of a kernel that lacks a module.
+    let nft = format!(
+        "#!/bin/sh\nsed -E '/^add rule .* weft_(policy|flows) /s/(jump|goto) /&missing_/' | {} \"$@\"\n",
+        lab::require::program("nft").display()
+    );
+    std::fs::write(host.path("nft"), nft).expect("the directory is writable");
+    let directory = host.directory().display();
+    host.shell(&format!("chmod +x {directory}/nft")).ok();
+    let path = format!("{directory}:{}", lab::program::search_path());
+    host.set_environment("PATH", &path);
+
+    let launched = host.try_launch(&["--policy", "--flows"]);
+    assert_eq!(launched.code, 0, "{launched:?}");
+    for feature in ["network policy", "flows"] {
+        let is_warning = |line: &str| line.contains(feature) && line.contains("module of nftables");
+        assert!(launched.err.lines().any(is_warning), "{}", launched.err);
+    }
+
+    let open = lab.attached(&host, "open", &["10.32.1.1/24"]);
+    let _other = lab.attached(&host, "other", &["10.32.1.2/24"]);
+    wait_ping(&open.namespace, "10.32.1.2");
+    let closed = lab.container(&host, "closed");
+    let refused = closed.weft("attach", &["--ingress", "none"]);
+    assert_ne!(refused.code, 0);
+    assert!(refused.err.contains("network policy"), "{refused:?}");
+}

@@ -31,6 +31,7 @@ fn rules(exposed: &[(&str, bool)]) -> HostRules {
         attached_bridge_subnets: [].into(),
         preserves_client_ip: false,
         allocation_subnet: None,
+        transit: nft::Transit::default(),
     }
 }
 

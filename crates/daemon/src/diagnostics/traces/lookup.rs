@@ -62,7 +62,13 @@ fn untested(why: &str) -> Resolved {
 
 fn look_up(netns: &Netns, dns: Option<&Dns>, name: &str) -> Option<Resolved> {
     let ours = dns.map(Dns::addresses).unwrap_or_default();
-    let files = netns.resolver_files();
+    let files = match netns.resolver_files() {
+        Ok(files) => files,
+        Err(error) => {
+            let why = format!("the container's /etc/resolv.conf cannot be read: {error}");
+            return Some(untested(&why));
+        }
+    };
     let (servers, search) = match &files {
         Some(files) => {
             let mut listed = resolv::addresses_in_hosts(&files.hosts, name);

@@ -15,7 +15,7 @@ use linux::netlink::Netlink;
 use linux::netlink::conntrack::delete_entries_between;
 use linux::policy_tables::{self, PolicyTables};
 use names::ZoneChange;
-use policy::containers::{Compiler, Learned, Member, Options, Settings};
+use policy::containers::{Compiler, Learned, Member, Options, Settings, Surroundings};
 use wire::Ipv4Cidr;
 
 use super::interfaces::Interface;
@@ -26,8 +26,6 @@ use crate::dns::Dns;
 use crate::endpoint::Endpoints;
 pub(super) use admit::Refusal;
 
-pub(super) const NO_BRIDGE_NETFILTER: &str =
-    "the kernel module br_netfilter is not loaded, so containers with rules are cut off";
 /// The interval between searches for interfaces that lead past the rules, and between attempts to load after a failure.
 const SLOW_PERIOD: Duration = Duration::from_secs(5);
 
@@ -66,7 +64,7 @@ struct Opened {
 #[derive(Default, PartialEq, Eq)]
 struct Inputs {
     members: Vec<Member>,
-    dns_addresses: Vec<SocketAddr>,
+    surroundings: Surroundings,
     can_enforce: bool,
 }
 
@@ -127,7 +125,7 @@ impl Enforcer {
         let (tables, now) = (PolicyTables::open()?, clock::now());
         if self.is_on {
             self.records.set_on(true);
-            linux::sysctl::load_bridge_netfilter();
+            linux::bridge_netfilter::load();
         }
         let read = |set: &str| policy_tables::addresses_in(set).unwrap_or_default();
         let members = self.interfaces.values().map(|it| &it.member);
@@ -165,6 +163,15 @@ impl Enforcer {
         addresses.sort();
         addresses.dedup();
         addresses
+    }
+
+    fn surroundings(&self) -> Surroundings {
+        // If the links cannot be read, no bridge is exempt until the next turn.
+        let joined = linux::bridge_link::joined_bridges(&self.compiler.settings().bridge);
+        Surroundings {
+            dns_addresses: self.dns_addresses(),
+            joined_bridges: joined.unwrap_or_default(),
+        }
     }
 
     /// Returns the interface that has an address.
@@ -303,8 +310,8 @@ impl Enforcer {
         self.vacated.extend(vacated);
         let mut inputs = Inputs {
             members: members.cloned().collect(),
-            dns_addresses: self.dns_addresses(),
-            can_enforce: self.is_on && linux::sysctl::has_bridge_netfilter(),
+            surroundings: self.surroundings(),
+            can_enforce: self.is_on && linux::bridge_netfilter::is_loaded(),
         };
         inputs
             .members
@@ -332,7 +339,7 @@ impl Enforcer {
         let members = Vec::from_iter(&inputs.members);
         let compiled = self
             .compiler
-            .compile(&members, &inputs.dns_addresses, inputs.can_enforce);
+            .compile(&members, &inputs.surroundings, inputs.can_enforce);
         // `route_localnet` is on only while the rules that guard it are loaded.
         let bridge = &self.compiler.settings().bridge;
         let publishes = members

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use api::v1::policy::{Container, Explanation, RulesQuestion, RulesReply, Status};
 use futures_util::future::BoxFuture;
+use linux::bridge_netfilter::MISSING;
 use policy::Direction;
 use policy::blocked::Blocked;
 use policy::containers::{EGRESS, INGRESS, UNBOUND};
@@ -12,7 +13,7 @@ use report::health::{Condition, Kind};
 use wire::quote::printable;
 
 use super::ContainerPolicy;
-use super::enforcer::{Enforcer, NO_BRIDGE_NETFILTER, View};
+use super::enforcer::{Enforcer, View};
 use super::interfaces::Interface;
 use crate::base::clock;
 use crate::base::log::{self, Cause};
@@ -102,7 +103,7 @@ impl ContainerPolicy {
         }
         let cut_off = view
             .lacks_bridge_netfilter
-            .then(|| NO_BRIDGE_NETFILTER.to_owned());
+            .then(|| format!("containers with rules are cut off, because {MISSING}"));
         view.error.clone().or(cut_off)
     }
 

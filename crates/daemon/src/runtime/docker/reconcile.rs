@@ -310,6 +310,7 @@ impl Reconciler {
         if let Some(proxy) = &self.proxy {
             proxy.reconcile(&container, has_started).await;
         }
+        self.keep_ipv6_off(&container).await;
         let has_new_pair = self.name_pairs(&container).await;
         findings
             .check(
@@ -340,6 +341,22 @@ impl Reconciler {
         };
         self.endpoints.refresh(refresh).await;
         Ok(())
+    }
+
+    /// Takes IPv6 from a container that has turned it off. A network driver is not told of that wish, and Docker Engine turns
+    /// IPv6 on again for the address that the driver gives.
+    async fn keep_ipv6_off(&self, container: &Container) {
+        let has_prefix = self.endpoints.families().configured.prefix().is_some();
+        if !container.disables_ipv6 || !has_prefix || self.plugin.is_none() {
+            return;
+        }
+        let Some(pid) = process::visible_pid(container).await else {
+            return;
+        };
+        let disable = move || linux::libnetwork_veth::disable_ipv6(&Netns::of_process(pid)?);
+        if let Err(error) = task::run_blocking(disable).await {
+            tracing::debug!(id = container.id, %error, "cannot turn IPv6 off in the container");
+        }
     }
 
     /// Names a container's endpoints in Weft's Docker networks. Returns whether one of them is new.

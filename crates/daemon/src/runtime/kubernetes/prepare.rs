@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use ipam::WaitPolicy;
 use kube::reach::Reach;
+use linux::forwarding::{Family, Scope};
 use tokio::time::sleep;
 
 use super::{Kubernetes, PodState};
@@ -79,16 +80,17 @@ impl Kubernetes {
             let run_dir = self.run_dir.clone();
             task::run_blocking(move || crate::policy::turn_off(&run_dir)).await?;
         }
-        linux::sysctl::enable_forwarding().context("cannot set net.ipv4.ip_forward=1")?;
+        let enabled = Family::Ipv4.set_scope(Scope::Everybody);
+        enabled.context("cannot set net.ipv4.ip_forward=1")?;
         if self.families.prefix().is_some() {
             anyhow::ensure!(
                 !endpoints.families().is_ipv6_off(),
                 "the pods need IPv6, which is off on this node"
             );
-            let enabled = task::run_blocking(linux::sysctl::enable_ipv6_forwarding).await;
+            let enabled = task::run_blocking(|| Family::Ipv6.set_scope(Scope::Everybody)).await;
             enabled.context("cannot set net.ipv6.conf.all.forwarding=1")?;
         }
-        let is_loaded = task::run_blocking(linux::sysctl::load_bridge_netfilter).await;
+        let is_loaded = task::run_blocking(linux::bridge_netfilter::load).await;
         anyhow::ensure!(
             is_loaded,
             "Services and NetworkPolicies need the kernel module br_netfilter, which cannot be loaded"

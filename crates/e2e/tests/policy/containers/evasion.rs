@@ -1,6 +1,6 @@
 //! What a container with root and raw sockets tries, and what the next holder of an address gets.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
+use std::net::{IpAddr, Ipv4Addr, SocketAddrV4, UdpSocket};
 
 use lab::polling::wait_until;
 use lab::traffic::wait_ping;
@@ -176,7 +176,7 @@ fn the_next_holder_of_an_address_gains_nothing() {
         site.hosts[0].status("policy");
         wait_ping(&db, &next.addresses[0].to_string());
         let same = next
-            .within(|| std::net::UdpSocket::bind(from))
+            .within(|| UdpSocket::bind(from))
             .expect("the port is free");
         same.send_to(b"x", (db.addresses[0], 80))
             .expect("it is sent");
@@ -184,4 +184,44 @@ fn the_next_holder_of_an_address_gains_nothing() {
         assert_eq!(server.senders(), []);
         server.assert_blocked(&next, db.addresses[0]);
     }
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_machine_outside_cannot_claim_a_containers_address_but_one_on_a_joined_bridge_has_its_own() {
+    let Some(site) = Site::new(["a"]) else { return };
+    let (host, outside) = (&site.hosts[0], &site.outside.host);
+    let db = site.guest(0, "db", &["--ingress", "web 10.32.9.9/32 192.168.77.0/24"]);
+    let (web, server) = (site.guest(0, "web", &[]), Server::new(&db, 80));
+    let (target, claimed) = (db.addresses[0], web.addresses[0]);
+    host.weft(&["expose", "--without-masquerade"]).ok();
+    host.shell(
+        "sysctl net.ipv4.ip_forward=1 net.ipv4.conf.all.rp_filter=0 net.ipv4.conf.eth0.rp_filter=0",
+    )
+    .ok();
+    db.ip(&["route", "add", "default", "via", &lab::names::server(host)]);
+    outside
+        .shell(&format!("ip route add {target} via {}", host.address(0)))
+        .ok();
+    server.wait(&outside.namespace, target, BOTH);
+    server.wait(&web, target, BOTH);
+
+    outside
+        .shell(&format!("ip address add {claimed}/32 dev lo"))
+        .ok();
+    let forged = outside.namespace.within(|| UdpSocket::bind((claimed, 0)));
+    let forged = forged.expect("the address is its own");
+    forged.send_to(b"forged", (target, 80)).expect("it is sent");
+    wait_ping(&outside.namespace, &target.to_string());
+    assert!(server.senders().iter().all(|sender| sender.ip() != claimed));
+
+    let machine = site.lab.container(host, "machine");
+    host.shell(&format!(
+        "ip link add other up type bridge nf_call_iptables 1; weft attach-bridge other
+        ip link add port up master other type veth peer name eth0 netns {name}
+        ip -n {name} address add 10.32.9.9/12 dev eth0; ip -n {name} link set eth0 up",
+        name = machine.namespace.name()
+    ))
+    .ok();
+    server.wait(&machine.namespace, target, BOTH);
 }

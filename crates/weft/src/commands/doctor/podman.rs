@@ -97,7 +97,7 @@ impl Servers {
 
     /// Returns why a container cannot rely on Weft's names. `name` is one of its own.
     fn examine(&self, attachment: &Attachment, name: &Hostname) -> Option<Trouble> {
-        let files = attachment.netns.resolver_files()?;
+        let files = attachment.netns.resolver_files().ok()??;
         let listed = names::resolv::nameservers(&files.resolv_conf).into_iter();
         let (weft, others): (Vec<_>, Vec<_>) = listed
             .map(|it| it.address)

@@ -26,7 +26,11 @@ const PEER_WAIT: Duration = Duration::from_secs(2);
 const PEER_POLL: Duration = Duration::from_millis(25);
 
 /// The health conditions that `launch` itself prints.
-const SHOWN: [Kind; 12] = [
+const SHOWN: [Kind; 16] = [
+    Kind::PolicyRulesFailed,
+    Kind::FlowsUnavailable,
+    Kind::Ipv6Unavailable,
+    Kind::FastdpHindered,
     Kind::NameClash,
     Kind::RangesDiffer,
     Kind::FirewallBlocks,
@@ -119,6 +123,8 @@ pub(crate) fn warn(status: &Status) {
 /// Returns the status once a peer is connected, every first attempt has failed, or the time is up.
 pub(crate) fn status(run_dir: &Path) -> Option<Status> {
     let daemon = Endpoint::Unix(run_dir.join(api::SOCKET_NAME));
+    // This request waits until the rules of network policy are loaded or refused. Its answer is not needed.
+    let _ = daemon.probe(api::v1::policy::STATUS_ROUTE, TIMEOUT);
     let end = clock::now() + PEER_WAIT;
     loop {
         let status: Status =

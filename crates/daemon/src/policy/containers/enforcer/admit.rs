@@ -5,7 +5,7 @@ use policy::Protocol;
 use policy::containers::{Options, PublishedPort};
 use wire::{Cidr, Ipv4Cidr};
 
-use super::{Enforcer, NO_BRIDGE_NETFILTER};
+use super::Enforcer;
 use crate::base::clock;
 use crate::endpoint::{Candidate, forget_connections};
 use crate::policy::containers::interfaces::{Interface, new_serial};
@@ -46,9 +46,10 @@ impl Enforcer {
             Vec::from_iter(forgotten.filter_map(|it| Some(it.parse::<Ipv4Cidr>().ok()?.address())));
         let options =
             Options::parse(&record.keys, self.domain.as_deref()).map_err(Refusal::ForGood)?;
-        if options.has_rules() && !linux::sysctl::load_bridge_netfilter() {
+        if options.has_rules() && !linux::bridge_netfilter::load() {
             return Err(Refusal::ForGood(format!(
-                "{NO_BRIDGE_NETFILTER}: install it, and run 'modprobe br_netfilter'"
+                "cannot enforce the container's rules, because {}",
+                linux::bridge_netfilter::MISSING
             )));
         }
         let mut reservations = None;
@@ -88,7 +89,9 @@ impl Enforcer {
         self.inputs.take_if(|_| self.view.error.is_some());
         let refusal = if !self.enforce() {
             Refusal::ForNow("another program keeps changing the rules of network policy".to_owned())
-        } else if let Some(error) = &self.view.error {
+        } else if let Some(error) = &self.view.error
+            && self.needs_tables()
+        {
             Refusal::ForGood(error.clone())
         } else if self.view.crowded_out.contains(&port) {
             Refusal::ForGood(format!(
@@ -103,6 +106,14 @@ impl Enforcer {
         self.interfaces.remove(&port);
         self.interfaces.extend(before.map(|it| (port, it)));
         Err(refusal)
+    }
+
+    /// Returns whether a new interface has to wait for the tables. On a host that has never been able to load them, containers
+    /// start as long as none has rules or ports.
+    fn needs_tables(&self) -> bool {
+        let mut members = self.interfaces.values().map(|interface| &interface.member);
+        self.has_loaded
+            || members.any(|member| member.options.has_rules() || !member.published.is_empty())
     }
 
     fn choose_ports(
