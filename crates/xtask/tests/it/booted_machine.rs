@@ -1,13 +1,11 @@
 //! The packages on a machine that boots, with the real systemd, Docker, networkd and NetworkManager: by the commands of
 //! docs/install.md, docs/operations.md, docs/upgrading.md and docs/migrating-from-weave.md.
-//!
-//! They are made of the `weft` that lies beside `xtask`, unless `WEFT_PACKAGES` names a directory that has them.
 
 mod podman;
 mod three_hosts;
 
-use std::fs::{self, File};
-use std::path::{Path, PathBuf};
+use std::fs;
+use std::path::Path;
 
 use lab::contained::{self, DATABASE, RANGE, Router};
 use lab::docker::IMAGE;
@@ -119,33 +117,8 @@ fn start_docker(machine: &Machine) {
 }
 
 fn bring_packages(home: &Path) {
-    let directory = std::env::var_os("WEFT_PACKAGES").map_or_else(build_packages, PathBuf::from);
+    let directory = crate::packages::directory();
     output(command("cp").arg("-rT").args([&directory, home])).expect("the packages are copied");
-}
-
-/// Returns a directory with the packages. They take a minute to compress, so the tests of one run share them.
-fn build_packages() -> PathBuf {
-    let directory = Path::new(env!("CARGO_TARGET_TMPDIR")).join("packages");
-    let lock = File::create(directory.with_extension("lock")).expect("it is Cargo's directory");
-    lock.lock().expect("it is a local file");
-    let run = std::env::var("WEFT_TEST_RUN").unwrap_or_else(|_| std::process::id().to_string());
-    let stamp = directory.with_extension("run");
-    if !fs::read_to_string(&stamp).is_ok_and(|built| built == run) {
-        let _ = fs::remove_dir_all(&directory);
-        let mut build = command(env!("CARGO_BIN_EXE_xtask"));
-        build
-            .args(["package", "--weft"])
-            .arg(lab::host::built_weft());
-        // The sources may have come without their history.
-        build.envs([
-            ("DEBFULLNAME", "Weft"),
-            ("DEBEMAIL", "root@localhost"),
-            ("SOURCE_DATE_EPOCH", "1700000000"),
-        ]);
-        output(build.arg("--into").arg(&directory)).expect("the packages are made");
-        fs::write(stamp, run).expect("it is Cargo's directory");
-    }
-    directory
 }
 
 fn assert_attached(machine: &Machine) {
@@ -157,6 +130,8 @@ fn assert_hardening_takes_nothing(machine: &Machine) {
         "ip netns add bare; address=$(weft attach --netns bare); weft expose; ping -c 1 $address; weft ping $address
         weft detach --netns bare; weft hide; docker exec proxied busybox grep '^10.32' /etc/hosts",
     );
+    // The daemon reads the container's resolv.conf with openat2.
+    machine.wait(r"weft explain proxied plugged | grep 'DNS server [0-9.:]* [a-z]'");
     let said = machine.run("weft status; journalctl -o cat -u weft");
     assert!(
         said.contains("Encryption: enabled")

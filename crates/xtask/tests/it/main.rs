@@ -2,3 +2,6 @@
 
 mod booted_machine;
 mod demo;
+mod packages;
+#[cfg(target_arch = "x86_64")]
+mod real_kernels;
