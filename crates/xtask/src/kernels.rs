@@ -1,8 +1,7 @@
-//! `cargo xtask test --vm`: one script passes on every kernel that Weft is said to run on.
+//! `cargo xtask test --vm`: scripts that change a whole machine, or need a peer outside it, on each of Debian's kernels.
 //!
-//! The machine's own kernel runs it in network namespaces; the others, each of a release of Debian, run it in
-//! an emulated machine that consists of the kernel and what is packed into its memory. Nothing is installed for
-//! them, and nothing of this machine is within their reach.
+//! The emulated machine consists of the kernel and what is packed into its memory. Unlike that of `lab::vm`, it can
+//! therefore be suspended and restored from a snapshot, and its clock is the real one.
 //!
 //! `kernels/hosts.sh` is the script, `kernels/init.sh` what makes a machine of a kernel. Given the path of an original,
 //! `kernels/mixes.sh` runs as well, where kernels forward between both: this machine's may lack what the original needs.
@@ -60,7 +59,7 @@ const GRACE: &str = "--kill-after=70";
 
 /// What was asked for on the command line.
 struct Plan {
-    /// Kernels by the start of their version; none for all.
+    /// Kernels by their version; none for all.
     only: Vec<String>,
     /// One of [`NAMES`]; none for all.
     script: Option<String>,
@@ -115,7 +114,7 @@ impl Plan {
     }
 
     fn wants(&self, version: &str) -> bool {
-        self.only.is_empty() || self.only.iter().any(|asked| is_release(version, asked))
+        self.only.is_empty() || self.only.iter().any(|asked| asked == version)
     }
 
     fn runs(&self, script: &str) -> bool {
@@ -123,14 +122,8 @@ impl Plan {
     }
 
     fn run(self) -> Outcome<bool> {
-        let own = std::fs::read_to_string("/proc/sys/kernel/osrelease");
-        let own = own.map_err(|error| format!("version of this kernel: {error}"))?;
-        let own = own.trim();
-        let known = |asked: &String| {
-            is_release(own, asked) || ALL.iter().any(|kernel| is_release(kernel.version, asked))
-        };
-        if let Some(unknown) = self.only.iter().find(|asked| !known(asked)) {
-            return Err(format!("there is no kernel {unknown} to try"));
+        for version in &self.only {
+            Kernel::named(version)?;
         }
         setup::require(setup::FOR_KERNELS)?;
         lab::privileges::require()?;
@@ -140,10 +133,6 @@ impl Plan {
         let xtask = PathBuf::from(own_program());
 
         let mut reports = Vec::new();
-        if self.wants(own) && self.runs("hosts") {
-            println!("\n== this machine's own kernel");
-            reports.push(run_script(&mut on_this_machine(SCRIPT, &weft, &xtask))?);
-        }
         for kernel in ALL.into_iter().filter(|kernel| self.wants(kernel.version)) {
             let Kernel { version, suite } = kernel;
             println!("\n== kernel {version} of Debian {suite}, emulated");
@@ -213,12 +202,6 @@ fn become_original() -> String {
         arguments: &["--ipalloc-range", "10.32.0.0/12", "$@"],
     };
     format!("become_original() {{ {}; }}", launch.shell_line())
-}
-
-/// Whether a kernel's version is the asked one or a later patch of it: 6.1.2 is a 6.1, 6.12 is none.
-fn is_release(version: &str, asked: &str) -> bool {
-    let rest = version.strip_prefix(asked);
-    rest.is_some_and(|rest| !rest.starts_with(|next: char| next.is_ascii_digit()))
 }
 
 fn on_this_machine(script: &str, weft: &Path, xtask: &Path) -> Command {
@@ -319,10 +302,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_kernel_is_asked_for_by_the_start_of_its_version() {
-        assert!(is_release("6.1", "6.1"));
-        assert!(is_release("6.18.44-x", "6.18"));
-        assert!(!is_release("6.12", "6.1"));
+    fn all_kernels_are_tried_unless_some_are_named() {
         let plan = Plan::read(&["--kernel", "6.12", "--kernel", "5.10"]).unwrap();
         let wanted = ALL.iter().filter(|kernel| plan.wants(kernel.version));
         assert_eq!(wanted.count(), 2);

@@ -53,8 +53,8 @@ usage: cargo xtask <command>
                        kernel 5.10 (and nft 0.9.8), 6.1, 6.12 or 6.18
   test --compat        builds earlier releases from git's history, keeps them, and runs the tests that need them
   test --vm [--kernel VERSION]... [--script NAME] [--asleep SECONDS] [--weft PATH]
-                       one script on this machine's kernel and on Debian's 5.10, 6.1, 6.12 and 6.18, which are
-                       fetched and emulated: traffic, firewall, names, a killed daemon, clocks that jump,
+                       scripts on Debian's kernels 5.10, 6.1, 6.12 and 6.18, which are
+                       fetched and emulated: the fast datapath, WireGuard, IPsec, clocks that jump,
                        sleep (for 30 s), snapshots; or on these versions only. If WEFT_PEER_WEAVER names
                        Weave Net's router, the scripts also mix both in one network (on 6.1) and migrate Weave Net
                        peers. The kernel's WireGuard is also a peer of `weft wg`. --script: only

@@ -1,13 +1,13 @@
 #!/bin/sh
-# What has to work on every kernel, tried on two hosts with a container each:
+# What needs a whole machine or depends on the kernel's version, tried on two hosts with a container each:
 #
 #   one ─ a ═ cable ═ b ─ two
 #
-# WEFT and XTASK are the programs of these names. ALONE=yes says that the machine is there for this only: its
-# clock is set and it is put to sleep, for ASLEEP seconds. Prints a line for each thing that worked, and PASS or `FAIL <what>` last.
+# WEFT and XTASK are the programs of these names. The machine must be there for this alone: its
+# clock is set, and it is put to sleep for ASLEEP seconds. Prints a line for each thing that worked, and PASS or `FAIL <what>` last.
 # Limits are counts of tries, not times: the clock jumps, and an emulated machine is slow.
 set -u
-: "${WEFT:?}" "${XTASK:?}"
+: "${WEFT:?}" "${XTASK:?}" "${ASLEEP:?}"
 NAME=weftvm$$
 HERE=$(mktemp -d)
 TRIES=240
@@ -71,11 +71,6 @@ is_established() { # host
 	weft "$1" status connections | grep -q ' established '
 }
 
-# The link is closed, which takes a minute; that no packets come is noticed in seconds.
-is_given_up() { # host, by its peer
-	weft a status connections >"$HERE/connections" && ! grep -q "($1)" "$HERE/connections"
-}
-
 daemon() { # host: process id
 	for pid in $(ip netns pids "$NAME-$1"); do
 		if cat "/proc/$pid/cmdline" 2>/dev/null | tr '\0' ' ' | grep -q 'weft daemon'; then echo "$pid"; fi
@@ -132,66 +127,32 @@ works "containers reach each other"
 transfer "TCP"
 works "TCP between them, with equal checksums"
 
-weft b dns-add --netns "$NAME-two" -h two.weave.local >"$HERE/said" 2>&1 || fail "dns-add: $(cat "$HERE/said")"
-is_known() { [ "$(weft a dns-lookup two)" = 10.32.0.2 ]; }
-try "a name is known on the other host" is_known
-works "a name is known on the other host"
-
-weft a expose 10.32.0.254/24 >"$HERE/said" 2>&1 || fail "expose: $(cat "$HERE/said")"
-try "an exposed host reaches a container elsewhere" answers a 10.32.0.2
-works "an exposed host reaches a container elsewhere"
-# Host b has no way back to the container's address, so it answers only one that is translated.
-on a sh -c 'echo 1 >/proc/sys/net/ipv4/ip_forward'
-ip -n "$NAME-one" route add $CABLE.0/24 via 10.32.0.254
-try "a container reaches the outside" answers one $CABLE.2
-works "a container reaches the outside, by address translation"
-
-old=$(daemon b)
-kill -9 "$old" || fail "there is no daemon to kill"
-is_new() { new=$(daemon b) && [ -n "$new" ] && [ "$new" != "$old" ]; }
-try "a killed daemon comes back" is_new
-try "a killed daemon comes back" is_established b
-try "traffic after a daemon was killed" answers one 10.32.0.2
-transfer "after a daemon was killed"
-works "a killed daemon comes back, and traffic with it"
-
-stopped=$(ip netns pids "$NAME-b")
-kill -STOP $stopped
-try "a host that stands still is given up" is_given_up b
-kill -CONT $stopped
-try "a host that stood still is joined again" is_established a
-try "traffic after a host stood still" answers one 10.32.0.2
-transfer "after a host stood still"
-works "a host that stood still until it was given up is joined again"
-
-if [ "${ALONE:-}" = yes ]; then
-	before="$(daemon a) $(daemon b)"
-	day=86400
-	talk 40
-	for jump in $day $((-2 * day)) $day; do
-		date -s "@$(($(date +%s) + jump))" >/dev/null || fail "the clock cannot be set"
-		for _ in 1 2 3; do
-			is_established a && is_established b || fail "the clock jumped by $jump s: no connection"
-			answers one 10.32.0.2 >/dev/null || fail "the clock jumped by $jump s: no answer"
-			sleep 1
-		done
+before="$(daemon a) $(daemon b)"
+day=86400
+talk 40
+for jump in $day $((-2 * day)) $day; do
+	date -s "@$(($(date +%s) + jump))" >/dev/null || fail "the clock cannot be set"
+	for _ in 1 2 3; do
+		is_established a && is_established b || fail "the clock jumped by $jump s: no connection"
+		answers one 10.32.0.2 >/dev/null || fail "the clock jumped by $jump s: no answer"
+		sleep 1
 	done
-	talked "the clock jumped"
-	transfer "after the clock jumped"
-	[ "$(daemon a) $(daemon b)" = "$before" ] || fail "the clock jumped: a daemon died"
-	works "the clock jumps a day ahead and two back under traffic: nothing is lost"
+done
+talked "the clock jumped"
+transfer "after the clock jumped"
+[ "$(daemon a) $(daemon b)" = "$before" ] || fail "the clock jumped: a daemon died"
+works "the clock jumps a day ahead and two back under traffic: nothing is lost"
 
-	talk 30
-	asleep=$(date +%s)
-	echo "+${ASLEEP:?}" >/sys/class/rtc/rtc0/wakealarm && echo mem >/sys/power/state || fail "the machine does not sleep"
-	asleep=$(($(date +%s) - asleep))
-	[ $asleep -ge $((ASLEEP - 5)) ] || fail "the machine slept for $asleep s only"
-	talked "the machine slept"
-	try "traffic after sleep" answers one 10.32.0.2
-	transfer "after sleep"
-	[ "$(daemon a) $(daemon b)" = "$before" ] || fail "the machine slept: a daemon died"
-	works "the machine sleeps for $asleep s under traffic: nothing is lost"
-fi
+talk 30
+asleep=$(date +%s)
+echo "+${ASLEEP:?}" >/sys/class/rtc/rtc0/wakealarm && echo mem >/sys/power/state || fail "the machine does not sleep"
+asleep=$(($(date +%s) - asleep))
+[ $asleep -ge $((ASLEEP - 5)) ] || fail "the machine slept for $asleep s only"
+talked "the machine slept"
+try "traffic after sleep" answers one 10.32.0.2
+transfer "after sleep"
+[ "$(daemon a) $(daemon b)" = "$before" ] || fail "the machine slept: a daemon died"
+works "the machine sleeps for $asleep s under traffic: nothing is lost"
 
 # Without a passphrase the kernel can forward by itself.
 for host in a b; do
@@ -246,15 +207,13 @@ on a tc filter del $foreign pref 7
 try "traffic past a foreign filter" answers one 10.32.0.2
 works "filters of others have their say behind our programs, and outlive a daemon"
 
-if [ "${ALONE:-}" = yes ]; then
-	for host in a b; do weft $host stop >/dev/null; done
-	rmmod vxlan && echo /bin/false >/proc/sys/kernel/modprobe || fail "VXLAN cannot be taken out of the kernel"
-	for host in a b; do weft $host launch --resume >"$HERE/said" 2>&1 || fail "launch: $(cat "$HERE/said")"; done
-	try "traffic without VXLAN" answers one 10.32.0.2
-	works "a kernel without VXLAN is named, and sleeve carries: $(weft a status | grep -o 'the fast datapath is not available.*')"
-	weft a status | grep -q 'fast datapath is not available' || fail "status does not say that VXLAN is missing"
-	echo /sbin/modprobe >/proc/sys/kernel/modprobe
-fi
+for host in a b; do weft $host stop >/dev/null; done
+rmmod vxlan && echo /bin/false >/proc/sys/kernel/modprobe || fail "VXLAN cannot be taken out of the kernel"
+for host in a b; do weft $host launch --resume >"$HERE/said" 2>&1 || fail "launch: $(cat "$HERE/said")"; done
+try "traffic without VXLAN" answers one 10.32.0.2
+works "a kernel without VXLAN is named, and sleeve carries: $(weft a status | grep -o 'the fast datapath is not available.*')"
+weft a status | grep -q 'fast datapath is not available' || fail "status does not say that VXLAN is missing"
+echo /sbin/modprobe >/proc/sys/kernel/modprobe
 
 for host in a b; do
 	weft $host reset >"$HERE/said" 2>&1 || fail "reset: $(cat "$HERE/said")"

@@ -166,9 +166,10 @@ both x y 'wireguard (kernel)'
 echo "ok both ends are upgraded under the kernel's WireGuard and under IPsec, and no ping is lost"
 
 for end in x:y y:x; do must ip -n "${end%:*}" link set "to-${end#*:}" mtu 1000; done
-both x y 'wireguard (kernel).* mtu=878 '
+# An idle link does not probe its MTU.
 transfer x y 3
 transfer y x 2
+both x y 'wireguard (kernel).* mtu=878 '
 for end in x:y y:x; do must ip -n "${end%:*}" link set "to-${end#*:}" mtu 1500; done
 echo "ok a narrower path is found, and carries"
 
