@@ -3,9 +3,7 @@
 use std::sync::Arc;
 
 use policy::TABLE;
-use policy::containers::{
-    Compiler, EGRESS, INGRESS, Member, Options, Settings, Surroundings, select_keys,
-};
+use policy::containers::{Compiler, EGRESS, INGRESS, Member, Options, Settings, select_keys};
 use wire::IpFamilies;
 use wire::ethernet::MacAddr;
 
@@ -45,7 +43,7 @@ pub fn run(bytes: &[u8]) {
                 .map_or(IpFamilies::Ipv4, IpFamilies::DualStack),
         });
         let script = compiler
-            .compile(&[&member], &Surroundings::default(), true)
+            .compile(&[&member], &[], true)
             .ruleset
             .replacement(TABLE);
         for line in script.lines() {

@@ -205,9 +205,9 @@ pub fn bridge_state(name: &str) -> Result<Option<BridgeState>, BridgeError> {
 
 /// Makes an interface a port of the bridge and sets it up. It is idempotent.
 ///
-/// The port gets the bridge's MTU, as far as the device allows, and the limit [`GSO_MAX_BYTES`]: a port must never pass
+/// The port gets the bridge's MTU, as far as the device allows, and this GSO limit: a port must never pass
 /// the host or a tunnel a packet that the others cannot take.
-pub fn add_port(bridge: &str, port: &str) -> Result<(), BridgeError> {
+pub fn add_port(bridge: &str, port: &str, gso_max_bytes: u32) -> Result<(), BridgeError> {
     let mut netlink = Netlink::open()?;
     let bridge = require_bridge(&mut netlink, bridge)?;
     let port = netlink.require_link(port)?;
@@ -227,8 +227,8 @@ pub fn add_port(bridge: &str, port: &str) -> Result<(), BridgeError> {
     if port.mtu_bytes != mtu_bytes {
         changes.push(LinkProperty::Mtu(mtu_bytes));
     }
-    if port.gso_max_bytes != Some(GSO_MAX_BYTES) {
-        changes.push(LinkProperty::GsoMax(GSO_MAX_BYTES));
+    if port.gso_max_bytes != Some(gso_max_bytes) {
+        changes.push(LinkProperty::GsoMax(gso_max_bytes));
     }
     if !port.up {
         changes.push(LinkProperty::Up(true));

@@ -6,7 +6,7 @@ use host::{BRIDGE_LINK_PREFIX, Link, LinkKind};
 use wire::Cidr;
 
 use crate::bridge::{BridgeError, require_bridge};
-use crate::netlink::{LinkError, LinkProperty, Netlink, VethConfig, cached_links};
+use crate::netlink::{LinkProperty, Netlink, VethConfig};
 use crate::sysctl;
 
 /// The name prefix of the end in the other bridge.
@@ -49,20 +49,6 @@ pub fn attach(bridge: &str, other: &str) -> Result<(), BridgeError> {
         )?;
     }
     Ok(())
-}
-
-/// Returns the interface indexes of the bridges that a veth pair joins to `bridge`, whether or not [`attach`] has created it.
-pub fn joined_bridges(bridge: &str) -> Result<Vec<u32>, LinkError> {
-    let links = cached_links()?;
-    let Some(own) = links.iter().find(|link| link.name == bridge) else {
-        return Ok(Vec::new());
-    };
-    let far_ends = links
-        .iter()
-        .filter(|port| port.master == Some(own.index) && port.kind == LinkKind::Veth)
-        .filter(|port| port.peer_netns_id.is_none())
-        .filter_map(|port| links.iter().find(|end| Some(end.index) == port.peer_index));
-    Ok(far_ends.filter_map(|end| end.master).collect())
 }
 
 /// Returns the IPv4 subnets of the bridges that [`attach`] has connected. `addresses` are by interface index.

@@ -126,7 +126,8 @@ impl Lab {
                 }
                 let (plane, events) = Plane::start(config).unwrap();
                 for port in plane.ports() {
-                    linux::bridge::add_port("weave", port.interface).unwrap();
+                    linux::bridge::add_port("weave", port.interface, linux::bridge::GSO_MAX_BYTES)
+                        .unwrap();
                 }
                 (plane, events)
             };

@@ -16,7 +16,7 @@ mod published;
 mod rule;
 mod verdict;
 
-pub use compiler::{Compiled, Compiler, Member, Settings, Surroundings, isolation_chain};
+pub use compiler::{Compiled, Compiler, Member, Settings, isolation_chain};
 pub use internet::is_public;
 pub use learned::{Learned, LearnedSet, TooManyAddresses};
 pub use names::Names;

@@ -105,7 +105,8 @@ impl Prober {
             let link = netlink.require_link(PORT)?;
             if !link.up || link.hairpin != Some(true) {
                 sysctl::disable_ipv6_link_local(PORT);
-                bridge::add_port(bridge, PORT)?;
+                // Older kernels give a bridge the lowest GSO limit of its ports.
+                bridge::add_port(bridge, PORT, bridge::KERNEL_GSO_MAX_BYTES)?;
                 netlink.stop_flooding(&link)?;
                 netlink.set_hairpin(&link, true)?;
             }

@@ -1,8 +1,10 @@
 //! Subscriptions to netlink notifications, which tell the caller when to read the kernel's state again.
 
 use std::collections::BTreeSet;
+use std::fs::File;
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use netlink_sys::protocols::{NETLINK_NETFILTER, NETLINK_ROUTE};
@@ -11,9 +13,9 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::net::sockopt::set_socket_recv_buffer_size_force;
 use wire::Cidr;
 
-use super::LinkError;
 use super::generic::find;
 use super::socket::{HEADER_LEN, split_message};
+use super::{LinkError, Netlink};
 
 /// A subscription to one kind of change, in the namespace of the thread that opened it and in those that its links lead
 /// to.
@@ -25,6 +27,39 @@ use super::socket::{HEADER_LEN, split_message};
 pub struct Watch {
     socket: Socket,
     is_of_firewall: bool,
+    own_id: Mutex<OwnId>,
+}
+
+/// The nsid that a namespace can have for itself, as it does once it has read the links of a container. From then on, most
+/// kernels put that id on the namespace's own notifications.
+#[derive(Debug)]
+enum OwnId {
+    /// The namespace had none so far.
+    Unassigned { netlink: Netlink, namespace: File },
+    /// It lasts as long as the namespace.
+    Assigned(i32),
+}
+
+impl OwnId {
+    fn of_this_thread() -> Result<Self, LinkError> {
+        Ok(Self::Unassigned {
+            netlink: Netlink::open()?,
+            namespace: File::open("/proc/thread-self/ns/net").map_err(LinkError::Socket)?,
+        })
+    }
+
+    fn get(&mut self) -> io::Result<Option<i32>> {
+        let id = match self {
+            Self::Assigned(id) => Some(*id),
+            Self::Unassigned { netlink, namespace } => netlink
+                .netns_id(namespace.as_fd())
+                .map_err(io::Error::other)?,
+        };
+        if let Some(id) = id {
+            *self = Self::Assigned(id);
+        }
+        Ok(id)
+    }
 }
 
 /// A summary of netlink notifications: where something has changed.
@@ -161,6 +196,7 @@ impl Watch {
         Ok(Self {
             socket,
             is_of_firewall,
+            own_id: Mutex::new(OwnId::of_this_thread()?),
         })
     }
 
@@ -205,7 +241,11 @@ impl Watch {
             }
         ];
         for _ in 0..MAX_READ {
-            match self.take(&mut buffer) {
+            let taken = self.take(&mut buffer).map(|(netns_id, length)| {
+                let is_other = |id: &i32| changes.other_netns_ids.contains(id) || !self.is_own(*id);
+                (netns_id.filter(is_other), length)
+            });
+            match taken {
                 Ok((None, length)) if self.is_of_firewall => {
                     changes.read_firewall(&buffer[..length])
                 }
@@ -228,7 +268,14 @@ impl Watch {
         Ok(changes)
     }
 
-    /// Takes one datagram, as far as it fits. Returns which namespace it is of (`None` is this one), and its length.
+    /// Returns whether an nsid is that of the subscription's own namespace.
+    fn is_own(&self, netns_id: i32) -> bool {
+        let mut own_id = self.own_id.lock().unwrap_or_else(PoisonError::into_inner);
+        // If the kernel does not say, a needless scan is better than a missed change.
+        own_id.get().map_or(true, |own| own == Some(netns_id))
+    }
+
+    /// Takes one datagram, as far as it fits. Returns the nsid on it, if any, and its length.
     fn take(&self, head: &mut [u8]) -> io::Result<(Option<i32>, usize)> {
         let mut parts = libc::iovec {
             iov_base: head.as_mut_ptr().cast(),

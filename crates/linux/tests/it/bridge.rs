@@ -2,7 +2,7 @@
 
 use crate::support::{Space, links, weave};
 use linux::bridge::{
-    BridgeConfig, BridgeError, add_port, bridge_state, ensure_bridge, existing_mac,
+    BridgeConfig, BridgeError, GSO_MAX_BYTES, add_port, bridge_state, ensure_bridge, existing_mac,
 };
 use linux::netlink::{Netlink, Watch};
 use wire::ethernet::MacAddr;
@@ -120,7 +120,8 @@ fn a_port_is_plugged_in_and_repaired() {
     host.sh("ip tuntap add dev tap0 mode tap");
     for spoil in ["true", "ip link set tap0 down nomaster mtu 9000"] {
         host.sh(spoil);
-        host.run(|| add_port("weave", "tap0")).unwrap();
+        host.run(|| add_port("weave", "tap0", GSO_MAX_BYTES))
+            .unwrap();
         let state = host.run(|| bridge_state("weave")).unwrap().unwrap();
         assert_eq!(state.ports.len(), 1);
         let port = &state.ports[0];
@@ -152,7 +153,8 @@ fn a_tap_on_a_bridge_of_the_largest_mtu_gets_as_much_as_it_can_take() {
     })
     .unwrap();
     host.sh("ip tuntap add dev tap0 mode tap");
-    host.run(|| add_port("weave", "tap0")).unwrap();
+    host.run(|| add_port("weave", "tap0", GSO_MAX_BYTES))
+        .unwrap();
     let state = host.run(|| bridge_state("weave")).unwrap().unwrap();
     assert_eq!(
         (state.link.mtu_bytes, state.ports[0].mtu_bytes),
@@ -170,11 +172,11 @@ fn a_port_of_another_bridge_is_not_taken() {
     host.run(|| ensure_bridge(&weave())).unwrap();
     host.sh("ip link add other type bridge; ip link add p type veth peer name x; ip link set p master other");
     assert!(matches!(
-        host.run(|| add_port("weave", "p")),
+        host.run(|| add_port("weave", "p", GSO_MAX_BYTES)),
         Err(BridgeError::PortTaken { .. })
     ));
     assert!(matches!(
-        host.run(|| add_port("none", "p")),
+        host.run(|| add_port("none", "p", GSO_MAX_BYTES)),
         Err(BridgeError::NoBridge(_))
     ));
     let link = host
@@ -256,4 +258,21 @@ fn no_link_has_the_index_zero() {
     }
     let found = Space::new("host").run(|| Netlink::open()?.link_by_index(0));
     assert_eq!(found.unwrap(), None);
+}
+
+/// Only older kernels, such as 5.10, put the id on a namespace's own notifications.
+#[test]
+#[ignore = "needs root"]
+fn a_watch_knows_its_own_namespace_by_its_id() {
+    if !lab::require::root() {
+        return;
+    }
+    let host = Space::new("host");
+    let watch = host.run(|| Watch::links().unwrap());
+    host.sh(&format!("ip netns set {} 7", host.name));
+    host.sh("ip link add weave type bridge");
+
+    let changes = watch.drain().unwrap();
+    assert!(changes.in_own_netns, "{changes:?}");
+    assert!(changes.other_netns_ids.is_empty(), "{changes:?}");
 }

@@ -41,15 +41,6 @@ pub struct Settings {
     pub counts_flows: bool,
 }
 
-/// What the rules depend on that can change while the daemon runs, apart from containers and names.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Surroundings {
-    /// The addresses of Weft's DNS server, which containers may always ask.
-    pub dns_addresses: Vec<SocketAddr>,
-    /// The interface indexes of the other bridges that a veth pair joins to Weft's.
-    pub joined_bridges: Vec<u32>,
-}
-
 /// The interface of a container on this host.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Member {
@@ -185,11 +176,12 @@ impl Compiler {
         (is_relevant, vacated)
     }
 
-    /// Compiles the rules for these interfaces. Unless it `can_enforce` them, those with rules are cut off.
+    /// Compiles the rules for these interfaces. Containers may always ask Weft's DNS server at `dns_addresses`. Unless it
+    /// `can_enforce` them, those with rules are cut off.
     pub fn compile(
         &mut self,
         members: &[&Member],
-        surroundings: &Surroundings,
+        dns_addresses: &[SocketAddr],
         can_enforce: bool,
     ) -> Compiled {
         let prefix = self.settings.families.prefix();
@@ -199,7 +191,7 @@ impl Compiler {
             &mut layout.ruleset.inet,
             &self.settings,
             &self.internet,
-            surroundings,
+            dns_addresses,
         );
         let chains = chains_of(members, prefix);
         let demands = chains.iter().filter_map(|(key, (chain, calls))| {

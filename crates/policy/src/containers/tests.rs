@@ -153,7 +153,7 @@ fn random_text_is_refused_or_stays_text() {
         };
         accepted += 1;
         let script = compiler()
-            .compile(&[&member(parsed)], &Surroundings::default(), true)
+            .compile(&[&member(parsed)], &[], true)
             .ruleset
             .replacement(TABLE);
         for line in script.lines().filter(|it| it.starts_with("add rule")) {
@@ -201,7 +201,7 @@ fn hidden_names_count_for_ten_seconds_and_only_a_new_holder_ends_connections() {
         );
         let is_allowed = !verdict.unwrap().matching.is_empty();
         let script = compiler
-            .compile(&[&db], &Surroundings::default(), true)
+            .compile(&[&db], &[], true)
             .ruleset
             .replacement(TABLE);
         assert_eq!(script.contains("{ 10.32.0.2 }"), is_allowed);

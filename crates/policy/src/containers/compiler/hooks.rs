@@ -1,8 +1,8 @@
 //! The chains that exist without any container: where packets meet the rules, and which addresses are public.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 
-use super::{Settings, Surroundings};
+use super::Settings;
 use crate::chain::block_set;
 use crate::containers::internet::Internet;
 use crate::ruleset::Table;
@@ -21,14 +21,13 @@ pub(super) fn add(
     inet: &mut Table,
     settings: &Settings,
     internet: &Internet,
-    Surroundings {
-        dns_addresses,
-        joined_bridges,
-    }: &Surroundings,
+    dns_addresses: &[SocketAddr],
 ) {
     let (name, prefix) = (&settings.bridge, settings.families.prefix());
-    add_source_guard(inet, name, joined_bridges);
-    add_forward_chains(inet, Vec::new(), prefix.is_some());
+    // A named address need not be in the allocator's range.
+    let forged =
+        format!("iifname != \"{name}\" oifname \"{name}\" fib saddr oifname \"{name}\" {DROP}");
+    add_forward_chains(inet, vec![forged], prefix.is_some());
     let dns = dns_addresses.iter().map(|address| {
         let family = if address.is_ipv6() { "ip6" } else { "ip" };
         let (ip, port): (IpAddr, u16) = (address.ip(), address.port());
@@ -64,23 +63,4 @@ pub(super) fn add(
     }
     inet.chain(public_chain(Direction::Ingress), None, from);
     inet.chain(public_chain(Direction::Egress), None, to);
-}
-
-/// Drops packets that would be routed to the bridge and claim to come from it. The routes decide, because a named address need
-/// not be in the allocator's range.
-///
-/// Only recent kernels allow `fib … oifname` in the forward hook, so the chain is in prerouting, behind all DNAT. There it also
-/// sees the frames that cross a joined bridge, whose machines are on the container network anyway.
-fn add_source_guard(inet: &mut Table, bridge: &str, joined_bridges: &[u32]) {
-    let exemptions = joined_bridges
-        .iter()
-        .map(|index| format!("iif {index} accept"));
-    let forged = format!(
-        "iifname != \"{bridge}\" fib saddr oifname \"{bridge}\" fib daddr oifname \"{bridge}\" {DROP}"
-    );
-    inet.chain(
-        "source_guard",
-        Some("filter hook prerouting priority -6"),
-        exemptions.chain([forged]),
-    );
 }
