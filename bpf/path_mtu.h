@@ -70,8 +70,8 @@ INLINE int fit_to_path(struct __sk_buff *skb, u32 mtu)
 		if (load_bytes(skb, transport.offset + 12, length_and_flags, sizeof(length_and_flags)))
 			return 0;
 		header_bytes = (length_and_flags[0] >> 4) * 4;
-		if (length_and_flags[1] & TCP_SYN && header_bytes > TCP_BYTES &&
-		    !clamp_mss(skb, transport.offset, mtu - transport.fixed_ip_bytes - TCP_BYTES))
+		u32 mss = mtu - needed_mtu(skb, ETHERNET_BYTES + transport.fixed_ip_bytes + TCP_BYTES);
+		if (length_and_flags[1] & TCP_SYN && header_bytes > TCP_BYTES && !clamp_mss(skb, transport.offset, mss))
 			return 0;
 	}
 
@@ -80,7 +80,8 @@ INLINE int fit_to_path(struct __sk_buff *skb, u32 mtu)
 		return needed_mtu(skb, skb->len) <= mtu;
 
 	u32 headers = transport.offset + header_bytes;
-	/* The segments of a container's own UDP tunnel have further headers, which make the frame longer than this. */
+	/* The segments of a container's own UDP tunnel have further headers, which make a frame of full segments longer
+	 * than this. The daemon then tells the sender the MTU. Until then, WireGuard fragments what is too long. */
 	int is_plain_udp = transport.protocol == PROTOCOL_UDP && skb->len - headers <= skb->gso_segs * segment_bytes;
 	if (transport.protocol != PROTOCOL_TCP && !is_plain_udp)
 		return 0;

@@ -351,15 +351,16 @@ fn wireguard_hop(
         },
     };
     let mut hop = hop(neighbour, &path, Tunnel::Wireguard(tunnel), link_counters);
-    // On a narrow path the threads get the long frames, whose ICMP errors must name this tunnel's MTU.
-    hop.is_chosen &= !params.uses_ebpf || params.is_narrow;
     hop.is_flooded_by_ebpf = hop.is_chosen && params.uses_ebpf;
+    // On a narrow path the threads relay by themselves, because the programs would return long frames to them.
+    hop.is_chosen &= !params.uses_ebpf || params.is_narrow;
     hop
 }
 
 /// Chains the hops of one neighbour. Sleeve, which is given first, follows the chosen one.
 fn chosen_first(mut hops: [Option<Hop<Framings>>; 3]) -> Option<Hop<Framings>> {
-    hops.sort_by_key(|hop| !hop.as_ref().is_some_and(|hop| hop.is_chosen));
+    let carries_traffic = |hop: &Hop<Framings>| hop.is_chosen || hop.is_flooded_by_ebpf;
+    hops.sort_by_key(|hop| !hop.as_ref().is_some_and(carries_traffic));
     let hops = hops.into_iter().flatten().rev();
     hops.reduce(|next, hop| Hop {
         other: Some(Box::new(next)),

@@ -49,7 +49,7 @@ pub struct Hop<F: Framing> {
     pub path: Option<UdpPath>,
     /// Whether this tunnel is selected to carry traffic. Heartbeats and MTU probes are sent regardless.
     pub is_chosen: bool,
-    /// Whether the eBPF programs send its copy of a flooded frame, although the tunnel is selected.
+    /// Whether the eBPF programs use this tunnel, and so send its copy of a flooded frame.
     pub is_flooded_by_ebpf: bool,
     /// Whether the tunnel has carried traffic since its last probe.
     pub activity: ActivityFlags,

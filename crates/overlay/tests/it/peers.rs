@@ -6,8 +6,10 @@ use std::sync::Arc;
 use crate::support;
 use crate::support::wireguard::{key, keys, table};
 use crate::support::{address, name};
+use overlay::forward::{TableCompiler, Tunnel};
 use overlay::kernel::{KernelNextHop, KernelTable};
 use overlay::table::ForwardingTable;
+use overlay::wireguard::framing::Encryptor;
 use overlay::wireguard_peers::WireguardPeers;
 use wire::LinkId;
 
@@ -138,6 +140,21 @@ fn the_programs_send_into_the_kernels_interface_only_where_they_reach_the_peer()
     assert_eq!(kernel.neighbours.len(), 2);
     // Nothing comes from a tunnel address where userspace WireGuard opens.
     assert!(KernelTable::new(&usual()).neighbours.is_empty());
+}
+
+#[test]
+fn frames_that_the_programs_leave_to_the_threads_take_wireguard_too() {
+    for is_narrow in [false, true] {
+        let table = table(2, |_, params| {
+            (params.pairing.is_kernel, params.uses_ebpf) = (true, true);
+            params.is_narrow = is_narrow;
+        });
+        let compiled = TableCompiler::new().compile_with(&table, &|_| Some(Encryptor::Kernel));
+        let next_hop = compiled.fib().next_hop(name(1)).unwrap();
+        let (hop, _) = compiled.any_hop(next_hop).unwrap();
+        assert!(matches!(*hop.tunnel, Tunnel::Wireguard(_)), "{is_narrow}");
+        assert!(hop.is_flooded_by_ebpf);
+    }
 }
 
 fn between_kernels() -> ForwardingTable {

@@ -107,6 +107,10 @@ fn the_mss_of_a_syn_is_lowered_and_never_raised() {
             assert_eq!(sent[OUTER_BYTES + TCP_AT..], syn(expected)[TCP_AT..]);
         }
 
+        let tagged = |frame: Vec<u8>| [&frame[..12], &[0x81, 0x00, 0, 7], &frame[12..]].concat();
+        rig.machine.send(&tagged(syn(1460)));
+        assert_eq!(rig.cable.next()[OUTER_BYTES..], tagged(syn(956)));
+
         let mss_comes_later = [1, 1, 1, 1, 2, 4, 5, 180];
         assert_left_to_daemon(rig, &segment(2, SYN, &mss_comes_later, 0));
     });
