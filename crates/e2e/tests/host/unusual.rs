@@ -108,4 +108,15 @@ fn features_that_nft_refuses_are_named_at_launch_and_other_containers_start() {
     let refused = closed.weft("attach", &["--ingress", "none"]);
     assert_ne!(refused.code, 0);
     assert!(refused.err.contains("network policy"), "{refused:?}");
+
+    // Once the rules have been loaded, no container starts without them, even after a reload.
+    let rename_and_reload = |from, to| {
+        std::fs::rename(host.path(from), host.path(to)).expect("the directory is writable");
+        host.weft(&["reload"]).ok();
+    };
+    rename_and_reload("nft", "broken");
+    host.status("policy");
+    rename_and_reload("broken", "nft");
+    let late = lab.container(&host, "late").weft("attach", &[]);
+    assert!(late.err.contains("network policy"), "{late:?}");
 }

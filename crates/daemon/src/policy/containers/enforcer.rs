@@ -15,7 +15,7 @@ use linux::netlink::Netlink;
 use linux::netlink::conntrack::delete_entries_between;
 use linux::policy_tables::{self, PolicyTables};
 use names::ZoneChange;
-use policy::containers::{Compiler, Learned, Member, Options, Settings, Surroundings};
+use policy::containers::{Compiler, Learned, Member, Options, Settings};
 use wire::Ipv4Cidr;
 
 use super::interfaces::Interface;
@@ -64,7 +64,7 @@ struct Opened {
 #[derive(Default, PartialEq, Eq)]
 struct Inputs {
     members: Vec<Member>,
-    surroundings: Surroundings,
+    dns_addresses: Vec<SocketAddr>,
     can_enforce: bool,
 }
 
@@ -83,6 +83,8 @@ pub(super) struct Enforcer {
     /// The addresses that have lost a name which rules mention, until their connections are forgotten.
     vacated: BTreeSet<Ipv4Addr>,
     has_loaded: bool,
+    /// Whether an earlier daemon has left its tables, which shows that this host can load them.
+    has_inherited: bool,
     slow_at: Instant,
     view: Arc<View>,
 }
@@ -112,6 +114,7 @@ impl Enforcer {
             inputs: None,
             vacated: BTreeSet::new(),
             has_loaded: false,
+            has_inherited: false,
             slow_at: clock::now(),
             view: Arc::default(),
         };
@@ -122,7 +125,8 @@ impl Enforcer {
     /// Takes over the tables of an earlier daemon, with the addresses in their sets. Returns a descriptor that signals changes
     /// of any table.
     pub(super) fn open(&mut self, endpoints: Endpoints, dns: Option<Dns>) -> io::Result<OwnedFd> {
-        let (tables, now) = (PolicyTables::open()?, clock::now());
+        let (mut tables, now) = (PolicyTables::open()?, clock::now());
+        self.has_inherited = tables.is_intact();
         if self.is_on {
             self.records.set_on(true);
             linux::bridge_netfilter::load();
@@ -163,15 +167,6 @@ impl Enforcer {
         addresses.sort();
         addresses.dedup();
         addresses
-    }
-
-    fn surroundings(&self) -> Surroundings {
-        // If the links cannot be read, no bridge is exempt until the next turn.
-        let joined = linux::bridge_link::joined_bridges(&self.compiler.settings().bridge);
-        Surroundings {
-            dns_addresses: self.dns_addresses(),
-            joined_bridges: joined.unwrap_or_default(),
-        }
     }
 
     /// Returns the interface that has an address.
@@ -310,7 +305,7 @@ impl Enforcer {
         self.vacated.extend(vacated);
         let mut inputs = Inputs {
             members: members.cloned().collect(),
-            surroundings: self.surroundings(),
+            dns_addresses: self.dns_addresses(),
             can_enforce: self.is_on && linux::bridge_netfilter::is_loaded(),
         };
         inputs
@@ -339,7 +334,7 @@ impl Enforcer {
         let members = Vec::from_iter(&inputs.members);
         let compiled = self
             .compiler
-            .compile(&members, &inputs.surroundings, inputs.can_enforce);
+            .compile(&members, &inputs.dns_addresses, inputs.can_enforce);
         // `route_localnet` is on only while the rules that guard it are loaded.
         let bridge = &self.compiler.settings().bridge;
         let publishes = members

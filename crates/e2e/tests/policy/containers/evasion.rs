@@ -1,7 +1,9 @@
 //! What a container with root and raw sockets tries, and what the next holder of an address gets.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddrV4, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4, UdpSocket};
 
+use lab::host::Container;
+use lab::namespace::Namespace;
 use lab::polling::wait_until;
 use lab::traffic::wait_ping;
 use linux::capture::FrameSender;
@@ -186,42 +188,69 @@ fn the_next_holder_of_an_address_gains_nothing() {
     }
 }
 
+/// Sends a datagram from an address that belongs to a container, and asserts that it does not arrive.
+fn assert_not_forged(sender: &Namespace, claimed: IpAddr, to: SocketAddr, server: &Server) {
+    let address = claimed.to_string();
+    sender.ip(&["address", "add", &address, "dev", "lo"]);
+    let socket = sender.within(|| UdpSocket::bind((claimed, 0)));
+    let socket = socket.expect("the address is its own");
+    socket.send_to(b"forged", to).expect("it is sent");
+    sender.ip(&["address", "delete", &address, "dev", "lo"]);
+
+    // An honest datagram follows on the same way.
+    let honest = sender.within(|| sender_for(to.ip()));
+    honest.send_to(b"honest", to).expect("it is sent");
+    wait_until("the honest datagram", || {
+        let senders = server.senders();
+        assert!(senders.iter().all(|sender| sender.ip() != claimed));
+        !senders.is_empty()
+    });
+}
+
+/// Connects a new namespace to a bridge of the host.
+fn machine_on(site: &Site<1>, bridge: &str, name: &str, address: &str) -> Container {
+    let machine = site.lab.container(&site.hosts[0], name);
+    let namespace = machine.namespace.name();
+    let script = format!(
+        "ip link add to-{name} up master {bridge} type veth peer name eth0 netns {namespace}
+        ip -n {namespace} address add {address} dev eth0; ip -n {namespace} link set eth0 up"
+    );
+    site.hosts[0].shell(&script).ok();
+    machine
+}
+
 #[test]
 #[ignore = "needs root"]
-fn a_machine_outside_cannot_claim_a_containers_address_but_one_on_a_joined_bridge_has_its_own() {
+fn a_containers_address_is_not_routed_in_from_elsewhere_but_other_bridges_may_use_its_subnet() {
     let Some(site) = Site::new(["a"]) else { return };
     let (host, outside) = (&site.hosts[0], &site.outside.host);
-    let db = site.guest(0, "db", &["--ingress", "web 10.32.9.9/32 192.168.77.0/24"]);
+    let db = site.guest(0, "db", &["--ingress", "web 192.168.0.0/16"]);
     let (web, server) = (site.guest(0, "web", &[]), Server::new(&db, 80));
     let (target, claimed) = (db.addresses[0], web.addresses[0]);
     host.weft(&["expose", "--without-masquerade"]).ok();
-    host.shell(
-        "sysctl net.ipv4.ip_forward=1 net.ipv4.conf.all.rp_filter=0 net.ipv4.conf.eth0.rp_filter=0",
-    )
-    .ok();
     db.ip(&["route", "add", "default", "via", &lab::names::server(host)]);
-    outside
-        .shell(&format!("ip route add {target} via {}", host.address(0)))
-        .ok();
-    server.wait(&outside.namespace, target, BOTH);
-    server.wait(&web, target, BOTH);
-
-    outside
-        .shell(&format!("ip address add {claimed}/32 dev lo"))
-        .ok();
-    let forged = outside.namespace.within(|| UdpSocket::bind((claimed, 0)));
-    let forged = forged.expect("the address is its own");
-    forged.send_to(b"forged", (target, 80)).expect("it is sent");
-    wait_ping(&outside.namespace, &target.to_string());
-    assert!(server.senders().iter().all(|sender| sender.ip() != claimed));
-
-    let machine = site.lab.container(host, "machine");
     host.shell(&format!(
-        "ip link add other up type bridge nf_call_iptables 1; weft attach-bridge other
-        ip link add port up master other type veth peer name eth0 netns {name}
-        ip -n {name} address add 10.32.9.9/12 dev eth0; ip -n {name} link set eth0 up",
-        name = machine.namespace.name()
+        "ip link add other up type bridge nf_call_iptables 1; ip address add 192.168.9.1/24 dev other
+        sysctl net.ipv4.ip_forward=1; for file in /proc/sys/net/ipv4/conf/*/rp_filter; do echo 0 >$file; done
+        iptables -t nat -A PREROUTING -p udp --dport 8080 -j DNAT --to {target}:80"
     ))
     .ok();
-    server.wait(&machine.namespace, target, BOTH);
+    let neighbour = machine_on(&site, "other", "near", "192.168.9.2/24");
+
+    for (sender, gateway) in [
+        (&outside.namespace, host.address(0)),
+        (&neighbour.namespace, "192.168.9.1".to_owned()),
+    ] {
+        sender.ip(&["route", "add", &target.to_string(), "via", &gateway]);
+        server.wait(&web, target, BOTH);
+        server.wait(sender, target, BOTH);
+        wait_ping(sender, &gateway);
+        for to in [(target, 80), (ip(&gateway), 8080)] {
+            assert_not_forged(sender, claimed, to.into(), &server);
+        }
+    }
+
+    let one = machine_on(&site, "other", "one", "10.40.5.1/24");
+    let _two = machine_on(&site, "other", "two", "10.40.5.2/24");
+    wait_ping(&one.namespace, "10.40.5.2");
 }

@@ -24,10 +24,8 @@ pub(super) fn add(
     dns_addresses: &[SocketAddr],
 ) {
     let (name, prefix) = (&settings.bridge, settings.families.prefix());
-    // A named address need not be in the allocator's range.
-    let forged =
-        format!("iifname != \"{name}\" oifname \"{name}\" fib saddr oifname \"{name}\" {DROP}");
-    add_forward_chains(inet, vec![forged], prefix.is_some());
+    add_source_guard(inet, name);
+    add_forward_chains(inet, Vec::new(), prefix.is_some());
     let dns = dns_addresses.iter().map(|address| {
         let family = if address.is_ipv6() { "ip6" } else { "ip" };
         let (ip, port): (IpAddr, u16) = (address.ip(), address.port());
@@ -63,4 +61,24 @@ pub(super) fn add(
     }
     inet.chain(public_chain(Direction::Ingress), None, from);
     inet.chain(public_chain(Direction::Egress), None, to);
+}
+
+/// Keeps packets that claim to come from the bridge from being routed to it. The routes decide, because a named address need not
+/// be in the allocator's range.
+///
+/// Only recent kernels allow `fib … oifname` in the forward hook, so the chain is in prerouting, behind all DNAT. There it also
+/// sees frames that merely cross another bridge, which must pass. So it gives packets the type "for another host": the kernel
+/// bridges those, and never routes them. `br_netfilter` resets the type of a packet whose destination was translated.
+fn add_source_guard(inet: &mut Table, bridge: &str) {
+    let forged = format!(
+        "iifname != \"{bridge}\" fib saddr oifname \"{bridge}\" fib daddr oifname \"{bridge}\""
+    );
+    inet.chain(
+        "source_guard",
+        Some("filter hook prerouting priority -6"),
+        [
+            format!("ct status snat,dnat {forged} {DROP}"),
+            format!("{forged} counter meta pkttype set other"),
+        ],
+    );
 }

@@ -113,6 +113,7 @@ impl Enforcer {
     fn needs_tables(&self) -> bool {
         let mut members = self.interfaces.values().map(|interface| &interface.member);
         self.has_loaded
+            || self.has_inherited
             || members.any(|member| member.options.has_rules() || !member.published.is_empty())
     }
 
