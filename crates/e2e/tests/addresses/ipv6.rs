@@ -409,7 +409,7 @@ fn check_narrow_paths(network: &str, flags: &[&str], is_encrypted: bool) {
         host.launch(&[flags, &[PREFIX, &peer]].concat());
     }
     let [one, two] = [1, 2].map(|number| attached(&lab, &hosts[usize::from(number) - 1], number));
-    let drop_fragments = "nft 'table netdev lab { chain in { type filter hook ingress device eth0 priority 0; ip frag-off & 0x3fff != 0 drop; exthdr frag exists drop; }; }'";
+    let drop_fragments = "nft 'table netdev lab { chain inward { type filter hook ingress device eth0 priority 0; ip frag-off & 0x3fff != 0 drop; exthdr frag exists drop; }; }'";
     for mtu in [1500, 1400, 1280] {
         lab.limit_underlay(mtu);
         for filter in [drop_fragments, "nft delete table netdev lab"] {

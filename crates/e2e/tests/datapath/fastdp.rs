@@ -269,7 +269,7 @@ fn a_blocked_port_gives_way_to_sleeve_and_is_taken_up_again() {
     wait_ping(&a.namespace, "10.32.0.2");
     under_load(&a, &far, || {
         for _ in 0..2 {
-            b.run("nft", &["add table inet blocked { chain in { type filter hook input priority 0; udp dport 6784 drop; }; }"]);
+            b.run("nft", &["add table inet blocked { chain inward { type filter hook input priority 0; udp dport 6784 drop; }; }"]);
             wait_ping(&a.namespace, "10.32.0.2");
             wait_by(&hosts[0], "sleeve", 1);
             assert!(

@@ -186,12 +186,12 @@ impl Path {
             let namespace = &router.namespace;
             namespace.run("nft", &["add", "table", "inet", "lab"]);
             let hook = "{ type filter hook output priority 0 ; }";
-            namespace.run("nft", &["add", "chain", "inet", "lab", "out", hook]);
+            namespace.run("nft", &["add", "chain", "inet", "lab", "outward", hook]);
             for drop in [
                 ["icmp", "type", "destination-unreachable", "drop"],
                 ["icmpv6", "type", "packet-too-big", "drop"],
             ] {
-                let rule = [&["add", "rule", "inet", "lab", "out"][..], &drop].concat();
+                let rule = [&["add", "rule", "inet", "lab", "outward"][..], &drop].concat();
                 namespace.run("nft", &rule);
             }
         }

@@ -45,7 +45,7 @@ fn refuse_dialling(host: &Host) {
     host.namespace.run("nft", &["add", "table", "inet", "lab"]);
     let hook = "{ type filter hook input priority 0 ; }";
     host.namespace
-        .run("nft", &["add", "chain", "inet", "lab", "in", hook]);
+        .run("nft", &["add", "chain", "inet", "lab", "inward", hook]);
     let rule = [
         "tcp",
         "dport",
@@ -60,7 +60,7 @@ fn refuse_dialling(host: &Host) {
     ];
     host.namespace.run(
         "nft",
-        &[&["add", "rule", "inet", "lab", "in"], &rule[..]].concat(),
+        &[&["add", "rule", "inet", "lab", "inward"], &rule[..]].concat(),
     );
 }
 
@@ -140,9 +140,9 @@ fn translated(lab: &Lab, path: &str) {
     hosts[1].wait_status("connections", |status| {
         status.contains(" endpoint=198.51.100.2:")
     });
-    let moved = "add table ip moved { chain out { type filter hook postrouting priority 200; \
+    let moved = "add table ip moved { chain outward { type filter hook postrouting priority 200; \
         udp dport 6785 ip daddr 198.51.100.1 udp sport set 4444; }; \
-        chain in { type filter hook prerouting priority -300; iifname eth1 udp sport 6785 udp dport != 4444 drop; \
+        chain inward { type filter hook prerouting priority -300; iifname eth1 udp sport 6785 udp dport != 4444 drop; \
         udp dport 4444 udp dport set PORT; }; }";
     let status = hosts[1].status("connections");
     let port = status
@@ -152,7 +152,9 @@ fn translated(lab: &Lab, path: &str) {
     router
         .namespace
         .run("nft", &[&moved.replace("PORT", port.expect("seen above"))]);
-    assert_pings(&containers[0].namespace, "10.32.0.2");
+    let pings = ping(&containers[0].namespace, "10.32.0.2", 10, &[]);
+    let mappings = router.namespace.run("conntrack", &["-L"]);
+    assert_eq!(pings.received, 10, "port {port:?}, and now:\n{mappings}");
     let status = hosts[1].status("connections");
     assert!(status.contains(" endpoint=198.51.100.2:4444 "), "{status}");
 }
@@ -252,10 +254,10 @@ fn go_around_a_side(lab: &Lab, deaf: usize, other: usize) {
     let firewall = |words: &[&str]| hosts[deaf].namespace.run("nft", words);
     firewall(&["add", "table", "inet", "lab"]);
     let hook = "{ type filter hook input priority 0 ; }";
-    firewall(&["add", "chain", "inet", "lab", "in", hook]);
+    firewall(&["add", "chain", "inet", "lab", "inward", hook]);
     let from = hosts[other].address(0);
     let rule = ["ip", "saddr", &from, "udp", "dport", "6783-6785", "drop"];
-    firewall(&[&["add", "rule", "inet", "lab", "in"], &rule[..]].concat());
+    firewall(&[&["add", "rule", "inet", "lab", "inward"], &rule[..]].concat());
     let says = |host: &Host, word: &str| {
         host.wait_status("connections", |status| status.contains(word));
     };
@@ -370,14 +372,14 @@ fn a_host_answers_from_whichever_of_its_addresses_it_was_reached_at() {
         let firewall = |words: &[&str]| hosts[1].namespace.run("nft", words);
         firewall(&["add", "table", "inet", "lab"]);
         let hook = "{ type filter hook input priority 0 ; policy drop ; }";
-        firewall(&["add", "chain", "inet", "lab", "in", hook]);
+        firewall(&["add", "chain", "inet", "lab", "inward", hook]);
         for accept in [
             &["iif", "lo"][..],
             &["ct", "state", "established,related"],
             &["meta", "l4proto", "ipv6-icmp"],
             &["iifname", "weave"],
         ] {
-            let rule = ["add", "rule", "inet", "lab", "in"];
+            let rule = ["add", "rule", "inet", "lab", "inward"];
             firewall(&[&rule[..], accept, &["accept"]].concat());
         }
         hosts[0].launch(&[]);

@@ -100,7 +100,7 @@ fn gateways(a: &Host, b: &Host, web: &Container) {
         ("gateway", Stopped, "has no route"),
     );
     // A gateway need not answer echoes.
-    b.shell("nft 'table ip quiet { chain in { type filter hook input priority 0; icmp type echo-request drop; }; }'").ok();
+    b.shell("nft 'table ip quiet { chain inward { type filter hook input priority 0; icmp type echo-request drop; }; }'").ok();
     wait_ping(&web.namespace, LAN);
     let said = expect(
         a,

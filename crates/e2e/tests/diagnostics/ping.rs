@@ -135,8 +135,8 @@ fn a_peer_whose_datagrams_are_dropped_does_not_answer_though_its_link_stands() {
     b.join(&[&a]);
     a.wait_established(1);
     measured(&a, "b", |_| true);
-    let rules = "add table inet t; add chain inet t in { type filter hook input priority 0; }; \
-                 add rule inet t in udp dport 6783-6785 drop";
+    let rules = "add table inet t; add chain inet t inward { type filter hook input priority 0; }; \
+                 add rule inet t inward udp dport 6783-6785 drop";
     b.namespace.run("nft", &[rules]);
     // UDP is blamed only once b has responded over TCP.
     let answer = wait_for("silence", || match a.weft(&["ping", "b"]) {

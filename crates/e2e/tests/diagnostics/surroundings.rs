@@ -150,7 +150,7 @@ fn an_overlapping_route_breaks_a_host_only_if_it_stops_a_launch_or_traffic() {
 fn a_full_conntrack_table_is_named_until_its_limit_is_raised() {
     let Some(lab) = Lab::plain() else { return };
     let [a] = lab.hosts(["a"]);
-    a.shell("nft 'table ip tracked { chain out { type filter hook output priority 0; ct state new counter; }; }'").ok();
+    a.shell("nft 'table ip tracked { chain outward { type filter hook output priority 0; ct state new counter; }; }'").ok();
     // The real limit is that of the whole machine, so this daemon gets a file in its place.
     let limit = a.path("limit");
     std::fs::write(&limit, "50\n").expect("written");

@@ -100,8 +100,8 @@ impl<'a> Counter<'a> {
     fn start(namespace: &'a Namespace) -> Self {
         for rule in [
             "add table ip asked",
-            "add chain ip asked out { type filter hook output priority 0; }",
-            "add rule ip asked out udp dport 53 counter",
+            "add chain ip asked outward { type filter hook output priority 0; }",
+            "add rule ip asked outward udp dport 53 counter",
         ] {
             namespace.run("nft", &[rule]);
         }

@@ -44,8 +44,8 @@ fn a_blocked_port_is_told_of_by_the_first_dial_and_the_next_one_waits_for_a_slow
     let Some(lab) = Lab::plain() else { return };
     let [a, b] = lab.hosts(["a", "b"]);
     a.launch(&[]);
-    let wall = "add table inet wall; add chain inet wall in { type filter hook input priority -9; }; \
-         add rule inet wall in tcp dport 6783 drop";
+    let wall = "add table inet wall; add chain inet wall inward { type filter hook input priority -9; }; \
+         add rule inet wall inward tcp dport 6783 drop";
     a.namespace.run("nft", &[wall]);
     b.join(&[&a]);
     let silence = "no answer from 192.168.77.1:6783";

@@ -53,9 +53,9 @@ fn an_original_without_udp_in_one_direction_is_named_and_gone_around() {
         let firewall = |words: &[&str]| mix.peers[deaf].host().namespace.run("nft", words);
         firewall(&["add", "table", "inet", "lab"]);
         let hook = "{ type filter hook input priority 0 ; }";
-        firewall(&["add", "chain", "inet", "lab", "in", hook]);
+        firewall(&["add", "chain", "inet", "lab", "inward", hook]);
         let rule = ["ip", "saddr", &from, "udp", "dport", "6783-6784", "drop"];
-        firewall(&[&["add", "rule", "inet", "lab", "in"], &rule[..]].concat());
+        firewall(&[&["add", "rule", "inet", "lab", "inward"], &rule[..]].concat());
         wait_ping(ours, &address(0));
         assert_pings(ours, &address(0));
         assert_pings(original, &address(1));

@@ -23,9 +23,9 @@ fn silence(router: &Host) {
     let namespace = &router.namespace;
     namespace.run("nft", &["add", "table", "inet", "lab"]);
     let hook = "{ type filter hook output priority 0 ; }";
-    namespace.run("nft", &["add", "chain", "inet", "lab", "out", hook]);
+    namespace.run("nft", &["add", "chain", "inet", "lab", "outward", hook]);
     let drop = ["icmp", "type", "destination-unreachable", "drop"];
-    let rule = [&["add", "rule", "inet", "lab", "out"][..], &drop].concat();
+    let rule = [&["add", "rule", "inet", "lab", "outward"][..], &drop].concat();
     namespace.run("nft", &rule);
 }
 

@@ -54,7 +54,7 @@ fn a_peer_may_ask_for_the_tcp_tunnel_that_a_reload_has_turned_off() {
     b.wait_established(1);
     std::fs::write(&settings, "no-tcp-fallback = true\n").expect("written");
     a.weft(&["reload"]).ok();
-    let wall = "add table inet wall { chain in { type filter hook input priority 0; iifname eth0 meta l4proto udp drop; }; }";
+    let wall = "add table inet wall { chain inward { type filter hook input priority 0; iifname eth0 meta l4proto udp drop; }; }";
     a.namespace.run("nft", &[wall]);
     wait_until("b to need the tunnel", || {
         b.log().contains("carries no traffic for now")

@@ -30,7 +30,7 @@ fn a_starved_daemon_does_not_blame_its_paths() {
         hosts[0].log().len(),
     );
     // The peer's acknowledgements are held up too, as they are behind the backlog of a daemon that runs too rarely.
-    let hold = "add table ip held { chain in { type filter hook input priority 0; meta l4proto tcp iifname eth0 drop; }; }";
+    let hold = "add table ip held { chain inward { type filter hook input priority 0; meta l4proto tcp iifname eth0 drop; }; }";
     let starve = || {
         signal(daemon, Signal::STOP);
         hosts[0].namespace.run("nft", &[hold]);

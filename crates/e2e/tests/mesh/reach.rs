@@ -49,7 +49,7 @@ impl Internet {
             router,
             &format!(
                 "add table ip router {{ \
-             chain out {{ type nat hook postrouting priority 100; oifname eth0 {translation}; }}; \
+             chain outward {{ type nat hook postrouting priority 100; oifname eth0 {translation}; }}; \
              chain own {{ type filter hook input priority 0; iifname eth0 ct state new drop; }}; \
              chain on {{ type filter hook forward priority 0; iifname eth0 ct state new drop; }}; }}"
             ),
@@ -281,8 +281,8 @@ pub(crate) fn block_udp(host: &Host) {
     nft(
         host,
         "add table inet wall { \
-        chain in { type filter hook input priority 0; iifname eth0 meta l4proto { udp, esp } drop; }; \
-        chain out { type filter hook output priority 0; oifname eth0 meta l4proto { udp, esp } drop; }; }",
+        chain inward { type filter hook input priority 0; iifname eth0 meta l4proto { udp, esp } drop; }; \
+        chain outward { type filter hook output priority 0; oifname eth0 meta l4proto { udp, esp } drop; }; }",
     );
 }
 

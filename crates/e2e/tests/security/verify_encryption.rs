@@ -160,7 +160,7 @@ fn frames_that_never_leave_are_not_taken_for_sealed() {
     let [a, b] = pair(&lab);
     said(&a, "");
     // Heartbeats pass, so the connection stands.
-    let rules = "add table ip lab { chain out { type filter hook output priority 0; \
+    let rules = "add table ip lab { chain outward { type filter hook output priority 0; \
         meta l4proto udp ip length 240-640 drop; }; }";
     a.namespace.run("nft", &[rules]);
     let Answer { out, .. } = said(

@@ -103,7 +103,7 @@ fn a_solicitation_is_answered_as_the_owner_would_and_duplicates_are_still_found(
     b.namespace.run(
         "nft",
         &[
-            "add table ip6 deaf { chain in { type filter hook input priority 0; \
+            "add table ip6 deaf { chain inward { type filter hook input priority 0; \
         ip6 saddr fd00::3 icmpv6 type nd-neighbor-solicit drop; }; }",
         ],
     );
@@ -161,7 +161,7 @@ fn an_address_that_moves_without_a_word_is_put_right_for_who_got_a_wrong_answer(
             give(heir, &cidr);
             let before = answers(&hosts[0]);
             // To a port at which nothing answers, so that the heir has no reason to ask for the asker.
-            heir.namespace.run("nft", &["add table inet deaf { chain in { type filter hook input priority 0; udp dport 9 drop; }; }"]);
+            heir.namespace.run("nft", &["add table inet deaf { chain inward { type filter hook input priority 0; udp dport 9 drop; }; }"]);
             asker
                 .namespace
                 .run("bash", &["-c", &format!("echo >/dev/udp/{address}/9")]);

@@ -170,7 +170,7 @@ fn a_card_that_gets_checksums_wrong_is_named_and_sleeve_carries() {
     shell(&hosts[0], "ethtool -K eth0 tx off");
     shell(
         &hosts[1],
-        "nft 'add table ip card { chain in { type filter hook input priority 0; \
+        "nft 'add table ip card { chain inward { type filter hook input priority 0; \
         udp dport 6784 @th,448,16 set 1 @th,48,16 set 0; }; }'",
     );
     hosts[0].launch(&[]);

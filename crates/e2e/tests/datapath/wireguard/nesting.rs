@@ -15,7 +15,7 @@ const INSIDE: &str = "leads through Weft's own network";
 fn drop_from(host: &Host, other: &Host, what: &str) {
     let rule = format!("iifname eth0 ip saddr {} {what} drop", other.address(0));
     let table = format!(
-        "add table ip wall {{ chain in {{ type filter hook input priority 0; {rule}; }}; }}"
+        "add table ip wall {{ chain inward {{ type filter hook input priority 0; {rule}; }}; }}"
     );
     host.namespace.run("nft", &[&table]);
 }

@@ -118,7 +118,7 @@ fn congestion_on_the_way_reaches_those_who_want_to_know_also_in_merged_segments(
     let _both = pair(&lab, &hosts, "192.168.77.2:1002");
     let [a, b] = [&hosts[0].namespace, &hosts[1].namespace];
     wait_ping(a, "10.9.0.2");
-    let rules = "add table ip way { chain in { type filter hook input priority 0; \
+    let rules = "add table ip way { chain inward { type filter hook input priority 0; \
         udp dport 1002 ip ecn != not-ect numgen inc mod 4 0 ip ecn set ce; \
         ip daddr 10.9.0.2 icmp type echo-request ip ecn ce counter; \
         ip daddr 10.9.0.2 meta length > 2000 ip ecn ce counter; }; }";
@@ -143,7 +143,7 @@ fn congestion_is_carried_into_ipv6_from_ipv6() {
     let [a, b] = [&hosts[0].namespace, &hosts[1].namespace];
     wait_ping(a, "fd09::2");
     // Version and mark together: some kernels ignore `ip6 ecn set`.
-    let rules = "add table ip6 way { chain in { type filter hook input priority 0; \
+    let rules = "add table ip6 way { chain inward { type filter hook input priority 0; \
         udp dport 1002 ip6 ecn ect0 @nh,0,16 set 0x6030; \
         ip6 daddr fd09::2 icmpv6 type echo-request ip6 ecn ce counter; }; }";
     b.run("nft", &[rules]);

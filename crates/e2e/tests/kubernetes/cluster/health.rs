@@ -5,7 +5,7 @@ use lab::troubles::wait_trouble;
 use super::*;
 
 /// Drops Weft's ports in both directions.
-const WALL: &str = "nft 'table inet wall { chain in { type filter hook input priority -50; iif lo accept; th dport 6783-6785 drop; th sport 6783-6785 drop; }; }'";
+const WALL: &str = "nft 'table inet wall { chain inward { type filter hook input priority -50; iif lo accept; th dport 6783-6785 drop; th sport 6783-6785 drop; }; }'";
 
 /// Copies the log of each node's pod to where `weft log` looks, from now on.
 fn follow_logs(site: &Site) {
