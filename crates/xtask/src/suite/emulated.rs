@@ -9,6 +9,7 @@ use lab::Outcome;
 use lab::host::Answer;
 use lab::kernels::Kernel;
 use lab::polling::Stopwatch;
+use lab::program::command;
 use lab::vm::{System, Vm};
 
 use super::job::Job;
@@ -73,9 +74,16 @@ fn work(kernel: Kernel, jobs: impl Iterator<Item = Job>, results: &Sender<Finish
 fn run_job(kernel: Kernel, machine: &mut Option<Vm>, job: &Job) -> Outcome<Answer> {
     let mut vm = match machine.take() {
         Some(vm) => vm,
-        None => Vm::boot(kernel, System::Bare)?,
+        None => boot(kernel)?,
     };
     let answer = vm.run(&job.command_in_its_directory())?;
     *machine = Some(vm);
     Ok(answer)
+}
+
+fn boot(kernel: Kernel) -> Outcome<Vm> {
+    let mut vm = Vm::boot(kernel, System::Bare)?;
+    // The kernel never loads it by itself, and the tests of firewalls are skipped without it.
+    vm.run(command("modprobe").arg("br_netfilter"))?;
+    Ok(vm)
 }

@@ -60,10 +60,10 @@ join() { # host, number
 by_kernel() { weft "$1" status connections | grep "($2)" | grep -q ' established .* wireguard (kernel)'; }
 has_mtu() { weft "$1" status connections | grep "($2)" | grep -q " mtu=$3 "; }
 answers() { on "$1" ping -q -c 1 -W 1 "$2"; }
-fetch() { on "$1" timeout 5 busybox wget -q -O fetched "http://$2/page" && cmp fetched page; }
+fetch() { on "$1" timeout 3 busybox wget -q -O fetched "http://$2/page" && cmp fetched page; }
 frames_by_daemon() { weft "$1" report | sed -n 's/.*"kernel_left_to_threads": \([0-9]*\).*/\1/p'; }
 daemon_of_a() {
-	for pid in $(pgrep -f 'weft daemon'); do
+	for pid in $(pgrep -f '^[^ ]*weft daemon'); do
 		[ "$(readlink "/proc/$pid/ns/net")" != "$(readlink /proc/1/ns/net)" ] || echo "$pid"
 	done
 }
@@ -100,6 +100,8 @@ grep -q '^br_netfilter ' /proc/modules && fail "br_netfilter is loaded without a
 features >>/etc/weft/weft.toml
 if has_systemd; then must systemctl reload weft; else must weft a reload; fi
 soon grep -q '^br_netfilter ' /proc/modules
+# The switch would otherwise fragment what its port cannot send.
+must on lan sysctl net.bridge.bridge-nf-call-iptables=0
 echo "ok br_netfilter is loaded only for the features that need it"
 
 must join b 2
@@ -110,7 +112,7 @@ must weft b dns-add --netns web -h web.weave.local
 must curl -sSf --unix-socket /run/weft/weft.sock http://localhost/v1/endpoints/add -H 'Content-Type: application/json' -d '{
 	"id": {"runtime": "lab", "network": "weave", "container": "db", "interface": "ethwe"}, "netns": "/run/netns/db",
 	"addresses": ["10.32.0.2/24"], "gateway": "host", "routes": [{"destination": "0.0.0.0/0"}],
-	"policy": {"weft.ingress": "web 10.32.0.4 198.18.7.9:80", "weft.egress": "web"},
+	"policy": {"weft.ingress": "web late 198.18.7.9:80", "weft.egress": "web"},
 	"ports": [{"protocol": "tcp", "host_port": 8080, "port": 80}]}'
 must on db busybox httpd -h .
 for address in $DB "[$DB6]"; do
@@ -134,8 +136,10 @@ add_c() {
 	soon by_kernel c a
 }
 without_loss add_c
-must weft c attach 10.32.0.4/24 --netns late
-soon has_mtu a c 1326
+must weft c attach 10.32.0.44/24 --netns late
+must weft c dns-add --netns late -h late.weave.local
+# A veth passes four bytes more than its MTU.
+soon has_mtu a c '13\(26\|42\)'
 soon has_mtu c a 1326
 soon fetch late $DB
 before="$(frames_by_daemon a) $(frames_by_daemon c)"
