@@ -42,6 +42,8 @@ pub struct Container {
     pub is_healthy: Option<bool>,
     /// Whether its user has turned IPv6 off with `--sysctl`.
     pub disables_ipv6: bool,
+    /// Whether that applies to all its interfaces.
+    pub disables_all_ipv6: bool,
     /// Whether the proxy has created it. An image can have the wait program's entry point, but not its mount.
     pub is_from_proxy: bool,
     /// The id of its image.
@@ -148,9 +150,13 @@ impl Container {
         let told: Described = serde_json::from_slice(json)?;
         let entrypoint = told.config.entrypoint.unwrap_or_default();
         let networks = told.network_settings.and_then(|settings| settings.networks);
-        let mut sysctls = told.host_config.sysctls.iter().flatten();
-        let disables_ipv6 =
-            sysctls.any(|(name, value)| name.ends_with("disable_ipv6") && value != "0");
+        let sysctls = told.host_config.sysctls.iter().flatten();
+        let is_set = |ending: &str| {
+            let mut sysctls = sysctls.clone();
+            sysctls.any(|(name, value)| name.ends_with(ending) && value != "0")
+        };
+        let disables_ipv6 = is_set("disable_ipv6");
+        let disables_all_ipv6 = is_set(".all.disable_ipv6") || is_set(".default.disable_ipv6");
         let waits = entrypoint.first().is_some_and(|first| first == PROGRAM);
         let mut binds = told.host_config.binds.iter().flatten();
         let exposed = told
@@ -159,6 +165,7 @@ impl Container {
             .filter(|_| told.host_config.publish_all_ports);
         Ok(Self {
             disables_ipv6,
+            disables_all_ipv6,
             is_from_proxy: waits && binds.any(|it| it.contains(&format!(":{DIRECTORY}:ro"))),
             image: told.image.unwrap_or_default(),
             ports: ports::bindings(

@@ -314,13 +314,19 @@ impl Kernel {
         self.firewall.blocked_traffic()
     }
 
-    /// Turns forwarding on for containers alone, if it is off. Returns whether it was.
+    /// Turns forwarding on for containers, if it is off. Returns whether it was.
     pub fn enable_forwarding(&mut self, family: Family) -> io::Result<bool> {
         if family.scope() != Scope::Nobody {
             return Ok(false);
         }
-        // The rule comes first, so that the host is never a router for others.
         let links = crate::netlink::cached_links().map_err(io::Error::other)?;
+        // IPv4 forwarding can be on for single interfaces. Such a host is a router already.
+        let forwards = |link: &Link| sysctl::forwards_ipv4(&link.name);
+        if family == Family::Ipv4 && links.iter().any(forwards) {
+            return family.set_scope(Scope::Everybody).map(|()| true);
+        }
+
+        // The rule comes first, so that the host is never a router for others.
         self.rules.transit = transit(&links, Some(family));
         self.load_table().map_err(io::Error::other)?;
         family.set_scope(Scope::Containers).map(|()| true)

@@ -67,6 +67,11 @@ pub fn ipv6_forwarding_obstacle() -> Option<String> {
     (number("ipv6/conf/all/forwarding")? == 0).then(|| "net.ipv6.conf.all.forwarding".to_owned())
 }
 
+/// Returns whether IPv4 packets from this interface are forwarded.
+pub(crate) fn forwards_ipv4(interface: &str) -> bool {
+    number(&format!("ipv4/conf/{interface}/forwarding")).is_some_and(|value| value != 0)
+}
+
 /// Returns the name of the sysctl that keeps IPv4 packets from this interface from being forwarded, if one does.
 pub fn forwarding_obstacle(interface: &str) -> Option<String> {
     if number(&format!("ipv4/conf/{interface}/forwarding"))? != 0 {

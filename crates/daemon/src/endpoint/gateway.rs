@@ -5,7 +5,7 @@ use std::future::pending;
 use host::{EndpointId, Placement};
 use ipam::address::Subnet;
 use ipam::{Order, Refusal, WaitPolicy};
-use linux::forwarding::Family;
+use linux::forwarding::{Family, Scope};
 use tokio::sync::Mutex;
 use wire::{Cidr, IpFamilies, Ipv4Cidr};
 
@@ -85,6 +85,9 @@ impl Steps {
         let enable = move |host: &mut crate::host::Host| Ok(host.enable_forwarding(family));
         let sysctl = family.sysctl();
         match self.host.call(enable).await? {
+            Ok(true) if family.scope() == Scope::Everybody => {
+                tracing::info!("set {sysctl}=1 to route for containers");
+            }
             Ok(true) => tracing::info!(
                 "set {sysctl}=2 to route for containers alone; set it to 1 to route for other networks too"
             ),

@@ -254,7 +254,7 @@ catalogue! {
         "allow TCP port 6783 and UDP ports 6783-6785 (with --port, that port and the next two), unless this host only dials out or the rules name its peers";
     /// Traffic to a peer takes another tunnel than the preferred one.
     PreferredPathUnused, "preferred-path-unused", Notice,
-        "allow UDP ports 6783-6785 between the two hosts, and port 6784 on the interface weft-wg if they have it; 'weft doctor --peer HOST' tries the ports";
+        "allow UDP ports 6783-6785 between the two hosts, and 6784 on the interface weft-wg if a firewall filters that; to stay on sleeve, launch with --encrypted-path sleeve, or --no-fastdp without a passphrase";
     /// A route of the host leads into the allocation range.
     RouteOverlap, "route-overlap", Error,
         "remove the route, or launch all hosts with another --ipalloc-range";

@@ -347,7 +347,7 @@ impl Reconciler {
     /// IPv6 on again for the address that the driver gives.
     async fn keep_ipv6_off(&self, container: &Container) {
         let has_prefix = self.endpoints.families().configured.prefix().is_some();
-        if !container.disables_ipv6 || !has_prefix || self.plugin.is_none() {
+        if !container.disables_all_ipv6 || !has_prefix || self.plugin.is_none() {
             return;
         }
         let Some(pid) = process::visible_pid(container).await else {
