@@ -81,15 +81,22 @@ pub fn kernel(feature: &str, is_present: bool) -> bool {
 }
 
 /// Whether the kernel can attach eBPF programs by TCX. If not, the test is skipped.
-///
-/// Judged by its version, so that a failure to use TCX is not taken for its absence.
 #[must_use]
 pub fn tcx() -> bool {
+    kernel_version("TCX", [6, 6])
+}
+
+/// Whether the kernel is at least the one that brought a feature. If not, the test is skipped.
+///
+/// Going by the version keeps a failure to use the feature from being taken for its absence.
+#[must_use]
+pub fn kernel_version(feature: &str, [major, minor]: [u32; 2]) -> bool {
     let release = std::fs::read_to_string("/proc/sys/kernel/osrelease").expect("procfs is mounted");
     let version = release
         .split('.')
         .map_while(|part| part.parse::<u32>().ok());
-    kernel("TCX (Linux 6.6)", version.ge([6, 6]))
+    let feature = format!("{feature} (Linux {major}.{minor})");
+    kernel(&feature, version.ge([major, minor]))
 }
 
 /// Where a program is that `cargo xtask test` installs or unpacks.

@@ -71,7 +71,7 @@ fn most_merged(pair: &UdpSocketGroup, bytes: usize) -> usize {
 #[test]
 #[ignore = "needs root"]
 fn every_fresh_pair_of_sockets_receives_merged_datagrams_from_every_fresh_sender() {
-    if !lab::require::root() {
+    if !lab::require::root() || !lab::require::kernel_version("GRO on veth", [5, 13]) {
         return;
     }
     let [a, b] = hosts();
@@ -101,7 +101,7 @@ fn every_fresh_pair_of_sockets_receives_merged_datagrams_from_every_fresh_sender
 #[test]
 #[ignore = "needs root"]
 fn datagrams_that_are_not_to_be_merged_arrive_one_by_one() {
-    if !lab::require::root() {
+    if !lab::require::root() || !lab::require::kernel_version("GRO on veth", [5, 13]) {
         return;
     }
     let [a, b] = hosts();

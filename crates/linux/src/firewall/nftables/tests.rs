@@ -31,7 +31,7 @@ const RULES: [(&str, bool, Action, &[&str]); 18] = [
     ("log prefix \"x\"", false, Action::Log, &[]),
     ("return", false, Action::Return, &[]),
     (
-        "reject with icmp port-unreachable",
+        "reject with icmp type port-unreachable",
         false,
         Action::Drop,
         &[],
@@ -151,7 +151,7 @@ fn written_rules_are_those_that_their_comments_describe() {
     in_new_namespace(|nft| {
         for (name, count) in [(WALL, 11), ("ip wall", 7), ("ip6 wall", 5)] {
             nft(&format!(
-                "table {name} {{ chain in {{ type filter hook input priority 0; policy drop; }};
+                "table {name} {{ chain inward {{ type filter hook input priority 0; policy drop; }};
                     chain through {{ type filter hook forward priority 0; reject; }}; }}"
             ));
             let list = || nft(&format!("list table {name}"));
