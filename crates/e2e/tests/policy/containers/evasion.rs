@@ -75,7 +75,9 @@ fn raw_sockets_give_no_other_address() {
     for sender in [&near, &far] {
         assert_eq!(forge(sender, &web, &db, &server), [0; 0]);
     }
-    assert!(site.hosts[1].log().contains("weft.unbound=true"));
+    wait_until("the warning", || {
+        site.hosts[1].log().contains("weft.unbound=true")
+    });
 
     // Neither a false ARP request nor another's MAC address diverts traffic.
     let index = near.index("ethwe");
