@@ -128,8 +128,8 @@ fn iptables_legacy_is_opened_behind_specific_rules() {
 #[ignore = "needs root"]
 fn nftables_is_opened_behind_specific_rules_also_in_a_table_that_iptables_cannot_read() {
     let close = "nft 'table inet wall { chain mine { }
-            chain zone { ip saddr 192.0.2.1 drop; jump mine; counter reject; }
-            chain forward { type filter hook forward priority 10; jump zone; }; }
+            chain public { ip saddr 192.0.2.1 drop; jump mine; counter reject; }
+            chain forward { type filter hook forward priority 10; jump public; }; }
         table ip filter { chain INPUT { type filter hook input priority 0; policy drop
             iif lo accept; ip saddr . tcp dport { 192.0.2.1 . 22 } accept; }; }'";
     is_opened_behind_specific_rules(
@@ -156,6 +156,10 @@ pub(crate) fn add_set_of_newer_nft(host: &Namespace) {
 fn a_firewall_with_a_set_of_a_newer_nft_is_opened() {
     let Some(lab) = Lab::plain() else { return };
     let Some(site) = Site::new(&lab) else { return };
+    let lists_one_table = !site.run("nft --version").contains(" v0.");
+    if !lab::require::kernel("an nft that can list one table alone", lists_one_table) {
+        return;
+    }
     site.run("nft 'table inet wall { chain forward { type filter hook forward priority 0; policy drop; }; }'");
     add_set_of_newer_nft(&site.host.namespace);
     site.launch();
