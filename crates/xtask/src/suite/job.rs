@@ -200,7 +200,23 @@ impl Job {
         println!("{word:<7} {line}");
         if word == "FAILED" {
             let lines = out.lines().filter(|line| !line.ends_with(" ... ok"));
-            println!("{}\n{err}", Vec::from_iter(lines).join("\n"));
+            let output = format!("{}\n{err}", Vec::from_iter(lines).join("\n"));
+            println!("{output}");
+            report.note(format!("{}:\n{}", self.title, first_panic(&output)));
+            self.keep_failure(&output);
+        }
+    }
+
+    /// Saves the output of a failed job outside the checkout, where neither a rerun nor a clean build removes it.
+    fn keep_failure(&self, output: &str) {
+        let directory = std::env::temp_dir().join("weft-failed-tests");
+        let log = self.log("log");
+        let path = directory.join(log.file_name().unwrap_or_default());
+        if fs::create_dir_all(&directory)
+            .and_then(|()| fs::write(&path, output))
+            .is_ok()
+        {
+            println!("this output is also in {}", path.display());
         }
     }
 
@@ -211,6 +227,16 @@ impl Job {
         let name = Vec::from_iter(words.filter(|word| !word.is_empty())).join("-");
         log_directory().join(name).with_extension(extension)
     }
+}
+
+/// Returns the place and the message of the first panic in a test's output.
+fn first_panic(output: &str) -> String {
+    let from_panic = output
+        .lines()
+        .skip_while(|line| !line.contains("panicked at"));
+    let message = from_panic.take_while(|line| !line.starts_with("stack backtrace"));
+    let lines = message.take(6).map(|line| format!("    {line:.300}"));
+    Vec::from_iter(lines).join("\n")
 }
 
 fn names(run: &Run<'_>) -> (String, String) {
