@@ -7,11 +7,11 @@
 //!  endpoints, nftables ────────┘
 //! ```
 
-mod enforcer;
 mod explain;
 mod interfaces;
 mod ports;
 mod records;
+mod rules;
 mod screen;
 mod status;
 
@@ -35,8 +35,8 @@ use crate::base::task::{self, Task, Tasks};
 use crate::cluster::driver::{Handle, NamesReader};
 use crate::dns::{Dns, Screen};
 use crate::endpoint::{Admission, Admitted, Candidate, Endpoints};
-use enforcer::{Enforcer, Refusal, View};
 use records::Records;
+use rules::{Enforcer, Refusal, View};
 use screen::DnsScreen;
 
 /// The interval between checks of what sends no notification, and between attempts after a failure.

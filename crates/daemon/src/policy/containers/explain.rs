@@ -15,7 +15,7 @@ use wire::PeerName;
 use wire::quote::printable;
 
 use super::ContainerPolicy;
-use super::enforcer::Enforcer;
+use super::rules::Enforcer;
 use crate::base::{clock, task};
 
 const REPLY_TIMEOUT: Duration = Duration::from_millis(1500);

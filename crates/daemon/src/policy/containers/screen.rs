@@ -9,7 +9,7 @@ use tokio::sync::{mpsc, watch};
 use wire::IpFamilies;
 
 use super::ContainerPolicy;
-use super::enforcer::View;
+use super::rules::View;
 use crate::base::log::{self, Cause};
 use crate::base::sync::locked;
 use crate::dns::{Release, Screen};

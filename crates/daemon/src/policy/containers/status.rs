@@ -13,8 +13,8 @@ use report::health::{Condition, Kind};
 use wire::quote::printable;
 
 use super::ContainerPolicy;
-use super::enforcer::{Enforcer, View};
 use super::interfaces::Interface;
+use super::rules::{Enforcer, View};
 use crate::base::clock;
 use crate::base::log::{self, Cause};
 use crate::base::sync::locked;

@@ -89,7 +89,7 @@ impl Policies {
     }
 
     /// Asks the runtime for a pod by its name or address, unless the daemon has all pods.
-    pub(super) async fn find(&self, pod: &str) -> Result<Vec<Pod>, String> {
+    pub(in crate::policy) async fn find(&self, pod: &str) -> Result<Vec<Pod>, String> {
         if !self.view().is_compiled || locked(&self.inbox).has_other_pods() {
             return Ok(Vec::new());
         }

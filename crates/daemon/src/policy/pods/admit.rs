@@ -9,7 +9,7 @@ use tokio::time::sleep;
 use wire::Cidr;
 
 use super::Policies;
-use super::enforcer::{Enforcer, NO_BRIDGE_NETFILTER};
+use super::rules::{Enforcer, NO_BRIDGE_NETFILTER};
 use crate::base::sync::locked;
 use crate::base::{clock, task};
 use crate::endpoint::{Admission, Admitted, Candidate, forget_connections, pod_name};

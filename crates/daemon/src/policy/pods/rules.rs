@@ -13,31 +13,31 @@ use policy::{Compiler, Counts, Direction, Interface, LocalPod, PodName, Ruleset,
 use super::inbox::Mail;
 use super::saved::Saved;
 
-pub(super) const NO_BRIDGE_NETFILTER: &str =
+pub(in crate::policy) const NO_BRIDGE_NETFILTER: &str =
     "the kernel module br_netfilter is not loaded, so isolated pods are cut off";
 
 /// What the enforcer has done last.
 #[derive(Debug, Clone, Default)]
-pub(super) struct View {
+pub(in crate::policy) struct View {
     /// Whether the rules come from the API server's objects, and not from an earlier daemon.
-    pub(super) is_compiled: bool,
-    pub(super) counts: Counts,
+    pub(in crate::policy) is_compiled: bool,
+    pub(in crate::policy) counts: Counts,
     /// The pods by their endpoints.
-    pub(super) pods: BTreeMap<String, LocalPod>,
+    pub(in crate::policy) pods: BTreeMap<String, LocalPod>,
     /// What the API server has said about those.
-    pub(super) objects: BTreeMap<String, Arc<policy::Pod>>,
-    pub(super) problems: BTreeMap<String, String>,
-    pub(super) rules: usize,
-    pub(super) elements: usize,
+    pub(in crate::policy) objects: BTreeMap<String, Arc<policy::Pod>>,
+    pub(in crate::policy) problems: BTreeMap<String, String>,
+    pub(in crate::policy) rules: usize,
+    pub(in crate::policy) elements: usize,
     /// Why the kernel does not have the rules.
-    pub(super) error: Option<String>,
-    pub(super) lacks_bridge_netfilter: bool,
-    pub(super) error_count: u64,
+    pub(in crate::policy) error: Option<String>,
+    pub(in crate::policy) lacks_bridge_netfilter: bool,
+    pub(in crate::policy) error_count: u64,
 }
 
 impl View {
     /// Returns why the rules do not work as they should.
-    pub(super) fn failure(&self) -> Option<String> {
+    pub(in crate::policy) fn failure(&self) -> Option<String> {
         let cut_off = self
             .lacks_bridge_netfilter
             .then(|| NO_BRIDGE_NETFILTER.to_owned());
@@ -45,8 +45,8 @@ impl View {
     }
 }
 
-pub(super) struct Enforcer {
-    pub(super) compiler: Compiler,
+pub(in crate::policy) struct Enforcer {
+    pub(in crate::policy) compiler: Compiler,
     saved: Saved,
     /// Absent until the pods' interfaces are known.
     tables: Option<PolicyTables>,
@@ -60,7 +60,7 @@ pub(super) struct Enforcer {
 }
 
 impl Enforcer {
-    pub(super) fn new(settings: Settings, saved: Saved) -> Self {
+    pub(in crate::policy) fn new(settings: Settings, saved: Saved) -> Self {
         Self {
             compiler: Compiler::new(settings),
             saved,
@@ -74,7 +74,10 @@ impl Enforcer {
     }
 
     /// Takes over the tables and the pods of an earlier daemon. Returns a descriptor that signals changes of any table.
-    pub(super) fn open(&mut self, found: BTreeMap<String, Interface>) -> io::Result<OwnedFd> {
+    pub(in crate::policy) fn open(
+        &mut self,
+        found: BTreeMap<String, Interface>,
+    ) -> io::Result<OwnedFd> {
         let tables = self.tables.insert(PolicyTables::open()?);
         let saved = self.saved.read();
         let was_enforced = saved.is_some() || tables.is_intact();
@@ -101,16 +104,16 @@ impl Enforcer {
         tables.notifications()
     }
 
-    pub(super) fn view(&self) -> Arc<View> {
+    pub(in crate::policy) fn view(&self) -> Arc<View> {
         Arc::clone(&self.view)
     }
 
     /// Returns whether the whole cluster and the pods' interfaces are known.
-    pub(super) const fn can_compile(&self) -> bool {
+    pub(in crate::policy) const fn can_compile(&self) -> bool {
         self.is_listed && self.tables.is_some()
     }
 
-    pub(super) fn apply(
+    pub(in crate::policy) fn apply(
         &mut self,
         Mail {
             own_pods,
@@ -144,18 +147,21 @@ impl Enforcer {
     }
 
     /// Sets what other nodes say about their pods' addresses, and returns whether that has changed.
-    pub(super) fn set_reported(&mut self, reported: BTreeMap<Ipv4Addr, PodName>) -> bool {
+    pub(in crate::policy) fn set_reported(
+        &mut self,
+        reported: BTreeMap<Ipv4Addr, PodName>,
+    ) -> bool {
         let has_changed = self.compiler.set_reported(reported);
         self.is_stale |= has_changed;
         has_changed
     }
 
-    pub(super) fn endpoints(&self) -> impl Iterator<Item = &String> {
+    pub(in crate::policy) fn endpoints(&self) -> impl Iterator<Item = &String> {
         self.interfaces.keys()
     }
 
     /// Adds an interface. Any other with its port or one of its addresses has ended.
-    pub(super) fn add(&mut self, id: String, new: Interface) {
+    pub(in crate::policy) fn add(&mut self, id: String, new: Interface) {
         let is_reused = |cidr: &wire::Ipv4Cidr| {
             new.addresses
                 .iter()
@@ -167,7 +173,7 @@ impl Enforcer {
         self.is_stale = true;
     }
 
-    pub(super) fn remove(&mut self, ids: &BTreeSet<String>) {
+    pub(in crate::policy) fn remove(&mut self, ids: &BTreeSet<String>) {
         for id in ids {
             self.interfaces.remove(id);
             Arc::make_mut(&mut self.view).pods.remove(id);
@@ -176,7 +182,7 @@ impl Enforcer {
     }
 
     /// Makes the kernel have the right rules. Returns `false` if another program changed them meanwhile.
-    pub(super) fn enforce(&mut self) -> bool {
+    pub(in crate::policy) fn enforce(&mut self) -> bool {
         let Some(is_intact) = self.tables.as_mut().map(PolicyTables::is_intact) else {
             return true;
         };
