@@ -44,7 +44,7 @@ mod veth;
 mod worker;
 
 pub(crate) use addresses::{AddressError, Wanted};
-pub(crate) use admission::{Admission, Admitted, Candidate, Confinement};
+pub(crate) use admission::{Admission, Admitted, Candidate, Confinement, Gate, Observer};
 pub(crate) use names::hostname_of;
 pub(crate) use pods::pod_name;
 pub(crate) use record::{Gateway, Record};
@@ -55,6 +55,5 @@ pub(crate) use request::{
 pub(crate) use routing::{parse_gateway, parse_route};
 pub(crate) use runtime::{Answer, Container, Inspected, OwnNames, Runtime, RuntimeError};
 pub(crate) use sandbox::TargetError;
-pub(crate) use service::{ADDRESSES_MAX, EndpointError, Endpoints, display_name};
-pub(crate) use steps::forget_connections;
+pub(crate) use service::{ADDRESSES_MAX, EndpointError, Endpoints};
 pub(crate) use table::Changes;

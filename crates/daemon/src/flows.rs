@@ -14,11 +14,9 @@ use std::time::Duration;
 
 use ::flows::Directory;
 use api::v1::flows::{Page, PageRequest};
-use linux::netlink::Netlink;
 use report::health::{Condition, Kind};
 use tokio::sync::Notify;
 use tokio::time::sleep;
-use wire::Ipv6Prefix;
 
 use crate::base::clock;
 use crate::base::config::Config;
@@ -47,9 +45,6 @@ pub(crate) struct Flows {
     /// Why connections are not counted.
     failure: Mutex<Option<String>>,
     handover_file: PathBuf,
-    prefix: Option<Ipv6Prefix>,
-    /// Container policy deletes the old connections of a new container's address itself.
-    has_container_policy: bool,
 }
 
 impl Flows {
@@ -61,7 +56,7 @@ impl Flows {
         // There may be none.
         let _ = std::fs::remove_file(&handover_file);
         if !host.counts_flows {
-            if let Err(error) = turn_off(config) {
+            if let Err(error) = linux::flow_table::remove() {
                 tracing::warn!(%error, "cannot remove the table that counts flows");
             }
             return None;
@@ -79,8 +74,6 @@ impl Flows {
             has_ended: Notify::new(),
             failure: Mutex::default(),
             handover_file,
-            prefix: host.families.prefix(),
-            has_container_policy: host.enforces_policy,
         }))
     }
 
@@ -88,7 +81,6 @@ impl Flows {
     pub(crate) async fn start(self: &Arc<Self>, sources: Sources, tasks: &Tasks) -> [Task; 2] {
         let changes = sources.endpoints.subscribe();
         self.sources.get_or_init(|| sources);
-        task::run_blocking(linux::bridge_netfilter::load).await;
         self.read().await;
         let own = || Arc::clone(self);
         [
@@ -150,17 +142,6 @@ impl Flows {
             tracing::warn!(%error, "cannot pass the flows on to the next daemon");
         }
     }
-}
-
-/// Removes the table, and lets bridged packets bypass netfilter again unless policy needs it.
-fn turn_off(config: &Config) -> anyhow::Result<()> {
-    let is_filtered = config.kubernetes.is_some() || config.host.enforces_policy;
-    if linux::flow_table::remove()? && !is_filtered {
-        let mut netlink = Netlink::open()?;
-        let bridge = netlink.require_link(&config.host.bridge)?;
-        netlink.clear_netfilter_calls(&bridge)?;
-    }
-    Ok(())
 }
 
 impl RuntimeSource for Flows {

@@ -248,6 +248,11 @@ impl Host {
             ports,
             services,
         } = config;
+        if bridge.calls_iptables {
+            // Network policy and the flows report a failure.
+            linux::bridge_netfilter::load();
+        }
+
         let containers = Containers::default();
         let remembered: Vec<ExposedRecord> = store.get(EXPOSED)?.unwrap_or_default();
         let mut exposed: BTreeMap<Cidr, bool> = remembered
@@ -315,6 +320,12 @@ impl Host {
         self.reconciler = Reconciler::new(clock::now());
         self.set_up()?;
         self.adopt_prefix()?;
+        let bridge = &self.desired.bridge;
+        if !bridge.calls_iptables
+            && let Err(error) = linux::bridge_netfilter::turn_off(&bridge.name)
+        {
+            tracing::warn!(%error, "bridged packets still pass the host's firewall");
+        }
         self.kernel.reconcile_firewall(true);
         self.tell();
         Ok(())

@@ -1,9 +1,20 @@
 //! Network policy: keeps the rules of this host's endpoints in the kernel.
+//!
+//! One enforcer loads the rules and restores them. They come from one of two sources: `pods` compiles NetworkPolicies
+//! (docs/internals/network-policy.md), and `containers` the options of containers (docs/internals/container-policy.md).
+//!
+//! ```text
+//!  objects or names ─► inbox ─┐   service: one turn at a time, on a thread
+//!  admission ─────────────────┼─► source ── ruleset ─► enforcer ─► nftables, conntrack
+//!  endpoints, nftables ───────┘      └─► view            └─► status
+//! ```
 
 mod containers;
+mod enforcer;
 mod packet_log;
 mod pods;
 pub(crate) mod routes;
+mod service;
 
 pub(crate) use containers::ContainerPolicy;
-pub(crate) use pods::{Policies, Source, enforce_once, inbox, turn_off};
+pub(crate) use pods::{Policies, Source, enforce_once, explanation, inbox, turn_off};

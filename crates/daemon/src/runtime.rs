@@ -12,7 +12,7 @@ use axum::Router;
 
 use crate::base::config::Config;
 use crate::base::task::{Task, Tasks};
-use crate::endpoint::{Admission, Runtime};
+use crate::endpoint::{Gate, Runtime};
 use crate::flows::{Flows, Sources};
 use crate::host::BridgeSource;
 use crate::policy::ContainerPolicy;
@@ -58,8 +58,8 @@ impl Runtimes {
             .collect()
     }
 
-    /// Returns who prepares the host for new containers and pods: network policy, and then the flows.
-    pub(crate) fn for_admission(&self) -> Vec<Arc<dyn Admission>> {
+    /// Returns who takes part in the admission of new containers and pods.
+    pub(crate) fn for_admission(&self) -> Gate {
         let policy = match &self.policy {
             Some(policy) => policy.for_admission(),
             None => self
@@ -67,8 +67,8 @@ impl Runtimes {
                 .as_ref()
                 .and_then(|it| Some(it.policies()?.clone() as _)),
         };
-        let flows = self.flows.clone().map(|it| Arc::new(it) as _);
-        policy.into_iter().chain(flows).collect()
+        let observers = Vec::from_iter(self.flows.clone().map(|flows| flows as _));
+        Gate { policy, observers }
     }
 
     /// Returns the runtimes that have bridges of their own.
@@ -127,7 +127,7 @@ impl Runtimes {
             tasks.extend(policy.start(services, context.driver.clone(), &context.tasks));
         }
         if let Some(docker) = self.docker {
-            tasks.extend(docker.start(context, self.flows).await?);
+            tasks.extend(docker.start(context).await?);
         }
         Ok(tasks)
     }

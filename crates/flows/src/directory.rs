@@ -13,8 +13,6 @@ use wire::IpFamilies;
 const AFTERLIFE: Duration = Duration::from_secs(30);
 /// How late a new holder may be noticed.
 const LAG: Duration = Duration::from_millis(50);
-/// How long an expected holder may be missing from the listings.
-const SETUP_TIME: Duration = Duration::from_secs(2);
 /// The most looked-up addresses in each of two generations, and the most names for one of them.
 const LOOKUPS_MAX: usize = 16_384;
 const DOMAINS_MAX: usize = 8;
@@ -43,9 +41,6 @@ struct Tenure {
     names: Vec<String>,
     since: Duration,
     until: Option<Duration>,
-    /// Whether it is about to get its address, and no listing has had it yet.
-    #[serde(default)]
-    is_expected: bool,
 }
 
 #[derive(Debug, Default)]
@@ -87,12 +82,11 @@ impl Directory {
         let mut current = BTreeSet::new();
         for holder in holders {
             current.insert((holder.address, holder.id.clone()));
-            self.update_holder(holder, false, now);
+            self.update_holder(holder, now);
         }
         self.tenures.retain(|address, tenures| {
             tenures.retain_mut(|it| {
-                let is_current = current.contains(&(*address, it.holder.id.clone()))
-                    || it.is_expected && now < it.since + SETUP_TIME;
+                let is_current = current.contains(&(*address, it.holder.id.clone()));
                 it.until = it.until.or_else(|| (!is_current).then_some(now));
                 it.until.is_none_or(|until| now < until + AFTERLIFE)
             });
@@ -104,12 +98,7 @@ impl Directory {
             .any(|it| it.until == Some(now))
     }
 
-    /// Adds a holder that is about to get its address. It may end again before any listing has it.
-    pub fn expect_holder(&mut self, holder: Holder, now: Duration) {
-        self.update_holder(holder, true, now);
-    }
-
-    fn update_holder(&mut self, mut holder: Holder, is_expected: bool, now: Duration) {
+    fn update_holder(&mut self, mut holder: Holder, now: Duration) {
         let names = self.names.get(&holder.address).map(|it| it.live.clone());
         let (names, tenures) = (
             names.unwrap_or_default(),
@@ -128,7 +117,6 @@ impl Directory {
                 names,
                 since: now,
                 until: None,
-                is_expected,
             });
         };
         // A container that ends loses its interface and its runtime's report before its address.
@@ -138,19 +126,8 @@ impl Directory {
             holder.is_bare = known.holder.is_bare;
         }
         known.holder = holder;
-        known.is_expected &= is_expected;
         if !names.is_empty() {
             known.names = names;
-        }
-    }
-
-    /// Names the current holder of an address, unless its endpoint has a name already.
-    pub fn name_holder(&mut self, address: Ipv4Addr, name: &str) {
-        let tenure = self.tenures.get_mut(&address).and_then(|it| it.last_mut());
-        if let Some(tenure) =
-            tenure.filter(|it| it.until.is_none() && it.holder.end.name.is_empty())
-        {
-            name.clone_into(&mut tenure.holder.end.name);
         }
     }
 

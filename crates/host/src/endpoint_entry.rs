@@ -27,6 +27,22 @@ pub struct Entry {
     pub own_names: BTreeMap<IpAddr, Vec<String>>,
     /// Whether its interface was given a route for multicast, or had one when the daemon started.
     pub has_multicast_route: bool,
+    /// What its interface was admitted with, if this daemon has admitted it. It ends with that interface.
+    pub admission: Option<Admission>,
+    /// The name of its container, if Docker Engine has reported that before the container has started.
+    pub reported_name: Option<String>,
+}
+
+/// What Weft has given an interface before that came up. Unlike the [`VethPeer`], the container cannot change it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Admission {
+    /// The name of its bridge port.
+    pub port: String,
+    /// Its hardware address.
+    pub mac: MacAddr,
+    /// Its addresses, each with whether it is still to be assigned. One stays here until it is released by name, because the
+    /// late end of a container's previous run can take all addresses from the entry for a moment.
+    pub addresses: BTreeMap<Cidr, bool>,
 }
 
 /// An address of an endpoint.
@@ -113,6 +129,8 @@ impl Entry {
             users: BTreeMap::new(),
             own_names: BTreeMap::new(),
             has_multicast_route: false,
+            admission: None,
+            reported_name: None,
         }
     }
 
@@ -132,6 +150,45 @@ impl Entry {
             | EndpointId::Anonymous
             | EndpointId::Named(_) => None,
         }
+    }
+
+    /// Returns the name by which users know it. An endpoint in a Docker network has none until Docker Engine has reported one.
+    pub fn name(&self) -> Option<String> {
+        let user = self.users.values().next().map(|user| &user.name);
+        if let Some(name) = user.or(self.reported_name.as_ref()) {
+            return Some(name.clone());
+        }
+        let tag = self.tag().filter(|tag| tag.pair_user().is_none())?;
+        let name = match self.id.runtime() {
+            Some(_) => tag.called().to_owned(),
+            None => display_name(tag),
+        };
+        (!name.is_empty()).then_some(name)
+    }
+
+    /// Returns the hardware address of its interface, as it was admitted or else as it is.
+    pub fn mac(&self) -> Option<MacAddr> {
+        let admitted = self.admission.as_ref().map(|admission| admission.mac);
+        admitted.or_else(|| Some(self.port()?.peer.as_ref()?.mac))
+    }
+
+    /// Returns the addresses that are assigned to its interface, or admitted and about to be.
+    pub fn interface_addresses(&self) -> impl Iterator<Item = Cidr> {
+        let admitted = self
+            .admission
+            .iter()
+            .flat_map(|admission| &admission.addresses);
+        let pending = admitted.filter_map(|(cidr, is_pending)| is_pending.then_some(*cidr));
+        self.placed(Placement::Interface).chain(pending)
+    }
+
+    /// Returns whether its interface was admitted with an address that it has not given up.
+    pub fn was_admitted_with(&self, address: IpAddr) -> bool {
+        let mut admitted = self
+            .admission
+            .iter()
+            .flat_map(|admission| admission.addresses.keys());
+        admitted.any(|cidr| cidr.address() == address)
     }
 
     /// Returns its newest port.
@@ -165,10 +222,41 @@ impl Entry {
     }
 
     pub(crate) fn assign(&mut self, cidr: Cidr, placement: Placement) {
+        let admitted = self
+            .admission
+            .iter_mut()
+            .flat_map(|admission| &mut admission.addresses);
+        for (admitted, is_pending) in admitted {
+            *is_pending &= admitted.address() != cidr.address();
+        }
+
         let mut all = self.addresses.iter_mut();
         match all.find(|it| it.cidr.address() == cidr.address()) {
             Some(known) => known.placement = placement.max(known.placement),
             None => self.addresses.push(Assignment { cidr, placement }),
+        }
+    }
+
+    /// Records an admission. An interface that is not new keeps its hardware address and its other addresses.
+    pub(crate) fn admit(&mut self, mut new: Admission, is_new_interface: bool) {
+        for (cidr, is_pending) in &mut new.addresses {
+            *is_pending &= !self.has_address(cidr.address());
+        }
+        match &mut self.admission {
+            Some(old) if !is_new_interface && old.port == new.port => {
+                old.addresses.extend(new.addresses)
+            }
+            Some(_) | None => self.admission = Some(new),
+        }
+    }
+
+    pub(crate) fn release(&mut self, lost: &[IpAddr]) {
+        self.addresses
+            .retain(|assignment| !lost.contains(&assignment.cidr.address()));
+        if let Some(admission) = &mut self.admission {
+            admission
+                .addresses
+                .retain(|cidr, _| !lost.contains(&cidr.address()));
         }
     }
 
@@ -179,5 +267,20 @@ impl Entry {
             && self.pod.is_none()
             && self.users.is_empty()
             && self.own_names.is_empty()
+    }
+}
+
+/// Names a container by its id, and a bare namespace as the user gave it.
+pub fn display_name(tag: &IfaliasTag) -> String {
+    if tag.id().runtime().is_some() {
+        return tag.ident().to_owned();
+    }
+    let called = tag.called();
+    let directories = ["/run/netns/", "/var/run/netns/"];
+    let name = directories.iter().find_map(|dir| called.strip_prefix(dir));
+    if called.starts_with("pid:") {
+        called.to_owned()
+    } else {
+        format!("netns:{}", name.unwrap_or(called))
     }
 }

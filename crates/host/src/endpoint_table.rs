@@ -15,7 +15,7 @@ use std::sync::Arc;
 use wire::Cidr;
 
 use crate::EndpointId;
-use crate::endpoint_entry::{Entry, PairUser, Placement, Pod, Port};
+use crate::endpoint_entry::{Admission, Entry, PairUser, Placement, Pod, Port};
 
 /// The most addresses that [`EndpointTable::restore`] takes over from one interface.
 const RESTORED_ADDRESSES_MAX: usize = 256;
@@ -36,6 +36,17 @@ type Index<K> = BTreeMap<K, BTreeSet<EndpointId>>;
 pub enum TableEvent {
     /// An endpoint has these addresses, in addition to those that it had.
     Assigned(EndpointId, Vec<Cidr>, Placement),
+    /// An interface is about to be configured.
+    Admitted {
+        /// Its endpoint.
+        id: EndpointId,
+        /// What it gets.
+        admission: Admission,
+        /// Whether it has had no address so far.
+        is_new_interface: bool,
+    },
+    /// Docker Engine has named the container of an endpoint.
+    Named(EndpointId, String),
     /// An endpoint has lost these addresses.
     Released(EndpointId, Vec<IpAddr>),
     /// An endpoint has lost all its addresses.
@@ -85,10 +96,15 @@ impl EndpointTable {
             TableEvent::Assigned(id, cidrs, placement) => self.update(id, |entry| {
                 cidrs.into_iter().for_each(|it| entry.assign(it, placement));
             }),
-            TableEvent::Released(id, lost) => self.update(id, |entry| {
-                let addresses = &mut entry.addresses;
-                addresses.retain(|it| !lost.contains(&it.cidr.address()));
-            }),
+            TableEvent::Admitted {
+                id,
+                admission,
+                is_new_interface,
+            } => self.update(id, |entry| entry.admit(admission, is_new_interface)),
+            TableEvent::Named(id, name) => {
+                self.update(id, |entry| entry.reported_name = Some(name))
+            }
+            TableEvent::Released(id, lost) => self.update(id, |entry| entry.release(&lost)),
             TableEvent::ReleasedAll(id) => self.update(id, |entry| entry.addresses.clear()),
             TableEvent::Port(port) => return self.set_port(port),
             TableEvent::PortRemoved(index) => self.remove_port(index),
@@ -222,6 +238,10 @@ impl EndpointTable {
         // The reconciler restores a deleted interface with its route, for as long as that has addresses.
         entry.has_multicast_route &=
             !entry.ports.is_empty() || entry.placed(Placement::Interface).count() > 0;
+        let ports = &entry.ports;
+        entry
+            .admission
+            .take_if(|admission| ports.values().all(|port| port.name != admission.port));
         let after = (!entry.is_empty()).then(|| Arc::new(entry));
         if before == after {
             return None;

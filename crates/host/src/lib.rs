@@ -38,7 +38,9 @@ pub use change::{Change, Property, Repair, Resource};
 pub use claims::{Claims, InUse, believable};
 pub use desired::{BRIDGE_LINK_PREFIX, BRIDGE_PORT_PREFIXES, Bridge, Desired, DesiredInterface};
 pub use difference::differences;
-pub use endpoint_entry::{Assignment, Entry, PairUser, Placement, Pod, Port, VethPeer};
+pub use endpoint_entry::{
+    Admission, Assignment, Entry, PairUser, Placement, Pod, Port, VethPeer, display_name,
+};
 pub use endpoint_id::{DEFAULT_INTERFACE, EndpointId, NamespaceId};
 pub use endpoint_table::{Allocation, EndpointTable, EntryChange, TableEvent};
 pub use ifalias::IfaliasTag;

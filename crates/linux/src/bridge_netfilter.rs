@@ -2,7 +2,8 @@
 
 use std::path::Path;
 
-use crate::{program, systemd};
+use crate::netlink::{self, LinkError, Netlink};
+use crate::{flow_table, policy_tables, program, systemd};
 
 const MODULE: &str = "br_netfilter";
 
@@ -27,4 +28,18 @@ pub fn load() -> bool {
         let _ = systemd::load_module(MODULE);
     }
     is_loaded()
+}
+
+/// Lets the packets of a bridge bypass netfilter again, if an earlier daemon has left the tables of policy or flows. Otherwise
+/// the setting is not Weft's.
+pub fn turn_off(bridge: &str) -> Result<(), LinkError> {
+    let tables = netlink::tables().unwrap_or_default();
+    let needed_it =
+        |table: &String| policy_tables::is_policy_table(table) || *table == flow_table::name();
+    if !tables.iter().any(needed_it) {
+        return Ok(());
+    }
+    let mut netlink = Netlink::open()?;
+    let bridge = netlink.require_link(bridge)?;
+    netlink.clear_netfilter_calls(&bridge)
 }

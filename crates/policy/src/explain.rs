@@ -106,6 +106,25 @@ impl Compiler {
         })
     }
 
+    /// Returns whether the rules of this node, as last compiled, drop a new connection between a client and a server.
+    pub fn forbids(&self, addresses: [IpAddr; 2], protocol_number: u8, port: u16) -> bool {
+        if addresses[1].is_multicast() {
+            return false;
+        }
+        let ends = addresses.map(|address| self.end_at(address, &[]));
+        let protocol = PROTOCOLS
+            .into_iter()
+            .find(|protocol| protocol.number() == protocol_number);
+        let asked = [(protocol, port..=port)];
+
+        let sides = [(Direction::Egress, ends[0]), (Direction::Ingress, ends[1])];
+        sides.into_iter().any(|(direction, end)| {
+            let allocation = self.settings().families.allocation_of(end.address);
+            let is_local = allocation.is_some_and(|address| self.own.contains_key(&address));
+            is_local && self.side(direction, ends, &asked).1.is_empty()
+        })
+    }
+
     /// Returns the pods' IPv6 prefix if a connection between these ends uses IPv6.
     fn prefix_for(&self, ends: [&str; 2]) -> Result<Option<Ipv6Prefix>, String> {
         let families = self.settings().families;
@@ -145,20 +164,7 @@ impl Compiler {
                     "the API server does not have the pod with the address {address}: see 'weft status policy'"
                 ));
             }
-            let pod = allocation.and_then(|allocation| {
-                let known = self.directory.holder_of(allocation).map(|pod| &**pod);
-                known.or_else(|| {
-                    more.iter()
-                        .find(|it| it.address(families) == Some(allocation))
-                })
-            });
-            let of_bridge = allocation.and_then(|it| self.bridges.get(&it));
-            let mut nodes = self.nodes.iter().filter(|_| pod.is_none());
-            let node = nodes.find(|(_, it)| {
-                Some(*it) == of_bridge || it.of_family(address.is_ipv6()) == Some(address)
-            });
-            let node = node.map(|(name, _)| name.as_str());
-            return Ok(End { pod, node, address });
+            return Ok(self.end_at(address, more));
         }
         let (namespace, name) = pod_name(text);
         let key = format!("{namespace}/{name}");
@@ -184,6 +190,26 @@ impl Compiler {
                 prefix,
             ),
         })
+    }
+
+    /// Returns the pod or the node that has an address.
+    fn end_at<'a>(&'a self, address: IpAddr, more: &'a [Pod]) -> End<'a> {
+        let families = self.settings().families;
+        let allocation = families.allocation_of(address);
+        let pod = allocation.and_then(|allocation| {
+            let known = self.directory.holder_of(allocation).map(|pod| &**pod);
+            known.or_else(|| {
+                more.iter()
+                    .find(|it| it.address(families) == Some(allocation))
+            })
+        });
+        let of_bridge = allocation.and_then(|it| self.bridges.get(&it));
+        let mut nodes = self.nodes.iter().filter(|_| pod.is_none());
+        let node = nodes.find(|(_, it)| {
+            Some(*it) == of_bridge || it.of_family(address.is_ipv6()) == Some(address)
+        });
+        let node = node.map(|(name, _)| name.as_str());
+        End { pod, node, address }
     }
 
     /// Returns what the policies of one end say, and the part of `asked` that they allow.

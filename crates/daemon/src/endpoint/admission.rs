@@ -1,18 +1,23 @@
-//! The hook for a new interface, whichever runtime asked for it. Network policy accepts or refuses it, and `--flows` records it.
+//! The hooks for a new interface, whichever runtime asked for it. Network policy accepts or refuses it, and observers hear of it.
 
+use std::net::Ipv4Addr;
 use std::pin::Pin;
 use std::sync::Arc;
 
 use api::v1::endpoint::PublishedPort;
-use host::{EndpointId, Pod};
+use host::{EndpointId, Pod, TableEvent};
 use policy::containers::Keys;
 use wire::ethernet::MacAddr;
 use wire::{Cidr, Ipv4Cidr};
 
 use super::addresses::AddressError;
+use super::steps::{Steps, forget_connections};
+use crate::base::task;
 
 /// A pending decision, or the reason for a refusal.
-pub(crate) type Admitted<'a> = Pin<Box<dyn Future<Output = Result<(), String>> + Send + 'a>>;
+pub(crate) type Decision<'a, T> = Pin<Box<dyn Future<Output = Result<T, String>> + Send + 'a>>;
+/// The decision about an interface. It has the addresses whose tracked connections must not count as established.
+pub(crate) type Admitted<'a> = Decision<'a, Vec<Ipv4Addr>>;
 
 /// Why a host refuses the options of network policy.
 const POLICY_OFF: &str = "the container has options of network policy, which this host does not enforce: launch Weft with \
@@ -64,36 +69,94 @@ pub(crate) trait Admission: Send + Sync {
     }
 }
 
-/// The [`Admission`]s of this daemon. That of network policy is first, because only the first is asked about options.
+/// Reads the endpoint table, and must not miss a container that lives only for a moment.
+pub(crate) trait Observer: Send + Sync {
+    /// Called when the table has a new interface, before that comes up, and when it has the name of its container. May block.
+    fn read_table(&self);
+}
+
+/// Who takes part in the admission of an interface.
 #[derive(Clone, Default)]
-pub(super) struct Gate(pub(super) Vec<Arc<dyn Admission>>);
+pub(crate) struct Gate {
+    pub(crate) policy: Option<Arc<dyn Admission>>,
+    pub(crate) observers: Vec<Arc<dyn Observer>>,
+}
 
 impl Gate {
+    /// Returns whether anybody takes part.
+    pub(super) fn is_used(&self) -> bool {
+        self.policy.is_some() || !self.observers.is_empty()
+    }
+
     /// Returns whether the options of containers are enforced.
     pub(super) fn is_for_containers(&self) -> bool {
-        self.0.first().is_some_and(|it| it.is_for_containers())
+        self.policy
+            .as_ref()
+            .is_some_and(|policy| policy.is_for_containers())
     }
 
     /// Like [`Admission::check`]. No options are always valid.
     pub(super) fn check(&self, keys: &Keys) -> Result<bool, AddressError> {
-        match self.0.first() {
+        match &self.policy {
             _ if keys.is_empty() => Ok(false),
-            Some(admission) => admission.check(keys),
+            Some(policy) => policy.check(keys),
             None => Err(POLICY_OFF.to_owned()),
         }
         .map_err(AddressError::InvalidPolicy)
     }
 
-    /// Like [`Admission::admit`], and logs a refusal.
+    /// Blocks.
+    pub(super) fn tell_observers(&self) {
+        self.observers
+            .iter()
+            .for_each(|observer| observer.read_table());
+    }
+}
+
+impl Steps {
+    /// Enters an interface in the table, has its rules loaded, and deletes the connections that it must not inherit.
     pub(super) async fn admit(&self, candidate: Candidate) -> Result<(), AddressError> {
-        for admission in &self.0 {
-            admission.admit(candidate.clone()).await.map_err(|why| {
+        if !self.gate.is_used() {
+            return Ok(());
+        }
+        self.table.catch_up().await;
+        self.table.apply(TableEvent::Admitted {
+            id: candidate.id.clone(),
+            admission: host::Admission {
+                port: candidate.port.clone(),
+                mac: candidate.mac,
+                addresses: candidate
+                    .addresses
+                    .iter()
+                    .map(|cidr| (*cidr, true))
+                    .collect(),
+            },
+            is_new_interface: candidate.is_new,
+        });
+
+        let mut to_forget = Vec::new();
+        if let Some(policy) = &self.gate.policy {
+            to_forget = policy.admit(candidate.clone()).await.map_err(|why| {
                 let pod = candidate.pod.clone();
                 let (namespace, pod) = pod.map(|pod| (pod.namespace, pod.name)).unzip();
                 tracing::warn!(namespace, pod, "{why}");
                 AddressError::NotAdmitted(why)
             })?;
         }
+        // A ping with the same id, or UDP between the same ports, would continue a connection of the address's last holder,
+        // and observers would not see it begin.
+        if candidate.is_new && !self.gate.observers.is_empty() {
+            let cidrs = candidate.addresses.iter().copied().filter_map(Cidr::ipv4);
+            to_forget = cidrs.map(|cidr| cidr.address()).collect();
+        }
+
+        let gate = self.gate.clone();
+        let prefix = self.host.families.configured.prefix();
+        task::run_blocking(move || {
+            forget_connections(&to_forget, prefix);
+            gate.tell_observers();
+        })
+        .await;
         Ok(())
     }
 }

@@ -64,7 +64,7 @@ impl Endpoints {
             confinement,
             has_default_route: has_rules,
         };
-        if let Err(refusal) = self.steps.gate.admit(candidate).await {
+        if let Err(refusal) = self.steps.admit(candidate).await {
             self.workers
                 .run(&id, Operation::DeletePair(pair.to_owned()))
                 .await?;
@@ -78,7 +78,7 @@ impl Endpoints {
         &self,
         pair: &LibnetworkVeth,
     ) -> Result<Routing, AddressError> {
-        let admission = self.steps.gate.0.first();
+        let admission = self.steps.gate.policy.as_ref();
         match admission.and_then(|it| it.isolated_addresses(pair.port_name())) {
             Some(addresses) => self.route_pair(addresses.first().copied(), false).await,
             None => Ok(Routing::default()),
@@ -122,6 +122,20 @@ impl Endpoints {
         if let Ok(Some(id)) = owner_of(pair).await {
             self.steps.table.apply(TableEvent::MulticastRoute(id, true));
         }
+    }
+
+    /// Records the name of a pair's container, which has not started yet.
+    pub(crate) async fn name_pair(&self, pair: &str, name: String) {
+        if let Ok(Some(id)) = owner_of(pair).await {
+            self.steps.table.apply(TableEvent::Named(id, name));
+            let gate = self.steps.gate.clone();
+            task::run_blocking(move || gate.tell_observers()).await;
+        }
+    }
+
+    /// Returns whether network policy or an observer wants to know of containers before they start.
+    pub(crate) fn has_admission(&self) -> bool {
+        self.steps.gate.is_used()
     }
 
     /// Returns the addresses of a container's pairs.

@@ -5,14 +5,14 @@ use std::net::Ipv4Addr;
 use std::os::fd::AsFd;
 use std::sync::Arc;
 
-use host::{EndpointId, IfaliasTag, Placement};
+use host::{EndpointId, Placement, display_name};
 use ipam::{Ask, Refusal, WaitPolicy};
 use linux::netlink::Netlink;
 use policy::containers::Keys;
 use wire::Cidr;
 
 use super::addresses::{AddressError, Wanted};
-use super::admission::{Admission, Gate};
+use super::admission::Gate;
 use super::expiry;
 use super::gc::GarbageCollector;
 use super::gc_handle::GcHandle;
@@ -68,21 +68,14 @@ impl Endpoints {
         driver: Handle,
         host: HostHandle,
         runtimes: Vec<Arc<dyn Runtime>>,
-        admission: Vec<Arc<dyn Admission>>,
+        gate: Gate,
         dns: Option<Dns>,
         store: Arc<Store>,
         tasks: &Tasks,
     ) -> (Self, GarbageCollector) {
         let (gc, reports) = GcHandle::new();
         let plugged = host.plugged();
-        let steps = Steps::new(
-            driver,
-            host,
-            (dns.is_some(), dns),
-            store,
-            gc,
-            Gate(admission),
-        );
+        let steps = Steps::new(driver, host, (dns.is_some(), dns), store, gc, gate);
         let workers = Workers::new(steps.clone(), tasks.clone());
         let collector = GarbageCollector {
             steps: steps.clone(),
@@ -386,6 +379,11 @@ impl Endpoints {
         self.steps.table.subscribe()
     }
 
+    /// Returns a receiver that changes after each pass of the host reconciler, and so after any link of the host has changed.
+    pub(crate) fn host_passes(&self) -> tokio::sync::watch::Receiver<BTreeSet<EndpointId>> {
+        self.steps.host.plugged()
+    }
+
     /// Returns the IPv4 addresses on the bridge and on attached interfaces, each with whether Weft assigned it. They can
     /// lag behind the kernel by a reconcile pass.
     pub(crate) fn addresses_in_use(&self) -> std::collections::BTreeMap<Ipv4Addr, bool> {
@@ -487,20 +485,5 @@ impl Endpoints {
         let tag = entry.as_ref().and_then(|entry| entry.tag());
         let holder = tag.map_or(holder, display_name);
         Err(Refusal::OwnedHere { cidr, holder }.into())
-    }
-}
-
-/// Names a container by its id, and a bare namespace as the user gave it.
-pub(crate) fn display_name(tag: &IfaliasTag) -> String {
-    if tag.id().runtime().is_some() {
-        return tag.ident().to_owned();
-    }
-    let called = tag.called();
-    let directories = ["/run/netns/", "/var/run/netns/"];
-    let name = directories.iter().find_map(|dir| called.strip_prefix(dir));
-    if called.starts_with("pid:") {
-        called.to_owned()
-    } else {
-        format!("netns:{}", name.unwrap_or(called))
     }
 }

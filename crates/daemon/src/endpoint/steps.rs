@@ -199,7 +199,7 @@ impl Steps {
 }
 
 /// Deletes the connection-tracking entries of these addresses, and of those derived from them. Blocks.
-pub(crate) fn forget_connections(addresses: &[Ipv4Addr], prefix: Option<Ipv6Prefix>) {
+pub(super) fn forget_connections(addresses: &[Ipv4Addr], prefix: Option<Ipv6Prefix>) {
     for &address in addresses {
         if let Err(error) = linux::netlink::conntrack::delete_entries_of(address, prefix) {
             tracing::warn!(%address, %error, "cannot delete connection-tracking entries");

@@ -1,11 +1,11 @@
 //! Feeds the directory of flows: from the endpoint table, the name table and the responses of the DNS server.
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use ::flows::Holder;
 use api::v1::flows::{End, Kind};
-use host::{EndpointId, Entry, Placement};
+use host::{EndpointId, Entry};
 use names::ZoneChange;
 use names::screen::{Resolved, resolved};
 use wire::Cidr;
@@ -15,9 +15,7 @@ use crate::base::sync::locked;
 use crate::base::{clock, task};
 use crate::cluster::driver::NamesReader;
 use crate::dns::{Dns, Release, Screen};
-use crate::endpoint::{
-    Admission, Admitted, Candidate, Changes, Endpoints, display_name, forget_connections,
-};
+use crate::endpoint::{Changes, Endpoints};
 use crate::status::model::RuntimeSource;
 
 /// The parts of a running daemon that know who has an address.
@@ -28,44 +26,31 @@ pub(crate) struct Sources {
 }
 
 impl Sources {
-    /// Returns the holders of an endpoint's addresses, or of those that a `candidate` is about to get.
-    fn holders_of(&self, entry: &Entry, candidate: Option<&Candidate>) -> Vec<Holder> {
+    /// Returns the holders of an endpoint's addresses.
+    fn holders_of(&self, entry: &Entry) -> Vec<Holder> {
         let mut end = End {
             kind: Kind::Container,
+            name: entry.name().unwrap_or_default(),
             ..End::default()
         };
-        let is_bare = entry.id.runtime().is_none();
-        if let Some(pod) = candidate
-            .and_then(|it| it.pod.as_ref())
-            .or(entry.pod.as_ref())
-        {
-            (end.kind, end.name) = (Kind::Pod, format!("{}/{}", pod.namespace, pod.name));
-        } else if let Some(user) = entry.users.values().next() {
-            end.name.clone_from(&user.name);
-        } else if let Some(tag) = entry.tag().filter(|it| it.pair_user().is_none()) {
-            end.name = if is_bare {
-                display_name(tag)
-            } else {
-                tag.called().to_owned()
-            };
+        if let Some(pod) = &entry.pod {
+            end.kind = Kind::Pod;
+            end.name = format!("{}/{}", pod.namespace, pod.name);
         }
         if let Some((name, labels)) = self.runtimes.iter().find_map(|it| it.pod_of(&entry.id)) {
             (end.kind, end.name, end.labels) = (Kind::Pod, name, labels);
         }
-        let (mac, cidrs) = match candidate {
-            Some(candidate) => (Some(candidate.mac.0), candidate.addresses.clone()),
-            None => (
-                entry.port().and_then(|it| Some(it.peer.as_ref()?.mac.0)),
-                entry.placed(Placement::Interface).collect(),
-            ),
-        };
-        let holders = cidrs.into_iter().filter_map(Cidr::ipv4).map(|cidr| Holder {
-            id: entry.id.to_string(),
-            address: cidr.address(),
-            mac,
-            end: end.clone(),
-            is_bare,
-        });
+
+        let holders = entry
+            .interface_addresses()
+            .filter_map(Cidr::ipv4)
+            .map(|cidr| Holder {
+                id: entry.id.to_string(),
+                address: cidr.address(),
+                mac: entry.mac().map(|mac| mac.0),
+                end: end.clone(),
+                is_bare: entry.id.runtime().is_none(),
+            });
         holders.collect()
     }
 }
@@ -80,40 +65,11 @@ impl Flows {
         let _turn = locked(&self.listing);
         if let Some(entries) = sources.endpoints.entries() {
             let containers = entries.values().filter(|it| it.id != EndpointId::Bridge);
-            let holders = containers
-                .flat_map(|it| sources.holders_of(it, None))
-                .collect();
+            let holders = containers.flat_map(|it| sources.holders_of(it)).collect();
             if locked(&self.directory).set_holders(holders, clock::since_boot()) {
                 self.has_ended.notify_one();
             }
         }
-    }
-
-    /// Makes sure that the first packet of a new interface is counted, and under its name. Blocks.
-    fn prepare_for(&self, candidate: &Candidate) {
-        if !candidate.is_new {
-            return;
-        }
-        // A ping with the same id, or UDP between the same ports, would continue a connection of the address's last holder.
-        if !self.has_container_policy {
-            let cidrs = candidate.addresses.iter().copied().filter_map(Cidr::ipv4);
-            forget_connections(&Vec::from_iter(cidrs.map(|it| it.address())), self.prefix);
-        }
-        let _turn = locked(&self.listing);
-        if let Some(sources) = self.sources.get()
-            && let Some(entries) = sources.endpoints.entries()
-            && let Some(entry) = entries.get(&candidate.id)
-        {
-            for holder in sources.holders_of(entry, Some(candidate)) {
-                locked(&self.directory).expect_holder(holder, clock::since_boot());
-            }
-        }
-    }
-
-    /// Names the container that has an address, before the endpoint table knows its name. Blocks.
-    pub(crate) fn name_holder(&self, address: Ipv4Addr, name: &str) {
-        self.update_holders();
-        locked(&self.directory).name_holder(address, name);
     }
 
     /// Keeps the holders current, so that a container which lives for a moment has its name too.
@@ -166,13 +122,9 @@ impl Flows {
     }
 }
 
-impl Admission for Arc<Flows> {
-    fn admit(&self, candidate: Candidate) -> Admitted<'_> {
-        let own = Self::clone(self);
-        Box::pin(async move {
-            task::run_blocking(move || own.prepare_for(&candidate)).await;
-            Ok(())
-        })
+impl crate::endpoint::Observer for Flows {
+    fn read_table(&self) {
+        self.update_holders();
     }
 }
 

@@ -116,7 +116,10 @@ impl Site {
             driver,
             host.clone(),
             Vec::new(),
-            Vec::from_iter(admission),
+            crate::endpoint::Gate {
+                policy: admission,
+                observers: Vec::new(),
+            },
             None,
             store(),
             &tasks,

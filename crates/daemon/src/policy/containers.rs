@@ -1,11 +1,4 @@
 //! Enforces the rules of containers outside Kubernetes, and publishes their ports (docs/internals/container-policy.md).
-//!
-//! ```text
-//!  DNS names ─► inbox ─────────┐
-//!  admission ──────────────────┼─► enforcer (one turn at a time, on a thread) ─► nftables, store
-//!  DNS responses ─► screen ────┤        └─► view ─► status, conditions, screen, log of blocked connections
-//!  endpoints, nftables ────────┘
-//! ```
 
 mod explain;
 mod interfaces;
@@ -22,27 +15,22 @@ use anyhow::Context as _;
 use names::ZoneChange;
 use policy::blocked::Counters;
 use policy::containers::{Keys, Options, Settings};
-use tokio::sync::{Notify, watch};
 use tokio::time::sleep;
 use wire::Ipv4Cidr;
 
+use super::enforcer::Enforcer;
+use super::service::Service;
 use crate::base::clock;
 use crate::base::config::Config;
-use crate::base::readiness::Readiness;
 use crate::base::store::Store;
-use crate::base::sync::locked;
-use crate::base::task::{self, Task, Tasks};
+use crate::base::task::{Task, Tasks};
 use crate::cluster::driver::{Handle, NamesReader};
 use crate::dns::{Dns, Screen};
 use crate::endpoint::{Admission, Admitted, Candidate, Endpoints};
 use records::Records;
-use rules::{Enforcer, Refusal, View};
+use rules::{ContainerRules, Refusal};
 use screen::DnsScreen;
 
-/// The interval between checks of what sends no notification, and between attempts after a failure.
-const CHECK_PERIOD: Duration = Duration::from_secs(1);
-/// The longest pause after a turn. It leaves time for new containers while names keep changing.
-const PAUSE_MAX: Duration = Duration::from_millis(200);
 /// How long a new container waits for what is temporary, such as the end of one that had its published port.
 const PATIENCE: Duration = Duration::from_secs(3);
 const POLL_PERIOD: Duration = Duration::from_millis(25);
@@ -54,11 +42,7 @@ pub(crate) struct ContainerPolicy {
     settings: Settings,
     /// The domain of Weft's DNS, as rules are parsed with it.
     domain: Option<String>,
-    enforcer: Arc<tokio::sync::Mutex<Enforcer>>,
-    /// The changes of names that the enforcer has not taken yet.
-    inbox: Mutex<Vec<ZoneChange>>,
-    has_mail: Notify,
-    view: watch::Sender<Arc<View>>,
+    service: Service<ContainerRules>,
     screen: Arc<DnsScreen>,
     blocked: Mutex<Counters>,
     /// Set when it starts.
@@ -84,18 +68,15 @@ impl ContainerPolicy {
             .dns
             .as_ref()
             .map(|it| it.domain.folded().trim_end_matches('.').to_owned());
-        let enforcer = Enforcer::new(settings.clone(), domain.clone(), records, is_on)
+        let rules = ContainerRules::new(settings.clone(), domain.clone(), records, is_on)
             .context("cannot read the rules of the containers")?;
-        let view = watch::Sender::new(enforcer.view());
+        let service = Service::new(rules);
         Ok(Some(Arc::new(Self {
-            screen: Arc::new(DnsScreen::new(view.subscribe(), settings.families)),
+            screen: Arc::new(DnsScreen::new(service.subscribe(), settings.families)),
             is_on,
             settings,
             domain,
-            enforcer: Arc::new(enforcer.into()),
-            inbox: Mutex::default(),
-            has_mail: Notify::new(),
-            view,
+            service,
             blocked: Mutex::default(),
             driver: std::sync::OnceLock::new(),
         })))
@@ -117,18 +98,18 @@ impl ContainerPolicy {
         known: &[ZoneChange],
         mut next: NamesReader,
     ) -> NamesReader {
-        locked(&self.inbox).extend_from_slice(known);
+        self.service.inbox().extend_from_slice(known);
         let own = Arc::clone(self);
         Box::new(move |changes| {
-            locked(&own.inbox).extend_from_slice(&changes);
-            own.has_mail.notify_one();
+            own.service.inbox().extend_from_slice(&changes);
+            own.service.wake();
             next(changes);
         })
     }
 
     /// Returns whether a container has rules or published ports, which need a daemon with `--policy`.
     pub(crate) fn is_needed(&self) -> bool {
-        let view = self.view();
+        let view = self.service.view();
         let mut members = view.interfaces.iter().map(|it| &it.member);
         self.is_on && members.any(|it| it.options.has_rules() || !it.published.is_empty())
     }
@@ -157,45 +138,15 @@ impl ContainerPolicy {
         endpoints: Endpoints,
         dns: Option<Dns>,
     ) -> anyhow::Result<()> {
-        let mut changes = endpoints.subscribe();
-        let notifications = self.turn(|it| it.open(endpoints, dns)).await;
-        let notifications = notifications.context("watching nftables for network policy")?;
-        let notifications = Readiness::of(notifications)?;
-        loop {
-            let began = clock::now();
-            // One turn covers all changes so far.
-            changes.skip_pending();
-            let is_settled = self.turn(Enforcer::reconcile).await;
-            sleep((clock::now() - began).min(PAUSE_MAX)).await;
-            if is_settled {
-                tokio::select! {
-                    () = self.has_mail.notified() => {}
-                    _ = changes.next() => {}
-                    ready = notifications.wait() => ready?,
-                    () = sleep(CHECK_PERIOD) => {}
-                }
-            }
-        }
-    }
+        let of_source = endpoints.clone();
+        let notifications = self.service.turn(|enforcer| enforcer.start(of_source, dns));
+        let notifications = notifications
+            .await
+            .context("watching nftables for network policy")?;
 
-    /// Brings the enforcer up to date with the names, runs `work` on a thread, and publishes the result.
-    async fn turn<T: Send + 'static>(
-        &self,
-        work: impl FnOnce(&mut Enforcer) -> T + Send + 'static,
-    ) -> T {
-        let mut enforcer = Arc::clone(&self.enforcer).lock_owned().await;
-        let (changes, view) = (std::mem::take(&mut *locked(&self.inbox)), self.view.clone());
-        task::run_blocking(move || {
-            enforcer.apply(changes);
-            let result = work(&mut enforcer);
-            view.send_replace(enforcer.view());
-            result
-        })
-        .await
-    }
-
-    fn view(&self) -> Arc<View> {
-        Arc::clone(&self.view.borrow())
+        let reconcile =
+            |enforcer: &mut Enforcer<ContainerRules>, _: &Endpoints| enforcer.reconcile();
+        self.service.run(endpoints, notifications, reconcile).await
     }
 }
 
@@ -205,8 +156,12 @@ impl Admission for ContainerPolicy {
             let deadline = clock::now() + PATIENCE;
             loop {
                 let candidate = candidate.clone();
-                match self.turn(|it| it.admit(candidate)).await {
-                    Ok(()) => return Ok(()),
+                match self
+                    .service
+                    .turn(|enforcer| enforcer.admit(candidate))
+                    .await
+                {
+                    Ok(to_forget) => return Ok(to_forget),
                     Err(Refusal::ForNow(_)) if clock::now() < deadline => sleep(POLL_PERIOD).await,
                     Err(Refusal::ForNow(why) | Refusal::ForGood(why)) => return Err(why),
                 }
@@ -219,7 +174,7 @@ impl Admission for ContainerPolicy {
     }
 
     fn isolated_addresses(&self, port: &str) -> Option<Vec<Ipv4Cidr>> {
-        let view = self.view();
+        let view = self.service.view();
         let member = view
             .interfaces
             .iter()

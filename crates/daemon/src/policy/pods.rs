@@ -1,13 +1,5 @@
-//! Network policy: keeps the rules of this host's endpoints in the kernel (docs/internals/network-policy.md). The
-//! endpoint table supplies the interfaces, and a runtime the pods, namespaces and policies. Outside Kubernetes, `containers`
-//! does the same for the rules that containers state themselves.
-//!
-//! ```text
-//!  runtime ─► inbox ───────┐
-//!  admission ──────────────┼─► enforcer (one turn at a time, on a thread) ─► nftables
-//!  other nodes' answers ───┤        └─► view ─► status, conditions, log of blocked connections
-//!  endpoints, nftables ────┘
-//! ```
+//! Kubernetes NetworkPolicy (docs/internals/network-policy.md). The endpoint table supplies the interfaces, and a runtime the
+//! pods, namespaces and policies.
 
 mod admit;
 mod blocked;
@@ -15,6 +7,7 @@ pub(crate) mod inbox;
 mod lookup;
 mod rules;
 mod saved;
+mod status;
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -26,26 +19,29 @@ use futures_util::future::BoxFuture;
 use policy::lookup::Lookups;
 use policy::{Interface, Pod, Settings};
 use report::health::{Condition, Kind};
-use tokio::sync::{Notify, watch};
+use tokio::sync::Notify;
 use tokio::time::sleep;
 
+use super::enforcer::{Enforcer, RuleSource as _, Status};
+use super::service::Service;
 use crate::base::clock;
-use crate::base::readiness::Readiness;
 use crate::base::sync::locked;
-use crate::base::task::{self, Task, Tasks};
+use crate::base::task::{Task, Tasks};
 use crate::cluster::driver::Handle;
 use crate::endpoint::Endpoints;
 use crate::status::model::PolicyCounters;
 use inbox::{Inbox, Mail};
-use rules::{Enforcer, View};
+use rules::PodRules;
 use saved::Saved;
+pub(crate) use status::explanation;
+pub(super) use status::status;
 
-/// The interval between checks of what sends no notification, and between attempts after a failure.
-const CHECK_PERIOD: Duration = Duration::from_secs(5);
 /// The delay before the pods' interfaces are listed again after a failure.
 const LIST_PAUSE: Duration = Duration::from_millis(200);
 /// How many policies a health condition names.
 const PROBLEMS_SHOWN: usize = 5;
+const NO_BRIDGE_NETFILTER: &str =
+    "the kernel module br_netfilter is not loaded, so isolated pods are cut off";
 
 /// The runtime that supplies the objects, for the requests that go the other way.
 pub(crate) trait Source: Send + Sync {
@@ -58,14 +54,11 @@ pub(crate) trait Source: Send + Sync {
 
 /// The enforcement of NetworkPolicies on this node.
 pub(crate) struct Policies {
-    enforcer: Arc<tokio::sync::Mutex<Enforcer>>,
-    pub(super) inbox: Mutex<Inbox>,
-    has_mail: Notify,
-    view: watch::Sender<Arc<View>>,
+    service: Service<PodRules>,
     blocked: Mutex<policy::blocked::Counters>,
     lookups: Mutex<Lookups>,
     has_lookups: Notify,
-    pub(super) settings: Settings,
+    settings: Settings,
     source: Arc<dyn Source>,
 }
 
@@ -73,10 +66,7 @@ impl Policies {
     /// Touches nothing yet, because another daemon may still run.
     pub(crate) fn new(settings: Settings, run_dir: &Path, source: Arc<dyn Source>) -> Arc<Self> {
         Arc::new(Self {
-            enforcer: Arc::new(Enforcer::new(settings.clone(), Saved::of(run_dir)).into()),
-            inbox: Mutex::default(),
-            has_mail: Notify::new(),
-            view: watch::Sender::default(),
+            service: Service::new(PodRules::new(settings.clone(), Saved::of(run_dir))),
             blocked: Mutex::default(),
             lookups: Mutex::default(),
             has_lookups: Notify::new(),
@@ -106,13 +96,12 @@ impl Policies {
 
     /// Changes the inbox, and wakes the enforcer if `change` returns `true`.
     pub(crate) fn update(&self, change: impl FnOnce(&mut Inbox) -> bool) {
-        if change(&mut locked(&self.inbox)) {
-            self.has_mail.notify_one();
+        if change(&mut self.service.inbox()) {
+            self.service.wake();
         }
     }
 
     async fn enforce(self: Arc<Self>, endpoints: Endpoints) -> anyhow::Result<()> {
-        let mut changes = endpoints.subscribe();
         let interfaces = loop {
             match endpoints.pod_interfaces().await {
                 Ok(interfaces) => break interfaces,
@@ -120,64 +109,29 @@ impl Policies {
             }
             sleep(LIST_PAUSE).await;
         };
-        let notifications = self.turn(|it| it.open(interfaces)).await;
-        let notifications = notifications.context("watching nftables for network policy")?;
-        let notifications = Readiness::of(notifications)?;
-        loop {
-            let (endpoints, began) = (endpoints.clone(), clock::now());
-            let is_settled = self.turn(move |enforcer| {
-                enforcer.remove(&endpoints.ended(enforcer.endpoints()));
-                enforcer.enforce()
-            });
-            let is_settled = is_settled.await;
-            // A busy cluster, or a fight with another program, leaves time for new pods.
-            sleep((clock::now() - began).min(LIST_PAUSE)).await;
-            if is_settled {
-                tokio::select! {
-                    () = self.has_mail.notified() => {}
-                    _ = changes.next_of_addresses() => {}
-                    ready = notifications.wait() => ready?,
-                    () = sleep(CHECK_PERIOD) => {}
-                }
-            }
-        }
-    }
+        let notifications = self.service.turn(|enforcer| open(enforcer, interfaces));
+        let notifications = notifications
+            .await
+            .context("watching nftables for network policy")?;
 
-    /// Brings the enforcer up to date with the watches, runs `work` on a thread, and publishes the result.
-    pub(super) async fn turn<T: Send + 'static>(
-        &self,
-        work: impl FnOnce(&mut Enforcer) -> T + Send + 'static,
-    ) -> T {
-        let mut enforcer = Arc::clone(&self.enforcer).lock_owned().await;
-        let (mail, view) = (locked(&self.inbox).take(), self.view.clone());
-        task::run_blocking(move || {
-            enforcer.apply(mail);
-            let result = work(&mut enforcer);
-            view.send_replace(enforcer.view());
-            result
-        })
-        .await
-    }
-
-    pub(super) fn view(&self) -> Arc<View> {
-        Arc::clone(&self.view.borrow())
+        let reconcile = |enforcer: &mut Enforcer<PodRules>, endpoints: &Endpoints| {
+            let ended = endpoints.ended(enforcer.source.endpoints());
+            enforcer.source.remove(&ended);
+            enforcer.enforce()
+        };
+        self.service.run(endpoints, notifications, reconcile).await
     }
 
     /// Returns whether all watches that matter deliver changes.
-    pub(super) fn is_current(&self) -> bool {
-        self.view().is_compiled && locked(&self.inbox).is_current(clock::now())
+    fn is_current(&self) -> bool {
+        self.service.view().is_compiled && self.service.inbox().is_current(clock::now())
     }
 
     /// Waits until the policies have been compiled for the first time. Fails if they are not in the kernel.
     pub(crate) async fn wait_until_enforced(&self) -> anyhow::Result<()> {
-        let view = Arc::clone(
-            &*self
-                .view
-                .subscribe()
-                .wait_for(|view| view.is_compiled)
-                .await?,
-        );
-        match &view.error {
+        let mut views = self.service.subscribe();
+        let view = Arc::clone(&*views.wait_for(|view| view.is_compiled).await?);
+        match self.service.status().error {
             Some(error) if view.counts.policies > 0 => bail!("{error}"),
             Some(_) | None => Ok(()),
         }
@@ -185,7 +139,7 @@ impl Policies {
 
     /// Returns `NAMESPACE/NAME` and the labels of an endpoint's pod.
     pub(crate) fn pod_of(&self, endpoint: &host::EndpointId) -> Option<(String, policy::Labels)> {
-        let view = self.view();
+        let view = self.service.view();
         let pod = view.objects.get(&endpoint.to_string())?;
         Some((pod.key().to_owned(), pod.labels()))
     }
@@ -193,14 +147,13 @@ impl Policies {
     pub(crate) fn counters(&self) -> PolicyCounters {
         PolicyCounters {
             blocked: locked(&self.blocked).clone(),
-            errors: self.view().error_count,
+            errors: self.service.view().problem_count + self.service.status().error_count,
         }
     }
 
     pub(crate) fn conditions(&self) -> Vec<Condition> {
-        let view = self.view();
-        let failed = view
-            .failure()
+        let view = self.service.view();
+        let failed = failure(&self.service.status())
             .map(|what| Condition::new(Kind::PolicyRulesFailed, what));
         let problems = view
             .problems
@@ -216,6 +169,24 @@ impl Policies {
     }
 }
 
+/// Takes over the tables and the pods of an earlier daemon.
+fn open(
+    enforcer: &mut Enforcer<PodRules>,
+    interfaces: BTreeMap<String, Interface>,
+) -> std::io::Result<std::os::fd::OwnedFd> {
+    let notifications = enforcer.open()?;
+    enforcer.source.adopt(interfaces, enforcer.has_had_tables);
+    Ok(notifications)
+}
+
+/// Returns why the rules do not work as they should.
+fn failure(status: &Status) -> Option<String> {
+    let cut_off = status
+        .lacks_bridge_netfilter
+        .then(|| NO_BRIDGE_NETFILTER.to_owned());
+    status.error.clone().or(cut_off)
+}
+
 /// Loads the rules for these interfaces and objects, before any daemon runs. Blocks.
 pub(crate) fn enforce_once(
     mail: Mail,
@@ -225,13 +196,12 @@ pub(crate) fn enforce_once(
 ) -> anyhow::Result<()> {
     // What an earlier daemon saved is about other pods.
     Saved::of(run_dir).remove();
-    let mut enforcer = Enforcer::new(settings, Saved::of(run_dir));
-    enforcer.open(interfaces)?;
-    enforcer.apply(mail);
+    let mut enforcer = Enforcer::new(PodRules::new(settings, Saved::of(run_dir)));
+    open(&mut enforcer, interfaces)?;
+    enforcer.source.apply(mail);
     enforcer.enforce();
-    let view = enforcer.view();
-    match view.failure() {
-        Some(what) if view.counts.policies > 0 => bail!("{what}"),
+    match failure(&enforcer.status) {
+        Some(what) if enforcer.source.view().counts.policies > 0 => bail!("{what}"),
         Some(_) | None => Ok(()),
     }
 }

@@ -25,7 +25,6 @@ use super::context::Context;
 use crate::base::config::Config;
 use crate::base::task::{Task, Tasks};
 use crate::endpoint::{Runtime, RuntimeError};
-use crate::flows::Flows;
 use crate::host::BridgeSource;
 use crate::http::{self, Answer};
 use crate::status::model::{RuntimeSource, RuntimeStatus};
@@ -139,11 +138,7 @@ impl DockerRuntime {
             )
     }
 
-    pub(super) async fn start(
-        self,
-        context: &Context,
-        flows: Option<Arc<Flows>>,
-    ) -> anyhow::Result<Vec<Task>> {
+    pub(super) async fn start(self, context: &Context) -> anyhow::Result<Vec<Task>> {
         let mut kept = Vec::new();
         let drivers = self
             .libnetwork
@@ -156,7 +151,7 @@ impl DockerRuntime {
             .transpose()?;
         let plugin = self
             .libnetwork
-            .map(|it| it.start(context, flows, &mut kept))
+            .map(|it| it.start(context, &mut kept))
             .transpose()?
             .flatten();
         let (endpoints, tasks) = (context.endpoints.clone(), context.tasks.clone());

@@ -34,7 +34,7 @@ use crate::base::sync::locked;
 use crate::base::task::Task;
 use crate::endpoint::Wanted;
 use crate::http::text;
-use crate::policy::{Policies, routes::explanation};
+use crate::policy::{Policies, explanation};
 use crate::status::model::{RuntimeSource, RuntimeStatus};
 pub(crate) use client::{Client, random, timestamp};
 use follow::Api;

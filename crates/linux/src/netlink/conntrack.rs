@@ -77,7 +77,7 @@ pub fn delete_udp_entries_to(has_port: &dyn Fn(u16) -> bool) -> io::Result<()> {
 }
 
 /// A tracked connection, with its destination after any translation.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Connection {
     /// The end that sent the first packet.
     pub client: IpAddr,

@@ -236,7 +236,7 @@ impl Steps {
         if !request.confinement.ports.is_empty() && !self.gate.is_for_containers() {
             warnings.push(NO_PORTS.to_owned());
         }
-        if !self.gate.0.is_empty() {
+        if self.gate.is_used() {
             let Placeholder { port, mac, is_bare } = self.announce(sandbox).await?;
             let candidate = Candidate {
                 id: sandbox.tag.id(),
@@ -249,7 +249,7 @@ impl Steps {
                 has_default_route: routing.has_default_route()
                     && record.is_some_and(|it| it.gateway == Some(Gateway::Host)),
             };
-            self.gate.admit(candidate).await?;
+            self.admit(candidate).await?;
         }
         Ok((routing, warnings))
     }

@@ -15,7 +15,7 @@ use wire::PeerName;
 use wire::quote::printable;
 
 use super::ContainerPolicy;
-use super::rules::Enforcer;
+use super::rules::ContainerRules;
 use crate::base::{clock, task};
 
 const REPLY_TIMEOUT: Duration = Duration::from_millis(1500);
@@ -50,7 +50,8 @@ impl ContainerPolicy {
         let port = port.as_deref().map(parse_port).transpose()?;
         let domain = self.domain.clone();
         let (ends, mut notes) = self
-            .turn(move |it| it.resolve(&words, domain.as_deref()))
+            .service
+            .turn(move |enforcer| enforcer.source.resolve(&words, domain.as_deref()))
             .await?;
         let [from, to] = [0, 1].map(|end| self.side(&ends, end));
         let (from, to) = tokio::join!(from, to);
@@ -78,7 +79,9 @@ impl ContainerPolicy {
 
     /// Says what the rules of a local container allow.
     pub(super) async fn answer(&self, question: RulesQuestion) -> RulesReply {
-        self.turn(move |enforcer| enforcer.answer(&question)).await
+        self.service
+            .turn(move |enforcer| enforcer.source.answer(&question))
+            .await
     }
 
     async fn side(&self, ends: &[Named; 2], end: usize) -> Side {
@@ -154,7 +157,7 @@ impl Named {
     }
 }
 
-impl Enforcer {
+impl ContainerRules {
     /// Returns the two ends in one address family, and a note for each name that has several addresses.
     fn resolve(
         &self,

@@ -3,9 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
-use host::{EndpointId, Entry, Placement, Port};
+use host::{EndpointId, Entry, Placement, Port, display_name};
 use linux::host_ports::Reservation;
 use linux::netlink::Netlink;
 use policy::Direction;
@@ -15,10 +14,6 @@ use wire::{Cidr, Ipv4Cidr};
 use super::ports;
 use super::records::Record;
 use crate::base::random;
-use crate::endpoint::display_name;
-
-/// How long an admitted address counts before the endpoint table has it.
-const PENDING_TIME: Duration = Duration::from_secs(10);
 
 /// The interface of a container.
 #[derive(Debug)]
@@ -29,9 +24,6 @@ pub(super) struct Interface {
     pub(super) id: EndpointId,
     /// The name that users know it by.
     pub(super) name: String,
-    /// The addresses that were admitted lately, each with the end of that period and whether the table has had it. The late
-    /// end of a container's previous run can take an address out of the table for a moment.
-    pending: BTreeMap<Ipv4Addr, (Instant, bool)>,
     /// The sockets of its published ports, unless they are still to be bound.
     pub(super) reservations: Option<Vec<Reservation>>,
     /// The other interfaces in its namespace that lead past its rules.
@@ -72,7 +64,6 @@ impl Interface {
             },
             id: EndpointId::parse(&record.endpoint),
             name: port,
-            pending: BTreeMap::new(),
             reservations: None,
             bypasses: Vec::new(),
             is_examined: false,
@@ -122,16 +113,6 @@ impl Interface {
         Some(Self::new(port.name.clone(), record, None))
     }
 
-    /// Lets addresses count that are about to be assigned.
-    pub(super) fn expect(&mut self, addresses: &[Ipv4Cidr], now: Instant) {
-        self.is_examined = false;
-        self.pending.extend(
-            addresses
-                .iter()
-                .map(|it| (it.address(), (now + PENDING_TIME, false))),
-        );
-    }
-
     /// Takes addresses away that another interface gets.
     pub(super) fn give_up(&mut self, addresses: &[Ipv4Cidr]) -> bool {
         let is_kept = |cidr: &Ipv4Cidr| addresses.iter().all(|it| it.address() != cidr.address());
@@ -145,33 +126,36 @@ impl Interface {
 
     /// Follows the entry of its endpoint. Returns `false` if the interface has ended. One that was deleted while its
     /// container lives has not, because it is created again.
-    pub(super) fn follow(&mut self, entry: Option<&Entry>, now: Instant) -> bool {
-        let port =
-            entry.and_then(|it| it.ports.values().find(|port| port.name == self.member.port));
-        let mut addresses = Vec::new();
+    pub(super) fn follow(&mut self, entry: Option<&Entry>) -> bool {
+        let port = entry.and_then(|entry| {
+            entry
+                .ports
+                .values()
+                .find(|port| port.name == self.member.port)
+        });
+
+        // An address counts while both the record and the table have it.
+        self.member.addresses.clear();
         self.record.addresses.retain(|text| {
-            let Ok(cidr) = text.parse::<Ipv4Cidr>() else {
+            let (Ok(cidr), Some(entry)) = (text.parse::<Ipv4Cidr>(), entry) else {
                 return false;
             };
-            let is_assigned = entry.is_some_and(|it| it.has_address(cidr.address().into()));
-            let pending = self.pending.get_mut(&cidr.address());
-            let is_expected = pending.map(|(until, was_assigned)| {
-                *was_assigned |= is_assigned;
-                !*was_assigned && now < *until && port.is_some()
-            });
-            addresses.extend((is_assigned || is_expected == Some(true)).then_some(cidr));
-            is_assigned || is_expected.is_some()
+            let address = cidr.address().into();
+            let counts = entry
+                .interface_addresses()
+                .any(|known| known.address() == address);
+            self.member.addresses.extend(counts.then_some(cidr));
+            counts || entry.was_admitted_with(address)
         });
-        self.pending
-            .retain(|_, (until, was_assigned)| now < *until || !*was_assigned);
-        self.member.addresses = addresses;
-        if let Some((entry, port)) = entry.zip(port) {
-            self.member.netns_id = port.peer.as_ref().map(|it| it.netns_id);
-            self.current_mac = port.peer.as_ref().map(|it| it.mac);
-            self.name = name_of(entry, port);
-        }
-        if self.member.addresses.is_empty() && self.pending.is_empty() {
+        if self.record.addresses.is_empty() {
             self.unpublish();
+        }
+
+        let peer = port.and_then(|port| port.peer.as_ref());
+        self.member.netns_id = peer.map(|peer| peer.netns_id);
+        self.current_mac = peer.map(|peer| peer.mac);
+        if let Some(name) = entry.and_then(Entry::name) {
+            self.name = name;
         }
         port.is_some() || !self.member.addresses.is_empty()
     }
@@ -213,16 +197,4 @@ impl Interface {
 /// Returns a number for [`Record::serial`].
 pub(super) fn new_serial() -> u64 {
     random::bytes().map(u64::from_le_bytes).unwrap_or_default()
-}
-
-/// The tag of an endpoint in a Docker network has only the id of its container, and Docker reports the name later.
-fn name_of(entry: &Entry, port: &Port) -> String {
-    if entry.id.runtime().is_none() {
-        return display_name(&port.tag);
-    }
-    let named = entry.users.values().next().map(|it| it.name.clone());
-    named.unwrap_or_else(|| match port.tag.called() {
-        "" => port.name.clone(),
-        called => called.to_owned(),
-    })
 }

@@ -1,4 +1,4 @@
-//! Keeps the containers' interfaces, compiles their rules and loads them. Every call blocks.
+//! The rules of this host's containers. Every call blocks.
 
 mod admit;
 mod learn;
@@ -12,11 +12,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use linux::netlink::Netlink;
-use linux::netlink::conntrack::delete_entries_between;
+use linux::nft::NftError;
 use linux::policy_tables::{self, PolicyTables};
 use names::ZoneChange;
+use policy::Ruleset;
 use policy::containers::{Compiler, Learned, Member, Options, Settings};
-use wire::Ipv4Cidr;
+use wire::{Ipv4Cidr, Ipv6Prefix};
 
 use super::interfaces::Interface;
 use super::records::Records;
@@ -24,23 +25,18 @@ use crate::base::clock;
 use crate::base::store::StoreError;
 use crate::dns::Dns;
 use crate::endpoint::Endpoints;
+use crate::policy::enforcer::{Enforcer, IsForbidden, RuleSource};
 pub(super) use admit::Refusal;
 
-/// The interval between searches for interfaces that lead past the rules, and between attempts to load after a failure.
-const SLOW_PERIOD: Duration = Duration::from_secs(5);
+/// The interval between searches for interfaces that lead past the rules.
+const SEARCH_PERIOD: Duration = Duration::from_secs(5);
 
-/// What the enforcer has done last.
+/// The interfaces as of the last compilation.
 #[derive(Debug, Clone, Default)]
 pub(super) struct View {
     pub(super) interfaces: Vec<Shown>,
     /// The options of the containers that have egress rules, by address.
     pub(super) egress: BTreeMap<Ipv4Addr, Arc<Options>>,
-    pub(super) rules: usize,
-    pub(super) elements: usize,
-    /// Why the kernel does not have the rules.
-    pub(super) error: Option<String>,
-    pub(super) error_count: u64,
-    pub(super) lacks_bridge_netfilter: bool,
     /// The bridge ports whose rules do not fit.
     pub(super) crowded_out: BTreeSet<String>,
 }
@@ -53,22 +49,14 @@ pub(super) struct Shown {
     pub(super) bypasses: Vec<String>,
 }
 
-/// What the enforcer needs of a running daemon.
-struct Opened {
-    tables: PolicyTables,
-    endpoints: Endpoints,
-    dns: Option<Dns>,
-}
-
 /// What the last ruleset was compiled from, apart from the names.
 #[derive(Default, PartialEq, Eq)]
 struct Inputs {
     members: Vec<Member>,
     dns_addresses: Vec<SocketAddr>,
-    can_enforce: bool,
 }
 
-pub(super) struct Enforcer {
+pub(super) struct ContainerRules {
     pub(super) compiler: Compiler,
     pub(super) learned: Learned,
     /// By their bridge ports.
@@ -77,60 +65,99 @@ pub(super) struct Enforcer {
     domain: Option<String>,
     records: Records,
     /// Absent until the daemon serves, and again once a daemon without `--policy` has removed the tables.
-    opened: Option<Opened>,
-    /// Absent if the ruleset must be compiled again.
+    endpoints: Option<Endpoints>,
+    dns: Option<Dns>,
+    /// Absent until the first compilation.
     inputs: Option<Inputs>,
     /// The addresses that have lost a name which rules mention, until their connections are forgotten.
     vacated: BTreeSet<Ipv4Addr>,
+    /// Whether `route_localnet` may be on for the sake of published ports. The CNI plugin `portmap` sets it too.
+    routes_localnet: bool,
     has_loaded: bool,
-    /// Whether an earlier daemon has left its tables, which shows that this host can load them.
-    has_inherited: bool,
-    slow_at: Instant,
+    search_at: Instant,
     view: Arc<View>,
 }
 
-impl Enforcer {
+impl Enforcer<ContainerRules> {
+    /// Like [`open`](Self::open), and takes over the addresses in the sets.
+    pub(super) fn start(&mut self, endpoints: Endpoints, dns: Option<Dns>) -> io::Result<OwnedFd> {
+        let notifications = self.open()?;
+        let rules = &mut self.source;
+        if rules.is_on {
+            rules.records.set_on(true);
+        }
+        rules.inherit_sets();
+        rules.endpoints = Some(endpoints);
+        rules.dns = dns;
+        Ok(notifications)
+    }
+
+    /// Follows the endpoint table, and then does what [`enforce`](Self::enforce) does.
+    pub(super) fn reconcile(&mut self) -> bool {
+        let rules = &mut self.source;
+        if !rules.follow_endpoints() {
+            return true;
+        }
+        if !rules.is_on && rules.interfaces.is_empty() {
+            rules.turn_off();
+            self.close();
+            return true;
+        }
+
+        if rules.search_at <= clock::now() {
+            rules.search_at = clock::now() + SEARCH_PERIOD;
+            rules.find_bypasses(true);
+        }
+        if rules.is_on {
+            rules
+                .interfaces
+                .values_mut()
+                .for_each(Interface::reserve_ports);
+        }
+        self.enforce()
+    }
+}
+
+impl ContainerRules {
     pub(super) fn new(
         settings: Settings,
         domain: Option<String>,
         records: Records,
         is_on: bool,
     ) -> Result<Self, StoreError> {
-        let stored = records.load()?.into_iter();
-        let interfaces = stored.map(|(port, record)| {
+        let stored = records.load()?;
+        let routes_localnet = stored.values().any(|record| !record.ports.is_empty());
+        let interfaces = stored.into_iter().map(|(port, record)| {
             (
                 port.clone(),
                 Interface::new(port, record, domain.as_deref()),
             )
         });
-        let mut enforcer = Self {
+
+        let mut rules = Self {
             compiler: Compiler::new(settings),
             learned: Learned::default(),
             interfaces: interfaces.collect(),
             is_on,
             domain,
             records,
-            opened: None,
+            endpoints: None,
+            dns: None,
             inputs: None,
             vacated: BTreeSet::new(),
+            routes_localnet,
             has_loaded: false,
-            has_inherited: false,
-            slow_at: clock::now(),
+            search_at: clock::now(),
             view: Arc::default(),
         };
-        enforcer.show();
-        Ok(enforcer)
+        rules.show();
+        Ok(rules)
     }
 
-    /// Takes over the tables of an earlier daemon, with the addresses in their sets. Returns a descriptor that signals changes
-    /// of any table.
-    pub(super) fn open(&mut self, endpoints: Endpoints, dns: Option<Dns>) -> io::Result<OwnedFd> {
-        let (mut tables, now) = (PolicyTables::open()?, clock::now());
-        self.has_inherited = tables.is_intact();
-        if self.is_on {
-            self.records.set_on(true);
-            linux::bridge_netfilter::load();
-        }
+    /// Reads the addresses that an earlier daemon has left in the sets of names and domains.
+    fn inherit_sets(&mut self) {
+        let now = clock::now();
+        self.routes_localnet |= policy_tables::has_chain("loopback_guard");
         let read = |set: &str| policy_tables::addresses_in(set).unwrap_or_default();
         let members = self.interfaces.values().map(|it| &it.member);
         for (pattern, set) in BTreeMap::from_iter(members.clone().flat_map(Member::name_sets)) {
@@ -146,22 +173,15 @@ impl Enforcer {
                     .insert(set.clone(), address, now + left.unwrap_or_default());
             }
         }
-        let notifications = tables.notifications();
-        self.opened = Some(Opened {
-            tables,
-            endpoints,
-            dns,
-        });
-        notifications
     }
 
-    pub(super) fn view(&self) -> Arc<View> {
-        Arc::clone(&self.view)
+    fn members(&self) -> impl Iterator<Item = &Member> + Clone {
+        self.interfaces.values().map(|interface| &interface.member)
     }
 
     /// Returns the addresses at which containers may always ask Weft's DNS server.
     pub(super) fn dns_addresses(&self) -> Vec<SocketAddr> {
-        let dns = self.opened.as_ref().and_then(|it| it.dns.as_ref());
+        let dns = self.dns.as_ref();
         let mut addresses = dns.map(Dns::addresses).unwrap_or_default();
         addresses.retain(|it| !it.ip().is_unspecified() && !it.ip().is_loopback());
         addresses.sort();
@@ -176,82 +196,39 @@ impl Enforcer {
         all.find(|it| it.member.addresses.iter().any(|it| it.address() == address))
     }
 
-    pub(super) fn apply(&mut self, changes: Vec<ZoneChange>) {
-        let (names, now) = (&mut self.compiler.names, clock::now());
-        for change in changes.iter().filter(|_| self.is_on) {
-            let (ZoneChange::Added(record)
-            | ZoneChange::Removed(record)
-            | ZoneChange::Hidden(record)) = change;
-            let (address, Some(name)) = (record.address, record.policy_name()) else {
-                continue;
-            };
-            match change {
-                ZoneChange::Added(_) => names.add(address, name.to_owned(), now),
-                ZoneChange::Removed(_) => names.remove(address, name),
-                ZoneChange::Hidden(_) => names.hide(address, name, now),
-            }
-        }
-    }
-
-    /// Follows the endpoint table, and makes the kernel have the right rules. Returns `false` if another program changed them
-    /// meanwhile.
-    pub(super) fn reconcile(&mut self) -> bool {
-        if !self.follow_endpoints() {
-            return true;
-        }
-        if self.slow_at <= clock::now() {
-            self.slow_at = clock::now() + SLOW_PERIOD;
-            self.inputs.take_if(|_| self.view.error.is_some());
-            self.find_bypasses(true);
-        }
-        if self.is_on {
-            self.interfaces
-                .values_mut()
-                .for_each(Interface::reserve_ports);
-        } else if self.interfaces.is_empty() {
-            self.turn_off();
-        }
-        self.enforce()
-    }
-
     /// Drops the interfaces that have ended, and adopts those that were not admitted. Returns whether the table could be read.
     fn follow_endpoints(&mut self) -> bool {
-        let Some(entries) = self.opened.as_ref().and_then(|it| it.endpoints.entries()) else {
+        let Some(entries) = self.endpoints.as_ref().and_then(Endpoints::entries) else {
             return false;
         };
-        let (now, mut changed) = (clock::now(), BTreeSet::new());
-        let addresses = self.interfaces.values().flat_map(|it| &it.member.addresses);
+        let mut changed = BTreeSet::new();
+
+        let addresses = self.members().flat_map(|member| &member.addresses);
         let taken = BTreeSet::from_iter(addresses.map(Ipv4Cidr::address));
-        for (entry, port) in entries
-            .values()
-            .flat_map(|it| it.ports.values().map(move |port| (it, port)))
-        {
-            if self.is_on
-                && !self.interfaces.contains_key(&port.name)
-                && let Some(interface) = Interface::adopt(entry, port, &taken, !self.has_loaded)
-            {
-                self.interfaces.insert(port.name.clone(), interface);
-                changed.insert(port.name.clone());
+        for entry in entries.values().filter(|_| self.is_on) {
+            for port in entry.ports.values() {
+                if !self.interfaces.contains_key(&port.name)
+                    && let Some(interface) = Interface::adopt(entry, port, &taken, !self.has_loaded)
+                {
+                    self.interfaces.insert(port.name.clone(), interface);
+                    changed.insert(port.name.clone());
+                }
             }
         }
+
         self.interfaces.retain(|port, interface| {
-            let before = (
-                interface.record.addresses.len(),
-                interface.record.ports.len(),
-            );
-            let is_kept = interface.follow(entries.get(&interface.id).map(|it| &**it), now)
-                && (self.is_on || interface.member.options.has_rules());
-            if !is_kept
-                || before
-                    != (
-                        interface.record.addresses.len(),
-                        interface.record.ports.len(),
-                    )
-            {
+            let size = |interface: &Interface| {
+                interface.record.addresses.len() + interface.record.ports.len()
+            };
+            let size_before = size(interface);
+            let exists = interface.follow(entries.get(&interface.id).map(Arc::as_ref));
+            let is_kept = exists && (self.is_on || interface.member.options.has_rules());
+            if !is_kept || size(interface) != size_before {
                 changed.insert(port.clone());
             }
             is_kept
         });
+
         if !changed.is_empty() {
             let record = |port| self.interfaces.get(port).map(|it: &Interface| &it.record);
             self.records
@@ -278,89 +255,20 @@ impl Enforcer {
 
     /// Removes all that `--policy` has changed on the host.
     fn turn_off(&mut self) {
-        let bridge = &self.compiler.settings().bridge;
-        linux::sysctl::set_route_localnet(bridge, false);
-        let removed = policy_tables::remove()
-            .map_err(anyhow::Error::from)
-            .and_then(|()| {
-                let mut netlink = Netlink::open()?;
-                let bridge = netlink.require_link(bridge)?;
-                Ok(netlink.clear_netfilter_calls(&bridge)?)
-            });
-        match removed {
+        self.set_route_localnet(false);
+        match policy_tables::remove() {
             Ok(()) => self.records.set_on(false),
             Err(error) => tracing::warn!(%error, "cannot remove the rules of network policy"),
         }
-        (self.opened, self.view) = (None, Arc::default());
+        self.endpoints = None;
+        self.view = Arc::default();
     }
 
-    /// Compiles and loads the rules, if anything has changed. Returns `false` if another program changed them meanwhile.
-    fn enforce(&mut self) -> bool {
-        let Some(is_intact) = self.opened.as_mut().map(|it| it.tables.is_intact()) else {
-            return true;
-        };
-        self.compiler.names.handle_timeout(clock::now());
-        let members = self.interfaces.values().map(|it| &it.member);
-        let (is_renamed, vacated) = self.compiler.follow_names(members.clone());
-        self.vacated.extend(vacated);
-        let mut inputs = Inputs {
-            members: members.cloned().collect(),
-            dns_addresses: self.dns_addresses(),
-            can_enforce: self.is_on && linux::bridge_netfilter::is_loaded(),
-        };
-        inputs
-            .members
-            .iter_mut()
-            .filter(|_| !self.is_on)
-            .for_each(|it| it.published.clear());
-        let is_lost = !is_intact && self.has_loaded && self.view.error.is_none();
-        if is_lost {
-            tracing::warn!("another program changed the rules of network policy; restoring them");
+    fn set_route_localnet(&mut self, is_on: bool) {
+        if is_on || self.routes_localnet {
+            linux::sysctl::set_route_localnet(&self.compiler.settings().bridge, is_on);
         }
-        let is_stale = is_lost || is_renamed || self.inputs.as_ref() != Some(&inputs);
-        let is_settled = !is_stale || self.load(inputs);
-        if is_stale && !is_intact && self.view.error.is_none() {
-            self.recheck_connections();
-        }
-        self.show();
-        self.forget_vacated();
-        is_settled
-    }
-
-    fn load(&mut self, inputs: Inputs) -> bool {
-        let Some(Opened { tables, .. }) = &mut self.opened else {
-            return true;
-        };
-        let members = Vec::from_iter(&inputs.members);
-        let compiled = self
-            .compiler
-            .compile(&members, &inputs.dns_addresses, inputs.can_enforce);
-        // `route_localnet` is on only while the rules that guard it are loaded.
-        let bridge = &self.compiler.settings().bridge;
-        let publishes = members
-            .iter()
-            .any(|it| !it.published.is_empty() && !it.addresses.is_empty());
-        if !publishes {
-            linux::sysctl::set_route_localnet(bridge, false);
-        }
-        let loaded = tables.load_with(&compiled.ruleset, || self.learned.elements(clock::now()));
-        if publishes {
-            linux::sysctl::set_route_localnet(bridge, loaded.is_ok());
-        }
-        let view = Arc::make_mut(&mut self.view);
-        view.error = loaded
-            .err()
-            .map(|error| format!("cannot load the rules of network policy: {error}"));
-        view.error_count += u64::from(view.error.is_some());
-        view.lacks_bridge_netfilter = self.is_on && !inputs.can_enforce;
-        (view.rules, view.elements) = (
-            compiled.ruleset.rule_count(),
-            compiled.ruleset.element_count(),
-        );
-        view.crowded_out = compiled.crowded_out;
-        self.has_loaded |= view.error.is_none();
-        self.inputs = Some(inputs);
-        view.error.is_some() || tables.is_intact()
+        self.routes_localnet = is_on;
     }
 
     /// Brings the view's interfaces up to date.
@@ -384,20 +292,107 @@ impl Enforcer {
             (view.egress, view.interfaces) = (egress.collect(), shown);
         }
     }
+}
 
-    /// Keeps the next holder of an address from continuing the connections that the last one had with isolated containers.
-    fn forget_vacated(&mut self) {
-        let members = self.interfaces.values().map(|it| &it.member);
-        let isolated = members
-            .filter(|it| it.options.has_rules())
-            .flat_map(|it| &it.addresses);
-        let (isolated, vacated) = (
-            isolated.map(Ipv4Cidr::address),
-            std::mem::take(&mut self.vacated),
-        );
-        let prefix = self.compiler.settings().families.prefix();
-        if let Err(error) = delete_entries_between(&isolated.collect(), &vacated, prefix) {
-            tracing::warn!(%error, "cannot delete connection-tracking entries");
+impl RuleSource for ContainerRules {
+    /// The changes of names.
+    type Inbox = Vec<ZoneChange>;
+    type Mail = Vec<ZoneChange>;
+    type View = View;
+
+    const CHECK_PERIOD: Duration = Duration::from_secs(1);
+
+    fn take_mail(inbox: &mut Vec<ZoneChange>) -> Vec<ZoneChange> {
+        std::mem::take(inbox)
+    }
+
+    fn apply(&mut self, changes: Vec<ZoneChange>) {
+        let (names, now) = (&mut self.compiler.names, clock::now());
+        for change in changes.iter().filter(|_| self.is_on) {
+            let (ZoneChange::Added(record)
+            | ZoneChange::Removed(record)
+            | ZoneChange::Hidden(record)) = change;
+            let (address, Some(name)) = (record.address, record.policy_name()) else {
+                continue;
+            };
+            match change {
+                ZoneChange::Added(_) => names.add(address, name.to_owned(), now),
+                ZoneChange::Removed(_) => names.remove(address, name),
+                ZoneChange::Hidden(_) => names.hide(address, name, now),
+            }
         }
+    }
+
+    fn view(&self) -> Arc<View> {
+        Arc::clone(&self.view)
+    }
+
+    fn compile(&mut self, has_bridge_netfilter: bool, lacks_rules: bool) -> Option<Ruleset> {
+        self.compiler.names.handle_timeout(clock::now());
+        let members = self.interfaces.values().map(|interface| &interface.member);
+        let (is_renamed, vacated) = self.compiler.follow_names(members);
+        self.vacated.extend(vacated);
+        self.show();
+
+        let mut inputs = Inputs {
+            members: self.members().cloned().collect(),
+            dns_addresses: self.dns_addresses(),
+        };
+        if !self.is_on {
+            inputs
+                .members
+                .iter_mut()
+                .for_each(|member| member.published.clear());
+        }
+        if !lacks_rules && !is_renamed && self.inputs.as_ref() == Some(&inputs) {
+            return None;
+        }
+
+        let compiled = self.compiler.compile(
+            &Vec::from_iter(&inputs.members),
+            &inputs.dns_addresses,
+            self.is_on && has_bridge_netfilter,
+        );
+        Arc::make_mut(&mut self.view).crowded_out = compiled.crowded_out;
+        self.inputs = Some(inputs);
+        Some(compiled.ruleset)
+    }
+
+    fn load(&mut self, tables: &mut PolicyTables, ruleset: &Ruleset) -> Result<(), NftError> {
+        // `route_localnet` is on only while the rules that guard it are loaded.
+        let publishes = self.is_on
+            && self
+                .members()
+                .any(|member| !member.published.is_empty() && !member.addresses.is_empty());
+        if !publishes {
+            self.set_route_localnet(false);
+        }
+        let loaded = tables.load_with(ruleset, || self.learned.elements(clock::now()));
+        if publishes {
+            self.set_route_localnet(loaded.is_ok());
+        }
+
+        self.has_loaded |= loaded.is_ok();
+        loaded
+    }
+
+    fn forbidden_connections(&self) -> Option<IsForbidden<'_>> {
+        Some(self.judge_connections())
+    }
+
+    fn isolated_addresses(&self) -> BTreeSet<Ipv4Addr> {
+        self.members()
+            .filter(|member| member.options.has_rules())
+            .flat_map(|member| &member.addresses)
+            .map(Ipv4Cidr::address)
+            .collect()
+    }
+
+    fn take_vacated(&mut self) -> BTreeSet<Ipv4Addr> {
+        std::mem::take(&mut self.vacated)
+    }
+
+    fn ipv6_prefix(&self) -> Option<Ipv6Prefix> {
+        self.compiler.settings().families.prefix()
     }
 }

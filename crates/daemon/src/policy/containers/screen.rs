@@ -13,6 +13,7 @@ use super::rules::View;
 use crate::base::log::{self, Cause};
 use crate::base::sync::locked;
 use crate::dns::{Release, Screen};
+use crate::policy::enforcer::RuleSource as _;
 
 /// The most responses that wait for the kernel, and that one turn of the enforcer handles.
 const WAITING_MAX: usize = 1024;
@@ -100,23 +101,25 @@ impl ContainerPolicy {
         let mut batch = Vec::new();
         while waiting.recv_many(&mut batch, BATCH_MAX).await > 0 {
             let lessons = std::mem::take(&mut batch);
-            self.turn(|enforcer| {
-                for (client, resolved, release) in lessons {
-                    let learned = enforcer.learn(client, &resolved);
-                    if let Err(why) = &learned {
-                        let (container, name) = (enforcer.view().name_of(client), resolved.name);
-                        log::because_of(Cause::Remote(client, None), || {
-                            tracing::warn!(
-                                container,
-                                name,
-                                "a container gets SERVFAIL for a name that it may reach: {why}"
-                            );
-                        });
+            self.service
+                .turn(|enforcer| {
+                    for (client, resolved, release) in lessons {
+                        let learned = enforcer.learn(client, &resolved);
+                        if let Err(why) = &learned {
+                            let (container, name) =
+                                (enforcer.source.view().name_of(client), resolved.name);
+                            log::because_of(Cause::Remote(client, None), || {
+                                tracing::warn!(
+                                    container,
+                                    name,
+                                    "a container gets SERVFAIL for a name that it may reach: {why}"
+                                );
+                            });
+                        }
+                        release(learned.is_ok());
                     }
-                    release(learned.is_ok());
-                }
-            })
-            .await;
+                })
+                .await;
         }
     }
 }

@@ -14,7 +14,7 @@ use wire::quote::printable;
 
 use super::ContainerPolicy;
 use super::interfaces::Interface;
-use super::rules::{Enforcer, View};
+use super::rules::{ContainerRules, View};
 use crate::base::clock;
 use crate::base::log::{self, Cause};
 use crate::base::sync::locked;
@@ -30,7 +30,7 @@ impl View {
     }
 }
 
-impl Enforcer {
+impl ContainerRules {
     pub(super) fn describe(&self, interface: &Interface) -> Container {
         let member = &interface.member;
         let rules = |direction| {
@@ -69,23 +69,26 @@ impl ContainerPolicy {
     /// Returns the answer of `GET /v1/policy`, unless policy is off and nothing is left of it.
     pub(in crate::policy) async fn status(&self) -> Option<Status> {
         let mut containers = self
+            .service
             .turn(|enforcer| {
                 enforcer.reconcile();
-                enforcer.find_bypasses(false);
-                let used = enforcer
+                let rules = &mut enforcer.source;
+                rules.find_bypasses(false);
+                let used = rules
                     .interfaces
                     .values()
                     .filter(|it| !it.member.addresses.is_empty());
-                Vec::from_iter(used.map(|it| enforcer.describe(it)))
+                Vec::from_iter(used.map(|it| rules.describe(it)))
             })
             .await;
         containers.sort_by(|a, b| a.name.cmp(&b.name));
-        let view = self.view();
+        let view = self.service.view();
+        let loaded = self.service.status();
         (self.is_on || !containers.is_empty()).then(|| Status {
             current: true,
             error: self.failure(&view),
-            rules: view.rules,
-            elements: view.elements,
+            rules: loaded.rules,
+            elements: loaded.elements,
             blocked: locked(&self.blocked).0.values().sum(),
             containers: Some(containers),
             ..Status::default()
@@ -101,16 +104,16 @@ impl ContainerPolicy {
                 "Weft was launched without --policy, so the containers with rules are cut off: {names}"
             ));
         }
-        let cut_off = view
-            .lacks_bridge_netfilter
+        let loaded = self.service.status();
+        let cut_off = (self.is_on && loaded.lacks_bridge_netfilter)
             .then(|| format!("containers with rules are cut off, because {MISSING}"));
-        view.error.clone().or(cut_off)
+        loaded.error.or(cut_off)
     }
 
     /// Counts and logs a packet that the rules have reported.
     pub(super) fn report(&self, blocked: &Blocked) {
         locked(&self.blocked).count(blocked);
-        let view = self.view();
+        let view = self.service.view();
         let (source, line) = match blocked {
             Blocked::Connection {
                 direction,
@@ -163,10 +166,10 @@ impl ContainerPolicy {
 
 impl RuntimeSource for Source {
     fn describe(&self, status: &mut RuntimeStatus) {
-        let (Self(policy), view) = (self, self.0.view());
+        let (Self(policy), view) = (self, self.0.service.view());
         status.policy = policy.is_on.then(|| PolicyCounters {
             blocked: locked(&policy.blocked).clone(),
-            errors: view.error_count,
+            errors: policy.service.status().error_count,
         });
         let mut rules = view
             .interfaces
@@ -176,7 +179,7 @@ impl RuntimeSource for Source {
     }
 
     fn conditions(&self) -> Vec<Condition> {
-        let view = self.0.view();
+        let view = self.0.service.view();
         let failed = self.0.failure(&view);
         let mut found =
             Vec::from_iter(failed.map(|what| Condition::new(Kind::PolicyRulesFailed, what)));

@@ -1,6 +1,5 @@
 //! Loads the rules of a new pod before CNI ADD is answered.
 
-use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use api::v1::policy::NOT_ADMITTED;
@@ -8,11 +7,12 @@ use policy::{Interface, PodName};
 use tokio::time::sleep;
 use wire::Cidr;
 
+use super::NO_BRIDGE_NETFILTER;
 use super::Policies;
-use super::rules::{Enforcer, NO_BRIDGE_NETFILTER};
-use crate::base::sync::locked;
-use crate::base::{clock, task};
-use crate::endpoint::{Admission, Admitted, Candidate, forget_connections, pod_name};
+use super::rules::PodRules;
+use crate::base::clock;
+use crate::endpoint::{Admission, Admitted, Candidate, pod_name};
+use crate::policy::enforcer::{Enforcer, RuleSource as _};
 
 /// How long a new pod waits for the watches. The kubelet tries again after a refusal.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -29,7 +29,7 @@ impl Admission for Policies {
         let admitted = async move {
             // NetworkPolicies apply to pods alone.
             let (Some(id), Some(pod)) = (candidate.id.managed(), candidate.pod) else {
-                return Ok(());
+                return Ok(Vec::new());
             };
             let interface = Interface {
                 pod: Some(pod_name(pod)),
@@ -44,15 +44,16 @@ impl Admission for Policies {
             let deadline = clock::now() + PATIENCE;
             loop {
                 // This is read before the turn takes the changes, so those are at least as new.
-                let is_live = locked(&self.inbox).is_live(clock::now());
+                let is_live = self.service.inbox().is_live(clock::now());
                 let (id, own) = (id.to_string(), interface.clone());
                 let is_last = clock::now() >= deadline;
                 let attempt = self
-                    .turn(move |it| attempt(it, id, own, is_live, is_last))
+                    .service
+                    .turn(move |enforcer| attempt(enforcer, id, own, is_live, is_last))
                     .await;
-                self.has_mail.notify_one();
+                self.service.wake();
                 match attempt {
-                    Attempt::Loaded { is_isolated: false } => return Ok(()),
+                    Attempt::Loaded { is_isolated: false } => return Ok(Vec::new()),
                     Attempt::Loaded { is_isolated: true } => break,
                     Attempt::Refused(why) => return Err(why),
                     Attempt::TooEarly(why) if is_last => {
@@ -62,12 +63,11 @@ impl Admission for Policies {
                 }
                 sleep(POLL_PERIOD).await;
             }
-            // Connections of the address's last holder would count as established.
-            let addresses: Vec<Ipv4Addr> =
-                interface.addresses.iter().map(|it| it.address()).collect();
-            let prefix = self.settings.families.prefix();
-            task::run_blocking(move || forget_connections(&addresses, prefix)).await;
-            Ok(())
+            Ok(interface
+                .addresses
+                .iter()
+                .map(|cidr| cidr.address())
+                .collect())
         };
         Box::pin(async {
             admitted
@@ -78,15 +78,18 @@ impl Admission for Policies {
 }
 
 fn attempt(
-    enforcer: &mut Enforcer,
+    enforcer: &mut Enforcer<PodRules>,
     id: String,
     interface: Interface,
     is_live: bool,
     is_last: bool,
 ) -> Attempt {
-    let name = interface.pod.as_ref().filter(|_| enforcer.can_compile());
+    let name = interface
+        .pod
+        .as_ref()
+        .filter(|_| enforcer.source.can_compile());
     // A new pod must meet every policy that was created before it. One that has run here may go on with the known ones.
-    match name.and_then(|name| enforcer.compiler.has_run(name)) {
+    match name.and_then(|name| enforcer.source.compiler.has_run(name)) {
         Some(has_run) if has_run || is_live => {}
         // The API server may reject the mirror of a static pod, which runs all the same.
         None if is_live && is_last && name.is_some_and(PodName::is_static) => {}
@@ -97,19 +100,19 @@ fn attempt(
             return Attempt::TooEarly("the API server cannot be watched; see 'weft status'");
         }
     }
-    enforcer.add(id.clone(), interface);
-    if !enforcer.enforce() {
+    enforcer.source.add(id.clone(), interface);
+    if !enforcer.enforce_now() {
         return Attempt::TooEarly("another program keeps changing the rules");
     }
-    let view = enforcer.view();
+    let view = enforcer.source.view();
     let is_isolated = view
         .pods
         .get(&id)
         .is_none_or(|pod| !pod.isolation.is_empty());
-    match &view.error {
+    match &enforcer.status.error {
         // Without its rules, any pod could pass the policies of others by forging its address.
         Some(error) if view.counts.policies > 0 => Attempt::Refused(error.clone()),
-        _ if is_isolated && view.lacks_bridge_netfilter => {
+        _ if is_isolated && enforcer.status.lacks_bridge_netfilter => {
             Attempt::Refused(NO_BRIDGE_NETFILTER.to_owned())
         }
         Some(_) | None => Attempt::Loaded { is_isolated },

@@ -12,7 +12,7 @@ use crate::base::sync::locked;
 impl Policies {
     pub(super) fn report(&self, blocked: &Blocked) {
         locked(&self.blocked).count(blocked);
-        let line = blocked.describe(self.view().pods.values());
+        let line = blocked.describe(self.service.view().pods.values());
         match *blocked {
             Blocked::Connection {
                 direction,

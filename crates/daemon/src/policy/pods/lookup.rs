@@ -25,7 +25,7 @@ const NAMES_BYTES_MAX: usize = 512;
 impl Policies {
     /// Returns those of the addresses that this node's pods have. `None` until the pods are known.
     pub(crate) fn pods_at(&self, addresses: &[Ipv4Addr]) -> Option<Vec<PodAddress>> {
-        let view = self.view();
+        let view = self.service.view();
         let found = view.pods.values().flat_map(|pod| {
             let own = pod.interface.addresses.iter().map(|it| it.address());
             own.filter(|it| addresses.contains(it))
@@ -72,25 +72,25 @@ impl Policies {
 
     /// After a cluster's first policy, listing all pods can take minutes. Meanwhile those that connect are read one by one.
     async fn fetch_missing(&self, addresses: Vec<Ipv4Addr>) {
-        if addresses.is_empty() || locked(&self.inbox).has_other_pods() {
+        if addresses.is_empty() || self.service.inbox().has_other_pods() {
             return;
         }
-        let missing = self.turn(|enforcer| {
+        let missing = self.service.turn(|enforcer| {
             let names = addresses
                 .into_iter()
-                .filter_map(|it| enforcer.compiler.missing_pod(it));
+                .filter_map(|it| enforcer.source.compiler.missing_pod(it));
             Vec::from_iter(names.map(PodName::to_string))
         });
         for name in missing.await {
             let pods = self.find(&name).await.into_iter().flatten();
-            pods.for_each(|pod| locked(&self.inbox).add_unwatched(pod));
-            self.has_mail.notify_one();
+            pods.for_each(|pod| self.service.inbox().add_unwatched(pod));
+            self.service.wake();
         }
     }
 
     /// Asks the runtime for a pod by its name or address, unless the daemon has all pods.
-    pub(in crate::policy) async fn find(&self, pod: &str) -> Result<Vec<Pod>, String> {
-        if !self.view().is_compiled || locked(&self.inbox).has_other_pods() {
+    pub(super) async fn find(&self, pod: &str) -> Result<Vec<Pod>, String> {
+        if !self.service.view().is_compiled || self.service.inbox().has_other_pods() {
             return Ok(Vec::new());
         }
         self.source.find_pods(pod).await
@@ -120,14 +120,15 @@ impl Policies {
     /// Gives the enforcer the answers that still hold.
     async fn apply_answers(self: &Arc<Self>) {
         let own = Arc::clone(self);
-        self.turn(move |enforcer| {
-            let mut lookups = locked(&own.lookups);
-            lookups.retain(|it| enforcer.compiler.needs_lookup(it), clock::now());
-            if enforcer.set_reported(lookups.answers()) {
-                own.has_mail.notify_one();
-            }
-        })
-        .await;
+        self.service
+            .turn(move |enforcer| {
+                let mut lookups = locked(&own.lookups);
+                lookups.retain(|it| enforcer.source.compiler.needs_lookup(it), clock::now());
+                if enforcer.source.set_reported(lookups.answers()) {
+                    own.service.wake();
+                }
+            })
+            .await;
     }
 }
 

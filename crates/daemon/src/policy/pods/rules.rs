@@ -1,56 +1,40 @@
-//! Compiles the rules and loads them. Every call blocks.
+//! The rules of this node's pods. Every call blocks.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io;
 use std::net::Ipv4Addr;
-use std::os::fd::OwnedFd;
 use std::sync::Arc;
+use std::time::Duration;
 
-use linux::netlink::conntrack::delete_entries_between;
-use linux::policy_tables::PolicyTables;
+use linux::netlink::Netlink;
+use linux::netlink::conntrack::Connection;
 use policy::{Compiler, Counts, Direction, Interface, LocalPod, PodName, Ruleset, Settings};
+use wire::Ipv6Prefix;
 
-use super::inbox::Mail;
+use super::inbox::{Inbox, Mail};
 use super::saved::Saved;
+use crate::policy::enforcer::{IsForbidden, RuleSource};
 
-pub(in crate::policy) const NO_BRIDGE_NETFILTER: &str =
-    "the kernel module br_netfilter is not loaded, so isolated pods are cut off";
-
-/// What the enforcer has done last.
+/// The result of the last compilation.
 #[derive(Debug, Clone, Default)]
-pub(in crate::policy) struct View {
+pub(super) struct View {
     /// Whether the rules come from the API server's objects, and not from an earlier daemon.
-    pub(in crate::policy) is_compiled: bool,
-    pub(in crate::policy) counts: Counts,
+    pub(super) is_compiled: bool,
+    pub(super) counts: Counts,
     /// The pods by their endpoints.
-    pub(in crate::policy) pods: BTreeMap<String, LocalPod>,
+    pub(super) pods: BTreeMap<String, LocalPod>,
     /// What the API server has said about those.
-    pub(in crate::policy) objects: BTreeMap<String, Arc<policy::Pod>>,
-    pub(in crate::policy) problems: BTreeMap<String, String>,
-    pub(in crate::policy) rules: usize,
-    pub(in crate::policy) elements: usize,
-    /// Why the kernel does not have the rules.
-    pub(in crate::policy) error: Option<String>,
-    pub(in crate::policy) lacks_bridge_netfilter: bool,
-    pub(in crate::policy) error_count: u64,
+    pub(super) objects: BTreeMap<String, Arc<policy::Pod>>,
+    pub(super) problems: BTreeMap<String, String>,
+    /// How many policies have become problems since the start.
+    pub(super) problem_count: u64,
 }
 
-impl View {
-    /// Returns why the rules do not work as they should.
-    pub(in crate::policy) fn failure(&self) -> Option<String> {
-        let cut_off = self
-            .lacks_bridge_netfilter
-            .then(|| NO_BRIDGE_NETFILTER.to_owned());
-        self.error.clone().or(cut_off)
-    }
-}
-
-pub(in crate::policy) struct Enforcer {
-    pub(in crate::policy) compiler: Compiler,
+pub(super) struct PodRules {
+    pub(super) compiler: Compiler,
     saved: Saved,
-    /// Absent until the pods' interfaces are known.
-    tables: Option<PolicyTables>,
     interfaces: BTreeMap<String, Interface>,
+    /// Whether the interfaces from before this daemon are known.
+    has_adopted: bool,
     is_listed: bool,
     /// Whether the objects or the interfaces have changed since the last compilation.
     is_stale: bool,
@@ -59,13 +43,13 @@ pub(in crate::policy) struct Enforcer {
     view: Arc<View>,
 }
 
-impl Enforcer {
-    pub(in crate::policy) fn new(settings: Settings, saved: Saved) -> Self {
+impl PodRules {
+    pub(super) fn new(settings: Settings, saved: Saved) -> Self {
         Self {
             compiler: Compiler::new(settings),
             saved,
-            tables: None,
             interfaces: BTreeMap::new(),
+            has_adopted: false,
             is_listed: false,
             is_stale: false,
             vacated: BTreeSet::new(),
@@ -73,14 +57,11 @@ impl Enforcer {
         }
     }
 
-    /// Takes over the tables and the pods of an earlier daemon. Returns a descriptor that signals changes of any table.
-    pub(in crate::policy) fn open(
-        &mut self,
-        found: BTreeMap<String, Interface>,
-    ) -> io::Result<OwnedFd> {
-        let tables = self.tables.insert(PolicyTables::open()?);
+    /// Takes over the pods of an earlier daemon.
+    pub(super) fn adopt(&mut self, found: BTreeMap<String, Interface>, has_left_tables: bool) {
         let saved = self.saved.read();
-        let was_enforced = saved.is_some() || tables.is_intact();
+        let was_enforced = saved.is_some() || has_left_tables;
+
         // A pod can change its own interface, so what was saved counts more than what is found.
         let mut pods = saved.unwrap_or_default();
         for (id, interface) in found {
@@ -101,19 +82,102 @@ impl Enforcer {
                 .map(|(id, pod)| (id.clone(), pod.interface.clone())),
         );
         Arc::make_mut(&mut self.view).pods = pods;
-        tables.notifications()
-    }
-
-    pub(in crate::policy) fn view(&self) -> Arc<View> {
-        Arc::clone(&self.view)
+        self.has_adopted = true;
     }
 
     /// Returns whether the whole cluster and the pods' interfaces are known.
-    pub(in crate::policy) const fn can_compile(&self) -> bool {
-        self.is_listed && self.tables.is_some()
+    pub(super) const fn can_compile(&self) -> bool {
+        self.is_listed && self.has_adopted
     }
 
-    pub(in crate::policy) fn apply(
+    /// Sets what other nodes say about their pods' addresses, and returns whether that has changed.
+    pub(super) fn set_reported(&mut self, reported: BTreeMap<Ipv4Addr, PodName>) -> bool {
+        let has_changed = self.compiler.set_reported(reported);
+        self.is_stale |= has_changed;
+        has_changed
+    }
+
+    pub(super) fn endpoints(&self) -> impl Iterator<Item = &String> {
+        self.interfaces.keys()
+    }
+
+    /// Adds an interface. Any other with its port or one of its addresses has ended.
+    pub(super) fn add(&mut self, id: String, new: Interface) {
+        let is_reused = |cidr: &wire::Ipv4Cidr| {
+            new.addresses
+                .iter()
+                .any(|it| it.address() == cidr.address())
+        };
+        self.interfaces
+            .retain(|_, old| old.port != new.port && !old.addresses.iter().any(is_reused));
+        self.interfaces.insert(id, new);
+        self.is_stale = true;
+    }
+
+    pub(super) fn remove(&mut self, ids: &BTreeSet<String>) {
+        for id in ids {
+            self.interfaces.remove(id);
+            Arc::make_mut(&mut self.view).pods.remove(id);
+            self.is_stale = true;
+        }
+    }
+
+    /// Returns the rules that keep isolated pods closed while the policies are not known.
+    fn close(&mut self, has_bridge_netfilter: bool) -> Ruleset {
+        let view = Arc::make_mut(&mut self.view);
+        if view.pods.values().any(|pod| pod.is_known) {
+            tracing::warn!(
+                "the rules of network policy are lost; isolated pods stay closed until the API server answers"
+            );
+        }
+        view.pods.values_mut().for_each(|pod| pod.is_known = false);
+        policy::closed(
+            self.compiler.settings(),
+            view.pods.values(),
+            has_bridge_netfilter,
+        )
+    }
+
+    fn compile_policies(&mut self, has_netfilter: bool) -> Ruleset {
+        let compiled = self.compiler.compile(&self.interfaces, has_netfilter);
+        // An interface that was matched by its address keeps that pod.
+        self.interfaces = compiled
+            .pods
+            .iter()
+            .map(|(id, pod)| (id.clone(), pod.interface.clone()))
+            .collect();
+        self.saved.write(&compiled.pods);
+        self.vacated.extend(compiled.vacated);
+        let old = &self.view;
+        let new_problems = compiled
+            .problems
+            .keys()
+            .filter(|key| !old.problems.contains_key(*key));
+        self.view = Arc::new(View {
+            is_compiled: true,
+            counts: self.compiler.counts(),
+            problem_count: old.problem_count + new_problems.count() as u64,
+            pods: compiled.pods,
+            objects: self.compiler.local_pods().clone(),
+            problems: compiled.problems,
+        });
+        self.is_stale = false;
+        compiled.ruleset
+    }
+}
+
+impl RuleSource for PodRules {
+    type Inbox = Inbox;
+    type Mail = Mail;
+    type View = View;
+
+    const CHECK_PERIOD: Duration = Duration::from_secs(5);
+
+    fn take_mail(inbox: &mut Inbox) -> Mail {
+        inbox.take()
+    }
+
+    fn apply(
         &mut self,
         Mail {
             own_pods,
@@ -146,135 +210,50 @@ impl Enforcer {
             .for_each(|(key, policy)| self.compiler.set_policy(&key, policy));
     }
 
-    /// Sets what other nodes say about their pods' addresses, and returns whether that has changed.
-    pub(in crate::policy) fn set_reported(
-        &mut self,
-        reported: BTreeMap<Ipv4Addr, PodName>,
-    ) -> bool {
-        let has_changed = self.compiler.set_reported(reported);
-        self.is_stale |= has_changed;
-        has_changed
+    fn view(&self) -> Arc<View> {
+        Arc::clone(&self.view)
     }
 
-    pub(in crate::policy) fn endpoints(&self) -> impl Iterator<Item = &String> {
-        self.interfaces.keys()
-    }
-
-    /// Adds an interface. Any other with its port or one of its addresses has ended.
-    pub(in crate::policy) fn add(&mut self, id: String, new: Interface) {
-        let is_reused = |cidr: &wire::Ipv4Cidr| {
-            new.addresses
-                .iter()
-                .any(|it| it.address() == cidr.address())
-        };
-        self.interfaces
-            .retain(|_, old| old.port != new.port && !old.addresses.iter().any(is_reused));
-        self.interfaces.insert(id, new);
-        self.is_stale = true;
-    }
-
-    pub(in crate::policy) fn remove(&mut self, ids: &BTreeSet<String>) {
-        for id in ids {
-            self.interfaces.remove(id);
-            Arc::make_mut(&mut self.view).pods.remove(id);
-            self.is_stale = true;
-        }
-    }
-
-    /// Makes the kernel have the right rules. Returns `false` if another program changed them meanwhile.
-    pub(in crate::policy) fn enforce(&mut self) -> bool {
-        let Some(is_intact) = self.tables.as_mut().map(PolicyTables::is_intact) else {
-            return true;
-        };
-        let has_netfilter = linux::bridge_netfilter::is_loaded();
-        let is_in_place = is_intact
-            && self.view.error.is_none()
-            && self.view.lacks_bridge_netfilter != has_netfilter;
-        let ruleset = if self.is_listed {
-            if is_in_place && self.view.is_compiled && !self.is_stale {
-                return true;
-            }
-            if !is_intact && self.view.is_compiled && self.view.error.is_none() {
-                tracing::warn!(
-                    "another program changed the rules of network policy; restoring them"
-                );
-            }
-            self.compile(has_netfilter)
-        } else if is_in_place || self.view.pods.is_empty() {
-            Arc::make_mut(&mut self.view).lacks_bridge_netfilter = !has_netfilter;
-            return true;
+    fn compile(&mut self, has_bridge_netfilter: bool, lacks_rules: bool) -> Option<Ruleset> {
+        if self.is_listed {
+            let is_needed = lacks_rules || self.is_stale || !self.view.is_compiled;
+            is_needed.then(|| self.compile_policies(has_bridge_netfilter))
         } else {
-            if self.view.error.is_none() {
-                tracing::warn!(
-                    "the rules of network policy are lost; isolated pods stay closed until the API server answers"
-                );
-            }
-            let view = Arc::make_mut(&mut self.view);
-            view.pods.values_mut().for_each(|pod| pod.is_known = false);
-            policy::closed(self.compiler.settings(), view.pods.values(), has_netfilter)
-        };
-        let is_settled = self.load(&ruleset, has_netfilter);
-        self.forget_vacated();
-        is_settled
-    }
-
-    /// Keeps the next holder of an address from continuing the connections that the last one had with isolated pods.
-    fn forget_vacated(&mut self) {
-        let isolated = self
-            .view
-            .pods
-            .values()
-            .filter(|it| !it.isolation.is_empty());
-        let isolated = isolated
-            .flat_map(|it| &it.interface.addresses)
-            .map(|it| it.address());
-        let vacated = std::mem::take(&mut self.vacated);
-        let prefix = self.compiler.settings().families.prefix();
-        if let Err(error) = delete_entries_between(&isolated.collect(), &vacated, prefix) {
-            tracing::warn!(%error, "cannot delete connection-tracking entries");
+            let is_needed = lacks_rules && !self.view.pods.is_empty();
+            is_needed.then(|| self.close(has_bridge_netfilter))
         }
     }
 
-    fn compile(&mut self, has_netfilter: bool) -> Ruleset {
-        let compiled = self.compiler.compile(&self.interfaces, has_netfilter);
-        // An interface that was matched by its address keeps that pod.
-        self.interfaces = compiled
-            .pods
-            .iter()
-            .map(|(id, pod)| (id.clone(), pod.interface.clone()))
-            .collect();
-        self.saved.write(&compiled.pods);
-        self.vacated = compiled.vacated;
-        let old = &self.view;
-        let new_problems = compiled
-            .problems
-            .keys()
-            .filter(|key| !old.problems.contains_key(*key));
-        self.view = Arc::new(View {
-            is_compiled: true,
-            counts: self.compiler.counts(),
-            error_count: old.error_count + new_problems.count() as u64,
-            pods: compiled.pods,
-            objects: self.compiler.local_pods().clone(),
-            problems: compiled.problems,
-            ..View::default()
-        });
-        self.is_stale = false;
-        compiled.ruleset
+    fn forbidden_connections(&self) -> Option<IsForbidden<'_>> {
+        if !self.view.is_compiled {
+            return None;
+        }
+        let of_node = Netlink::open().ok()?.all_addresses().ok()?;
+        let of_node = BTreeSet::from_iter(of_node.into_iter().map(|(_, cidr)| cidr.address()));
+
+        Some(Box::new(move |connection: Connection| {
+            // No policy separates a pod from its own node.
+            let ends = [connection.client, connection.server];
+            !ends.iter().any(|address| of_node.contains(address))
+                && self
+                    .compiler
+                    .forbids(ends, connection.protocol, connection.port)
+        }))
     }
 
-    fn load(&mut self, ruleset: &Ruleset, has_netfilter: bool) -> bool {
-        let Some(tables) = &mut self.tables else {
-            return true;
-        };
-        let view = Arc::make_mut(&mut self.view);
-        view.error = tables
-            .load(ruleset)
-            .err()
-            .map(|error| format!("cannot load the rules of network policy: {error}"));
-        view.error_count += u64::from(view.error.is_some());
-        view.lacks_bridge_netfilter = !has_netfilter;
-        (view.rules, view.elements) = (ruleset.rule_count(), ruleset.element_count());
-        view.error.is_some() || tables.is_intact()
+    fn isolated_addresses(&self) -> BTreeSet<Ipv4Addr> {
+        let pods = self.view.pods.values();
+        pods.filter(|pod| !pod.isolation.is_empty())
+            .flat_map(|pod| &pod.interface.addresses)
+            .map(|cidr| cidr.address())
+            .collect()
+    }
+
+    fn take_vacated(&mut self) -> BTreeSet<Ipv4Addr> {
+        std::mem::take(&mut self.vacated)
+    }
+
+    fn ipv6_prefix(&self) -> Option<Ipv6Prefix> {
+        self.compiler.settings().families.prefix()
     }
 }

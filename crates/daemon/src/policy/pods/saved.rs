@@ -14,7 +14,7 @@ const VERSION: u32 = 1;
 /// How many isolating policies of a pod and direction are saved. They only serve the log.
 const POLICIES_MAX: usize = 8;
 
-pub(in crate::policy) struct Saved {
+pub(super) struct Saved {
     path: PathBuf,
     /// What this process has written.
     written: Option<BTreeMap<String, LocalPod>>,

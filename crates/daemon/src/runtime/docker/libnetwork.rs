@@ -26,7 +26,6 @@ use axum::routing::post;
 
 use crate::base::store::StoreError;
 use crate::base::task::Task;
-use crate::flows::Flows;
 use crate::http::listen::{self, Listener};
 use crate::runtime::context as runtime;
 use crate::runtime::docker::offer::Offer;
@@ -84,7 +83,6 @@ impl Bound {
     pub(super) fn start(
         self,
         context: &runtime::Context,
-        flows: Option<Arc<Flows>>,
         kept: &mut Vec<Task>,
     ) -> Result<Option<Arc<Plugin>>, StoreError> {
         let runtime::Context { store, tasks, .. } = context;
@@ -93,7 +91,6 @@ impl Bound {
             default_network: self.default_network,
             pools: Mutex::default(),
             pass_wanted: tokio::sync::Notify::new(),
-            flows: flows.filter(|_| !self.offer.options.is_managed),
             tasks: tasks.clone(),
             offer: self.offer,
             networks: Mutex::new(store.get(NETWORKS)?.unwrap_or_default()),

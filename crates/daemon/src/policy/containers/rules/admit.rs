@@ -1,16 +1,18 @@
 //! Records a new interface and loads its rules, before it is up.
 
+use std::net::Ipv4Addr;
+
 use linux::netlink::conntrack::delete_udp_entries_to;
 use policy::Protocol;
 use policy::containers::{Options, PublishedPort};
 use wire::{Cidr, Ipv4Cidr};
 
-use super::Enforcer;
-use crate::base::clock;
-use crate::endpoint::{Candidate, forget_connections};
+use super::ContainerRules;
+use crate::endpoint::Candidate;
 use crate::policy::containers::interfaces::{Interface, new_serial};
 use crate::policy::containers::ports::{self, PortError};
 use crate::policy::containers::records::Record;
+use crate::policy::enforcer::{Enforcer, warn_on_failure};
 
 /// Why an interface is not admitted.
 pub(in crate::policy::containers) enum Refusal {
@@ -19,12 +21,13 @@ pub(in crate::policy::containers) enum Refusal {
     ForGood(String),
 }
 
-impl Enforcer {
+impl Enforcer<ContainerRules> {
+    /// Returns the addresses whose connections began under other rules, or with another holder.
     pub(in crate::policy::containers) fn admit(
         &mut self,
         candidate: Candidate,
-    ) -> Result<(), Refusal> {
-        if !self.follow_endpoints() {
+    ) -> Result<Vec<Ipv4Addr>, Refusal> {
+        if !self.source.follow_endpoints() {
             return Err(Refusal::ForNow(
                 "network policy is not ready; see 'weft status'".to_owned(),
             ));
@@ -32,6 +35,7 @@ impl Enforcer {
         let port = candidate.port.clone();
         let addresses = Vec::from_iter(candidate.addresses.iter().copied().filter_map(Cidr::ipv4));
         let old = self
+            .source
             .interfaces
             .get(&port)
             .filter(|it| !candidate.is_new && it.id == candidate.id);
@@ -44,9 +48,9 @@ impl Enforcer {
         });
         let forgotten =
             Vec::from_iter(forgotten.filter_map(|it| Some(it.parse::<Ipv4Cidr>().ok()?.address())));
-        let options =
-            Options::parse(&record.keys, self.domain.as_deref()).map_err(Refusal::ForGood)?;
-        if options.has_rules() && !linux::bridge_netfilter::load() {
+        let options = Options::parse(&record.keys, self.source.domain.as_deref())
+            .map_err(Refusal::ForGood)?;
+        if options.has_rules() && !linux::bridge_netfilter::is_loaded() {
             return Err(Refusal::ForGood(format!(
                 "cannot enforce the container's rules, because {}",
                 linux::bridge_netfilter::MISSING
@@ -57,43 +61,41 @@ impl Enforcer {
             let chosen = self.choose_ports(&candidate)?;
             (record.ports, reservations) = (chosen.0, Some(chosen.1));
         }
-        let saved = self.records.put(&port, &record);
+        let saved = self.source.records.put(&port, &record);
         saved.map_err(|error| {
             Refusal::ForGood(format!("cannot record the container's rules: {error}"))
         })?;
-        let mut interface = Interface::new(port.clone(), record, self.domain.as_deref());
-        interface.expect(&addresses, clock::now());
+        let mut interface = Interface::new(port.clone(), record, self.source.domain.as_deref());
         interface.reservations = reservations;
         let published = interface.member.published.clone();
         for (other, former) in self
+            .source
             .interfaces
             .iter_mut()
             .filter(|(other, _)| **other != port)
         {
             if former.give_up(&addresses) {
-                self.records.update([(other, Some(&former.record))]);
+                self.source.records.update([(other, Some(&former.record))]);
             }
         }
         self.load_for(interface)?;
-        forget_connections(&forgotten, self.compiler.settings().families.prefix());
         forget_udp_flows(&published);
-        Ok(())
+        Ok(forgotten)
     }
 
     /// Loads the rules with a new or changed interface. After a failure, the earlier state holds again.
     fn load_for(&mut self, interface: Interface) -> Result<(), Refusal> {
         let port = interface.member.port.clone();
-        let before = self.interfaces.insert(port.clone(), interface);
+        let before = self.source.interfaces.insert(port.clone(), interface);
         // This names the interface and its namespace, which would otherwise cause a second load.
-        self.follow_endpoints();
-        self.inputs.take_if(|_| self.view.error.is_some());
-        let refusal = if !self.enforce() {
+        self.source.follow_endpoints();
+        let refusal = if !self.enforce_now() {
             Refusal::ForNow("another program keeps changing the rules of network policy".to_owned())
-        } else if let Some(error) = &self.view.error
+        } else if let Some(error) = &self.status.error
             && self.needs_tables()
         {
             Refusal::ForGood(error.clone())
-        } else if self.view.crowded_out.contains(&port) {
+        } else if self.source.view.crowded_out.contains(&port) {
             Refusal::ForGood(format!(
                 "the container's rules do not fit: {}",
                 policy::no_room()
@@ -101,19 +103,23 @@ impl Enforcer {
         } else {
             return Ok(());
         };
-        self.records
+        self.source
+            .records
             .update([(&port, before.as_ref().map(|it| &it.record))]);
-        self.interfaces.remove(&port);
-        self.interfaces.extend(before.map(|it| (port, it)));
+        self.source.interfaces.remove(&port);
+        self.source.interfaces.extend(before.map(|it| (port, it)));
         Err(refusal)
     }
 
     /// Returns whether a new interface has to wait for the tables. On a host that has never been able to load them, containers
     /// start as long as none has rules or ports.
     fn needs_tables(&self) -> bool {
-        let mut members = self.interfaces.values().map(|interface| &interface.member);
-        self.has_loaded
-            || self.has_inherited
+        let mut members = self
+            .source
+            .interfaces
+            .values()
+            .map(|interface| &interface.member);
+        self.has_had_tables
             || members.any(|member| member.options.has_rules() || !member.published.is_empty())
     }
 
@@ -130,11 +136,12 @@ impl Enforcer {
         // A restarted container takes its ports from its old interface, and Podman asks each network for the same ones.
         let container = candidate.id.managed().map(|it| it.container());
         let earlier = self
+            .source
             .interfaces
             .values_mut()
             .filter(|it| it.id == candidate.id);
         earlier.for_each(Interface::unpublish);
-        let others = self.interfaces.iter().filter(|(_, it)| {
+        let others = self.source.interfaces.iter().filter(|(_, it)| {
             container.is_none() || it.id.managed().map(|it| it.container()) != container
         });
         let taken =
@@ -144,7 +151,7 @@ impl Enforcer {
             // That container may just have ended.
             PortError::Published(owner, port) => Refusal::ForNow(format!(
                 "cannot publish {port}: the container {} has that port of the host; stop it, or publish another port",
-                self.interfaces[&owner].name
+                self.source.interfaces[&owner].name
             )),
             PortError::Other(why) => Refusal::ForGood(why),
         })
@@ -172,9 +179,7 @@ fn merged(old: Option<&Record>, candidate: &Candidate, addresses: &[Ipv4Cidr]) -
 fn forget_udp_flows(published: &[PublishedPort]) {
     let udp = Vec::from_iter(published.iter().filter(|it| it.protocol == Protocol::Udp));
     let has_port = |port| udp.iter().any(|it| it.host_ports.contains(&port));
-    if !udp.is_empty()
-        && let Err(error) = delete_udp_entries_to(&has_port)
-    {
-        tracing::warn!(%error, "cannot delete connection-tracking entries");
+    if !udp.is_empty() {
+        warn_on_failure(delete_udp_entries_to(&has_port));
     }
 }

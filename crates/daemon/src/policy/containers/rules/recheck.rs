@@ -1,18 +1,18 @@
-//! Cuts off the connections that were made while the rules were not in the kernel.
+//! Judges the connections that were made while the rules were not in the kernel.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use linux::netlink::conntrack::{Connection, delete_entries_where};
+use linux::netlink::conntrack::Connection;
 use policy::Direction;
 use policy::containers::{Member, Other};
 
-use super::Enforcer;
+use super::ContainerRules;
 use crate::base::clock;
+use crate::policy::enforcer::IsForbidden;
 
-impl Enforcer {
-    /// Deletes the connection entries that the rules would not allow now, so that their next packet meets the rules.
-    pub(super) fn recheck_connections(&self) {
+impl ContainerRules {
+    pub(super) fn judge_connections(&self) -> IsForbidden<'_> {
         let (families, now) = (self.compiler.settings().families, clock::now());
         let members = self.interfaces.values().map(|it| &it.member);
         let enforced = members.filter(|it| it.options.has_rules() && !it.options.is_audited);
@@ -22,11 +22,8 @@ impl Enforcer {
                 addresses.into_iter().map(move |it| (it.address(), member))
             })
             .collect();
-        if isolated.is_empty() {
-            return;
-        }
         let (locate, dns) = (self.locator(), self.dns_addresses());
-        let is_forbidden = |it: Connection| {
+        Box::new(move |it: Connection| {
             let ends = [
                 (it.client, Direction::Egress, it.server),
                 (it.server, Direction::Ingress, it.client),
@@ -43,10 +40,7 @@ impl Enforcer {
                 let verdict = self.compiler.verdict(rules, other, &self.learned, now)?;
                 Some(!is_own_host && !verdict.ports.iter().any(has_port))
             };
-            it.client != it.server && ends.into_iter().any(|end| forbids(end) == Some(true))
-        };
-        if let Err(error) = delete_entries_where(&is_forbidden) {
-            tracing::warn!(%error, "cannot delete connection-tracking entries");
-        }
+            ends.into_iter().any(|end| forbids(end) == Some(true))
+        })
     }
 }

@@ -23,7 +23,6 @@ use crate::base::clock;
 use crate::base::store::Store;
 use crate::base::task::Tasks;
 use crate::endpoint::{Endpoints, Wanted};
-use crate::flows::Flows;
 use crate::runtime::docker::offer::Offer;
 
 /// How often the default subnet is offered for one network. Docker Engine asks again for as long as it rejects the answer.
@@ -41,8 +40,6 @@ pub(crate) struct Plugin {
     pub(super) networks: Mutex<BTreeMap<String, bool>>,
     /// Persists `networks`, because an Engine that starts its containers at boot serves no requests until they run.
     pub(super) store: Arc<Store>,
-    /// Absent without `--flows`, or without access to the Engine's API.
-    pub(super) flows: Option<Arc<Flows>>,
     pub(super) tasks: Tasks,
 }
 
@@ -241,7 +238,7 @@ impl Plugin {
         if is_multicast {
             self.endpoints.note_multicast_route(&request.endpoint).await;
         }
-        self.name_for_flows(request);
+        self.name_pair(request);
         // With a gateway, Docker Engine gives the container no second interface.
         let routing = self
             .endpoints

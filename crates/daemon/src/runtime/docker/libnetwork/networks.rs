@@ -11,7 +11,7 @@ use wire::Ipv4Cidr;
 
 use super::drivers::Plugin;
 use super::messages::OfEndpoint;
-use crate::base::{clock, task};
+use crate::base::clock;
 use crate::runtime::docker::client::{DockerError, Event};
 
 /// The minimum time for which an interface must be out of its container to count as abandoned.
@@ -47,12 +47,13 @@ impl Plugin {
         }
     }
 
-    /// Passes the name of a joining container on to the flows. An inspection of the container waits until its start is
+    /// Records the name of a joining container. An inspection of the container waits until its start is
     /// complete, and a short job has left the network by then. The network lists it at once.
-    pub(super) fn name_for_flows(&self, request: &OfEndpoint) {
-        let Some(flows) = self.flows.clone() else {
+    pub(super) fn name_pair(&self, request: &OfEndpoint) {
+        if !self.endpoints.has_admission() || self.offer.options.is_managed {
             return;
-        };
+        }
+        let endpoints = self.endpoints.clone();
         let offer = Arc::clone(&self.offer);
         let (network, endpoint) = (request.network.clone(), request.endpoint.clone());
         // The join must not wait, because an Engine that starts its containers at boot serves no requests yet.
@@ -61,10 +62,8 @@ impl Plugin {
                 Ok(network) => network.containers.unwrap_or_default(),
                 Err(error) => return tracing::debug!(network, %error, "cannot inspect the network"),
             };
-            if let Some(member) = members.into_values().find(|it| it.endpoint == endpoint)
-                && let Ok(cidr) = member.address.parse::<Ipv4Cidr>()
-            {
-                task::run_blocking(move || flows.name_holder(cidr.address(), &member.name)).await;
+            if let Some(member) = members.into_values().find(|it| it.endpoint == endpoint) {
+                endpoints.name_pair(&endpoint, member.name).await;
             }
         });
     }

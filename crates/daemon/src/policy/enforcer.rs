@@ -1,0 +1,201 @@
+//! Loads a source's rules, restores them when another program changes them, and deletes the connections that they forbid.
+//! Every call blocks.
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::net::Ipv4Addr;
+use std::os::fd::OwnedFd;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use linux::netlink::conntrack::{Connection, delete_entries_between, delete_entries_where};
+use linux::nft::NftError;
+use linux::policy_tables::PolicyTables;
+use policy::Ruleset;
+use wire::Ipv6Prefix;
+
+use crate::base::clock;
+
+/// The interval between attempts to load the same rules after a failure.
+const RETRY_PERIOD: Duration = Duration::from_secs(5);
+
+/// Returns whether the rules forbid a connection.
+pub(super) type IsForbidden<'a> = Box<dyn Fn(Connection) -> bool + 'a>;
+
+/// Where the rules come from.
+pub(super) trait RuleSource: Send + 'static {
+    /// Collects the changes that arrive between two turns.
+    type Inbox: Default + Send;
+    /// The content of an inbox.
+    type Mail: Send + 'static;
+    /// What other tasks may read at any time.
+    type View: Send + Sync + 'static;
+
+    /// The interval between checks of what sends no notification.
+    const CHECK_PERIOD: Duration;
+
+    fn take_mail(inbox: &mut Self::Inbox) -> Self::Mail;
+
+    fn apply(&mut self, mail: Self::Mail);
+
+    fn view(&self) -> Arc<Self::View>;
+
+    /// Returns the rules if they may have changed, or if the kernel `lacks_rules`. Returns `None` if there is nothing to load.
+    fn compile(&mut self, has_bridge_netfilter: bool, lacks_rules: bool) -> Option<Ruleset>;
+
+    /// Loads the rules, with whatever must change together with them.
+    fn load(&mut self, tables: &mut PolicyTables, ruleset: &Ruleset) -> Result<(), NftError> {
+        tables.load(ruleset)
+    }
+
+    /// Returns `None` while it does not know the rules.
+    fn forbidden_connections(&self) -> Option<IsForbidden<'_>>;
+
+    /// Returns the addresses of the endpoints that have rules.
+    fn isolated_addresses(&self) -> BTreeSet<Ipv4Addr>;
+
+    /// Removes and returns the addresses that have lost the identity by which the rules knew them.
+    fn take_vacated(&mut self) -> BTreeSet<Ipv4Addr>;
+
+    fn ipv6_prefix(&self) -> Option<Ipv6Prefix>;
+}
+
+/// The result of the last load.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Status {
+    pub(super) rules: usize,
+    pub(super) elements: usize,
+    /// Why the kernel does not have the rules.
+    pub(super) error: Option<String>,
+    pub(super) error_count: u64,
+    pub(super) lacks_bridge_netfilter: bool,
+}
+
+pub(super) struct Enforcer<S> {
+    pub(super) source: S,
+    pub(super) status: Status,
+    /// Absent until the daemon serves, and again after `close`.
+    pub(super) tables: Option<PolicyTables>,
+    /// Whether this daemon or the previous one has loaded the tables, which shows that this host can.
+    pub(super) has_had_tables: bool,
+    /// Whether connections may have begun while the rules were missing.
+    must_recheck: bool,
+    retry_at: Instant,
+}
+
+impl<S: RuleSource> Enforcer<S> {
+    pub(super) fn new(source: S) -> Self {
+        Self {
+            source,
+            status: Status::default(),
+            tables: None,
+            has_had_tables: false,
+            must_recheck: false,
+            retry_at: clock::now(),
+        }
+    }
+
+    /// Takes over the tables of an earlier daemon. Returns a descriptor that signals changes of any table.
+    pub(super) fn open(&mut self) -> io::Result<OwnedFd> {
+        let tables = self.tables.insert(PolicyTables::open()?);
+        self.has_had_tables = tables.is_intact();
+        tables.notifications()
+    }
+
+    /// Stops enforcing, and leaves the tables as they are.
+    pub(super) fn close(&mut self) {
+        self.tables = None;
+        self.status = Status::default();
+    }
+
+    /// Like [`enforce`](Self::enforce), and repeats a load that has failed at once.
+    pub(super) fn enforce_now(&mut self) -> bool {
+        self.retry_at = clock::now();
+        self.enforce()
+    }
+
+    /// Makes the kernel have the source's rules. Returns `false` if another program changed them meanwhile.
+    pub(super) fn enforce(&mut self) -> bool {
+        let Some(tables) = &mut self.tables else {
+            return true;
+        };
+        let is_intact = tables.is_intact();
+        let is_lost = !is_intact && self.status.error.is_none();
+        let is_retry_due = self.status.error.is_some() && self.retry_at <= clock::now();
+        let has_netfilter = linux::bridge_netfilter::is_loaded();
+        let has_netfilter_changed = self.status.lacks_bridge_netfilter == has_netfilter;
+        self.status.lacks_bridge_netfilter = !has_netfilter;
+        self.must_recheck |= !is_intact;
+
+        let lacks_rules = is_lost || is_retry_due || has_netfilter_changed;
+        let mut is_settled = true;
+        if let Some(ruleset) = self.source.compile(has_netfilter, lacks_rules) {
+            if is_lost && self.has_had_tables {
+                tracing::warn!(
+                    "another program changed the rules of network policy; restoring them"
+                );
+            }
+            let loaded = self.source.load(tables, &ruleset);
+            is_settled = loaded.is_err() || tables.is_intact();
+            self.record_load(&ruleset, loaded);
+        }
+
+        if self.must_recheck && is_settled && self.status.error.is_none() {
+            self.delete_forbidden_connections();
+        }
+        self.delete_connections_of_vacated();
+        is_settled
+    }
+
+    fn record_load(&mut self, ruleset: &Ruleset, loaded: Result<(), NftError>) {
+        self.has_had_tables |= loaded.is_ok();
+        self.retry_at = clock::now() + RETRY_PERIOD;
+
+        let status = &mut self.status;
+        status.rules = ruleset.rule_count();
+        status.elements = ruleset.element_count();
+        status.error_count += u64::from(loaded.is_err());
+        status.error = loaded
+            .err()
+            .map(|error| format!("cannot load the rules of network policy: {error}"));
+    }
+
+    /// Deletes the connection entries that the rules would not allow now, so that their next packet meets the rules.
+    fn delete_forbidden_connections(&mut self) {
+        let Some(is_forbidden) = self.source.forbidden_connections() else {
+            return;
+        };
+        self.must_recheck = false;
+        if self.source.isolated_addresses().is_empty() {
+            return;
+        }
+
+        // Many entries differ only in the client's port.
+        let verdicts = RefCell::new(BTreeMap::new());
+        let is_meant = |connection: Connection| {
+            let mut verdicts = verdicts.borrow_mut();
+            *verdicts.entry(connection).or_insert_with(|| {
+                connection.client != connection.server && is_forbidden(connection)
+            })
+        };
+        warn_on_failure(delete_entries_where(&is_meant));
+    }
+
+    /// Keeps the next holder of an address from continuing the connections that the last one had with isolated endpoints.
+    fn delete_connections_of_vacated(&mut self) {
+        let vacated = self.source.take_vacated();
+        if !vacated.is_empty() {
+            let isolated = self.source.isolated_addresses();
+            let prefix = self.source.ipv6_prefix();
+            warn_on_failure(delete_entries_between(&isolated, &vacated, prefix));
+        }
+    }
+}
+
+/// Logs that connection entries could not be deleted.
+pub(super) fn warn_on_failure(deleted: io::Result<()>) {
+    if let Err(error) = deleted {
+        tracing::warn!(%error, "cannot delete connection-tracking entries");
+    }
+}
