@@ -15,3 +15,5 @@ pub(crate) mod responder;
 mod traces;
 mod tripwire;
 pub(crate) mod verification;
+
+pub(crate) use traces::lookup::addresses_from;

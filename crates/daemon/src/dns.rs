@@ -34,7 +34,7 @@ use crate::base::random;
 use crate::base::task::{Task, Tasks};
 use crate::cluster::driver::NamesReader;
 use feed::Feed;
-pub(crate) use screen::{Release, Screen};
+pub(crate) use screen::{Hooks, LookupObserver, Release, Screen};
 
 /// The capacity of the queue of listener changes for the TCP task.
 const PLACES_MAX: usize = 2 * listen_address::EXPOSED_MAX + 8;
@@ -162,7 +162,7 @@ pub struct Dns {
 }
 
 /// The names that a server knows from the start, and its hook for network policy.
-type Initial = (Vec<ZoneChange>, Option<Arc<dyn Screen>>);
+type Initial = (Vec<ZoneChange>, Hooks);
 
 /// Starts the server, unless DNS is disabled. Also returns the callback for name changes.
 pub(crate) fn start(
@@ -192,7 +192,7 @@ impl Dns {
     fn start(
         options: DnsOptions,
         sockets: Option<Sockets>,
-        (known, screen): Initial,
+        (known, hooks): Initial,
         (bridges, ipv6_prefix): ([String; 2], Option<Ipv6Prefix>),
         tasks: &Tasks,
     ) -> anyhow::Result<Self> {
@@ -208,7 +208,7 @@ impl Dns {
             domain: options.domain.clone(),
             ttl_secs: options.ttl_secs,
             patience,
-            screen,
+            hooks,
             seeds: [random::bytes()?, random::bytes()?],
         };
         let dns = Self {

@@ -44,7 +44,10 @@ mod veth;
 mod worker;
 
 pub(crate) use addresses::{AddressError, Wanted};
-pub(crate) use admission::{Admission, Admitted, Candidate, Confinement, Gate, Observer};
+pub(crate) use admission::{
+    Admission, Admitted, Candidate, Confinement, ContainerAdmission, Decision, Gate, Observer,
+    WayOut,
+};
 pub(crate) use names::hostname_of;
 pub(crate) use pods::pod_name;
 pub(crate) use record::{Gateway, Record};

@@ -5,6 +5,7 @@
 //!  nftables, every five seconds and on demand ───────┴─► reader (one turn at a time, on a thread) ─► pages
 //! ```
 
+mod handled;
 mod reader;
 mod sources;
 
@@ -23,6 +24,7 @@ use crate::base::config::Config;
 use crate::base::sync::locked;
 use crate::base::task::{self, Task, Tasks};
 use crate::status::model::{RuntimeSource, RuntimeStatus};
+use handled::Handled;
 use reader::Reader;
 pub(crate) use sources::Sources;
 
@@ -36,6 +38,7 @@ pub(crate) struct Flows {
     reader: Arc<tokio::sync::Mutex<Reader>>,
     /// It is locked only briefly, because the DNS server and the driver write to it.
     directory: Arc<Mutex<Directory>>,
+    handled: Mutex<Handled>,
     /// Set when it starts.
     sources: OnceLock<Sources>,
     /// Held while the endpoints are listed for the directory.
@@ -69,6 +72,7 @@ impl Flows {
         Some(Arc::new(Self {
             reader: Arc::new(Reader::new(script, state).into()),
             directory: Arc::new(directory.into()),
+            handled: Mutex::default(),
             sources: OnceLock::new(),
             listing: Mutex::default(),
             has_ended: Notify::new(),
@@ -109,6 +113,8 @@ impl Flows {
             own.update_holders();
             let dns = own.sources.get().and_then(|it| it.dns.as_ref());
             let dns = dns.map(crate::dns::Dns::addresses).unwrap_or_default();
+            let handled = std::mem::take(&mut *locked(&own.handled));
+            handled.add_to(reader.ledger(), &locked(&own.directory));
             *locked(&own.failure) = reader.read(&own.directory, &dns).err();
         })
         .await;

@@ -16,5 +16,5 @@ mod pods;
 pub(crate) mod routes;
 mod service;
 
-pub(crate) use containers::ContainerPolicy;
+pub(crate) use containers::{ContainerPolicy, second_network_refusal};
 pub(crate) use pods::{Policies, Source, enforce_once, explanation, inbox, turn_off};

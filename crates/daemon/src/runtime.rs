@@ -124,7 +124,12 @@ impl Runtimes {
         tasks.extend(self.kubernetes.iter().flat_map(|it| it.start(context)));
         if let Some(policy) = &self.policy {
             let services = (context.endpoints.clone(), context.dns.clone());
-            tasks.extend(policy.start(services, context.driver.clone(), &context.tasks));
+            tasks.extend(policy.start(
+                services,
+                self.flows.clone(),
+                context.driver.clone(),
+                &context.tasks,
+            ));
         }
         if let Some(docker) = self.docker {
             tasks.extend(docker.start(context).await?);

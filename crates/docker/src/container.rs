@@ -13,6 +13,9 @@ use crate::{DIRECTORY, PROGRAM};
 /// A container with this label is in DNS only while its health check passes.
 pub const HEALTH_LABEL: &str = "weft.dns.require-healthy";
 
+/// The proxy gives this label to a container with rules. Its value is the network mode that the user has asked for.
+pub const NETWORK_MODE_LABEL: &str = "weft.requested-network";
+
 /// A container.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Container {
@@ -207,6 +210,14 @@ impl Container {
     /// Returns whether it gets no network from Docker Engine.
     pub fn has_no_docker_network(&self) -> bool {
         self.network_mode == "none"
+    }
+
+    /// Returns whether the proxy has taken it off Docker's bridge, as it does with a container that has rules. An earlier proxy
+    /// has not recorded whether it did.
+    pub fn has_left_docker_network(&self) -> bool {
+        self.is_from_proxy
+            && self.has_no_docker_network()
+            && self.label(NETWORK_MODE_LABEL) != Some("none")
     }
 
     /// Returns whether it uses the network namespace of the host or of another container.

@@ -10,7 +10,7 @@ const NAME_CHARS_MAX: usize = 64;
 /// The proxy sets this label to `true` if the user gave no host name. The DNS name then follows the container's name.
 pub const FOLLOWS_NAME_LABEL: &str = "weft.dns.follows-name";
 /// Docker Compose sets this label on its containers.
-const COMPOSE_LABEL: &str = "com.docker.compose.service";
+pub const COMPOSE_LABEL: &str = "com.docker.compose.service";
 /// The length of a short container id.
 pub const SHORT_ID_CHARS: usize = 12;
 

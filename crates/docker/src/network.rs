@@ -1,7 +1,7 @@
 //! A network as Docker Engine describes it.
 
 use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use serde::Deserialize;
 
@@ -15,6 +15,8 @@ pub struct Network {
     pub name: String,
     /// The network driver.
     pub driver: String,
+    /// Whether it was created with `--internal`.
+    pub internal: bool,
     /// The options of the network driver.
     pub options: Option<BTreeMap<String, String>>,
     /// The address configuration.
@@ -56,6 +58,19 @@ pub struct Member {
     /// Its address with the prefix length.
     #[serde(rename = "IPv4Address", default)]
     pub address: String,
+}
+
+impl Network {
+    /// Returns the host's address at which a bridge network publishes the ports that name none, unless that is every address.
+    pub fn default_port_address(&self) -> Option<IpAddr> {
+        let text = self
+            .options
+            .as_ref()?
+            .get("com.docker.network.bridge.host_binding_ipv4")?;
+        text.parse()
+            .ok()
+            .filter(|address| *address != Ipv4Addr::UNSPECIFIED)
+    }
 }
 
 impl Pool {

@@ -225,6 +225,30 @@ impl Directory {
         [party(client, ends[0], mac), to]
     }
 
+    /// Returns the two ends of a container's lookup of an outside name.
+    pub fn parties_of_lookup(&self, client: IpAddr, name: &str, at: Duration) -> [Party; 2] {
+        let [from, _] = self.parties([client; 2], None, at);
+        let end = End {
+            kind: Kind::Domain,
+            name: name.to_owned(),
+            dns_names: [name.to_owned()].into(),
+            ..End::default()
+        };
+        [
+            from,
+            Party {
+                end,
+                ..Party::default()
+            },
+        ]
+    }
+
+    /// Returns whether a container of this host has an address, or had it a moment ago.
+    pub fn has_holder(&self, address: IpAddr) -> bool {
+        let allocation = self.families.allocation_of(address);
+        allocation.is_some_and(|address| self.tenures.contains_key(&address))
+    }
+
     /// Returns the current holders without their labels, each with the seconds for which it has had its addresses.
     pub fn holders(&self, now: Duration) -> Vec<(End, u64)> {
         let current = self

@@ -35,7 +35,8 @@ pub struct Change {
     pub blocked: Vec<Increment>,
 }
 
-type Client = Option<(IpAddr, Option<[u8; 6]>)>;
+/// A container's address and MAC address, and whether the rows are those of its lookups, which have their own limit.
+type Client = Option<(IpAddr, Option<[u8; 6]>, bool)>;
 
 #[derive(Debug, Serialize, Deserialize)]
 struct Row {
@@ -71,7 +72,7 @@ pub struct Ledger {
 
 /// Returns whose limit a row counts against.
 fn client_of(tuple: Tuple, from: &Party) -> Client {
-    (from.is_local || from.mac.is_some()).then_some((tuple.0, from.mac))
+    (from.is_local || from.mac.is_some()).then_some((tuple.0, from.mac, tuple.is_of_lookups()))
 }
 
 const fn unspecified(like: IpAddr) -> IpAddr {
@@ -145,6 +146,11 @@ impl Ledger {
                 self.add_bytes(it, ends);
             }
         }
+    }
+
+    /// Adds connections or lookups that the daemon has counted itself.
+    pub fn record_handled(&mut self, increment: &Increment, ends: [Party; 2], verdict: Verdict) {
+        self.add(increment, ends, verdict, [increment.count, 0]);
     }
 
     /// Adds bytes to the row whose connection was the last with their tuple. One from before the observation gets a row.

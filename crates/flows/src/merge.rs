@@ -1,10 +1,10 @@
 //! Joins the rows of all hosts into flows. Both hosts of a connection count it, and each is sure only of its own end's name.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use api::v1::flows::{End, Flow, Kind, Page, Party, Tuple, Verdict};
+use api::v1::flows::{End, Flow, Kind, LOOKUP, Page, Party, Tuple, Verdict};
 
 /// The most rows and parties of all hosts together, and the most holders of one page.
 const ITEMS_MAX: usize = 200_000;
@@ -179,7 +179,7 @@ impl Merger {
                 }
             }
         }
-        flows.into_values().collect()
+        without_implied_lookups(flows.into_values().collect())
     }
 
     /// Divides the rows of a tuple among the holders of the client's address, by their MAC addresses. They stay together if
@@ -251,6 +251,28 @@ impl Merger {
         let found = owner(party).or_else(|| party.is_local.then_some(party));
         &found.or_else(witness).or_else(holder).unwrap_or(party).end
     }
+}
+
+/// Leaves out the lookups that a connection of the same client to that name shows already.
+fn without_implied_lookups(mut flows: Vec<Flow>) -> Vec<Flow> {
+    let mut implied = BTreeSet::new();
+    for flow in flows.iter().filter(|flow| flow.protocol != LOOKUP) {
+        for name in flow
+            .to
+            .dns_names
+            .iter()
+            .filter(|_| flow.to.kind == Kind::Domain)
+        {
+            let verdicts = [Verdict::Allowed, flow.verdict];
+            implied.extend(verdicts.map(|verdict| (flow.from.name.clone(), name.clone(), verdict)));
+        }
+    }
+
+    flows.retain(|flow| {
+        flow.protocol != LOOKUP
+            || !implied.contains(&(flow.from.name.clone(), flow.to.name.clone(), flow.verdict))
+    });
+    flows
 }
 
 type Named<'a> = ([&'a End; 2], Row);
@@ -377,6 +399,7 @@ fn add_to(flows: &mut BTreeMap<FlowKey, Flow>, tuple: Tuple, ends: [&End; 2], ro
     });
     let (protocol, has_port) = match tuple.2 {
         _ if addresses.iter().any(IpAddr::is_unspecified) => ("any".to_owned(), false),
+        _ if tuple.is_of_lookups() => (LOOKUP.to_owned(), false),
         1 | 58 => ("icmp".to_owned(), false),
         6 => ("tcp".to_owned(), true),
         17 => ("udp".to_owned(), true),
@@ -410,7 +433,8 @@ fn add_to(flows: &mut BTreeMap<FlowKey, Flow>, tuple: Tuple, ends: [&End; 2], ro
     flow.first_secs = flow.first_secs.max(row.ages_secs[0]);
     flow.last_secs = flow.last_secs.min(row.ages_secs[1]);
     for (side, end) in [&mut flow.from, &mut flow.to].into_iter().enumerate() {
-        if end.addresses.len() < ADDRESSES_MAX && end.kind != Kind::Others {
+        let has_address = end.kind != Kind::Others && !(side == 1 && tuple.is_of_lookups());
+        if has_address && end.addresses.len() < ADDRESSES_MAX {
             end.addresses.insert(addresses[side]);
         }
         if end.dns_names.len() < NAMES_MAX {

@@ -5,7 +5,7 @@ mod pods;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use api::v1::flows::{End, Flow, Flows, Kind, Verdict};
+use api::v1::flows::{End, Flow, Flows, Kind, LOOKUP, Verdict};
 use policy::{Direction, Protocol};
 use serde::Serialize;
 use wire::quote::printable;
@@ -92,7 +92,14 @@ pub fn suggest(flows: &Flows, word: &str, since_secs: Option<u64>) -> Result<Sug
             notes,
         );
         notes.push(OTHER_INTERFACES.to_owned());
-        suggestion.options = containers::options(&observed, flows.domain.as_deref(), notes);
+        let lookups = flows.flows.iter().filter(|flow| {
+            flow.protocol == LOOKUP
+                && flow.verdict != Verdict::Blocked
+                && flow.from.name == subject.name
+        });
+        let lookups = Vec::from_iter(lookups.map(|flow| flow.to.name.as_str()));
+        suggestion.options =
+            containers::options(&observed, &lookups, flows.domain.as_deref(), notes);
     }
     // YAML ends a comment at more characters than a terminal does.
     let plain = |note: &String| note.replace(|c: char| !c.is_ascii() || c.is_ascii_control(), "?");
@@ -127,6 +134,7 @@ fn observed<'a>(
             match Protocol::named(&flow.protocol).zip(flow.port.filter(|it| *it > 0)) {
                 _ if !is_subject(own) && !is_hidden => {}
                 _ if flow.verdict == Verdict::Blocked => blocked.extend((!is_hidden).then(line)),
+                _ if flow.protocol == LOOKUP => {}
                 _ if is_hidden || other.kind == Kind::Others => merged.extend([line()]),
                 Some(port) => found.push((other, port)),
                 None => portless.extend([line()]),

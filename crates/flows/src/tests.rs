@@ -313,7 +313,7 @@ fn a_suggestion_uses_a_name_only_if_a_rule_means_just_that() {
     let text = suggest::suggest(&flows, "job", None)
         .expect("it has flows")
         .text();
-    let egress = "weft.egress=10.32.0.4:443 192.168.0.1:443 198.18.0.2:443 [2001:db8::1]:443 any.weave.local:443 api.example.com:443 db:443";
+    let egress = "weft.egress=10.32.0.4:443 192.168.0.1:443 198.18.0.2:443 [2001:db8::1]:443 any.weave.local:443 api.example.com:443 db:443 lan.example.com:lookup";
     assert_eq!(
         Vec::from_iter(text.lines().filter(|it| !it.starts_with('#'))),
         ["weft.ingress=none", egress]

@@ -33,6 +33,8 @@ pub fn run(bytes: &[u8]) {
             options: Arc::new(options),
             published: Vec::new(),
             has_default_route: true,
+            has_gateway_for_rules: true,
+            cut_off_links: Vec::new(),
         };
         let mut compiler = Compiler::new(Settings {
             counts_flows: true,

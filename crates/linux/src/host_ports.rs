@@ -7,15 +7,23 @@ use std::os::fd::OwnedFd;
 use policy::Protocol;
 use rustix::io::Errno;
 use rustix::net::{
-    AddressFamily, SocketFlags, SocketType, bind, getsockname, socket_with, sockopt,
+    AddressFamily, SocketFlags, SocketType, bind, getsockname, listen, socket_with, sockopt,
 };
+use socket2::Socket;
 
-/// A socket that keeps other programs from binding a port. It accepts no connection.
+use crate::udp::set_option;
+
+const BACKLOG: i32 = 1024;
+
+/// A socket that keeps other programs from binding a port. A TCP socket for IPv6 listens, for the clients that no address
+/// translation leads to the container.
 #[derive(Debug)]
 pub struct Reservation {
-    _socket: OwnedFd,
-    /// The port.
-    pub port: u16,
+    socket: OwnedFd,
+    /// Its protocol.
+    pub protocol: Protocol,
+    /// The address and the port that it is bound to.
+    pub address: SocketAddr,
 }
 
 /// Binds a port, or any free one if `port` is 0. Without an address, it binds all addresses of both families. An SCTP port is
@@ -31,23 +39,46 @@ pub fn reserve(protocol: Protocol, address: Option<IpAddr>, port: u16) -> io::Re
         } else {
             AddressFamily::INET
         };
-        let socket = socket_with(family, kind, SocketFlags::CLOEXEC, None)?;
+        let socket = socket_with(
+            family,
+            kind,
+            SocketFlags::CLOEXEC | SocketFlags::NONBLOCK,
+            None,
+        )?;
         if ip.is_ipv6() {
             sockopt::set_ipv6_v6only(&socket, address.is_some())?;
         }
         // Connections of an earlier server that are in TIME-WAIT are no conflict. Later binds must be.
         sockopt::set_socket_reuseaddr(&socket, kind == SocketType::STREAM)?;
         bind(&socket, &SocketAddr::new(ip, port))?;
-        sockopt::set_socket_reuseaddr(&socket, false)?;
+        if ip.is_ipv6() && protocol == Protocol::Tcp {
+            listen(&socket, BACKLOG)?;
+        } else {
+            sockopt::set_socket_reuseaddr(&socket, false)?;
+        }
         Ok::<_, Errno>(socket)
     };
     let socket = match open(address.unwrap_or_else(|| Ipv6Addr::UNSPECIFIED.into())) {
         Err(Errno::AFNOSUPPORT) if address.is_none() => open(Ipv4Addr::UNSPECIFIED.into()),
         opened => opened,
     }?;
-    let port = SocketAddr::try_from(getsockname(&socket)?)?.port();
+    let socket = Socket::from(socket);
+    let address = SocketAddr::try_from(getsockname(&socket)?)?;
+    if address.is_ipv6() && protocol == Protocol::Udp {
+        set_option(&socket, libc::IPPROTO_IPV6, libc::IPV6_RECVPKTINFO, 1)?;
+    }
     Ok(Reservation {
-        _socket: socket,
-        port,
+        socket: socket.into(),
+        protocol,
+        address,
     })
+}
+
+impl Reservation {
+    /// Returns another descriptor of the socket, which does not block, if IPv6 clients can reach it.
+    pub fn ipv6_socket(&self) -> Option<OwnedFd> {
+        self.address
+            .is_ipv6()
+            .then(|| self.socket.try_clone().ok())?
+    }
 }

@@ -32,6 +32,8 @@ pub struct FirewallConfig {
     pub blocked_udp: BTreeSet<u16>,
     /// Whether connections to published ports keep their client's address.
     pub preserves_client_ip: bool,
+    /// Whether the rules of containers are enforced.
+    pub has_container_policy: bool,
 }
 
 /// The inputs of Weft's firewall table that change at run time: the peers' addresses and Docker's bridges.
@@ -114,6 +116,7 @@ impl Kernel {
             allocation_subnet: services.subnet,
             ipv6_prefix: None,
             transit: Transit::default(),
+            has_container_policy: ports.has_container_policy,
         };
         Self {
             gateway_only_addresses: BTreeSet::new(),
@@ -231,6 +234,7 @@ impl Kernel {
             ipv6_prefix: self.ipv6_prefix,
             attached_bridge_subnets: crate::bridge_link::subnets(&links, &addresses),
             transit: transit(&links, None),
+            has_container_policy: self.ports.has_container_policy,
         };
         let is_news = self.rules != rules;
         self.rules = rules;

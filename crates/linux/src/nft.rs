@@ -48,6 +48,8 @@ pub struct HostRules {
     pub ipv6_prefix: Option<Ipv6Prefix>,
     /// The traffic that the host must not route.
     pub transit: Transit,
+    /// Whether container policy is on, so that containers with rules have this host as their gateway, and publish ports.
+    pub has_container_policy: bool,
 }
 
 /// Keeps a host that [forwards only for its containers](crate::forwarding) from routing between its other networks.
@@ -130,6 +132,7 @@ impl HostRules {
         self.render_forward(&mut text);
         self.render_transit(&mut text);
         self.render_bridged(&mut text);
+        self.render_published_for_docker(&mut text);
         self.render_postrouting(&mut text);
         text.push_str("}\n");
         text
@@ -185,9 +188,24 @@ impl HostRules {
         );
         if let Some(from) = &self.docker_bridge {
             let to = &self.bridge;
+            let unless_published = if self.has_container_policy {
+                "ct status & dnat == 0 "
+            } else {
+                ""
+            };
             rule(
                 text,
-                format_args!("iifname \"{from}\" oifname \"{to}\" drop"),
+                format_args!("iifname \"{from}\" oifname \"{to}\" {unless_published}drop"),
+            );
+        }
+        if let Some(bridges) = self.docker_bridges_under_policy() {
+            // Docker before version 28 leaves that to the chain's policy, which Weft's firewall rules come before.
+            let from = &self.bridge;
+            rule(
+                text,
+                format_args!(
+                    "iifname \"{from}\" oifname {bridges} ct state new ct status & dnat == 0 drop"
+                ),
             );
         }
         self.render_gateways(text, "ip");
@@ -300,6 +318,60 @@ impl HostRules {
         close_chain(text);
     }
 
+    /// Returns the set of the names of Docker's bridges, if there are any and container policy is on.
+    fn docker_bridges_under_policy(&self) -> Option<String> {
+        let mut bridges = self.blocked_ports.source_interfaces.clone();
+        bridges.remove(&self.bridge);
+        (self.has_container_policy && !bridges.is_empty()).then(|| names(&bridges))
+    }
+
+    /// Masquerades Docker's containers when they connect to a port that Weft publishes. Docker drops replies that are addressed
+    /// to them from another interface. Ingress rules have seen their own address by then.
+    fn render_published_for_docker(&self, text: &mut String) {
+        let Some(bridges) = self.docker_bridges_under_policy() else {
+            return;
+        };
+        open_chain(
+            text,
+            "from_docker",
+            "type nat hook postrouting priority 97; policy accept;",
+        );
+        let to = &self.bridge;
+        rule(
+            text,
+            format_args!("iifname {bridges} oifname \"{to}\" ct status dnat masquerade"),
+        );
+        close_chain(text);
+    }
+
+    /// Keeps containers from borrowing the host's address on the bridge. With `br_netfilter`, bridged packets pass the chain
+    /// too, without an input interface.
+    fn render_unmasqueraded(&self, text: &mut String) {
+        let bridge = &self.bridge;
+        let relayed = format!("oifname \"{bridge}\" fib saddr type != local");
+        rule(
+            text,
+            format_args!("iif 0 ct status & dnat == 0 {relayed} return"),
+        );
+
+        for (family, is_ipv6) in [("ip", false), ("ip6", true)] {
+            let subnets = self.exposed.iter().map(|exposed| exposed.cidr.network());
+            let subnets = BTreeSet::from_iter(subnets.filter(|subnet| subnet.is_ipv6() == is_ipv6));
+            let unassigned = String::from_iter(
+                subnets
+                    .iter()
+                    .map(|subnet| format!("{family} saddr != {subnet} ")),
+            );
+            if !subnets.is_empty() {
+                rule(text, format_args!("iif 0 {unassigned}{relayed} return"));
+                rule(
+                    text,
+                    format_args!("iifname \"{bridge}\" {unassigned}{relayed} return"),
+                );
+            }
+        }
+    }
+
     /// Addresses of one subnet share its rules: they stay until the last address is hidden.
     fn render_postrouting(&self, text: &mut String) {
         let mut subnets = BTreeMap::new();
@@ -315,6 +387,8 @@ impl HostRules {
             "postrouting",
             "type nat hook postrouting priority 100; policy accept;",
         );
+        self.render_unmasqueraded(text);
+
         // Random source ports keep parallel connections of several pods from colliding in conntrack.
         let masquerade = if self.preserves_client_ip {
             "masquerade fully-random"
@@ -604,6 +678,7 @@ mod tests {
             preserves_client_ip: false,
             allocation_subnet: None,
             transit: Transit::default(),
+            has_container_policy: false,
         }
     }
 

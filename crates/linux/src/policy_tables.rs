@@ -157,13 +157,28 @@ impl PolicyTables {
     }
 }
 
-/// Returns the addresses in a set of the table `inet`, each with the time that it has left. A missing set has none.
-pub fn addresses_in(set: &str) -> io::Result<Vec<(IpAddr, Option<Duration>)>> {
+/// An address in a set of the table `inet`.
+#[derive(Debug, Clone, Copy)]
+pub struct SetAddress {
+    /// The address.
+    pub address: IpAddr,
+    /// The time that it has left, if it expires.
+    pub expires_in: Option<Duration>,
+    /// Whether the set counts packets, and one has matched it since it was added.
+    pub was_used: bool,
+}
+
+/// Returns the addresses in a set of the table `inet`. A missing set has none.
+pub fn addresses_in(set: &str) -> io::Result<Vec<SetAddress>> {
     let elements = Nftables::open()?.elements(&format!("inet {TABLE}"), set)?;
-    let addresses = elements.into_iter().filter_map(|it| {
-        let ipv4 = <[u8; 4]>::try_from(&*it.key).map(IpAddr::from);
-        let address = ipv4.or_else(|_| <[u8; 16]>::try_from(&*it.key).map(IpAddr::from));
-        Some((address.ok()?, it.expires_in))
+    let addresses = elements.into_iter().filter_map(|element| {
+        let ipv4 = <[u8; 4]>::try_from(&*element.key).map(IpAddr::from);
+        let address = ipv4.or_else(|_| <[u8; 16]>::try_from(&*element.key).map(IpAddr::from));
+        Some(SetAddress {
+            address: address.ok()?,
+            expires_in: element.expires_in,
+            was_used: element.counter.is_some_and(|(packets, _)| packets > 0),
+        })
     });
     Ok(addresses.collect())
 }

@@ -617,6 +617,9 @@ fn probes_are_counted_when_they_are_sent_and_are_no_drops_when_they_are_not() {
 #[test]
 #[ignore = "needs root"]
 fn datagrams_that_are_not_merged_are_counted() {
+    if !::lab::require::kernel_version("GRO on veth", [5, 13]) {
+        return;
+    }
     // On one core nothing is received before a whole batch was sent.
     let table = Plan {
         one_core: true,

@@ -16,14 +16,3 @@ where
 pub(crate) fn quoted(text: &str) -> String {
     format!("{:?}", String::from_iter(text.chars().take(100)))
 }
-
-/// Returns whether an option or label is one of network policy, or resembles one. Such a one must not be ignored.
-pub(crate) fn is_of_policy(name: &str) -> bool {
-    let folded = String::from_iter(name.to_lowercase().chars().take(100));
-    let is_near = |key| strsim::damerau_levenshtein(&folded, key) <= 2;
-    folded.starts_with("weft.")
-        || ["ingress", "egress"].contains(&folded.as_str())
-        || ["weft.ingress", "weft.egress", "weft.audit", "weft.unbound"]
-            .into_iter()
-            .any(is_near)
-}

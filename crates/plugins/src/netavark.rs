@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 
 use api::v1::endpoint::{AddRequest, Endpoint, HOST_GATEWAY, Id, PublishedPort, Route};
 use host::ManagedId;
+use policy::containers::{Keys, resembles_key, select_network_keys};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
@@ -67,6 +68,8 @@ struct Options {
     /// Whether Weft's DNS server is in the container's `resolv.conf`. Podman lists the servers of several networks in random
     /// order, and resolvers believe the first, so a container on another network with names must leave it out.
     lists_resolver: bool,
+    /// The rules that the network gives all its containers.
+    policy: Keys,
 }
 
 /// The input of `setup` and `teardown`.
@@ -131,7 +134,7 @@ pub fn create(input: &[u8]) -> Result<Value, String> {
     ManagedId::check_network(PODMAN, &network.name).map_err(|error| error.to_string())?;
     network.checked_subnets()?;
     network.checked_routes()?;
-    Options::parse(&network)?;
+    policy::containers::Options::check_syntax(&Options::parse(&network)?.policy)?;
     let is_given = |text: &Option<String>| text.as_ref().is_some_and(|text| !text.is_empty());
     let is_foreign = |(name, value): (&String, &String)| {
         name != "driver" || !["", "none", "default"].contains(&value.as_str())
@@ -216,6 +219,12 @@ impl Setup {
         names.retain(|name| options.has_dns && !name.is_empty() && !is_short_id(name));
         names.sort();
         names.dedup();
+        let mut policy = container_options::of_policy(&input.network_options.options)?;
+        policy.extend(options.policy.clone());
+        let mut ports = input.published_ports()?;
+        // Podman's own internal networks publish no ports either.
+        ports.retain(|_| !input.network.internal);
+
         let given = |text: &Option<String>| text.clone().filter(|text| !text.is_empty());
         Ok(AddRequest {
             id: input.id()?,
@@ -230,8 +239,8 @@ impl Setup {
             mtu_bytes: options.mtu_bytes,
             bridge: given(&input.network.network_interface),
             multicast: true,
-            policy: container_options::of_policy(&input.network_options.options),
-            ports: input.published_ports()?,
+            policy,
+            ports,
             ..AddRequest::default()
         })
     }
@@ -338,8 +347,13 @@ impl Options {
             has_default_route: !network.internal,
             has_dns: true,
             lists_resolver: true,
+            policy: select_network_keys(network.options.clone())?,
         };
-        for (name, value) in &network.options {
+        for (name, value) in network
+            .options
+            .iter()
+            .filter(|(name, _)| !resembles_key(name))
+        {
             options.set(name, value)?;
         }
         Ok(options)
@@ -361,7 +375,7 @@ impl Options {
             RESOLVER => self.lists_resolver = switch()?,
             _ => {
                 return Err(format!(
-                    "unknown option {}: use mtu, metric, no_default_route, dns or resolver",
+                    "unknown option {}: use mtu, metric, no_default_route, dns, resolver, weft.ingress or weft.egress",
                     quoted(name)
                 ));
             }

@@ -94,7 +94,7 @@ impl Blocked {
                     .map(LocalPod::name);
                 return format!(
                     "Pod {} sent a frame with an address that is not its own, a VLAN tag or an unknown protocol, which was \
-                     dropped. If it routes or has a floating address, name it in --policy-exempt.",
+                     dropped. See docs/network-policy.md if it routes or has a floating address.",
                     name.as_ref().unwrap_or(port)
                 );
             }

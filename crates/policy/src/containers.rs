@@ -1,7 +1,7 @@
 //! Network policy for containers outside Kubernetes (docs/internals/container-policy.md).
 //!
 //! ```text
-//!  options of a container ─► options, rule ─► a policy for each direction ─┐
+//!  keys of a container and its network ─► options, rule ─► policies ───────┐
 //!  Weft's DNS names ─► names ─► directory: the addresses of each name ─────┼─► Compiler ─► Ruleset
 //!  published ports ────────────────────────────────────────────────────────┘
 //!  DNS responses ─► learned ─► elements with a timeout
@@ -9,6 +9,7 @@
 
 mod compiler;
 mod internet;
+mod keys;
 mod learned;
 mod names;
 mod options;
@@ -18,12 +19,16 @@ mod verdict;
 
 pub use compiler::{Compiled, Compiler, Member, Settings, isolation_chain};
 pub use internet::is_public;
+pub use keys::{
+    AUDIT, EGRESS, INGRESS, KEYS, Keys, OTHER_NETWORKS, UNBOUND, is_network_key, resembles_key,
+    select_keys, select_network_keys,
+};
 pub use learned::{Learned, LearnedSet, TooManyAddresses};
 pub use names::Names;
-pub use options::{AUDIT, EGRESS, INGRESS, KEYS, Keys, Options, RULES_MAX, UNBOUND, select_keys};
+pub use options::{Options, RULES_MAX, RuleList};
 pub use published::{PublishedPort, check_published};
-pub use rule::{Pattern, Rule, peer_for_name};
-pub use verdict::{Other, Verdict, parse_port};
+pub use rule::{LOOKUP, Pattern, Rule, peer_for_name};
+pub use verdict::{Other, Outcome, Span, Verdict, parse_port, shared_ports};
 
 #[cfg(test)]
 mod tests;

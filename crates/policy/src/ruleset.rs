@@ -61,7 +61,7 @@ pub(crate) enum SetKind {
     DerivedServices(Ipv6Prefix),
     Ipv6Ranges,
     ChainsByIpv6Address,
-    /// Addresses that expire. They are no part of a ruleset, but [`TimedElement`]s.
+    /// Addresses that expire, and count the packets that match them. They are no part of a ruleset, but [`TimedElement`]s.
     Timed {
         is_ipv6: bool,
     },
@@ -182,8 +182,8 @@ impl SetKind {
             Self::DerivedServices(_) => ("set", "type ipv6_addr . inet_service;"),
             Self::Ipv6Ranges => ("set", "type ipv6_addr; flags interval;"),
             Self::ChainsByIpv6Address => ("map", "type ipv6_addr : verdict;"),
-            Self::Timed { is_ipv6: false } => ("set", "type ipv4_addr; flags timeout;"),
-            Self::Timed { is_ipv6: true } => ("set", "type ipv6_addr; flags timeout;"),
+            Self::Timed { is_ipv6: false } => ("set", "type ipv4_addr; flags timeout; counter;"),
+            Self::Timed { is_ipv6: true } => ("set", "type ipv6_addr; flags timeout; counter;"),
         };
         (keyword, declaration.to_owned())
     }

@@ -48,12 +48,7 @@ impl Layout {
     /// Returns the verdict maps, and the bridge's base chains that use them.
     pub(crate) fn empty(prefix: Option<Ipv6Prefix>, has_bridge_netfilter: bool) -> Self {
         let (mut inet, mut bridge) = (Table::default(), Table::default());
-        for direction in Direction::BOTH.map(|it| it.to_string()) {
-            inet.set(direction.as_str().into(), SetKind::ChainsByAddress);
-            if prefix.is_some() {
-                inet.set(ipv6_name(&direction), SetKind::ChainsByIpv6Address);
-            }
-        }
+        add_verdict_maps(&mut inet, "", prefix.is_some());
         for (chain, hook, map, field) in [
             (
                 "prerouting",
@@ -159,42 +154,14 @@ impl Layout {
         calls: impl Fn(Direction) -> Vec<String>,
         to_many: &[String],
     ) {
-        let Interface {
-            port, addresses, ..
-        } = &pod.interface;
+        self.add_isolation(pod, own, calls, "");
+
+        let port = &pod.interface.port;
         let derived = self
             .prefix
             .map(|prefix| Vec::from_iter(own.iter().map(|it| prefix.address(*it))));
         let derived = derived.as_deref();
         let name = |prefix: &str| chain_name(prefix, pod.interface.pod.as_ref(), port);
-        for &direction in pod.isolation.keys() {
-            let chain = name(&format!("{direction}_pod"));
-            let mut calls = calls(direction);
-            let counter = if pod.is_isolated(direction) {
-                Counter::Blocked
-            } else {
-                Counter::Audited
-            };
-            calls.extend(self.counts_flows.then(|| counter.call()));
-            let rules = policy_rules(pod, (own, derived), direction, calls);
-            self.ruleset.inet.own_chain(&chain, rules);
-            for cidr in addresses {
-                self.map(
-                    false,
-                    &direction.to_string(),
-                    cidr.address().to_string(),
-                    &chain,
-                );
-                if let Some(address) = self.prefix.map(|it| it.address(cidr.address())) {
-                    self.map(
-                        false,
-                        &ipv6_name(&direction.to_string()),
-                        address.to_string(),
-                        &chain,
-                    );
-                }
-            }
-        }
         // Without br_netfilter, bridged packets would pass no policy.
         let (from, to) = if self.has_bridge_netfilter || pod.isolation.is_empty() {
             (
@@ -221,12 +188,60 @@ impl Layout {
         }
     }
 
+    /// Adds the chains for the new connections of an interface, and enters them in the verdict maps whose names begin with `stage`.
+    pub(crate) fn add_isolation(
+        &mut self,
+        pod: &LocalPod,
+        own: &BTreeSet<Ipv4Addr>,
+        calls: impl Fn(Direction) -> Vec<String>,
+        stage: &str,
+    ) {
+        let Interface {
+            port, addresses, ..
+        } = &pod.interface;
+        let derived = self
+            .prefix
+            .map(|prefix| Vec::from_iter(own.iter().map(|it| prefix.address(*it))));
+        let derived = derived.as_deref();
+        let name = |prefix: &str| chain_name(prefix, pod.interface.pod.as_ref(), port);
+        for &direction in pod.isolation.keys() {
+            let map = format!("{stage}{direction}");
+            let chain = name(&format!("{map}_pod"));
+            let mut calls = calls(direction);
+            let counter = if pod.is_isolated(direction) {
+                Counter::Blocked
+            } else {
+                Counter::Audited
+            };
+            calls.extend(self.counts_flows.then(|| counter.call()));
+            let rules = policy_rules(pod, (own, derived), direction, calls);
+            self.ruleset.inet.own_chain(&chain, rules);
+            for cidr in addresses {
+                self.map(false, &map, cidr.address().to_string(), &chain);
+                if let Some(address) = self.prefix.map(|it| it.address(cidr.address())) {
+                    self.map(false, &ipv6_name(&map), address.to_string(), &chain);
+                }
+            }
+        }
+    }
+
     fn map(&mut self, is_of_bridge: bool, map: &str, key: String, chain: &Name) {
         let Ruleset { inet, bridge } = &mut self.ruleset;
         if self.keys.insert((map.to_owned(), key.clone())) {
             let table = if is_of_bridge { bridge } else { inet };
             table.insert(map, Element::Goto(Arc::new((key, Arc::clone(chain)))));
         }
+    }
+}
+
+/// Adds the maps from addresses to the chains of their interfaces. Their names begin with `stage`.
+pub(crate) fn add_verdict_maps(inet: &mut Table, stage: &str, has_ipv6: bool) {
+    for direction in Direction::BOTH {
+        let map = format!("{stage}{direction}");
+        if has_ipv6 {
+            inet.set(ipv6_name(&map), SetKind::ChainsByIpv6Address);
+        }
+        inet.set(map.into(), SetKind::ChainsByAddress);
     }
 }
 

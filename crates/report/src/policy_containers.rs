@@ -50,11 +50,22 @@ fn row(container: &Container) -> Vec<String> {
         Some(rules) if rules.is_empty() => "none".to_owned(),
         Some(rules) => rules.join(" "),
     };
+    let within_network =
+        |direction: &str, own: &Option<Vec<String>>, of_network: &Option<Vec<String>>| {
+            of_network.as_ref()?;
+            Some(if own == of_network {
+                format!("{direction} from its network")
+            } else {
+                format!("{direction} within its network's {}", rules(of_network))
+            })
+        };
     let notes = [
         container
             .bypasses
             .first()
             .map(|it| format!("bypassed by {it}")),
+        within_network("ingress", &container.ingress, &container.network_ingress),
+        within_network("egress", &container.egress, &container.network_egress),
         container.audit.then(|| "audit".to_owned()),
         container.unbound.then(|| "unbound".to_owned()),
         (container.learned > 0).then(|| format!("{} learned", container.learned)),
@@ -110,6 +121,8 @@ pub(crate) fn side(end: &End) -> String {
     };
     if finding.allows {
         format!("allowed by {matching}; {name} has {rules}")
+    } else if let Some(problem) = &finding.problem {
+        format!("{verdict}: {name} has {rules}, but {problem}")
     } else if matching.is_empty() {
         format!("{verdict}: {name} has {rules}, and no rule names this peer")
     } else {

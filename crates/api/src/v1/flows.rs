@@ -1,12 +1,15 @@
 //! `GET /v1/flows`, and the pages in which hosts tell each other their flows (docs/flows.md).
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use serde::{Deserialize, Serialize};
 
 /// The route.
 pub const ROUTE: &str = "/v1/flows";
+
+/// The protocol of a flow that stands for the DNS queries for an outside name.
+pub const LOOKUP: &str = "lookup";
 
 /// The query of [`ROUTE`].
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,7 +42,7 @@ pub struct Flow {
     pub from: End,
     /// The server.
     pub to: End,
-    /// `tcp`, `udp`, `sctp`, `icmp`, the number of another protocol, or `any` if one end is [`Kind::Others`].
+    /// `tcp`, `udp`, `sctp`, `icmp`, the number of another protocol, [`LOOKUP`], or `any` if one end is [`Kind::Others`].
     pub protocol: String,
     /// The server's port, if the protocol has ports.
     pub port: Option<u16>,
@@ -145,6 +148,18 @@ pub struct Tuple(
     /// The server's port, or 0.
     pub u16,
 );
+
+impl Tuple {
+    /// Returns the tuple under which a client's DNS queries for outside names are counted. No packet has it.
+    pub const fn of_lookups(client: IpAddr) -> Self {
+        Self(client, IpAddr::V4(Ipv4Addr::LOCALHOST), u8::MAX, 0)
+    }
+
+    /// Returns whether it is such a tuple.
+    pub fn is_of_lookups(&self) -> bool {
+        *self == Self::of_lookups(self.0)
+    }
+}
 
 /// Asks a host for a [`Page`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

@@ -49,10 +49,16 @@ pub struct Container {
     pub name: String,
     /// Its addresses.
     pub addresses: Vec<String>,
-    /// Its ingress rules; absent if that direction is open.
+    /// Its ingress rules, or else those of its network; absent if that direction is open.
     pub ingress: Option<Vec<String>>,
     /// The same for egress.
     pub egress: Option<Vec<String>>,
+    /// The ingress rules of its network, which apply in addition to its own.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub network_ingress: Option<Vec<String>>,
+    /// The same for egress.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub network_egress: Option<Vec<String>>,
     /// Whether forbidden connections are only logged.
     pub audit: bool,
     /// Whether it may use other addresses than its own.
@@ -89,6 +95,9 @@ pub struct RulesReply {
     pub matching: Vec<String>,
     /// What those allow: IP protocol numbers, or 0 for all, each with its first and last port.
     pub ports: Vec<(u8, u16, u16)>,
+    /// Why a rule that seems to name the other end allows nothing.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub problem: Option<String>,
 }
 
 /// A pod of this node.

@@ -131,10 +131,15 @@ pub(crate) async fn explain(
             let source = inquiry.locate([from[0], Ipv4Addr::UNSPECIFIED]).await;
             let name = inquiry.test_name(&source, &request.to, Vec::new()).await;
             if name.addresses().is_empty() {
-                return Ok(name.alone(&source.ends[0], request.port));
+                let mut explanation = name.alone(&source.ends[0], request.port);
+                if let Some(refusal) = inquiry.refusal_of_lookup(from[0], &request.to).await {
+                    explanation.summary = format!("Stopped: {refusal}.");
+                }
+                return Ok(explanation);
             }
             let found = inquiry.locate(pair(&from, name.addresses())?).await;
-            Ok(name.add_to(inquiry.path(&found, request.port).await))
+            let path = inquiry.path_by_name(&found, Some(&request.to), request.port);
+            Ok(name.add_to(path.await))
         }
         Err(error) => Err(error),
     }
@@ -265,12 +270,53 @@ impl Inquiry<'_> {
         (end.host, end.is_absent) = (Some(host.clone()), false);
     }
 
-    async fn path(&self, found: &Found, port: Option<Port>) -> Explanation {
-        let texts = self.in_family(found.addresses).map(|it| it.to_string());
-        let policy = self
+    /// Says that a container's rules keep it from looking up an outside name, if they do.
+    async fn refusal_of_lookup(&self, from: Ipv4Addr, name: &str) -> Option<String> {
+        let from = from.to_string();
+        let source = self
             .peers
             .status
-            .explain_policy([&texts[0], &texts[1]], port.map(String::from));
+            .explain_policy([&from, name], None)
+            .await?
+            .from;
+        let finding = source
+            .policies
+            .into_iter()
+            .next()
+            .filter(|_| !source.audit)?;
+        Some(format!(
+            "{} has {}, but {}",
+            source.container?, finding.policy, finding.problem?
+        ))
+    }
+
+    async fn path(&self, found: &Found, port: Option<Port>) -> Explanation {
+        self.path_by_name(found, None, port).await
+    }
+
+    /// `domain` is the outside name by which the source knows the destination. Rules can depend on that.
+    async fn path_by_name(
+        &self,
+        found: &Found,
+        domain: Option<&str>,
+        port: Option<Port>,
+    ) -> Explanation {
+        let texts = self.in_family(found.addresses).map(|it| it.to_string());
+        let ask = async |to: &str| {
+            self.peers
+                .status
+                .explain_policy([&texts[0], to], port.map(String::from))
+                .await
+        };
+        let policy = async {
+            // NetworkPolicies know no domain names.
+            if let Some(domain) = domain.filter(|_| found.ends[1].interface.is_none())
+                && let Some(explanation) = ask(domain).await.filter(|answer| answer.of_containers)
+            {
+                return Some(explanation);
+            }
+            ask(&texts[1]).await
+        };
         match gateway::container_end(&found.ends).filter(|_| self.prefix.is_none()) {
             None => {
                 let (evidence, policy) = tokio::join!(self.probe(found, port), policy);

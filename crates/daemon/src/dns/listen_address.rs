@@ -58,6 +58,8 @@ pub(super) struct AddressWatcher {
     places: mpsc::Sender<StreamPlace>,
     shown: Shared,
     open: Vec<Open>,
+    /// The sockets in `open` that the server does not have yet.
+    unserved: Vec<Sockets>,
     /// The modification time, inode and size of `resolv.conf`, to detect changes.
     list: Option<(i64, i64, u64, u64)>,
     servers: Vec<SocketAddr>,
@@ -77,6 +79,7 @@ impl AddressWatcher {
             places,
             shown: Arc::clone(&dns.shown),
             open: Vec::new(),
+            unserved: Vec::new(),
             list: None,
             servers: Vec::new(),
             trouble: None,
@@ -92,6 +95,7 @@ impl AddressWatcher {
         }
         self.look_for_place();
         self.look_for_servers();
+        self.serve_new_sockets();
         tasks.thread("dns place", move || {
             loop {
                 let news = watch.wait(LOOK_EVERY).unwrap_or_else(|error| {
@@ -108,6 +112,7 @@ impl AddressWatcher {
                 }
                 self.close_left();
                 self.look_for_servers();
+                self.serve_new_sockets();
                 if !news.is_empty() {
                     // Changes come in bursts.
                     std::thread::sleep(PAUSE);
@@ -203,18 +208,28 @@ impl AddressWatcher {
 
     fn listen(&mut self, sockets: Sockets) {
         let address = sockets.address();
-        let Sockets { datagrams, streams } = sockets;
-        self.feed.tell_news(News::Listen(datagrams));
-        if self.places.try_send(StreamPlace::Open(streams)).is_err() {
-            tracing::warn!("the DNS server listens on UDP only");
-        }
-        tracing::info!("Listening for DNS queries on {address}");
+        self.unserved.push(sockets);
         self.open.push(Open {
             address,
             left_at: None,
         });
         // Re-read `resolv.conf`, which may list the new address as a resolver.
         self.list = None;
+    }
+
+    /// Passes the new sockets to the server. It must know the upstream resolvers by now, because queries may be waiting.
+    fn serve_new_sockets(&mut self) {
+        for sockets in self.unserved.drain(..) {
+            tracing::info!("Listening for DNS queries on {}", sockets.address());
+            self.feed.tell_news(News::Listen(sockets.datagrams));
+            if self
+                .places
+                .try_send(StreamPlace::Open(sockets.streams))
+                .is_err()
+            {
+                tracing::warn!("the DNS server listens on UDP only");
+            }
+        }
     }
 
     /// Closes the old addresses that have lingered long enough.

@@ -1,20 +1,74 @@
-//! The hook by which network policy decides about a client's queries for outside names, and learns from the responses.
+//! The hooks for queries for outside names: network policy decides about them and learns from the responses, and the flows
+//! record them. Both run on the server's thread, and must not block.
 
 use std::net::IpAddr;
+use std::sync::Arc;
 
-use names::screen::Resolved;
+use names::screen::{Resolved, has_answers, queried_name, resolved};
+use policy::containers::Outcome;
 
 /// Called with whether the client may have its response.
 pub(crate) type Release = Box<dyn FnOnce(bool) + Send>;
 
-/// Runs on the server's thread, and must not block.
+/// Decides about queries.
 pub(crate) trait Screen: Send + Sync {
-    /// Returns whether a query is forwarded. If not, the client gets NXDOMAIN.
-    fn forwards(&self, client: IpAddr, query: &[u8]) -> bool;
+    /// Returns what the client's rules do with a query. A blocked one gets NXDOMAIN.
+    fn judge(&self, client: IpAddr, name: Option<&str>) -> Outcome;
 
-    /// Returns the addresses in a response that must be allowed before the client gets it.
-    fn to_learn(&self, client: IpAddr, response: &[u8]) -> Option<Resolved>;
+    /// Returns whether the addresses of a name must be allowed before the client gets them.
+    fn must_learn(&self, client: IpAddr, name: &str) -> bool;
 
     /// Allows those addresses, and then calls `release`, on any thread.
     fn learn(&self, client: IpAddr, resolved: Resolved, release: Release);
+}
+
+/// Hears of each query that is blocked or gets records.
+pub(crate) trait LookupObserver: Send + Sync {
+    fn note_lookup(&self, client: IpAddr, name: &str, addresses: &[IpAddr], outcome: Outcome);
+}
+
+/// The hooks of this daemon.
+#[derive(Clone, Default)]
+pub(crate) struct Hooks {
+    pub(crate) screen: Option<Arc<dyn Screen>>,
+    pub(crate) observer: Option<Arc<dyn LookupObserver>>,
+}
+
+impl Hooks {
+    pub(super) fn refuses(&self, client: IpAddr, query: &[u8]) -> bool {
+        let Some(screen) = &self.screen else {
+            return false;
+        };
+        let name = queried_name(query);
+        let is_blocked = screen.judge(client, name.as_deref()) == Outcome::Blocked;
+
+        if is_blocked && let Some((observer, name)) = self.observer.as_ref().zip(name) {
+            observer.note_lookup(client, &name, &[], Outcome::Blocked);
+        }
+        is_blocked
+    }
+
+    /// Reports a response. Returns its addresses and the screen, if that must learn them before the client gets it.
+    pub(super) fn inspect(
+        &self,
+        client: IpAddr,
+        response: &[u8],
+    ) -> Option<(&dyn Screen, Resolved)> {
+        if self.screen.is_none() && self.observer.is_none() || !has_answers(response) {
+            return None;
+        }
+        let resolved = resolved(response)?;
+        let screen = self.screen.as_deref();
+
+        if let Some(observer) = &self.observer {
+            let outcome = screen.map_or(Outcome::Allowed, |screen| {
+                screen.judge(client, Some(&resolved.name))
+            });
+            observer.note_lookup(client, &resolved.name, &resolved.addresses, outcome);
+        }
+        let must_learn = |screen: &&dyn Screen| {
+            !resolved.addresses.is_empty() && screen.must_learn(client, &resolved.name)
+        };
+        screen.filter(must_learn).map(|screen| (screen, resolved))
+    }
 }

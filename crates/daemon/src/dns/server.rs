@@ -24,7 +24,7 @@ use rustix::net::{AddressFamily, SocketFlags, SocketType, connect, socket_with};
 use tokio::sync::{mpsc, oneshot};
 
 use super::feed::{Feed, News};
-use super::screen::Screen;
+use super::screen::Hooks;
 use super::streams::Exchange;
 use super::{Dns, Shared, Tally, change_shown};
 use crate::base::clock;
@@ -48,7 +48,7 @@ pub(super) struct Config {
     pub(super) domain: Hostname,
     pub(super) ttl_secs: u32,
     pub(super) patience: Duration,
-    pub(super) screen: Option<Arc<dyn Screen>>,
+    pub(super) hooks: Hooks,
     pub(super) seeds: [[u8; 32]; 2],
 }
 
@@ -110,7 +110,7 @@ struct Server {
     /// The TCP clients that wait for an upstream response.
     streams: HashMap<u64, oneshot::Sender<Vec<u8>>>,
     streams_seen: u64,
-    screen: Option<Arc<dyn Screen>>,
+    hooks: Hooks,
     /// The responses that wait for network policy, which limits their number.
     held: HashMap<u64, (ReplyTo, Vec<u8>)>,
     held_seen: u64,
@@ -143,7 +143,7 @@ pub(super) fn start(
             domain,
             ttl_secs,
             patience,
-            screen,
+            hooks,
             seeds: [answers, questions],
         } = config;
         let server = Server {
@@ -162,7 +162,7 @@ pub(super) fn start(
             ports: HashMap::new(),
             streams: HashMap::new(),
             streams_seen: 0,
-            screen,
+            hooks,
             held: HashMap::new(),
             held_seen: 0,
             inbox: RecvBatch::new(BATCH, QUESTION_BYTES_MAX),
@@ -298,7 +298,7 @@ impl Server {
             forwarded,
             upstream,
             tally,
-            screen,
+            hooks,
             ..
         } = self;
         let Some(place) = places.iter_mut().find(|place| place.number == number) else {
@@ -315,9 +315,7 @@ impl Server {
             };
             match answerer.answer(zone, message, Transport::Datagram) {
                 QueryAction::Reply(reply) => place.outbox.push(from, reply),
-                QueryAction::Forward { .. }
-                    if is_refused(screen.as_deref(), from.address.ip(), message) =>
-                {
+                QueryAction::Forward { .. } if hooks.refuses(from.address.ip(), message) => {
                     place.outbox.push(from, &no_such_name(message));
                 }
                 QueryAction::Forward { limit } => forwarded.push((at, limit)),
@@ -355,7 +353,7 @@ impl Server {
                 // The client may have disconnected.
                 let _ = reply.send(answer.to_vec());
             }
-            QueryAction::Forward { .. } if is_refused(self.screen.as_deref(), from, message) => {
+            QueryAction::Forward { .. } if self.hooks.refuses(from, message) => {
                 // The client may have disconnected.
                 let _ = reply.send(no_such_name(message));
             }
@@ -491,10 +489,7 @@ impl Server {
             ReplyTo::Datagram { to, .. } => to.address.ip(),
             ReplyTo::Stream(_, client) => *client,
         };
-        let Some(screen) = &self.screen else {
-            return self.reply(to, response);
-        };
-        let Some(resolved) = screen.to_learn(client, &response) else {
+        let Some((screen, resolved)) = self.hooks.inspect(client, &response) else {
             return self.reply(to, response);
         };
         self.held_seen += 1;
@@ -543,10 +538,6 @@ impl Place {
             tracing::debug!(%error, "an answer was not sent");
         }
     }
-}
-
-fn is_refused(screen: Option<&dyn Screen>, client: IpAddr, query: &[u8]) -> bool {
-    screen.is_some_and(|it| !it.forwards(client, query))
 }
 
 fn notice(server: SocketAddr, condition: ServerHealth) {

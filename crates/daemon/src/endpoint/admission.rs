@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use api::v1::endpoint::PublishedPort;
 use host::{EndpointId, Pod, TableEvent};
-use policy::containers::Keys;
+use policy::containers::{Keys, Options};
 use wire::ethernet::MacAddr;
 use wire::{Cidr, Ipv4Cidr};
 
@@ -30,6 +30,19 @@ pub(crate) struct Confinement {
     pub(crate) keys: Keys,
     /// The ports to publish.
     pub(crate) ports: Vec<PublishedPort>,
+    pub(crate) way_out: WayOut,
+}
+
+/// Who decides whether a container has a route beyond its subnet. A rule never adds one that its runtime withholds.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum WayOut {
+    /// No runtime has a say, so it gets the route if its egress rules name something there.
+    #[default]
+    ByRules,
+    /// Its runtime would give it a second interface. If it has rules, this host is its gateway instead.
+    InPlaceOfRuntime,
+    /// It has what its runtime has given it, which may be nothing.
+    OfRuntime,
 }
 
 /// An interface that is about to get addresses, with the values that Weft gives it.
@@ -53,20 +66,22 @@ pub(crate) trait Admission: Send + Sync {
     /// Returns once the rules for this interface, if it needs any, are in the kernel.
     fn admit(&self, candidate: Candidate) -> Admitted<'_>;
 
-    /// Returns whether it enforces the options of containers, and not NetworkPolicies.
-    fn is_for_containers(&self) -> bool {
-        false
-    }
-
-    /// Returns the addresses of the container at a bridge port, if it has rules.
-    fn isolated_addresses(&self, _port: &str) -> Option<Vec<Ipv4Cidr>> {
+    /// Returns itself if it enforces the options of containers, and not NetworkPolicies.
+    fn for_containers(&self) -> Option<&dyn ContainerAdmission> {
         None
     }
+}
 
-    /// Checks the options of a container, and returns whether they restrict a direction.
-    fn check(&self, _keys: &Keys) -> Result<bool, String> {
-        Err(POLICY_OFF.to_owned())
-    }
+/// What only the policy of containers does. An interface is named by its bridge port.
+pub(crate) trait ContainerAdmission: Send + Sync {
+    fn parse(&self, keys: &Keys) -> Result<Options, String>;
+
+    /// Lets an admitted interface enter a sandbox, unless the rules of one of its interfaces do not tolerate another. Returns
+    /// its options, and its address if this host is to be its gateway.
+    fn join(&self, port: &str, sandbox: &str) -> Decision<'_, (Arc<Options>, Option<Ipv4Cidr>)>;
+
+    /// Publishes ports for an interface whose gateway is this host. An empty list withdraws them.
+    fn publish(&self, port: &str, ports: Vec<PublishedPort>) -> Decision<'_, ()>;
 }
 
 /// Reads the endpoint table, and must not miss a container that lives only for a moment.
@@ -88,18 +103,16 @@ impl Gate {
         self.policy.is_some() || !self.observers.is_empty()
     }
 
-    /// Returns whether the options of containers are enforced.
-    pub(super) fn is_for_containers(&self) -> bool {
-        self.policy
-            .as_ref()
-            .is_some_and(|policy| policy.is_for_containers())
+    /// Returns the policy of containers, if that is on.
+    pub(super) fn for_containers(&self) -> Option<&dyn ContainerAdmission> {
+        self.policy.as_ref()?.for_containers()
     }
 
-    /// Like [`Admission::check`]. No options are always valid.
-    pub(super) fn check(&self, keys: &Keys) -> Result<bool, AddressError> {
-        match &self.policy {
-            _ if keys.is_empty() => Ok(false),
-            Some(policy) => policy.check(keys),
+    /// Checks the options of a container. No options are always valid.
+    pub(super) fn check(&self, keys: &Keys) -> Result<Options, AddressError> {
+        match self.for_containers() {
+            _ if keys.is_empty() => Ok(Options::default()),
+            Some(policy) => policy.parse(keys),
             None => Err(POLICY_OFF.to_owned()),
         }
         .map_err(AddressError::InvalidPolicy)

@@ -5,15 +5,18 @@
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
+use std::sync::Arc;
 
+use api::v1::endpoint::PublishedPort;
 use host::{EndpointId, IfaliasTag, PairUser, Placement, TableEvent};
 use linux::attach::AttachError;
 use linux::libnetwork_veth::LibnetworkVeth;
+use policy::containers::Options;
 use wire::ethernet::MacAddr;
 use wire::{Cidr, Ipv4Cidr};
 
 use super::addresses::AddressError;
-use super::admission::{Candidate, Confinement};
+use super::admission::{Candidate, Confinement, WayOut};
 use super::names::{Adding, NameOwner};
 use super::operation::Operation;
 use super::record::Record;
@@ -28,21 +31,20 @@ use crate::base::task;
 use crate::host::HostError;
 
 impl Endpoints {
-    /// Creates a pair and returns its MAC address. `is_reserved` says whether its address comes from Weft's allocator. The
-    /// ports are published only for a container with rules. The runtime gives any other a second interface for them.
+    /// Creates a pair and returns its MAC address. `is_reserved` says whether its address comes from Weft's allocator.
     pub(crate) async fn create_pair(
         &self,
         pair: &str,
         (cidr, is_reserved): (Option<Ipv4Cidr>, bool),
         mac: Option<MacAddr>,
-        mut confinement: Confinement,
+        confinement: Confinement,
     ) -> Result<MacAddr, PairError> {
-        let has_rules = self.check_policy(&confinement.keys)?;
-        if has_rules {
+        let has_rules = self.check_policy(&confinement.keys)?.has_rules();
+        let has_default_route = has_rules && confinement.way_out == WayOut::InPlaceOfRuntime;
+        if has_default_route {
             self.route_pair(cidr, is_reserved).await?;
-        } else {
-            confinement.ports.clear();
         }
+
         let id = match cidr.filter(|_| is_reserved) {
             Some(cidr) => self.reservation_for_pair(cidr).await?,
             None => new_id()?,
@@ -62,7 +64,7 @@ impl Endpoints {
             addresses: cidr.into_iter().map(Cidr::from).collect(),
             is_new: true,
             confinement,
-            has_default_route: has_rules,
+            has_default_route,
         };
         if let Err(refusal) = self.steps.admit(candidate).await {
             self.workers
@@ -73,15 +75,35 @@ impl Endpoints {
         Ok(interface.mac)
     }
 
-    /// Returns the gateways of a pair, which has some only if its container has rules.
-    pub(crate) async fn routing_of_pair(
+    /// Lets a pair enter the sandbox that its runtime has this key for. Returns its options of network policy, and its gateways,
+    /// which it has only with rules.
+    pub(crate) async fn join_pair(
         &self,
         pair: &LibnetworkVeth,
-    ) -> Result<Routing, AddressError> {
-        let admission = self.steps.gate.policy.as_ref();
-        match admission.and_then(|it| it.isolated_addresses(pair.port_name())) {
-            Some(addresses) => self.route_pair(addresses.first().copied(), false).await,
-            None => Ok(Routing::default()),
+        sandbox: &str,
+    ) -> Result<(Arc<Options>, Routing), AddressError> {
+        let Some(policy) = self.steps.gate.for_containers() else {
+            return Ok(Default::default());
+        };
+        let joined = policy.join(pair.port_name(), sandbox).await;
+        let (options, routed_address) = joined.map_err(AddressError::NotAdmitted)?;
+
+        let routing = match routed_address {
+            Some(cidr) => self.route_pair(Some(cidr), false).await?,
+            None => Routing::default(),
+        };
+        Ok((options, routing))
+    }
+
+    /// Publishes the ports of a pair's container, if it has rules. Its runtime publishes those of any other.
+    pub(crate) async fn publish_for_pair(
+        &self,
+        pair: &LibnetworkVeth,
+        ports: Vec<PublishedPort>,
+    ) -> Result<(), String> {
+        match self.steps.gate.for_containers() {
+            Some(policy) => policy.publish(pair.port_name(), ports).await,
+            None => Ok(()),
         }
     }
 

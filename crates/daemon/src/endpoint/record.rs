@@ -5,7 +5,11 @@ use std::net::Ipv4Addr;
 use api::v1::endpoint::{Pod, Route};
 use host::NamespaceId;
 use linux::namespace_watch::WatchedNetns;
+use policy::Direction;
+use policy::containers::Options;
 use serde::{Deserialize, Serialize};
+
+use super::admission::WayOut;
 
 /// What a runtime asked for, apart from addresses and names.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -19,7 +23,7 @@ pub(crate) struct Record {
 }
 
 impl Record {
-    /// Returns the routing of a container that has rules but no record. A default route that it has already stays in force.
+    /// Returns the routing of a container whose gateway is this host. A default route that it has already stays in force.
     pub(super) fn through_host() -> Self {
         Self {
             gateway: Some(Gateway::Host),
@@ -29,6 +33,20 @@ impl Record {
                 ..Route::default()
             }],
             ..Self::default()
+        }
+    }
+
+    /// Returns the routing that a container without a record needs for its rules, if it needs any.
+    pub(super) fn for_rules(options: &Options, way_out: WayOut) -> Option<Self> {
+        match way_out {
+            WayOut::InPlaceOfRuntime => options.has_rules().then(Self::through_host),
+            WayOut::ByRules if options.names_the_outside() => Some(Self::through_host()),
+            // It reaches only the DNS server.
+            WayOut::ByRules => options.rules(Direction::Egress).map(|_| Self {
+                gateway: Some(Gateway::Host),
+                ..Self::default()
+            }),
+            WayOut::OfRuntime => None,
         }
     }
 

@@ -11,7 +11,7 @@ use wire::ethernet::MacAddr;
 use wire::{Cidr, Ipv4Cidr};
 
 use super::addresses::Wanted;
-use super::admission::Confinement;
+use super::admission::{Confinement, WayOut};
 use super::record::{Gateway, Record};
 use super::routing::Routing;
 use super::runtime::{Container, OwnNames};
@@ -106,6 +106,7 @@ impl Request {
             confinement: Confinement {
                 keys: BTreeMap::new(),
                 ports: Vec::new(),
+                way_out: WayOut::ByRules,
             },
         }
     }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use host::{EndpointId, Placement, display_name};
 use ipam::{Ask, Refusal, WaitPolicy};
 use linux::netlink::Netlink;
-use policy::containers::Keys;
+use policy::containers::{Keys, Options};
 use wire::Cidr;
 
 use super::addresses::{AddressError, Wanted};
@@ -217,14 +217,14 @@ impl Endpoints {
         }
     }
 
-    /// Checks the options of network policy for a container, and returns whether they restrict a direction.
-    pub(crate) fn check_policy(&self, keys: &Keys) -> Result<bool, AddressError> {
+    /// Checks the options of network policy for a container.
+    pub(crate) fn check_policy(&self, keys: &Keys) -> Result<Options, AddressError> {
         self.steps.gate.check(keys)
     }
 
     /// Returns whether the options of network policy are enforced.
     pub(crate) fn enforces_policy(&self) -> bool {
-        self.steps.gate.is_for_containers()
+        self.steps.gate.for_containers().is_some()
     }
 
     /// Allocates addresses for a later [`add`](Self::add). Until then the interface exists but is down.

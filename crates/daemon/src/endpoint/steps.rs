@@ -100,7 +100,7 @@ impl Steps {
             veths: Veths {
                 bridge: host.bridge().to_owned(),
                 containers: host.containers().clone(),
-                pins_macs: gate.is_for_containers(),
+                pins_macs: gate.for_containers().is_some(),
             },
             host,
             names: Names::new(driver, has_names, Arc::clone(&store), table.clone()),
@@ -176,7 +176,7 @@ impl Steps {
     /// Returns which free address is allocated unless a request says otherwise. Rules know a container by its address, and other
     /// hosts learn of its end with a delay, so with network policy all addresses rest.
     pub(super) fn default_order(&self) -> Order {
-        if self.gate.is_for_containers() {
+        if self.gate.for_containers().is_some() {
             Order::LongestFree { except: None }
         } else {
             Order::Lowest

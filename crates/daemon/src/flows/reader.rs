@@ -136,6 +136,10 @@ impl Reader {
         Ok(change)
     }
 
+    pub(super) const fn ledger(&mut self) -> &mut Ledger {
+        &mut self.state.ledger
+    }
+
     pub(super) fn page(&self, request: PageRequest) -> Page {
         self.state.ledger.page(request, clock::since_boot())
     }

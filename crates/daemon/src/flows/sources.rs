@@ -4,18 +4,18 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use ::flows::Holder;
-use api::v1::flows::{End, Kind};
+use api::v1::flows::{End, Kind, Tuple};
 use host::{EndpointId, Entry};
 use names::ZoneChange;
-use names::screen::{Resolved, resolved};
+use policy::containers::Outcome;
 use wire::Cidr;
 
 use super::Flows;
 use crate::base::sync::locked;
 use crate::base::{clock, task};
 use crate::cluster::driver::NamesReader;
-use crate::dns::{Dns, Release, Screen};
-use crate::endpoint::{Changes, Endpoints};
+use crate::dns::{Dns, LookupObserver};
+use crate::endpoint::{Changes, Endpoints, Observer};
 use crate::status::model::RuntimeSource;
 
 /// The parts of a running daemon that know who has an address.
@@ -112,53 +112,31 @@ impl Flows {
             }
         }
     }
-
-    /// Returns a hook for the DNS server that notes each response, and leaves all decisions to that of network policy.
-    pub(crate) fn for_dns(self: &Arc<Self>, policy: Option<Arc<dyn Screen>>) -> Arc<dyn Screen> {
-        Arc::new(Observer {
-            flows: Arc::clone(self),
-            policy,
-        })
-    }
 }
 
-impl crate::endpoint::Observer for Flows {
+impl Observer for Flows {
     fn read_table(&self) {
         self.update_holders();
     }
 }
 
-struct Observer {
-    flows: Arc<Flows>,
-    policy: Option<Arc<dyn Screen>>,
+impl LookupObserver for Flows {
+    fn note_lookup(&self, client: IpAddr, name: &str, addresses: &[IpAddr], outcome: Outcome) {
+        let client = client.to_canonical();
+        let mut directory = locked(&self.directory);
+        if !directory.has_holder(client) {
+            return;
+        }
+        directory.add_lookup(client, name, addresses, clock::since_boot());
+        drop(directory);
+
+        locked(&self.handled).count(Tuple::of_lookups(client), Some(name), outcome);
+    }
 }
 
-impl Screen for Observer {
-    fn forwards(&self, client: IpAddr, query: &[u8]) -> bool {
-        self.policy
-            .as_ref()
-            .is_none_or(|it| it.forwards(client, query))
-    }
-
-    fn to_learn(&self, client: IpAddr, response: &[u8]) -> Option<Resolved> {
-        if let Some(Resolved {
-            name, addresses, ..
-        }) = resolved(response)
-        {
-            locked(&self.flows.directory).add_lookup(
-                client,
-                &name,
-                &addresses,
-                clock::since_boot(),
-            );
-        }
-        self.policy.as_ref()?.to_learn(client, response)
-    }
-
-    fn learn(&self, client: IpAddr, resolved: Resolved, release: Release) {
-        match &self.policy {
-            Some(policy) => policy.learn(client, resolved, release),
-            None => release(true),
-        }
+impl Flows {
+    /// Counts a connection that the daemon has relayed or refused, and that the kernel's counters therefore miss.
+    pub(crate) fn note_connection(&self, tuple: Tuple, outcome: Outcome) {
+        locked(&self.handled).count(tuple, None, outcome);
     }
 }

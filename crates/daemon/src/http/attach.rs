@@ -63,7 +63,7 @@ async fn attach(State(app): Shared, body: Body<AttachRequest>) -> Answer<Address
         register_hostname: !body.without_dns,
         confinement: Confinement {
             keys: body.policy,
-            ports: Vec::new(),
+            ..Confinement::default()
         },
         ..request(&app, &body.addresses, body.wait)?
     };

@@ -105,6 +105,7 @@ impl Site {
                 blocked_tcp: BTreeSet::from([6783]),
                 blocked_udp: BTreeSet::from([6783]),
                 preserves_client_ip: false,
+                has_container_policy: false,
             },
             services: linux::firewall::TrafficSettings::default(),
         };

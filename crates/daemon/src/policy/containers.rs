@@ -4,6 +4,7 @@ mod explain;
 mod interfaces;
 mod ports;
 mod records;
+mod relay;
 mod rules;
 mod screen;
 mod status;
@@ -12,6 +13,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use anyhow::Context as _;
+use api::v1::endpoint::PublishedPort;
 use names::ZoneChange;
 use policy::blocked::Counters;
 use policy::containers::{Keys, Options, Settings};
@@ -26,8 +28,11 @@ use crate::base::store::Store;
 use crate::base::task::{Task, Tasks};
 use crate::cluster::driver::{Handle, NamesReader};
 use crate::dns::{Dns, Screen};
-use crate::endpoint::{Admission, Admitted, Candidate, Endpoints};
+use crate::endpoint::{Admission, Admitted, Candidate, ContainerAdmission, Decision, Endpoints};
+use crate::flows::Flows;
 use records::Records;
+use relay::Relay;
+pub(crate) use rules::second_network_refusal;
 use rules::{ContainerRules, Refusal};
 use screen::DnsScreen;
 
@@ -118,12 +123,14 @@ impl ContainerPolicy {
     pub(crate) fn start(
         self: &Arc<Self>,
         (endpoints, dns): (Endpoints, Option<Dns>),
+        flows: Option<Arc<Flows>>,
         driver: Handle,
         tasks: &Tasks,
     ) -> Vec<Task> {
         self.driver.get_or_init(|| driver);
+        let relay = Relay::new(self, flows, tasks.clone());
         let own = || Arc::clone(self);
-        let mut all = vec![tasks.keep("network policy", own().enforce(endpoints, dns))];
+        let mut all = vec![tasks.keep("network policy", own().enforce(endpoints, dns, relay))];
         if self.is_on {
             let reporter = own();
             let blocked = super::packet_log::listen(move |blocked| reporter.report(&blocked));
@@ -137,9 +144,12 @@ impl ContainerPolicy {
         self: Arc<Self>,
         endpoints: Endpoints,
         dns: Option<Dns>,
+        relay: Relay,
     ) -> anyhow::Result<()> {
         let of_source = endpoints.clone();
-        let notifications = self.service.turn(|enforcer| enforcer.start(of_source, dns));
+        let notifications = self
+            .service
+            .turn(|enforcer| enforcer.start(of_source, dns, relay));
         let notifications = notifications
             .await
             .context("watching nftables for network policy")?;
@@ -148,42 +158,52 @@ impl ContainerPolicy {
             |enforcer: &mut Enforcer<ContainerRules>, _: &Endpoints| enforcer.reconcile();
         self.service.run(endpoints, notifications, reconcile).await
     }
-}
 
-impl Admission for ContainerPolicy {
-    fn admit(&self, candidate: Candidate) -> Admitted<'_> {
+    /// Takes turns with the enforcer until `attempt` succeeds, fails for good, or has taken too long.
+    fn decide<T: Send + 'static>(
+        &self,
+        attempt: impl Fn(&mut Enforcer<ContainerRules>) -> Result<T, Refusal>
+        + Clone
+        + Send
+        + Sync
+        + 'static,
+    ) -> Decision<'_, T> {
         Box::pin(async move {
             let deadline = clock::now() + PATIENCE;
             loop {
-                let candidate = candidate.clone();
-                match self
-                    .service
-                    .turn(|enforcer| enforcer.admit(candidate))
-                    .await
-                {
-                    Ok(to_forget) => return Ok(to_forget),
+                match self.service.turn(attempt.clone()).await {
+                    Ok(result) => return Ok(result),
                     Err(Refusal::ForNow(_)) if clock::now() < deadline => sleep(POLL_PERIOD).await,
                     Err(Refusal::ForNow(why) | Refusal::ForGood(why)) => return Err(why),
                 }
             }
         })
     }
+}
 
-    fn is_for_containers(&self) -> bool {
-        true
+impl Admission for ContainerPolicy {
+    fn admit(&self, candidate: Candidate) -> Admitted<'_> {
+        self.decide(move |enforcer| enforcer.admit(&candidate))
     }
 
-    fn isolated_addresses(&self, port: &str) -> Option<Vec<Ipv4Cidr>> {
-        let view = self.service.view();
-        let member = view
-            .interfaces
-            .iter()
-            .map(|it| &it.member)
-            .find(|it| it.port == port)?;
-        member.options.has_rules().then(|| member.addresses.clone())
+    fn for_containers(&self) -> Option<&dyn ContainerAdmission> {
+        Some(self)
+    }
+}
+
+impl ContainerAdmission for ContainerPolicy {
+    fn parse(&self, keys: &Keys) -> Result<Options, String> {
+        Options::parse(keys, self.domain.as_deref())
     }
 
-    fn check(&self, keys: &Keys) -> Result<bool, String> {
-        Options::parse(keys, self.domain.as_deref()).map(|it| it.has_rules())
+    fn join(&self, port: &str, sandbox: &str) -> Decision<'_, (Arc<Options>, Option<Ipv4Cidr>)> {
+        let port = port.to_owned();
+        let sandbox = sandbox.to_owned();
+        self.decide(move |enforcer| enforcer.source.join(&port, &sandbox))
+    }
+
+    fn publish(&self, port: &str, ports: Vec<PublishedPort>) -> Decision<'_, ()> {
+        let port = port.to_owned();
+        self.decide(move |enforcer| enforcer.publish(&port, &ports))
     }
 }

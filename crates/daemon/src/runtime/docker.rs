@@ -81,7 +81,8 @@ impl DockerRuntime {
                     .ipam
                     .as_ref()
                     .map(|ipam| ipam.universe.cidr(ipam.universe.base())),
-                has_names: config.dns.is_some(),
+                domain: self.containers.domain.clone(),
+                ignored_options: std::sync::Mutex::default(),
             };
             self.libnetwork = Some(libnetwork::Bound::new(offer).await?);
         }
@@ -200,6 +201,11 @@ impl RuntimeSource for Services {
             .iter()
             .filter_map(TcpPorts::condition)
             .chain(self.findings.conditions())
+            .chain(
+                self.offer
+                    .iter()
+                    .flat_map(|offer| crate::base::sync::locked(&offer.ignored_options).clone()),
+            )
             .chain(
                 self.programs
                     .as_ref()

@@ -6,6 +6,7 @@ use serde::Deserialize;
 
 use super::{Injection, Names, RewriteError, add_dns, mount};
 use crate::call::Version;
+use crate::container::NETWORK_MODE_LABEL;
 use crate::membership;
 use crate::naming::{FOLLOWS_NAME_LABEL, fits};
 use crate::object::{Object, WrongType};
@@ -136,9 +137,22 @@ impl Creation {
     }
 
     /// Takes the container off Docker's default bridge, so that it has only the interface that Weft attaches.
-    pub fn leave_docker_network(&mut self) {
+    pub fn leave_docker_network(&mut self) -> Result<(), WrongType> {
+        // A request that copies another container has that one's label, and the mode that the proxy has set.
+        let mut labels = self.body.object("Labels")?;
+        if !labels.has(NETWORK_MODE_LABEL) || !self.has_no_docker_network() {
+            let mode = if self.has_no_docker_network() {
+                "none"
+            } else {
+                "bridge"
+            };
+            labels.set(NETWORK_MODE_LABEL, &mode);
+            self.body.set("Labels", &labels);
+        }
+
         self.host_config.set("NetworkMode", &"none");
         self.body.set("NetworkingConfig", &Object::default());
+        Ok(())
     }
 
     /// Returns the containers of `--volumes-from`.

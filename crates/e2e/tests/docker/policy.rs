@@ -1,5 +1,8 @@
 //! The rules and published ports of Docker's containers, on a Docker network and through the proxy.
 
+mod comparison;
+mod sandboxes;
+
 use std::net::{TcpListener, TcpStream};
 use std::rc::Rc;
 
@@ -31,6 +34,10 @@ impl Place {
         let host = lab.host("a");
         let outside = Outside::new(&lab, &[&host]);
         let engine = Engine::start(&host, number);
+        Some(Self::of(lab, host, outside, engine))
+    }
+
+    fn of(lab: Lab, host: Rc<Host>, outside: Outside, engine: Engine) -> Self {
         let socket = format!(
             "--plugin-mesh-socket=/run/docker/plugins/weft{}.sock",
             next_id()
@@ -46,12 +53,32 @@ impl Place {
         wait_until("the network weave", || {
             place.host.shell("docker network inspect weave").code == 0
         });
-        Some(place)
+        place
     }
 
     fn launch(&self) {
         self.host
             .launch(&[&self.outside.flags()[..], &[&self.socket]].concat());
+    }
+
+    /// Runs `docker network create` with Weft's drivers.
+    fn create_network(&self, arguments: &str) -> Answer {
+        let driver = self
+            .host
+            .shell("docker network inspect -f '{{.Driver}}' weave")
+            .ok();
+        let driver = driver.trim();
+        self.host.shell(&format!(
+            "docker network create -d {driver} --ipam-driver {driver} {arguments}"
+        ))
+    }
+
+    /// Returns the network namespace of a running container.
+    fn namespace_of(&self, container: &str) -> Namespace {
+        let pid = self
+            .engine
+            .docker(&["inspect", "-f", "{{.State.Pid}}", container]);
+        Namespace::of_process(pid.trim())
     }
 
     /// Runs `docker run` with options of policy, through the proxy or on the Docker network.
@@ -313,6 +340,8 @@ fn rules_that_have_no_effect_or_can_be_bypassed_are_reported() {
         "leaky",
         &[
             "--init",
+            "--dns",
+            LAN,
             "--network",
             "name=weave,driver-opt=weft.egress=none",
         ],
@@ -366,4 +395,12 @@ fn a_health_check_can_reach_what_the_containers_name_may() {
         host.weft(&["dns-lookup", "db"]).ok().trim(),
         &[]
     ));
+
+    // The names that are held for a start go if it fails.
+    let failed = place.run(false, &[], &format!("--name typo {IMAGE} no-such-program"));
+    assert_ne!(failed.code, 0);
+    wait_until("its name to go", || {
+        let answer = host.weft(&["policy", "explain", "typo", "db"]);
+        answer.err.contains("no container is called typo")
+    });
 }

@@ -226,7 +226,7 @@ impl Site {
 }
 
 /// Returns the ID of a process whose environment contains the text.
-fn find_process(variable: &str) -> Option<String> {
+pub(crate) fn find_process(variable: &str) -> Option<String> {
     let mut pids = std::fs::read_dir("/proc").into_iter().flatten().flatten();
     let found = pids.find(|it| {
         std::fs::read_to_string(it.path().join("environ")).is_ok_and(|it| it.contains(variable))

@@ -2,6 +2,7 @@
 
 mod domains;
 mod evasion;
+mod isolation;
 mod random;
 mod restarts;
 pub(crate) mod site;
@@ -121,10 +122,14 @@ fn without_egress_a_container_reaches_only_the_dns_server_of_its_host() {
     let Some(site) = Site::new(["a"]) else { return };
     let (host, outside) = (&site.hosts[0], &site.outside.host.namespace);
     let closed = site.guest(0, "closed", &["--egress", "none"]);
+    // Weft gives it no way out, but it may add one itself.
+    let gateway = lab::names::server(host);
+    let ipv6_gateway = format!("fd32::{gateway}");
+    closed.ip(&["route", "add", "default", "via", &gateway]);
+    closed.ip(&["-6", "route", "add", "default", "via", &ipv6_gateway]);
     let public = site.guest(0, "public", &["--egress", "internet:80 multicast:81/udp"]);
     let open = site.guest(0, "open", &["--egress", "any", "--ingress", "any"]);
     host.shell("ip address add 198.19.0.1/32 dev lo").ok();
-    let gateway = lab::names::server(host);
     let servers = [&host.namespace, outside, &open].map(|it| Server::new(it, 80));
     let targets = [
         vec![

@@ -1,5 +1,7 @@
 //! `weft flows` with real connections. `kubernetes/cluster/flows.rs` tests it with pods, and `docker/guides.rs` with Docker.
 
+mod suggestions;
+
 use std::collections::BTreeSet;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream, UdpSocket};

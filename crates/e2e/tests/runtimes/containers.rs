@@ -43,10 +43,21 @@ fn node(host: &Host, has_containerd: bool, has_podman: bool) -> Option<Node> {
     Some(node)
 }
 
+/// Boots a node with Podman alone.
+pub(crate) fn podman_node(host: &Host) -> Option<Node> {
+    node(host, false, true)
+}
+
 fn podman_guide() -> Guide {
     // The booted machine of `xtask` runs that section.
     Guide::new(include_str!("../../../../docs/podman.md"))
         .only(|it| it != "Start containers at boot")
+}
+
+/// Installs the plugin and creates the network `weave`, as the guide does.
+pub(crate) fn create_podman_network(node: &Node) {
+    let title = "Create the network";
+    node.run(&podman_guide().only(|it| it == title).take(title));
 }
 
 const OWN_NETWORKS: &str = "Add one of Podman's own networks";
@@ -357,8 +368,7 @@ fn podman_enforces_rules_and_publishes_ports() {
         return;
     };
     node.launch(&host, &outside.flags()).expect("it starts");
-    let title = "Create the network";
-    node.run(&podman_guide().only(|it| it == title).take(title));
+    create_podman_network(&node);
     let far = &outside.host.namespace;
     let [forbidden, allowed] = [80, 443].map(|port| Server::new(far, port));
     let script =
@@ -379,6 +389,8 @@ fn podman_enforces_rules_and_publishes_ports() {
             "{refused:?}"
         );
     }
+
+    check_rules_of_podman_network(&node, [&forbidden, &allowed]);
 
     let serve =
         "busybox sh -c 'mkdir -p /www; echo hello >/www/index.html; exec httpd -f -p 80 -h /www'";
@@ -417,4 +429,27 @@ fn podman_enforces_rules_and_publishes_ports() {
             .run("nft", &["list", "ruleset"])
             .contains("808")
     });
+}
+
+/// The servers listen on the ports 80 and 443 of the outside machine.
+fn check_rules_of_podman_network(node: &Node, [forbidden, allowed]: [&Server; 2]) {
+    while allowed.tcp.accept().is_ok() {}
+    let refused = node.answer("podman network create -d weft -o weft.egress=db: bad");
+    assert!(refused.err.contains("a port is a number"), "{refused:?}");
+    node.run("podman network create -d weft -o 'weft.egress=*.example.com:443' sandbox");
+
+    let script = format!("busybox nc {PUBLIC} 80 & busybox nc -w 1 www.example.com 443 & sleep 1");
+    node.run(&format!(
+        "podman run --rm --network sandbox:weft.egress=any busybox sh -c '{script}'"
+    ));
+    assert!(allowed.tcp.accept().is_ok() && forbidden.tcp.accept().is_err());
+    node.run(&format!("mkdir -p /run/build; printf 'FROM busybox\\nRUN {script}\\n' | podman build --network sandbox -f - /run/build"));
+    assert!(allowed.tcp.accept().is_ok() && forbidden.tcp.accept().is_err());
+
+    let refused =
+        node.answer("podman run --rm --network sandbox --network weave busybox echo started");
+    assert!(
+        refused.err.contains("would lead past them") && refused.out.is_empty(),
+        "{refused:?}"
+    );
 }

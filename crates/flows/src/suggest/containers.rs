@@ -4,18 +4,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use api::v1::flows::{End, Kind};
-use policy::containers::{EGRESS, INGRESS, RULES_MAX, is_public, peer_for_name};
+use policy::containers::{EGRESS, INGRESS, LOOKUP, RULES_MAX, is_public, peer_for_name};
 use policy::{Direction, Protocol};
 
 use super::{Observed, note, ranges};
 
-/// Returns the values of both options. `domain` is that of Weft's DNS.
+/// Returns the values of both options. `lookups` has the outside names that were only looked up, and `domain` is that of Weft's DNS.
 pub(super) fn options(
     observed: &[(Direction, Vec<Observed<'_>>); 2],
+    lookups: &[&str],
     domain: Option<&str>,
     notes: &mut Vec<String>,
 ) -> BTreeMap<&'static str, String> {
     let (mut options, mut unnamed) = (BTreeMap::new(), BTreeSet::new());
+    let mut unwritable = BTreeSet::new();
     for (direction, connections) in observed {
         let key = if *direction == Direction::Ingress {
             INGRESS
@@ -32,7 +34,23 @@ pub(super) fn options(
             let rules = peers
                 .iter()
                 .flat_map(|(peer, ports)| ranges(ports).into_iter().map(|it| rule(peer, it)));
-            Vec::from_iter(rules)
+            let mut rules = Vec::from_iter(rules);
+            if *direction == Direction::Egress && !peers.contains_key("internet") {
+                let of_connections = connections
+                    .iter()
+                    .filter(|(end, _)| end.kind == Kind::Domain);
+                let names = of_connections
+                    .flat_map(|(end, _)| &end.dns_names)
+                    .map(String::as_str);
+                let names = BTreeSet::from_iter(names.chain(lookups.iter().copied()));
+                for name in names.into_iter().filter(|name| !peers.contains_key(*name)) {
+                    match peer_for_name(name, true, domain) {
+                        Some(peer) => rules.push(format!("{peer}:{LOOKUP}")),
+                        None => drop(unwritable.insert(name.to_owned())),
+                    }
+                }
+            }
+            rules
         };
         let mut rules = write(false);
         if rules.len() > RULES_MAX {
@@ -57,6 +75,11 @@ pub(super) fn options(
         notes,
         "These have no name that a rule can use, so whoever has their address is allowed",
         &unnamed,
+    );
+    note(
+        notes,
+        "No rule can name these, so looking them up will fail",
+        &unwritable,
     );
     options
 }

@@ -160,7 +160,18 @@ impl RequiredTraffic {
         let derived = own_path
             .zip(prefix)
             .and_then(|(path, prefix)| path.derived(prefix, desired));
-        dns.extend(derived.filter(|_| services.dns.is_some_and(|it| it.ip().is_unspecified())));
+        // A container whose gateway is this host can also ask at the address on Docker's bridge.
+        let on_docker_bridge = own_path.zip(docker_bridge.and_then(address_of));
+        let on_docker_bridge = on_docker_bridge.map(|(path, (_, address))| DnsPath {
+            server: SocketAddr::new(address.address(), path.server.port()),
+            ..path.clone()
+        });
+        if services
+            .dns
+            .is_some_and(|server| server.ip().is_unspecified())
+        {
+            dns.extend(derived.into_iter().chain(on_docker_bridge));
+        }
         let in_use = observed
             .containers
             .values()

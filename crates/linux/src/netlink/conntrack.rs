@@ -7,19 +7,22 @@ use std::collections::BTreeSet;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
 
-use netlink_packet_core::{NLM_F_ACK, NLM_F_DUMP};
+use netlink_packet_core::NLM_F_DUMP;
 use netlink_sys::protocols::NETLINK_NETFILTER;
 use wire::Ipv6Prefix;
 
 use super::generic::{Bytes, attribute, attributes, find, joined, nest};
-use super::raw::exchange;
+use super::raw::{exchange, send_all};
 
 /// `IPCTNL_MSG_CT_GET` and `IPCTNL_MSG_CT_DELETE` in `NFNL_SUBSYS_CTNETLINK`.
 const GET: u16 = 0x101;
 const DELETE: u16 = 0x102;
-/// `struct nfgenmsg` for IPv4 and for IPv6.
+/// `struct nfgenmsg` for IPv4, for IPv6 and for both.
 const HEADER: [u8; 4] = [libc::AF_INET as u8, 0, 0, 0];
 const HEADER_IPV6: [u8; 4] = [libc::AF_INET6 as u8, 0, 0, 0];
+const HEADER_BOTH: [u8; 4] = [libc::AF_UNSPEC as u8, 0, 0, 0];
+/// Each listing walks the whole hash table, which takes about as long as receiving this many entries.
+const ENTRIES_PER_WALK: usize = 2500;
 /// `CTA_*`.
 const TUPLE_ORIGINAL: u16 = 1;
 const TUPLE_REPLY: u16 = 2;
@@ -70,10 +73,7 @@ pub fn delete_udp_entries_to(has_port: &dyn Fn(u16) -> bool) -> io::Result<()> {
         let port = u16::from_be_bytes(*find(transport, DESTINATION_PORT)?.first_chunk()?);
         Some(find(transport, PROTOCOL_NUMBER)? == [libc::IPPROTO_UDP as u8] && has_port(port))
     };
-    let mut headers = [HEADER, HEADER_IPV6]
-        .into_iter()
-        .filter(|_| !is_table_empty());
-    headers.try_for_each(|it| delete_listed(it, &[], &|entry| is_meant(entry) == Some(true)))
+    delete_listed(HEADER_BOTH, &[], &|entry| is_meant(entry) == Some(true))
 }
 
 /// A tracked connection, with its destination after any translation.
@@ -91,22 +91,29 @@ pub struct Connection {
 
 /// Deletes the entries of the connections for which `is_meant` holds.
 pub fn delete_entries_where(is_meant: &dyn Fn(Connection) -> bool) -> io::Result<()> {
-    let parse = |entry: &[u8]| {
-        let transport = [TUPLE_REPLY, TUPLE_PROTOCOL]
-            .into_iter()
-            .try_fold(entry, find)?;
-        let port = find(transport, SOURCE_PORT).and_then(<[u8]>::first_chunk);
-        Some(Connection {
-            client: source(entry, TUPLE_ORIGINAL)?,
-            server: source(entry, TUPLE_REPLY)?,
-            protocol: *find(transport, PROTOCOL_NUMBER)?.first()?,
-            port: port.map_or(0, |it| u16::from_be_bytes(*it)),
-        })
-    };
-    let mut headers = [HEADER, HEADER_IPV6]
+    delete_listed(HEADER_BOTH, &[], &|entry| {
+        parse(entry).is_some_and(is_meant)
+    })
+}
+
+/// Passes each tracked connection to `each`.
+pub fn for_each_connection(mut each: impl FnMut(Connection)) -> io::Result<()> {
+    list(HEADER_BOTH, &[], |_, entry| {
+        parse(entry).into_iter().for_each(&mut each)
+    })
+}
+
+fn parse(entry: &[u8]) -> Option<Connection> {
+    let transport = [TUPLE_REPLY, TUPLE_PROTOCOL]
         .into_iter()
-        .filter(|_| !is_table_empty());
-    headers.try_for_each(|it| delete_listed(it, &[], &|entry| parse(entry).is_some_and(is_meant)))
+        .try_fold(entry, find)?;
+    let port = find(transport, SOURCE_PORT).and_then(<[u8]>::first_chunk);
+    Some(Connection {
+        client: source(entry, TUPLE_ORIGINAL)?,
+        server: source(entry, TUPLE_REPLY)?,
+        protocol: *find(transport, PROTOCOL_NUMBER)?.first()?,
+        port: port.map_or(0, |it| u16::from_be_bytes(*it)),
+    })
 }
 
 /// `is_peer` gets the other end as an IPv4 address, or `None` for an IPv6 address outside the prefix.
@@ -115,7 +122,7 @@ fn delete_entries(
     prefix: Option<Ipv6Prefix>,
     is_peer: &dyn Fn(Option<Ipv4Addr>) -> bool,
 ) -> io::Result<()> {
-    if addresses.is_empty() || is_table_empty() {
+    if addresses.is_empty() {
         return Ok(());
     }
     let ipv4 = |address| match address {
@@ -132,6 +139,10 @@ fn delete_entries(
         };
         has(one, other) || has(other, one)
     };
+    if entry_count() <= 2 * addresses.len() * ENTRIES_PER_WALK {
+        return delete_listed(HEADER_BOTH, &[], &is_meant);
+    }
+
     for address in addresses {
         for direction in [TUPLE_ORIGINAL, TUPLE_REPLY] {
             let source = nest(TUPLE_IP, &[attribute(IP_SOURCE, &address.octets())]);
@@ -147,10 +158,12 @@ fn delete_entries(
     Ok(())
 }
 
-/// A request would load the module, and each listing walks the whole hash table.
-fn is_table_empty() -> bool {
+fn entry_count() -> usize {
     let count = std::fs::read_to_string("/proc/sys/net/netfilter/nf_conntrack_count");
-    count.is_err() || count.is_ok_and(|count| count.trim() == "0")
+    count
+        .ok()
+        .and_then(|count| count.trim().parse().ok())
+        .unwrap_or(0)
 }
 
 /// Returns the source address in one tuple of an entry.
@@ -171,28 +184,35 @@ fn delete_listed(
     is_meant: &dyn Fn(&[u8]) -> bool,
 ) -> io::Result<()> {
     let mut keys = Vec::new();
-    exchange(
-        (NETLINK_NETFILTER, GET),
-        NLM_F_DUMP,
-        &joined(&header, filter),
-        |entry| {
-            let entry = entry.get(header.len()..).unwrap_or_default();
-            // A request without a tuple would delete every entry.
-            if is_meant(entry)
-                && let Some(tuple) = find(entry, TUPLE_ORIGINAL)
-            {
-                let others = attributes(entry).filter(|(kind, _)| [ID, ZONE].contains(kind));
-                let mut key = Vec::from_iter(others.map(|(kind, value)| attribute(kind, value)));
-                key.push(nest(TUPLE_ORIGINAL, &[Bytes::new(tuple.to_vec())]));
-                keys.push(joined(&header, &key));
-            }
-        },
-    )?;
-    for key in keys {
-        match exchange((NETLINK_NETFILTER, DELETE), NLM_F_ACK, &key, |_| {}) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            deleted => deleted?,
+    list(header, filter, |header, entry| {
+        // A request without a tuple would delete every entry.
+        if is_meant(entry)
+            && let Some(tuple) = find(entry, TUPLE_ORIGINAL)
+        {
+            let others = attributes(entry).filter(|(kind, _)| [ID, ZONE].contains(kind));
+            let mut key = Vec::from_iter(others.map(|(kind, value)| attribute(kind, value)));
+            key.push(nest(TUPLE_ORIGINAL, &[Bytes::new(tuple.to_vec())]));
+            keys.push(joined(header, &key));
         }
+    })?;
+    if keys.is_empty() {
+        return Ok(());
     }
-    Ok(())
+
+    let has_expired = |error: &io::Error| error.kind() == io::ErrorKind::NotFound;
+    send_all((NETLINK_NETFILTER, DELETE), &keys, has_expired)
+}
+
+/// Passes the header and the attributes of each entry that passes a filter to `each`.
+fn list(header: [u8; 4], filter: &[Bytes], mut each: impl FnMut(&[u8], &[u8])) -> io::Result<()> {
+    // A request would load the module.
+    if entry_count() == 0 {
+        return Ok(());
+    }
+    let request = joined(&header, filter);
+    exchange((NETLINK_NETFILTER, GET), NLM_F_DUMP, &request, |message| {
+        if let Some((header, entry)) = message.split_at_checked(header.len()) {
+            each(header, entry);
+        }
+    })
 }

@@ -1,6 +1,7 @@
 //! Hand-encoded netlink messages in buffers that are zeroed, because they hold keys, including other programs' keys.
 
 use std::io;
+use std::ops::Deref;
 
 use netlink_packet_core::{NLM_F_REQUEST, NLMSG_DONE, NLMSG_ERROR};
 use netlink_sys::{Socket, SocketAddr};
@@ -30,21 +31,8 @@ pub(super) fn exchange(
     body: &[u8],
     mut each: impl FnMut(&[u8]),
 ) -> io::Result<()> {
-    let socket = Socket::new(protocol)?;
-    // From now on nobody but the kernel can send to it.
-    socket.connect(&SocketAddr::new(0, 0))?;
-    set_socket_timeout(&socket, Timeout::Recv, Some(REPLY_TIMEOUT))?;
-    let bytes = HEADER_LEN + body.len();
-    let request = record(
-        bytes,
-        &[
-            (0, &(bytes as u32).to_ne_bytes()),
-            (4, &kind.to_ne_bytes()),
-            (6, &(NLM_F_REQUEST | flags).to_ne_bytes()),
-            (HEADER_LEN, body),
-        ],
-    );
-    socket.send(&request, 0)?;
+    let socket = connect(protocol)?;
+    socket.send(&request(kind, flags, body), 0)?;
     let mut received = Zeroizing::new(Vec::with_capacity(RECEIVED_BYTES_MAX));
     loop {
         received.clear();
@@ -61,4 +49,60 @@ pub(super) fn exchange(
             each(body);
         }
     }
+}
+
+/// Sends many requests on one socket, and returns the first error that `is_harmless` does not accept.
+pub(super) fn send_all(
+    (protocol, kind): (isize, u16),
+    bodies: &[impl Deref<Target = Vec<u8>>],
+    is_harmless: impl Fn(&io::Error) -> bool,
+) -> io::Result<()> {
+    /// The errors of so many requests fit the socket's receive buffer.
+    const BATCH_MAX: usize = 64;
+
+    let socket = connect(protocol)?;
+    let mut received = Vec::with_capacity(RECEIVED_BYTES_MAX);
+    for batch in bodies.chunks(BATCH_MAX) {
+        let requests = batch
+            .iter()
+            .flat_map(|body| request(kind, 0, body).to_vec());
+        socket.send(&Vec::from_iter(requests), 0)?;
+
+        // The kernel has handled them by now, and has replied only to those that failed.
+        loop {
+            received.clear();
+            match socket.recv(&mut received, libc::MSG_DONTWAIT) {
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
+                result => result?,
+            };
+            let code = received.get(HEADER_LEN..).and_then(<[u8]>::first_chunk);
+            let code = code.copied().map_or(0, i32::from_ne_bytes);
+            let error = io::Error::from_raw_os_error(code.saturating_abs());
+            if code != 0 && !is_harmless(&error) {
+                return Err(error);
+            }
+        }
+    }
+    Ok(())
+}
+
+fn connect(protocol: isize) -> io::Result<Socket> {
+    let socket = Socket::new(protocol)?;
+    // From now on nobody but the kernel can send to it.
+    socket.connect(&SocketAddr::new(0, 0))?;
+    set_socket_timeout(&socket, Timeout::Recv, Some(REPLY_TIMEOUT))?;
+    Ok(socket)
+}
+
+fn request(kind: u16, flags: u16, body: &[u8]) -> Zeroizing<Vec<u8>> {
+    let bytes = HEADER_LEN + body.len();
+    record(
+        bytes,
+        &[
+            (0, &(bytes as u32).to_ne_bytes()),
+            (4, &kind.to_ne_bytes()),
+            (6, &(NLM_F_REQUEST | flags).to_ne_bytes()),
+            (HEADER_LEN, body),
+        ],
+    )
 }

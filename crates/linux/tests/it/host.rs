@@ -30,6 +30,7 @@ fn rules(exposed: &[(&str, bool)]) -> HostRules {
         exposed: exposed.collect(),
         attached_bridge_subnets: [].into(),
         preserves_client_ip: false,
+        has_container_policy: false,
         allocation_subnet: None,
         transit: nft::Transit::default(),
     }

@@ -85,6 +85,13 @@ pub fn resolved(response: &[u8]) -> Option<Resolved> {
     })
 }
 
+/// Returns whether a response has records for its question. Any other tells a client no more than a refusal would.
+pub fn has_answers(response: &[u8]) -> bool {
+    Message::from_slice(response).is_ok_and(|message| {
+        message.header().rcode() == Rcode::NOERROR && message.header_counts().ancount() > 0
+    })
+}
+
 /// Returns NXDOMAIN for a query.
 pub fn no_such_name(query: &[u8]) -> Vec<u8> {
     let mut bytes = Vec::new();

@@ -195,7 +195,7 @@ pub(super) fn policy(given: &Input) -> Result<BTreeMap<String, String>, Error> {
     // Without a prefix, a label is somebody else's.
     let own = labels
         .into_iter()
-        .filter(|it| it.key.contains('.') && crate::input::is_of_policy(&it.key));
+        .filter(|it| it.key.contains('.') && policy::containers::resembles_key(&it.key));
     Ok(own.map(|it| (it.key, it.value)).collect())
 }
 

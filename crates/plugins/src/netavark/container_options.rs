@@ -2,18 +2,18 @@
 
 use std::collections::BTreeMap;
 
-use crate::input::{is_of_policy, quoted};
+use policy::containers::{Keys, resembles_key, select_keys};
+
+use crate::input::quoted;
 
 /// The options of one container that take effect.
 const OF_CONTAINER: [&str; 6] = ["ip", "ip6", "mac", "alias", "interface_name", "resolver"];
 /// The options that only a network has.
 const OF_NETWORK: [&str; 4] = ["mtu", "metric", "no_default_route", "dns"];
 
-/// Returns the options that are meant for network policy, or may be. The daemon checks them.
-pub(super) fn of_policy(options: &BTreeMap<String, String>) -> BTreeMap<String, String> {
-    let mut options = options.clone();
-    options.retain(|name, _| is_of_policy(name));
-    options
+/// Returns the options of network policy. The daemon checks their values.
+pub(super) fn of_policy(options: &BTreeMap<String, String>) -> Result<Keys, String> {
+    select_keys(options.clone(), false)
 }
 
 /// Refuses an option that resembles a known one, because the container would silently lack what it asks for.
@@ -50,7 +50,7 @@ pub(super) fn warning(options: &BTreeMap<String, String>) -> Option<String> {
 fn unknown(options: &BTreeMap<String, String>) -> impl Iterator<Item = &String> {
     options
         .keys()
-        .filter(|name| !OF_CONTAINER.contains(&name.as_str()) && !is_of_policy(name))
+        .filter(|name| !OF_CONTAINER.contains(&name.as_str()) && !resembles_key(name))
 }
 
 #[cfg(test)]

@@ -12,16 +12,17 @@ use wire::{IpFamilies, Ipv4Cidr, Ipv6Prefix};
 use super::internet::Internet;
 use super::learned::LearnedSet;
 use super::names::Names;
-use super::options::Options;
+use super::options::{Options, RuleList};
 use super::published::{self, PublishedPort, Publisher};
-use super::rule::{Pattern, Peer, Rule};
+use super::rule::{Pattern, Peer, Rule, range_text};
+use super::verdict::Span;
 use crate::chain::{PolicyChain, group_name};
 use crate::compiler::{Demand, add_policies};
 use crate::directory::{Directory, Group};
 use crate::local::{Interface, LocalPod};
 use crate::nodes::Bridges;
 use crate::object::{Labels, Pod};
-use crate::ruleset::{Name, Ruleset, Set, SetKind};
+use crate::ruleset::{Name, Ruleset, SetKind};
 use crate::selector::Selector;
 use crate::spec::{self, Direction, Namespaces, Peers, PodPeer, Policy, Ports};
 use crate::tables::{Layout, chain_name};
@@ -60,6 +61,10 @@ pub struct Member {
     pub published: Vec<PublishedPort>,
     /// Whether it has this host as its default gateway.
     pub has_default_route: bool,
+    /// Whether it has that gateway only because it has rules.
+    pub has_gateway_for_rules: bool,
+    /// The interface indexes of the host's links that lead to it from other networks, and are to carry nothing.
+    pub cut_off_links: Vec<u32>,
 }
 
 /// The result of a compilation.
@@ -97,10 +102,14 @@ impl Member {
         })
     }
 
-    fn as_local(&self) -> LocalPod {
-        let directions = Direction::BOTH.into_iter();
-        let isolated = directions.filter(|it| self.options.rules(*it).is_some());
-        LocalPod {
+    /// Returns its first or its second list of rules in a direction.
+    fn list(&self, direction: Direction, nth: usize) -> Option<RuleList<'_>> {
+        self.options.lists(direction).nth(nth)
+    }
+
+    /// Returns it as a pod that is isolated by its first or its second lists.
+    fn as_local(&self, nth: usize) -> LocalPod {
+        let mut pod = LocalPod {
             interface: Interface {
                 pod: None,
                 port: self.port.clone(),
@@ -109,12 +118,16 @@ impl Member {
             },
             is_known: true,
             is_exempt: self.options.is_unbound,
-            audited: isolated
-                .clone()
-                .filter(|_| self.options.is_audited)
-                .collect(),
-            isolation: isolated.map(|it| (it, Vec::new())).collect(),
+            audited: BTreeSet::new(),
+            isolation: BTreeMap::new(),
+        };
+        for direction in Direction::BOTH {
+            if let Some(list) = self.list(direction, nth) {
+                pod.isolation.insert(direction, Vec::new());
+                pod.audited.extend(list.is_audited.then_some(direction));
+            }
         }
+        pod
     }
 }
 
@@ -193,55 +206,60 @@ impl Compiler {
             &self.internet,
             dns_addresses,
         );
+        hooks::add_gateway_guards(&mut layout.ruleset.inet, &self.settings, members);
+        hooks::add_cut_off_links(&mut layout.ruleset, members);
+
         let chains = chains_of(members, prefix);
         let demands = chains.iter().filter_map(|(key, (chain, calls))| {
             let (chains, calls) = (vec![chain.as_ref()?], *calls);
             Some(Demand { key, chains, calls })
         });
         let no_room = add_policies(&mut layout.ruleset, &mut self.directory, demands.collect());
+
         let mut crowded_out = BTreeSet::new();
+        let mut has_second_stage = false;
         for member in members {
-            let calls = |direction| {
-                let rules = member.options.rules(direction).unwrap_or_default();
+            let calls = |direction, nth| {
+                let rules = member
+                    .list(direction, nth)
+                    .map_or(&[][..], |list| list.rules);
                 let key = key_of(direction, rules);
-                let chain = chains.get(&key).and_then(|it| it.0.as_ref());
+                let chain = chains.get(&key).and_then(|(chain, _)| chain.as_ref());
                 let call = chain
                     .filter(|_| !no_room.contains(&key))
-                    .map(|it| it.call.clone());
+                    .map(|chain| chain.call.clone());
                 let public = rules
                     .iter()
-                    .flat_map(|it| self.public_rules(member, direction, it));
+                    .flat_map(|rule| self.public_rules(member, direction, rule));
                 call.into_iter().chain(public).collect()
             };
+            let own = own_addresses(member, members);
+            let first = member.as_local(0);
             layout.add_interface(
-                &member.as_local(),
-                &own_addresses(member, members),
-                calls,
+                &first,
+                &own,
+                |direction| calls(direction, 0),
                 &group_rules(member),
             );
-            for set in member.learned_sets() {
-                for is_ipv6 in [false].into_iter().chain(prefix.map(|_| true)) {
-                    let (kind, elements) = (SetKind::Timed { is_ipv6 }, Arc::default());
-                    layout
-                        .ruleset
-                        .inet
-                        .sets
-                        .insert(set.name(is_ipv6), Set { kind, elements });
-                }
-            }
-            let has_no_room = |of| {
-                member
-                    .options
-                    .rules(of)
-                    .is_some_and(|it| no_room.contains(&key_of(of, it)))
-            };
-            crowded_out.extend(
-                Direction::BOTH
-                    .into_iter()
-                    .any(has_no_room)
-                    .then(|| member.port.clone()),
+
+            let second = member.as_local(1);
+            has_second_stage |= !second.isolation.is_empty();
+            layout.add_isolation(
+                &second,
+                &own,
+                |direction| calls(direction, 1),
+                hooks::SECOND_STAGE,
             );
+
+            add_learned_sets(&mut layout.ruleset, member, prefix.is_some());
+            if !no_room.is_empty() && lists_of(member).any(|(key, ..)| no_room.contains(&key)) {
+                crowded_out.insert(member.port.clone());
+            }
         }
+        if has_second_stage {
+            hooks::add_second_stage(&mut layout.ruleset.inet, &self.settings, dns_addresses);
+        }
+
         let publishers = Vec::from_iter(members.iter().filter_map(|it| publisher(it)));
         published::add_chains(
             &mut layout.ruleset.inet,
@@ -269,7 +287,9 @@ impl Compiler {
                 };
                 families.map(rule).collect()
             }
-            Peer::Name(_) | Peer::Block(_) | Peer::Multicast | Peer::Any => Vec::new(),
+            Peer::Name(_) | Peer::Lookup(_) | Peer::Block(_) | Peer::Multicast | Peer::Any => {
+                Vec::new()
+            }
         }
     }
 }
@@ -280,25 +300,33 @@ fn chains_of(
     prefix: Option<Ipv6Prefix>,
 ) -> BTreeMap<String, (Option<PolicyChain>, usize)> {
     let mut chains = BTreeMap::<String, (Option<PolicyChain>, usize)>::new();
-    for (member, direction) in members
-        .iter()
-        .flat_map(|it| Direction::BOTH.map(|of| (it, of)))
-    {
-        if let Some(rules) = member.options.rules(direction) {
-            let new = |key: &String| {
-                let policy = policy_of(key, direction, rules);
-                (
-                    PolicyChain::new(&policy, direction, &Bridges::new(), prefix),
-                    0,
-                )
-            };
-            chains
-                .entry(key_of(direction, rules))
-                .or_insert_with_key(new)
-                .1 += 1;
-        }
+    for (key, direction, rules) in members.iter().flat_map(|member| lists_of(member)) {
+        let new = |key: &String| {
+            let policy = policy_of(key, direction, rules);
+            let chain = PolicyChain::new(&policy, direction, &Bridges::new(), prefix);
+            (chain, 0)
+        };
+        chains.entry(key).or_insert_with_key(new).1 += 1;
     }
     chains
+}
+
+/// Returns all lists of rules of a container, each with the key of its chain.
+fn lists_of(member: &Member) -> impl Iterator<Item = (String, Direction, &[Rule])> {
+    Direction::BOTH.into_iter().flat_map(|direction| {
+        let lists = member.options.lists(direction);
+        lists.map(move |list| (key_of(direction, list.rules), direction, list.rules))
+    })
+}
+
+fn add_learned_sets(ruleset: &mut Ruleset, member: &Member, has_ipv6: bool) {
+    for set in member.learned_sets() {
+        for is_ipv6 in [false].into_iter().chain(has_ipv6.then_some(true)) {
+            ruleset
+                .inet
+                .set(set.name(is_ipv6), SetKind::Timed { is_ipv6 });
+        }
+    }
 }
 
 /// Returns one label for each pattern that stands for one of these names.
@@ -335,7 +363,7 @@ fn policy_of(key: &str, direction: Direction, rules: &[Rule]) -> Policy {
             Peer::Multicast if direction == Direction::Egress => Some(Peers::of_blocks(
                 MULTICAST.iter().filter_map(|it| it.parse().ok()),
             )),
-            Peer::Multicast | Peer::Internet | Peer::Domain(_) => return None,
+            Peer::Multicast | Peer::Internet | Peer::Domain(_) | Peer::Lookup(_) => return None,
         };
         let ports = rule
             .ports
@@ -349,21 +377,49 @@ fn policy_of(key: &str, direction: Direction, rules: &[Rule]) -> Policy {
 
 /// Returns the bridge's rules for the broadcasts and multicasts that a container with ingress rules receives.
 fn group_rules(member: &Member) -> Vec<String> {
-    let rules = member.options.rules(Direction::Ingress).unwrap_or_default();
-    let accepted = rules.iter().flat_map(|rule| {
-        let conditions = match rule.peer {
-            Peer::Multicast => vec![
-                format!("ether type ip ip daddr {}", MULTICAST[0]),
-                format!("ether type ip6 ip6 daddr {}", MULTICAST[1]),
-            ],
-            Peer::Any => vec!["meta pkttype { broadcast, multicast }".to_owned()],
-            Peer::Name(_) | Peer::Domain(_) | Peer::Block(_) | Peer::Internet => Vec::new(),
-        };
-        conditions
-            .into_iter()
-            .map(|it| format!("{it} {}accept", rule.port_match()))
-    });
-    accepted.collect()
+    if !member.options.enforces(Direction::Ingress) {
+        return Vec::new();
+    }
+    let passing = |stands_for: fn(&Peer) -> bool| {
+        let verdict = member
+            .options
+            .verdict(Direction::Ingress, |_, peer| stands_for(peer));
+        verdict.passing
+    };
+
+    let mut rules = Vec::new();
+    for span in passing(|peer| *peer == Peer::Any) {
+        rules.push(format!(
+            "meta pkttype {{ broadcast, multicast }} {}accept",
+            span_match(span)
+        ));
+    }
+    if member
+        .options
+        .all_rules()
+        .any(|rule| rule.peer == Peer::Multicast)
+    {
+        for span in passing(|peer| matches!(peer, Peer::Any | Peer::Multicast)) {
+            for (family, groups) in ["ip", "ip6"].into_iter().zip(MULTICAST) {
+                rules.push(format!(
+                    "ether type {family} {family} daddr {groups} {}accept",
+                    span_match(span)
+                ));
+            }
+        }
+    }
+    rules
+}
+
+/// Returns the condition for some ports in an nftables rule, with a space behind it.
+fn span_match((protocol, first, last): Span) -> String {
+    match protocol {
+        0 => String::new(),
+        _ => format!(
+            "meta l4proto {protocol} th dport {} ",
+            range_text(&(first..=last))
+        ),
+    }
 }
 
 fn own_addresses(member: &Member, all: &[&Member]) -> BTreeSet<Ipv4Addr> {

@@ -13,6 +13,10 @@ const LIFETIME_MIN: Duration = Duration::from_secs(600);
 const LIFETIME_MAX: Duration = Duration::from_secs(86_400);
 /// The time that an element gets on top, so that repeated queries cause at most one write in that time.
 const MARGIN: Duration = Duration::from_secs(60);
+/// How long before its end an address that was used is renewed.
+const RENEWAL_WINDOW: Duration = Duration::from_secs(120);
+/// How long a renewed address lasts. A program that never looks its server up again may be idle for that long.
+const LIFETIME_OF_USED: Duration = Duration::from_secs(3600);
 /// The most addresses of one container.
 const ADDRESSES_MAX: usize = 4096;
 
@@ -91,6 +95,27 @@ impl Learned {
             }
         }
         Ok((Vec::from_iter(missing), lifetime + MARGIN))
+    }
+
+    /// Returns the elements of a container that end soon, unless they are renewed.
+    pub fn ending_soon(&self, member: &Member, now: Instant) -> Vec<(LearnedSet, IpAddr)> {
+        let mut ending = Vec::new();
+        for set in member.learned_sets() {
+            let elements = self.0.get(&set).into_iter().flatten();
+            let due =
+                elements.filter(|(_, expiry)| now < **expiry && **expiry <= now + RENEWAL_WINDOW);
+            ending.extend(due.map(|(address, _)| (set.clone(), *address)));
+        }
+        ending
+    }
+
+    /// Returns the new timeout of an address that a container has used. One that learns many keeps room for more.
+    pub fn renewal_timeout(&self, member: &Member, now: Instant) -> Duration {
+        if self.count(member, now) < ADDRESSES_MAX / 4 {
+            LIFETIME_OF_USED
+        } else {
+            LIFETIME_MIN
+        }
     }
 
     /// Records an element that the kernel has.

@@ -1,119 +1,159 @@
-//! The options by which a container states its policy, as network options, labels or flags.
+//! The policy of one container: its own options, and those of its network. A connection needs the consent of both.
 
-use std::collections::BTreeMap;
-
-use super::rule::{Pattern, Peer, Rule};
+use super::keys::{
+    AUDIT, EGRESS, INGRESS, Keys, OTHER_NETWORKS, UNBOUND, as_written, is_network_key, shown,
+    unknown,
+};
+use super::rule::{ANY_DOMAIN, Pattern, Peer, Rule};
 use crate::spec::Direction;
-
-/// Who may connect to the container.
-pub const INGRESS: &str = "weft.ingress";
-/// What the container may connect to.
-pub const EGRESS: &str = "weft.egress";
-/// Whether forbidden connections are only logged.
-pub const AUDIT: &str = "weft.audit";
-/// Whether the container may send from other addresses than its own.
-pub const UNBOUND: &str = "weft.unbound";
-/// All keys.
-pub const KEYS: [&str; 4] = [INGRESS, EGRESS, AUDIT, UNBOUND];
 
 /// The most rules in one direction.
 pub const RULES_MAX: usize = 256;
 /// The longest value.
 const VALUE_BYTES_MAX: usize = 16 << 10;
-/// How much of a user's text an error repeats.
-const SHOWN_CHARS_MAX: usize = 80;
-
-/// Options as their user wrote them.
-pub type Keys = BTreeMap<String, String>;
 
 /// The checked options of a container.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Options {
-    ingress: Option<Vec<Rule>>,
-    egress: Option<Vec<Rule>>,
-    /// Whether forbidden connections are logged and pass.
-    pub is_audited: bool,
+    own: Layer,
+    of_network: Layer,
     /// Whether it may send from other addresses than its own.
     pub is_unbound: bool,
 }
 
-/// Picks the keys of policy from all labels or network options of a container. A name that resembles a key is an error,
-/// because the container would silently lack its rules. Of the other names that begin with `weft.`, only labels are valid.
-pub fn select_keys(
-    all: impl IntoIterator<Item = (String, String)>,
-    are_labels: bool,
-) -> Result<Keys, String> {
-    let mut keys = Keys::new();
-    for (name, value) in all {
-        let folded = String::from_iter(name.to_lowercase().chars().take(SHOWN_CHARS_MAX));
-        let distance = |key: &&str| strsim::damerau_levenshtein(&folded, key);
-        let nearest = KEYS
-            .into_iter()
-            .min_by_key(distance)
-            .filter(|it| distance(it) <= 2);
-        let unprefixed = KEYS
-            .into_iter()
-            .find(|it| it.strip_prefix("weft.") == Some(&folded));
-        match nearest.or_else(|| unprefixed.filter(|_| !are_labels)) {
-            // The proxy writes an empty label for a key that is not given.
-            Some(key) if key == name && are_labels && value.is_empty() => {}
-            Some(key) if key == name => drop(keys.insert(name, value)),
-            Some(key) => return Err(format!("unknown option {}: write {key}", shown(&name))),
-            None if folded.starts_with("weft.") && !are_labels => return Err(unknown(&name)),
-            None => {}
-        }
+/// The options that both a container and a network can have.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+struct Layer {
+    ingress: Option<Vec<Rule>>,
+    egress: Option<Vec<Rule>>,
+    is_audited: bool,
+    allows_other_networks: bool,
+}
+
+/// The rules that a container or its network has for one direction.
+#[derive(Debug, Clone, Copy)]
+pub struct RuleList<'a> {
+    /// The connections that are allowed.
+    pub rules: &'a [Rule],
+    /// Whether the others are only logged.
+    pub is_audited: bool,
+}
+
+impl Layer {
+    fn list(&self, direction: Direction) -> Option<RuleList<'_>> {
+        let rules = match direction {
+            Direction::Ingress => self.ingress.as_deref()?,
+            Direction::Egress => self.egress.as_deref()?,
+        };
+        let is_audited = self.is_audited;
+        Some(RuleList { rules, is_audited })
     }
-    Ok(keys)
+
+    const fn has_rules(&self) -> bool {
+        self.ingress.is_some() || self.egress.is_some()
+    }
+}
+
+impl RuleList<'_> {
+    /// Returns whether egress rules let a container look up every outside name.
+    pub(super) fn resolves_all_names(&self) -> bool {
+        let is_wide = |rule: &Rule| matches!(rule.peer, Peer::Internet | Peer::Any);
+        self.rules.iter().any(is_wide)
+    }
 }
 
 impl Options {
     /// Parses the keys. `domain` is that of Weft's DNS, in lower case and without the final dot, unless DNS is off.
     pub fn parse(keys: &Keys, domain: Option<&str>) -> Result<Self, String> {
         let mut options = Self::default();
-        for (key, value) in keys {
+        for (stored_key, value) in keys {
+            let is_of_network = is_network_key(stored_key);
+            let layer = if is_of_network {
+                &mut options.of_network
+            } else {
+                &mut options.own
+            };
+
+            let key = &as_written(stored_key);
             let rules = |direction| parse_rules(key, value, direction, domain).map(Some);
             match key.as_str() {
-                INGRESS => options.ingress = rules(Direction::Ingress)?,
-                EGRESS => options.egress = rules(Direction::Egress)?,
-                AUDIT => options.is_audited = parse_switch(key, value)?,
-                UNBOUND => options.is_unbound = parse_switch(key, value)?,
-                _ => return Err(unknown(key)),
+                INGRESS => layer.ingress = rules(Direction::Ingress)?,
+                EGRESS => layer.egress = rules(Direction::Egress)?,
+                AUDIT => layer.is_audited = parse_switch(key, value)?,
+                OTHER_NETWORKS => layer.allows_other_networks = parse_switch(key, value)?,
+                UNBOUND if !is_of_network => options.is_unbound = parse_switch(key, value)?,
+                _ => return Err(unknown(stored_key)),
             }
         }
-        if options.is_unbound && options.egress.is_some() {
+
+        if options.is_unbound && (options.own.egress.is_some() || options.of_network.has_rules()) {
             return Err(format!(
-                "{UNBOUND} would let the container evade {EGRESS} with another source address: leave one of them out"
+                "{UNBOUND} would let the container evade {EGRESS} or its network's rules with another address: leave {UNBOUND} out"
             ));
         }
         Ok(options)
     }
 
+    /// Checks the keys as far as that is possible without the domain of Weft's DNS.
+    pub fn check_syntax(keys: &Keys) -> Result<(), String> {
+        Self::parse(keys, Some(ANY_DOMAIN)).map(drop)
+    }
+
     /// Returns the options that allow nothing, for a container whose own are not known.
-    pub const fn closed() -> Self {
-        Self {
+    pub fn closed() -> Self {
+        let own = Layer {
             ingress: Some(Vec::new()),
             egress: Some(Vec::new()),
-            is_audited: false,
-            is_unbound: false,
+            ..Layer::default()
+        };
+        Self {
+            own,
+            ..Self::default()
         }
     }
 
-    /// Returns the rules of a direction, or `None` if it is open.
+    /// Returns the lists that restrict a direction: at most two, and an enforced one before an audited one.
+    pub fn lists(&self, direction: Direction) -> impl Iterator<Item = RuleList<'_>> + Clone {
+        let mut lists = [&self.own, &self.of_network].map(|layer| layer.list(direction));
+        lists.sort_by_key(|list| list.is_some_and(|list| list.is_audited));
+        lists.into_iter().flatten()
+    }
+
+    /// Returns the container's own rules for a direction, or else those of its network. Returns `None` if it is open.
     pub fn rules(&self, direction: Direction) -> Option<&[Rule]> {
-        match direction {
-            Direction::Ingress => self.ingress.as_deref(),
-            Direction::Egress => self.egress.as_deref(),
-        }
+        let own = self.own.list(direction).map(|list| list.rules);
+        own.or_else(|| self.network_rules(direction))
+    }
+
+    /// Returns the rules that its network has for a direction.
+    pub fn network_rules(&self, direction: Direction) -> Option<&[Rule]> {
+        Some(self.of_network.list(direction)?.rules)
     }
 
     /// Returns whether a direction is restricted.
     pub const fn has_rules(&self) -> bool {
-        self.ingress.is_some() || self.egress.is_some()
+        self.own.has_rules() || self.of_network.has_rules()
+    }
+
+    /// Returns whether packets in a direction can be dropped.
+    pub fn enforces(&self, direction: Direction) -> bool {
+        self.lists(direction).any(|list| !list.is_audited)
+    }
+
+    /// Returns whether an audit is asked for, and no rule is enforced.
+    pub fn is_audited(&self) -> bool {
+        (self.own.is_audited || self.of_network.is_audited)
+            && !Direction::BOTH
+                .into_iter()
+                .any(|direction| self.enforces(direction))
     }
 
     /// Returns the rules of both directions.
     pub fn all_rules(&self) -> impl Iterator<Item = &Rule> {
-        self.ingress.iter().chain(&self.egress).flatten()
+        let lists = Direction::BOTH
+            .into_iter()
+            .flat_map(|direction| self.lists(direction));
+        lists.flat_map(|list| list.rules)
     }
 
     /// Returns the patterns of its domain rules that stand for a name, which must be in lower case and without the final dot.
@@ -122,14 +162,48 @@ impl Options {
         domains.filter(|it| it.matches(name))
     }
 
-    /// Returns whether every query for an outside name is forwarded, and not only those that domain rules name.
-    pub fn resolves_all_names(&self) -> bool {
-        let is_wide = |rule: &Rule| matches!(rule.peer, Peer::Internet | Peer::Any);
-        self.is_audited
-            || self
-                .egress
-                .as_ref()
-                .is_none_or(|all| all.iter().any(is_wide))
+    /// Returns whether its egress rules, enforced or audited, forbid it to look some outside names up.
+    pub fn restricts_lookups(&self) -> bool {
+        self.lists(Direction::Egress)
+            .any(|list| !list.resolves_all_names())
+    }
+
+    /// Returns whether an egress rule names something that may be beyond the container's subnet.
+    pub fn names_the_outside(&self) -> bool {
+        let is_outside = |rule: &Rule| {
+            matches!(
+                rule.peer,
+                Peer::Any | Peer::Internet | Peer::Domain(_) | Peer::Block(_)
+            )
+        };
+        self.lists(Direction::Egress)
+            .any(|list| list.rules.iter().any(is_outside))
+    }
+
+    /// Returns whether everybody who has given it rules has permitted a network to which they do not apply.
+    pub fn allows_other_networks(&self) -> bool {
+        [&self.own, &self.of_network]
+            .into_iter()
+            .all(|layer| !layer.has_rules() || layer.allows_other_networks)
+    }
+
+    /// Returns whether its container may have another interface, which has the `other` options if it is one of Weft's. Egress rules
+    /// tolerate only an interface that is confined in the same way.
+    pub fn tolerates(&self, other: Option<&Self>) -> bool {
+        let is_matched_by = |layer: &Layer, others: &[Option<RuleList<'_>>]| {
+            layer.egress.is_none()
+                || layer.allows_other_networks
+                || others
+                    .iter()
+                    .flatten()
+                    .any(|list| layer.is_audited || !list.is_audited)
+        };
+        let own = other.and_then(|other| other.own.list(Direction::Egress));
+        let of_network = other.and_then(|other| other.of_network.list(Direction::Egress));
+
+        // A container must not replace its network's rules by its own on a second network.
+        is_matched_by(&self.own, &[own, of_network])
+            && is_matched_by(&self.of_network, &[of_network])
     }
 }
 
@@ -146,7 +220,7 @@ fn parse_rules(
     }
     if value.trim().is_empty() {
         return Err(format!(
-            "{key} is empty: write none to allow nothing, or any to allow everything"
+            "{key} is empty, perhaps because a variable is not set: list the rules, or write none to allow nothing"
         ));
     }
     if value.trim().eq_ignore_ascii_case("none") {
@@ -168,18 +242,4 @@ fn parse_switch(key: &str, value: &str) -> Result<bool, String> {
             shown(value)
         )),
     }
-}
-
-fn unknown(name: &str) -> String {
-    format!(
-        "unknown option {}: use {INGRESS}, {EGRESS}, {AUDIT} or {UNBOUND}",
-        shown(name)
-    )
-}
-
-fn shown(text: &str) -> String {
-    format!(
-        "{:?}",
-        String::from_iter(text.chars().take(SHOWN_CHARS_MAX))
-    )
 }

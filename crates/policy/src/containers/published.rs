@@ -1,7 +1,7 @@
 //! Published ports: ports of the host that lead to a container.
 
 use std::fmt;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::ops::RangeInclusive;
 
 use wire::Ipv6Prefix;
@@ -10,8 +10,8 @@ use super::rule::range_text;
 use crate::object::Protocol;
 use crate::ruleset::Table;
 
-/// The most nftables rules that the ports of one container may need in one address family.
-const RULES_MAX: usize = 1024;
+/// The most ports of one container. Each can take a socket, and a rule in each address family.
+const PORTS_MAX: usize = 1024;
 
 /// Consecutive ports of the host that lead to as many of a container.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -56,8 +56,8 @@ pub fn check_published(all: &[PublishedPort]) -> Result<(), String> {
             return Err("a published port must be from 1 to 65535".to_owned());
         }
     }
-    if all.iter().map(|it| it.translations().len()).sum::<usize>() > RULES_MAX {
-        return Err(format!("a container can publish at most {RULES_MAX} ports"));
+    if all.iter().map(|it| it.host_ports.len()).sum::<usize>() > PORTS_MAX {
+        return Err(format!("a container can publish at most {PORTS_MAX} ports"));
     }
     Ok(())
 }
@@ -77,6 +77,20 @@ impl PublishedPort {
             && shares_address
             && self.host_ports.start() <= other.host_ports.end()
             && other.host_ports.start() <= self.host_ports.end()
+    }
+
+    /// Returns the container's port, if this entry has the host's socket that is bound to an address.
+    pub fn target_of(&self, protocol: Protocol, bound: SocketAddr) -> Option<u16> {
+        let has_address = match self.host_address {
+            Some(own) => own == bound.ip(),
+            None => bound.ip().is_unspecified(),
+        };
+        let is_own =
+            self.protocol == protocol && has_address && self.host_ports.contains(&bound.port());
+        is_own.then(|| {
+            self.port
+                .saturating_add(bound.port() - self.host_ports.start())
+        })
     }
 
     /// Returns the host's ports for each rule, with the container's port unless that has the same number.

@@ -1,4 +1,4 @@
-//! One rule of a container: `PEER` or `PEER:PORT[-PORT][/PROTOCOL]`.
+//! One rule of a container: `PEER`, `PEER:PORT[-PORT][/PROTOCOL]` or `DOMAIN:lookup`.
 
 use std::fmt;
 use std::net::{Ipv4Addr, Ipv6Addr};
@@ -12,6 +12,10 @@ use crate::spec::Direction;
 /// The limits of a DNS name (RFC 1035).
 const NAME_BYTES_MAX: usize = 253;
 const LABEL_BYTES_MAX: usize = 63;
+/// Stands in place of the ports in a rule that allows only DNS queries.
+pub const LOOKUP: &str = "lookup";
+/// Stands for the domain of Weft's DNS where that is not known. Any name may be in it.
+pub(super) const ANY_DOMAIN: &str = "";
 
 /// Connections that a container allows.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -30,6 +34,8 @@ pub(super) enum Peer {
     Name(Pattern),
     /// The addresses that the container was given for such a name outside Weft's domain.
     Domain(Pattern),
+    /// No address. The container may look up such a name outside Weft's domain.
+    Lookup(Pattern),
     Block(Cidr),
     Internet,
     Multicast,
@@ -97,11 +103,19 @@ impl Rule {
                 )
             }
         };
-        Ok(Self {
-            text: text.to_owned(),
-            peer,
-            ports: ports.map(parse_ports).transpose()?,
-        })
+
+        let (peer, ports) = match (peer, ports) {
+            (Peer::Domain(pattern), Some(LOOKUP)) => (Peer::Lookup(pattern), None),
+            (_, Some(LOOKUP)) if domain != Some(ANY_DOMAIN) => {
+                return Err(format!(
+                    "only an outside domain name in egress rules can have :{LOOKUP}"
+                ));
+            }
+            (peer, Some(LOOKUP)) => (peer, None),
+            (peer, ports) => (peer, ports.map(parse_ports).transpose()?),
+        };
+        let text = text.to_owned();
+        Ok(Self { text, peer, ports })
     }
 
     /// Returns the domain names whose addresses it allows, if it is such a rule.
@@ -159,7 +173,7 @@ fn parse_peer(text: &str, direction: Direction, domain: Option<&str>) -> Result<
         "internet" => return Ok(Peer::Internet),
         "multicast" => return Ok(Peer::Multicast),
         "none" => return Err("none must stand alone, without a port or other rules".to_owned()),
-        "" | "*" => return Err("name the peer, or write any".to_owned()),
+        "" | "*" => return Err("name the peer, such as db:5432 or *.example.com:443".to_owned()),
         _ => {}
     }
     if text
@@ -183,9 +197,10 @@ fn parse_peer(text: &str, direction: Direction, domain: Option<&str>) -> Result<
         );
     }
     let domain = domain.ok_or("names need Weft's DNS, which is off: launch without --no-dns")?;
-    if bare
-        .strip_suffix(domain)
-        .is_some_and(|it| it.is_empty() || it.ends_with('.'))
+    if domain == ANY_DOMAIN
+        || bare
+            .strip_suffix(domain)
+            .is_some_and(|it| it.is_empty() || it.ends_with('.'))
     {
         return Ok(Peer::Name(Pattern(name.to_owned())));
     }

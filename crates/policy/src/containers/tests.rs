@@ -39,6 +39,8 @@ fn member(options: Options) -> Member {
         options: Arc::new(options),
         published: Vec::new(),
         has_default_route: true,
+        has_gateway_for_rules: true,
+        cut_off_links: Vec::new(),
     }
 }
 
@@ -70,7 +72,8 @@ fn a_mistake_is_refused_with_its_fix() {
         ("[::1", "closing ]"),
         ("[::1]80", "a port is a number"),
         ("*.com", "two labels"),
-        ("*", "write any"),
+        ("*", "name the peer"),
+        ("db:lookup", "only an outside domain"),
         ("git*.com", "may begin with *."),
         ("a..b", "between its dots"),
         ("none db", "stand alone"),
@@ -95,7 +98,14 @@ fn a_name_that_resembles_a_key_is_not_ignored() {
     let select = |name: &str, value: &str, are_labels| {
         select_keys([(name.to_owned(), value.to_owned())], are_labels).map(|it| it.len())
     };
-    for name in ["weft.egres", "Weft.Egress", "wetf.egress", "weft-egress"] {
+    for name in [
+        "weft.egres",
+        "Weft.Egress",
+        "wetf.egress",
+        "weft-egress",
+        "weave.egress",
+        "works.weave.egress",
+    ] {
         assert!(
             select(name, "none", true)
                 .unwrap_err()
@@ -109,10 +119,106 @@ fn a_name_that_resembles_a_key_is_not_ignored() {
             "{name}"
         );
     }
+    assert_eq!(select("works.weave.role", "system", true), Ok(0));
+    assert!(select("weft.network.audit", "true", false).is_err());
+}
+
+fn keys(text: &str) -> Keys {
+    let pairs = text.split(',').filter_map(|pair| pair.split_once('='));
+    pairs
+        .map(|(key, value)| (format!("weft.{key}"), value.to_owned()))
+        .collect()
+}
+
+/// Parses the options of a container and of its network, each as `KEY=VALUE,…` without the prefix.
+fn layered(own: &str, of_network: &str) -> Result<Options, String> {
+    let mut all = keys(own);
+    all.extend(select_network_keys(keys(of_network))?);
+    Options::parse(&all, Some("weave.local"))
+}
+
+#[test]
+fn an_empty_label_is_refused_unless_the_proxy_has_written_it() {
+    let parse = |labels| Options::parse(&select_keys(keys(labels), true)?, None);
+    for labels in ["egress=", "egress=,audit=", "ingress=,egress=none"] {
+        assert!(parse(labels).unwrap_err().contains("is empty"), "{labels}");
+    }
     assert_eq!(
-        [select(EGRESS, "", true), select(EGRESS, "", false)],
-        [Ok(0), Ok(1)]
+        parse("ingress=,egress=,audit=,unbound="),
+        Ok(Options::default())
     );
+    assert!(
+        parse("egress=none,audit=")
+            .unwrap()
+            .enforces(Direction::Egress)
+    );
+}
+
+#[test]
+fn no_error_suggests_an_option_that_weakens_the_rules() {
+    let mut errors = vec![
+        options(EGRESS, "").unwrap_err(),
+        options(EGRESS, "*").unwrap_err(),
+    ];
+    for name in ["inbound", "outbound", "audti", "other-network", "rules"] {
+        errors.push(select_keys(keys(&format!("{name}=x")), false).unwrap_err());
+    }
+    for error in errors {
+        let words = Vec::from_iter(error.split([' ', ',', ';']));
+        for weak in [UNBOUND, AUDIT, OTHER_NETWORKS, "any"] {
+            assert!(!words.contains(&weak), "{error}");
+        }
+    }
+}
+
+#[test]
+fn a_container_can_only_narrow_the_rules_of_its_network() {
+    use Outcome::{Allowed, Blocked, WouldBlock};
+    let network = "egress=*.example.com:443 *.example.com:80";
+    for (own, expected) in [
+        ("", [Allowed, Allowed, Blocked]),
+        ("egress=any", [Allowed, Allowed, Blocked]),
+        ("egress=any,audit=true", [Allowed, Allowed, Blocked]),
+        ("egress=internet:443", [Allowed, Blocked, Blocked]),
+        ("egress=none,audit=true", [WouldBlock, WouldBlock, Blocked]),
+        ("egress=a.example.com:lookup", [Blocked; 3]),
+    ] {
+        let job = member(layered(own, network).unwrap());
+        let other = (Other::Public, Some("a.example.com"));
+        let verdict = compiler().verdict(
+            (&job, Direction::Egress),
+            other,
+            &Learned::default(),
+            start(),
+        );
+        assert_eq!(
+            [443, 80, 22].map(|port| verdict.outcome(6, port)),
+            expected,
+            "{own}"
+        );
+        assert_eq!(job.options.lookup(Some("example.org")), Blocked, "{own}");
+    }
+    assert!(layered("unbound=true", "ingress=none").is_err());
+    assert!(layered("", "unbound=true").is_err());
+}
+
+#[test]
+fn egress_rules_tolerate_only_an_interface_that_is_confined_in_the_same_way() {
+    let tolerates = |one: (&str, &str), other: Option<(&str, &str)>| {
+        let other = other.map(|(own, network)| layered(own, network).unwrap());
+        layered(one.0, one.1).unwrap().tolerates(other.as_ref())
+    };
+    let none = "egress=none";
+    assert!(tolerates(("ingress=none", ""), None));
+    assert!(tolerates(("egress=none,other-networks=true", ""), None));
+    assert!(tolerates((none, ""), Some(("", "egress=db"))));
+    assert!(tolerates(("", none), Some(("", "egress=db"))));
+
+    assert!(!tolerates((none, ""), None));
+    assert!(!tolerates((none, ""), Some(("ingress=none", ""))));
+    assert!(!tolerates((none, ""), Some(("egress=none,audit=true", ""))));
+    assert!(!tolerates(("other-networks=true", none), None));
+    assert!(!tolerates(("", none), Some(("egress=any", ""))));
 }
 
 /// Whatever is accepted becomes rules in which users' text has no effect.
@@ -195,11 +301,11 @@ fn hidden_names_count_for_ten_seconds_and_only_a_new_holder_ends_connections() {
         let (_, vacated) = compiler.follow_names([&db].into_iter());
         let verdict = compiler.verdict(
             (&db, Direction::Ingress),
-            Other::OnBridge(WEB.into()),
+            (Other::OnBridge(WEB.into()), None),
             &Learned::default(),
             now,
         );
-        let is_allowed = !verdict.unwrap().matching.is_empty();
+        let is_allowed = !verdict.matching.is_empty();
         let script = compiler
             .compile(&[&db], &[], true)
             .ruleset
@@ -290,7 +396,8 @@ fn published_ports_conflict_only_if_a_connection_could_mean_both() {
             "{address} {first}"
         );
     }
-    assert!(check_published(&[port("", 80, 20_000)]).is_ok());
+    assert!(check_published(&[port("", 80, 1103)]).is_ok());
+    assert!(check_published(&[port("", 80, 1104)]).is_err());
     assert!(
         check_published(&[port("", 81, 20_000)])
             .unwrap_err()

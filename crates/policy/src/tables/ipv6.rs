@@ -11,6 +11,9 @@ use crate::spec::Direction;
 /// Unlike ARP, solicitations and advertisements pass the IP hooks. Their hop limit shows that they were not routed.
 pub(super) const NEIGHBOUR_DISCOVERY: &str = "icmpv6 type { 135, 136 } ip6 hoplimit 255 accept";
 
+/// Matches link-local and multicast destinations.
+const TO_LINK_OR_GROUP: &str = "ip6 daddr fe00::/7 ";
+
 /// Returns the rules for packets that are not addressed to one global address. `verdict` is that for multicast.
 pub(super) fn to_many(verdict: &str) -> [String; 3] {
     [
@@ -28,21 +31,26 @@ pub(super) fn to_many(verdict: &str) -> [String; 3] {
 pub(super) fn sender_rules(pod: &LocalPod, global: &[Ipv6Addr], frame: &str) -> Vec<String> {
     let link_local = pod.interface.mac.map(|mac| mac.link_local());
     let all = Vec::from_iter(global.iter().copied().chain(link_local));
-    let for_traffic = if pod.is_isolated(Direction::Egress) {
-        global
-    } else {
-        &all
-    };
+    let mut for_traffic = Vec::from_iter(global.iter().map(|address| (*address, "")));
+    if !pod.is_isolated(Direction::Egress) {
+        // With any other destination, the host or kube-proxy would masquerade the packet, and so lend it the host's address.
+        for_traffic.extend(link_local.map(|address| (address, TO_LINK_OR_GROUP)));
+    }
+
     let mut rules = Vec::new();
     let mut accept = |source: &Ipv6Addr, condition: &str| {
         rules.push(format!(
             "{frame}ether type ip6 ip6 saddr {source} {condition} accept"
         ));
     };
-    for source in for_traffic {
-        accept(source, "meta l4proto != 58");
-        accept(source, "frag frag-off != 0");
-        accept(source, "icmpv6 type != 133-137");
+    for (source, destination) in &for_traffic {
+        for condition in [
+            "meta l4proto != 58",
+            "frag frag-off != 0",
+            "icmpv6 type != 133-137",
+        ] {
+            accept(source, &format!("{destination}{condition}"));
+        }
     }
     for source in &all {
         accept(source, "icmpv6 type 135");

@@ -152,7 +152,7 @@ catalogue! {
         "start the container again with Weft as its only network, and on a Docker network with the options of 'weft dns-args'";
     /// A container has rules in a place where Weft does not read them.
     PolicyLabelIgnored, "policy-label-ignored", Warning,
-        "the container is open; give the rules as options of its Weft network, or create it through Weft's proxy";
+        "these rules have no effect; give them as options of a Weft network, or create the container through Weft's proxy";
     /// A host's containers can forge the addresses that rules rely on.
     PolicyPeerUnbound, "policy-peer-unbound", Warning,
         "launch Weft with --policy on that host, or run 'weft acknowledge policy-peer-unbound' if you trust its containers";

@@ -165,6 +165,17 @@ fn search_for(names: &[Hostname], mut servers: Vec<SocketAddr>) -> Option<(Socke
     result
 }
 
+/// Returns the addresses that a server gives this host for a name within some time. Blocks.
+pub(crate) fn addresses_from(server: SocketAddr, name: &str, time: Duration) -> Vec<Ipv4Addr> {
+    let answer = Hostname::parse(name)
+        .ok()
+        .map(|name| ask(server, &name, clock::now() + time));
+    match answer {
+        Some(Ok(Answer::Addresses(addresses))) => addresses,
+        Some(_) | None => Vec::new(),
+    }
+}
+
 fn ask(server: SocketAddr, name: &Hostname, end: Instant) -> io::Result<Answer> {
     let any = if server.is_ipv4() {
         IpAddr::V4(Ipv4Addr::UNSPECIFIED)

@@ -12,7 +12,7 @@ use wire::{Cidr, Ipv4Cidr};
 
 use super::{Performed, Steps};
 use crate::endpoint::addresses::{AddressError, Owner, Wanted, refuse_other_prefix};
-use crate::endpoint::admission::Candidate;
+use crate::endpoint::admission::{Candidate, WayOut};
 use crate::endpoint::names::Adding;
 use crate::endpoint::operation::Operation;
 use crate::endpoint::record::{Gateway, Record};
@@ -28,6 +28,7 @@ const ANNOUNCED_AFTER: Duration = Duration::from_millis(300);
 const ANNOUNCED_AGAIN: Duration = Duration::from_secs(2);
 const NO_IPV6: &str = "the container has no IPv6 address, because its sysctl disable_ipv6 is set or its MTU is below 1280";
 const NO_PORTS: &str = "Weft does not publish ports without --policy: they work only if the container also has a network such as podman";
+const NO_WAY_OUT: &str = "the container reaches only its subnet, because a rule does not undo --net none; to reach what its rules name, create it on a Weft network";
 
 impl Steps {
     /// Allocates the `nth` address of a request.
@@ -224,18 +225,26 @@ impl Steps {
         allocated: &[Ipv4Cidr],
         addresses: &[Cidr],
     ) -> Result<(Routing, Vec<String>), AddressError> {
-        let has_rules = self.gate.check(&request.confinement.keys)?;
+        let options = self.gate.check(&request.confinement.keys)?;
+        let way_out = request.confinement.way_out;
         let record = request
             .record
             .clone()
-            .or_else(|| has_rules.then(Record::through_host));
+            .or_else(|| Record::for_rules(&options, way_out));
         let (routing, mut warnings) = match &record {
             Some(record) => self.prepare_routing(record, allocated, addresses).await?,
             None => Default::default(),
         };
-        if !request.confinement.ports.is_empty() && !self.gate.is_for_containers() {
+        if !request.confinement.ports.is_empty() && self.gate.for_containers().is_none() {
             warnings.push(NO_PORTS.to_owned());
         }
+        if way_out == WayOut::OfRuntime
+            && options.names_the_outside()
+            && !options.allows_other_networks()
+        {
+            warnings.push(NO_WAY_OUT.to_owned());
+        }
+
         if self.gate.is_used() {
             let Placeholder { port, mac, is_bare } = self.announce(sandbox).await?;
             let candidate = Candidate {

@@ -2,7 +2,7 @@
 
 use api::v1::endpoint::{AddRequest, HOST_GATEWAY, Pod};
 use names::Hostname;
-use policy::containers::select_keys;
+use policy::containers::{Keys, is_network_key, select_keys};
 use wire::ethernet::MacAddr;
 
 use crate::endpoint::{Confinement, Gateway, Record, Request, parse_gateway, parse_route};
@@ -48,11 +48,20 @@ pub(super) fn parse(app: &Api, body: &AddRequest) -> Result<Request, Refusal> {
             namespace: None,
         }),
         confinement: Confinement {
-            keys: select_keys(body.policy.clone(), false).map_err(Refusal::bad)?,
+            keys: policy_keys(body).map_err(Refusal::bad)?,
             ports: body.ports.clone(),
+            ..Confinement::default()
         },
         ..request(app, &body.addresses, body.wait)?
     })
+}
+
+/// Returns the options of network policy: the container's own, and those that it has from its network.
+fn policy_keys(body: &AddRequest) -> Result<Keys, String> {
+    let all = body.policy.clone().into_iter();
+    let (mut keys, own): (Keys, Keys) = all.partition(|(key, _)| is_network_key(key));
+    keys.extend(select_keys(own, false)?);
+    Ok(keys)
 }
 
 fn mistake(app: &Api, body: &AddRequest, aliases: usize) -> Option<String> {

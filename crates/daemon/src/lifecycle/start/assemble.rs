@@ -176,13 +176,13 @@ fn start_dns(
     Runtimes { policy, flows, .. }: &Runtimes,
     tasks: &Tasks,
 ) -> anyhow::Result<(Option<Dns>, NamesReader)> {
-    let mut screen = policy.as_ref().map(|it| it.for_dns());
-    if let Some(flows) = flows {
-        screen = Some(flows.for_dns(screen));
-    }
+    let hooks = dns::Hooks {
+        screen: policy.as_ref().map(|policy| policy.for_dns()),
+        observer: flows.clone().map(|flows| flows as _),
+    };
     let copy = (policy.is_some() || flows.is_some()).then(|| known.clone());
     let (options, copy) = (config.dns.clone(), copy.unwrap_or_default());
-    let (dns, mut names) = dns::start(options, sockets, (known, screen), &config.host, tasks)?;
+    let (dns, mut names) = dns::start(options, sockets, (known, hooks), &config.host, tasks)?;
     if let Some(policy) = policy {
         names = policy.follow_names(&copy, names);
     }

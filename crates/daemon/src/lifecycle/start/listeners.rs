@@ -109,6 +109,7 @@ pub(super) fn guarded_ports(
         docker_bridge: Some(host.docker_bridge.clone()).filter(|name| *name != host.bridge),
         control_port: control,
         preserves_client_ip: host.keeps_clients,
+        has_container_policy: host.enforces_policy,
         blocked_tcp: tcp.filter(|port| *port != 0).collect(),
         blocked_udp: [0, 1, 2].map(|more| mesh.port.saturating_add(more)).into(),
     }

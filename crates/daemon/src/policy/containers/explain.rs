@@ -4,12 +4,14 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
-use api::v1::policy::{End, Explanation, Finding, RulesQuestion, RulesReply};
+use api::v1::policy::{Container, End, Explanation, Finding, RulesQuestion, RulesReply};
 use api::v1::query::Query;
 use futures_util::future::join_all;
 use linux::netlink::Netlink;
 use node::NodeSnapshot;
-use policy::containers::{EGRESS, INGRESS, Other, parse_port};
+use policy::containers::{
+    EGRESS, INGRESS, Member, Options, Other, Outcome, Span, parse_port, shared_ports,
+};
 use policy::{Direction, Protocol};
 use wire::PeerName;
 use wire::quote::printable;
@@ -17,12 +19,15 @@ use wire::quote::printable;
 use super::ContainerPolicy;
 use super::rules::ContainerRules;
 use crate::base::{clock, task};
+use crate::diagnostics::addresses_from;
 
-const REPLY_TIMEOUT: Duration = Duration::from_millis(1500);
+const REPLY_TIMEOUT: Duration = Duration::from_millis(2500);
+/// How long the host of a container waits for the addresses of a domain name.
+const LOOKUP_TIME: Duration = Duration::from_millis(1100);
 /// The most hosts that are asked about an address which neither a name nor the ring leads to.
 const ASKED_MAX: usize = 64;
 /// All protocols and ports, as [`RulesReply::ports`] has them.
-const EVERYTHING: (u8, u16, u16) = (0, 0, u16::MAX);
+const EVERYTHING: Span = (0, 0, u16::MAX);
 
 /// What the user has named as one end.
 enum Named {
@@ -61,13 +66,13 @@ impl ContainerPolicy {
         let texts = ends.each_ref().map(Named::text);
         let [(egress, open), (ingress, reachable)] = [(&from, 0), (&to, 1)]
             .map(|(side, end)| describe(&side.reply, &texts[end], end == 0, asked));
-        let is_open = |span| reachable.iter().any(|it| shared(span, *it).is_some());
+        let is_open = !shared_ports(&open, &reachable).is_empty();
         let own_node = to.reply.own_host;
         notes.extend([&from, &to].into_iter().filter_map(|it| it.note.clone()));
         notes.dedup();
         Ok(Explanation {
             port: port.map(|(protocol, number)| format!("{number}/{protocol}")),
-            allowed: texts[0] == texts[1] || own_node || open.into_iter().any(is_open),
+            allowed: texts[0] == texts[1] || own_node || is_open,
             own_node,
             from: egress,
             to: ingress,
@@ -79,8 +84,20 @@ impl ContainerPolicy {
 
     /// Says what the rules of a local container allow.
     pub(super) async fn answer(&self, question: RulesQuestion) -> RulesReply {
+        let (address, name) = (question.address, question.other.clone());
+        let servers = self.service.turn(move |enforcer| {
+            let rules = &enforcer.source;
+            rules.holder_of(address).map(|_| rules.dns_servers())
+        });
+        let server = servers.await.and_then(|servers| servers.first().copied());
+
+        // The verdict on a domain name depends on the addresses that the container would get for it.
+        let mut resolved = Vec::new();
+        if let Some(server) = server.filter(|_| name.parse::<IpAddr>().is_err()) {
+            resolved = task::run_blocking(move || addresses_from(server, &name, LOOKUP_TIME)).await;
+        }
         self.service
-            .turn(move |enforcer| enforcer.source.answer(&question))
+            .turn(move |enforcer| enforcer.source.answer(&question, &resolved))
             .await
     }
 
@@ -228,7 +245,8 @@ impl ContainerRules {
             .collect()
     }
 
-    fn answer(&self, question: &RulesQuestion) -> RulesReply {
+    /// `resolved` has the addresses of the other end, if that is a domain name and they are known.
+    fn answer(&self, question: &RulesQuestion, resolved: &[Ipv4Addr]) -> RulesReply {
         let mut reply = RulesReply {
             enforces: true,
             ..RulesReply::default()
@@ -236,9 +254,14 @@ impl ContainerRules {
         let Some(interface) = self.holder_of(question.address) else {
             return reply;
         };
-        let other = match question.other.parse() {
-            Ok(address) => self.locator()(address),
-            Err(_) => Other::Domain(&question.other),
+        let locate = self.locator();
+        let (other, name) = match question.other.parse() {
+            Ok(address) => (locate(address), None),
+            Err(_) => {
+                let ends = resolved.iter().map(|address| locate((*address).into()));
+                let best = ends.min_by_key(|end| !self.compiler.is_on_internet(*end));
+                (best.unwrap_or(Other::Public), Some(question.other.as_str()))
+            }
         };
         let direction = if question.egress {
             Direction::Egress
@@ -247,13 +270,31 @@ impl ContainerRules {
         };
         let verdict = self.compiler.verdict(
             (&interface.member, direction),
-            other,
+            (other, name),
             &self.learned,
             clock::now(),
         );
-        let verdict = verdict.unwrap_or_default();
-        (reply.matching, reply.ports) = (verdict.matching, verdict.ports);
-        reply.container = Some(self.describe(interface));
+
+        let options = &interface.member.options;
+        reply.matching = verdict.matching;
+        reply.ports = if options.enforces(direction) {
+            verdict.passing
+        } else {
+            verdict.allowed
+        };
+        reply.problem = name.and_then(|name| self.problem_with_domain(options, name, other));
+        if question.egress && self.is_other_subnet(&interface.member, other) {
+            reply.ports.clear();
+            reply.problem = Some(format!(
+                "{} is in another subnet, which no rule opens",
+                printable(&question.other)
+            ));
+        }
+        reply.container = Some(Container {
+            // Its network may enforce one direction while it audits the other.
+            audit: options.rules(direction).is_some() && !options.enforces(direction),
+            ..self.describe(interface)
+        });
         if let Other::Host(address) = other {
             reply.own_host = !question.egress;
             for server in self
@@ -271,24 +312,46 @@ impl ContainerRules {
         reply
     }
 
-    /// Returns a function that says where an address is, as the kernel's rules see it.
-    pub(super) fn locator(&self) -> impl Fn(IpAddr) -> Other<'static> {
-        let own = |mut netlink: Netlink| {
-            let links = netlink
-                .links()?
-                .into_iter()
-                .filter(|it| it.master.is_none());
-            links
-                .map(|link| netlink.addresses(&link))
-                .collect::<Result<Vec<_>, _>>()
+    /// Returns whether an end is in a subnet of the bridge into which this host does not route a container.
+    fn is_other_subnet(&self, member: &Member, other: Other) -> bool {
+        let Other::OnBridge(address) = other else {
+            return false;
         };
-        let own = Netlink::open().and_then(own).unwrap_or_default().concat();
+        let families = self.compiler.settings().families;
+        let mut own = families.addresses(&member.addresses).into_iter();
+        member.has_gateway_for_rules && !own.any(|cidr| cidr.network().contains(address))
+    }
+
+    /// Says what keeps a container from a domain name, if that is not obvious from its rules.
+    fn problem_with_domain(&self, options: &Options, name: &str, other: Other) -> Option<String> {
+        let shown = printable(name);
+        if options.lookup(Some(name)) != Outcome::Allowed {
+            return Some(format!(
+                "no rule names {shown}, so it may not look that name up"
+            ));
+        }
+        match other {
+            Other::Host(address) | Other::OnBridge(address) | Other::Outside(address)
+                if !self.compiler.is_on_internet(other) =>
+            {
+                Some(format!(
+                    "{shown} has the private or local address {address}, which no domain rule allows; add a rule for that address and port"
+                ))
+            }
+            Other::Host(_) | Other::OnBridge(_) | Other::Outside(_) | Other::Public => None,
+        }
+    }
+
+    /// Returns a function that says where an address is, as the kernel's rules see it.
+    pub(super) fn locator(&self) -> impl Fn(IpAddr) -> Other {
+        let own = Netlink::open().and_then(|mut netlink| netlink.all_addresses());
+        let own = BTreeSet::from_iter(own.into_iter().flatten().map(|(_, cidr)| cidr.address()));
         let families = self.compiler.settings().families;
         let interfaces = self.interfaces.values();
         let addresses = interfaces.flat_map(|it| families.addresses(&it.member.addresses));
         let subnets = BTreeSet::from_iter(addresses.map(|it| it.network()));
         move |address| {
-            if own.iter().any(|it| it.address() == address) {
+            if own.contains(&address) {
                 Other::Host(address)
             } else if subnets.iter().any(|it| it.contains(address)) {
                 Other::OnBridge(address)
@@ -331,45 +394,44 @@ fn hosts_of(snapshot: &NodeSnapshot, address: Ipv4Addr) -> (Vec<(PeerName, Strin
     )
 }
 
-/// Returns the ports that two ranges share.
-fn shared(one: (u8, u16, u16), other: (u8, u16, u16)) -> Option<(u8, u16, u16)> {
-    let (first, last) = (one.1.max(other.1), one.2.min(other.2));
-    let has_protocol = one.0 == other.0 || one.0 == 0 || other.0 == 0;
-    (has_protocol && first <= last).then_some((one.0.max(other.0), first, last))
-}
-
 /// Returns what one end says, and the part of `asked` that it lets pass.
-fn describe(
-    reply: &RulesReply,
-    address: &str,
-    is_egress: bool,
-    asked: (u8, u16, u16),
-) -> (End, Vec<(u8, u16, u16)>) {
+fn describe(reply: &RulesReply, address: &str, is_egress: bool, asked: Span) -> (End, Vec<Span>) {
     let container = reply.container.as_ref();
-    let rules = container.and_then(|it| {
-        if is_egress {
-            it.egress.as_ref()
-        } else {
-            it.ingress.as_ref()
-        }
-    });
-    let open = Vec::from_iter(reply.ports.iter().filter_map(|it| shared(*it, asked)));
-    let finding = rules.map(|rules| {
-        let rules = if rules.is_empty() {
-            "none".to_owned()
-        } else {
-            rules.join(" ")
+    let (key, rules, of_network) = match container {
+        Some(container) if is_egress => (EGRESS, &container.egress, &container.network_egress),
+        Some(container) => (INGRESS, &container.ingress, &container.network_ingress),
+        None => ("", &None, &None),
+    };
+    let option = |rules: &[String]| match rules {
+        [] => format!("{key}=none"),
+        _ => format!("{key}={}", rules.join(" ")),
+    };
+
+    let open = shared_ports(&reply.ports, &[asked]);
+    let finding = rules.as_ref().map(|rules| {
+        let policy = match of_network {
+            None => option(rules),
+            Some(of_network) if of_network == rules => {
+                format!("{} from its network", option(rules))
+            }
+            Some(of_network) => format!(
+                "{} within its network's {}",
+                option(rules),
+                option(of_network)
+            ),
         };
         Finding {
-            policy: printable(&format!(
-                "{}={rules}",
-                if is_egress { EGRESS } else { INGRESS }
-            )),
+            policy: printable(&policy),
             allows: !open.is_empty(),
-            ports: reply.matching.iter().map(|it| printable(it)).collect(),
-            problem: None,
+            ports: reply.matching.iter().map(|rule| printable(rule)).collect(),
+            problem: reply
+                .problem
+                .as_deref()
+                .filter(|_| open.is_empty())
+                .map(printable),
         }
     });
+
     let end = End {
         container: container.map(|it| printable(&it.name)),
         audit: container.is_some_and(|it| it.audit),

@@ -6,14 +6,15 @@ use std::sync::Arc;
 
 use host::{EndpointId, Entry, Placement, Port, display_name};
 use linux::host_ports::Reservation;
-use linux::netlink::Netlink;
 use policy::Direction;
 use policy::containers::{EGRESS, INGRESS, Member, Options, isolation_chain};
 use wire::{Cidr, Ipv4Cidr};
 
 use super::ports;
 use super::records::Record;
+use super::relay::Relay;
 use crate::base::random;
+use crate::base::task::Task;
 
 /// The interface of a container.
 #[derive(Debug)]
@@ -26,12 +27,28 @@ pub(super) struct Interface {
     pub(super) name: String,
     /// The sockets of its published ports, unless they are still to be bound.
     pub(super) reservations: Option<Vec<Reservation>>,
-    /// The other interfaces in its namespace that lead past its rules.
+    /// The tasks that serve IPv6 clients on those sockets, once they are started.
+    pub(super) relays: Option<Vec<Task>>,
+    /// Docker's key of its container's sandbox, if it has joined that under this daemon.
+    pub(super) sandbox: Option<String>,
+    /// The indexes of the host's links into its namespace when `other_links` was read.
+    pub(super) host_ends: Vec<u32>,
+    pub(super) other_links: Vec<OtherLink>,
+    /// The names of those that lead past its rules.
     pub(super) bypasses: Vec<String>,
-    /// Whether `bypasses` was determined after its last admission.
-    pub(super) is_examined: bool,
-    /// The MAC address that it has now, which the container may have changed.
-    pub(super) current_mac: Option<wire::ethernet::MacAddr>,
+    /// The names of those that would, but are cut off.
+    pub(super) cut_off: Vec<String>,
+}
+
+/// Another link in the namespace of an interface with rules.
+#[derive(Debug)]
+pub(super) struct OtherLink {
+    pub(super) name: String,
+    pub(super) is_up: bool,
+    /// The index and the name of its other end, if that is on the host.
+    pub(super) host_end: Option<(u32, String)>,
+    /// Whether it certainly leads out of the container. A veth to any other namespace may lead to a nested container.
+    pub(super) leaves_container: bool,
 }
 
 impl Interface {
@@ -44,6 +61,7 @@ impl Interface {
             );
             Options::closed()
         });
+        let id = EndpointId::parse(&record.endpoint);
         Self {
             member: Member {
                 serial: record.serial,
@@ -60,14 +78,20 @@ impl Interface {
                 options: Arc::new(options),
                 published: ports::published(&record.ports),
                 has_default_route: record.has_default_route,
+                // A runtime that adds endpoints gives them their gateway, with or without rules.
+                has_gateway_for_rules: record.has_default_route && id.managed().is_none(),
+                cut_off_links: Vec::new(),
                 port: port.clone(),
             },
-            id: EndpointId::parse(&record.endpoint),
+            id,
             name: port,
             reservations: None,
             bypasses: Vec::new(),
-            is_examined: false,
-            current_mac: None,
+            cut_off: Vec::new(),
+            relays: None,
+            sandbox: None,
+            host_ends: Vec::new(),
+            other_links: Vec::new(),
             record,
         }
     }
@@ -153,7 +177,6 @@ impl Interface {
 
         let peer = port.and_then(|port| port.peer.as_ref());
         self.member.netns_id = peer.map(|peer| peer.netns_id);
-        self.current_mac = peer.map(|peer| peer.mac);
         if let Some(name) = entry.and_then(Entry::name) {
             self.name = name;
         }
@@ -165,32 +188,21 @@ impl Interface {
         self.record.ports.clear();
         self.member.published.clear();
         self.reservations = None;
+        self.relays = None;
     }
 
-    /// Binds the published ports again after a start of the daemon. Its predecessor may still hold them.
-    pub(super) fn reserve_ports(&mut self) {
+    /// Binds the published ports again after a start of the daemon, whose predecessor may still hold them, and starts their relays.
+    pub(super) fn serve_ports(&mut self, relay: &Relay) {
         if self.reservations.is_none() && ports::is_held_by_daemon(&self.id) {
             let all = self.member.published.iter().map(ports::bind);
             let all = all.collect::<Result<Vec<_>, _>>().ok();
             self.reservations = all.map(|it| it.into_iter().flatten().collect());
         }
-    }
-
-    /// Looks for other interfaces that leave its namespace. `isolated` has the MAC addresses of all that have rules.
-    pub(super) fn find_bypasses(&mut self, netlink: &mut Netlink, isolated: &BTreeSet<[u8; 6]>) {
-        let netns_id = self
-            .member
-            .netns_id
-            .filter(|_| self.member.options.has_rules());
-        let links = netns_id
-            .and_then(|id| netlink.links_in(id).ok())
-            .unwrap_or_default();
-        let leaving = links
-            .into_iter()
-            .filter(|it| it.up && it.peer_netns_id.is_some());
-        let leaving = leaving.filter(|it| it.mac.is_none_or(|mac| !isolated.contains(&mac.0)));
-        self.is_examined = true;
-        self.bypasses = leaving.map(|it| it.name).collect();
+        if self.relays.is_none()
+            && let Some(reservations) = &self.reservations
+        {
+            self.relays = Some(relay.start(&self.member, reservations));
+        }
     }
 }
 

@@ -15,6 +15,8 @@ const PODMAN: &str = "podman";
 pub(super) enum PortError {
     /// The container at this bridge port publishes one of them.
     Published(String, PublishedPort),
+    /// Another socket has one of them.
+    InUse(String),
     Other(String),
 }
 
@@ -66,11 +68,10 @@ pub(super) fn choose(
     let (mut chosen, mut held) = (Vec::new(), Vec::new());
     for (port, probe) in requested.iter().zip(probes) {
         let first = match port.host_port {
-            0 => {
-                reserve(probe.protocol, probe.host_address, 0)
-                    .map_err(|it| unbound(&probe, &it))?
-                    .port
-            }
+            0 => reserve(probe.protocol, probe.host_address, 0)
+                .map_err(|it| unbound(&probe, &it))?
+                .address
+                .port(),
             given => given,
         };
         let mut failure = None;
@@ -112,12 +113,14 @@ fn take(
 }
 
 fn unbound(port: &PublishedPort, error: &io::Error) -> PortError {
-    let why = if error.kind() == io::ErrorKind::AddrInUse {
-        "another program has that port of the host; stop it, or publish another port".to_owned()
+    let failure = |why: &str| format!("cannot publish {port}: {why}");
+    if error.kind() == io::ErrorKind::AddrInUse {
+        PortError::InUse(failure(
+            "another program has that port of the host; stop it, or publish another port",
+        ))
     } else if error.kind() == io::ErrorKind::AddrNotAvailable {
-        "the host does not have that address".to_owned()
+        PortError::Other(failure("the host does not have that address"))
     } else {
-        error.to_string()
-    };
-    PortError::Other(format!("cannot publish {port}: {why}"))
+        PortError::Other(failure(&error.to_string()))
+    }
 }

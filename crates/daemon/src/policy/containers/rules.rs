@@ -2,6 +2,8 @@
 
 mod admit;
 mod learn;
+mod other_networks;
+mod publish;
 mod recheck;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,7 +13,6 @@ use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use linux::netlink::Netlink;
 use linux::nft::NftError;
 use linux::policy_tables::{self, PolicyTables};
 use names::ZoneChange;
@@ -21,19 +22,25 @@ use wire::{Ipv4Cidr, Ipv6Prefix};
 
 use super::interfaces::Interface;
 use super::records::Records;
+use super::relay::Relay;
 use crate::base::clock;
 use crate::base::store::StoreError;
 use crate::dns::Dns;
 use crate::endpoint::Endpoints;
 use crate::policy::enforcer::{Enforcer, IsForbidden, RuleSource};
 pub(super) use admit::Refusal;
+pub(crate) use other_networks::second_network_refusal;
 
 /// The interval between searches for interfaces that lead past the rules.
 const SEARCH_PERIOD: Duration = Duration::from_secs(5);
+/// The interval between renewals of learned addresses.
+const RENEWAL_PERIOD: Duration = Duration::from_secs(20);
 
 /// The interfaces as of the last compilation.
 #[derive(Debug, Clone, Default)]
 pub(super) struct View {
+    /// Whether this daemon has compiled the rules, and tried to load them.
+    pub(super) is_compiled: bool,
     pub(super) interfaces: Vec<Shown>,
     /// The options of the containers that have egress rules, by address.
     pub(super) egress: BTreeMap<Ipv4Addr, Arc<Options>>,
@@ -47,6 +54,7 @@ pub(super) struct Shown {
     pub(super) name: String,
     pub(super) member: Member,
     pub(super) bypasses: Vec<String>,
+    pub(super) cut_off: Vec<String>,
 }
 
 /// What the last ruleset was compiled from, apart from the names.
@@ -67,6 +75,8 @@ pub(super) struct ContainerRules {
     /// Absent until the daemon serves, and again once a daemon without `--policy` has removed the tables.
     endpoints: Option<Endpoints>,
     dns: Option<Dns>,
+    /// Absent without `--policy`.
+    relay: Option<Relay>,
     /// Absent until the first compilation.
     inputs: Option<Inputs>,
     /// The addresses that have lost a name which rules mention, until their connections are forgotten.
@@ -75,16 +85,23 @@ pub(super) struct ContainerRules {
     routes_localnet: bool,
     has_loaded: bool,
     search_at: Instant,
+    renew_at: Instant,
     view: Arc<View>,
 }
 
 impl Enforcer<ContainerRules> {
     /// Like [`open`](Self::open), and takes over the addresses in the sets.
-    pub(super) fn start(&mut self, endpoints: Endpoints, dns: Option<Dns>) -> io::Result<OwnedFd> {
+    pub(super) fn start(
+        &mut self,
+        endpoints: Endpoints,
+        dns: Option<Dns>,
+        relay: Relay,
+    ) -> io::Result<OwnedFd> {
         let notifications = self.open()?;
         let rules = &mut self.source;
         if rules.is_on {
             rules.records.set_on(true);
+            rules.relay = Some(relay);
         }
         rules.inherit_sets();
         rules.endpoints = Some(endpoints);
@@ -104,17 +121,20 @@ impl Enforcer<ContainerRules> {
             return true;
         }
 
-        if rules.search_at <= clock::now() {
-            rules.search_at = clock::now() + SEARCH_PERIOD;
-            rules.find_bypasses(true);
+        let now = clock::now();
+        let is_search_due = rules.search_at <= now;
+        if is_search_due {
+            rules.search_at = now + SEARCH_PERIOD;
         }
-        if rules.is_on {
-            rules
-                .interfaces
-                .values_mut()
-                .for_each(Interface::reserve_ports);
+        rules.find_other_links(is_search_due);
+        rules.serve_ports();
+        let is_settled = self.enforce();
+
+        if self.source.renew_at <= now && self.status.error.is_none() {
+            self.source.renew_at = now + RENEWAL_PERIOD;
+            self.renew_used_addresses();
         }
-        self.enforce()
+        is_settled
     }
 }
 
@@ -143,11 +163,13 @@ impl ContainerRules {
             records,
             endpoints: None,
             dns: None,
+            relay: None,
             inputs: None,
             vacated: BTreeSet::new(),
             routes_localnet,
             has_loaded: false,
             search_at: clock::now(),
+            renew_at: clock::now(),
             view: Arc::default(),
         };
         rules.show();
@@ -159,19 +181,38 @@ impl ContainerRules {
         let now = clock::now();
         self.routes_localnet |= policy_tables::has_chain("loopback_guard");
         let read = |set: &str| policy_tables::addresses_in(set).unwrap_or_default();
-        let members = self.interfaces.values().map(|it| &it.member);
+        let members = self.interfaces.values().map(|interface| &interface.member);
         for (pattern, set) in BTreeMap::from_iter(members.clone().flat_map(Member::name_sets)) {
-            for (address, _) in read(&set) {
-                self.compiler
-                    .names
-                    .inherit(wire::embedded_ipv4(address), pattern, now);
+            for element in read(&set) {
+                let address = wire::embedded_ipv4(element.address);
+                self.compiler.names.inherit(address, pattern, now);
             }
         }
-        for set in members.flat_map(Member::learned_sets) {
-            for (address, left) in [false, true].into_iter().flat_map(|it| read(&set.name(it))) {
-                self.learned
-                    .insert(set.clone(), address, now + left.unwrap_or_default());
+
+        for member in members {
+            let renewal = self.learned.renewal_timeout(member, now);
+            for set in member.learned_sets() {
+                for element in [false, true]
+                    .into_iter()
+                    .flat_map(|is_ipv6| read(&set.name(is_ipv6)))
+                {
+                    // The first load replaces the set, and with it the record of what was used.
+                    let mut left = element.expires_in.unwrap_or_default();
+                    if element.was_used {
+                        left = left.max(renewal);
+                    }
+                    self.learned
+                        .insert(set.clone(), element.address, now + left);
+                }
             }
+        }
+    }
+
+    fn serve_ports(&mut self) {
+        if let Some(relay) = &self.relay {
+            self.interfaces
+                .values_mut()
+                .for_each(|interface| interface.serve_ports(relay));
         }
     }
 
@@ -179,10 +220,14 @@ impl ContainerRules {
         self.interfaces.values().map(|interface| &interface.member)
     }
 
+    /// Returns all addresses at which Weft's DNS server listens.
+    pub(super) fn dns_servers(&self) -> Vec<SocketAddr> {
+        self.dns.as_ref().map(Dns::addresses).unwrap_or_default()
+    }
+
     /// Returns the addresses at which containers may always ask Weft's DNS server.
     pub(super) fn dns_addresses(&self) -> Vec<SocketAddr> {
-        let dns = self.dns.as_ref();
-        let mut addresses = dns.map(Dns::addresses).unwrap_or_default();
+        let mut addresses = self.dns_servers();
         addresses.retain(|it| !it.ip().is_unspecified() && !it.ip().is_loopback());
         addresses.sort();
         addresses.dedup();
@@ -239,20 +284,6 @@ impl ContainerRules {
         true
     }
 
-    /// Looks for ways past the rules of all containers, or only of those that were admitted since the last search.
-    pub(super) fn find_bypasses(&mut self, of_all: bool) {
-        let all = self.interfaces.values();
-        let isolated = all.filter(|it| it.member.options.has_rules());
-        let isolated = isolated.map(|it| it.current_mac.unwrap_or(it.member.mac).0);
-        let isolated = BTreeSet::from_iter(isolated);
-        if let Ok(mut netlink) = Netlink::open() {
-            self.interfaces
-                .values_mut()
-                .filter(|it| of_all || !it.is_examined)
-                .for_each(|it| it.find_bypasses(&mut netlink, &isolated));
-        }
-    }
-
     /// Removes all that `--policy` has changed on the host.
     fn turn_off(&mut self) {
         self.set_route_localnet(false);
@@ -277,6 +308,7 @@ impl ContainerRules {
             name: it.name.clone(),
             member: it.member.clone(),
             bypasses: it.bypasses.clone(),
+            cut_off: it.cut_off.clone(),
         });
         let shown = Vec::from_iter(shown);
         if shown != self.view.interfaces {
@@ -332,6 +364,7 @@ impl RuleSource for ContainerRules {
         let members = self.interfaces.values().map(|interface| &interface.member);
         let (is_renamed, vacated) = self.compiler.follow_names(members);
         self.vacated.extend(vacated);
+        self.judge_other_links();
         self.show();
 
         let mut inputs = Inputs {
@@ -353,7 +386,9 @@ impl RuleSource for ContainerRules {
             &inputs.dns_addresses,
             self.is_on && has_bridge_netfilter,
         );
-        Arc::make_mut(&mut self.view).crowded_out = compiled.crowded_out;
+        let view = Arc::make_mut(&mut self.view);
+        view.crowded_out = compiled.crowded_out;
+        view.is_compiled = true;
         self.inputs = Some(inputs);
         Some(compiled.ruleset)
     }

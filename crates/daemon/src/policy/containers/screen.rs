@@ -3,8 +3,8 @@
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex};
 
-use names::screen::{Resolved, queried_name, resolved};
-use policy::containers::{Options, Rule};
+use names::screen::Resolved;
+use policy::containers::{Options, Outcome};
 use tokio::sync::{mpsc, watch};
 use wire::IpFamilies;
 
@@ -49,37 +49,25 @@ impl DnsScreen {
 }
 
 impl Screen for DnsScreen {
-    fn forwards(&self, client: IpAddr, query: &[u8]) -> bool {
-        let Some(options) = self
-            .options_of(client)
-            .filter(|it| !it.resolves_all_names())
-        else {
-            return true;
-        };
-        let name = queried_name(query);
-        if name
-            .as_ref()
-            .is_some_and(|it| options.domains_of(it).next().is_some())
-        {
-            return true;
+    fn judge(&self, client: IpAddr, name: Option<&str>) -> Outcome {
+        let options = self.options_of(client);
+        let outcome = options.map_or(Outcome::Allowed, |options| options.lookup(name));
+        if outcome == Outcome::Blocked {
+            let container = self.view.borrow().name_of(client);
+            log::because_of(Cause::Remote(client, None), || {
+                tracing::info!(
+                    container,
+                    name,
+                    "DNS query not forwarded: no egress rule allows the name"
+                );
+            });
         }
-        let container = self.view.borrow().name_of(client);
-        log::because_of(Cause::Remote(client, None), || {
-            tracing::info!(
-                container,
-                name,
-                "DNS query not forwarded: no egress rule allows the name"
-            );
-        });
-        false
+        outcome
     }
 
-    fn to_learn(&self, client: IpAddr, response: &[u8]) -> Option<Resolved> {
-        let options = self.options_of(client)?;
-        options.all_rules().find_map(Rule::domain)?;
-        let found = resolved(response).filter(|it| !it.addresses.is_empty())?;
-        let is_named = options.domains_of(&found.name).next().is_some();
-        is_named.then_some(found)
+    fn must_learn(&self, client: IpAddr, name: &str) -> bool {
+        let options = self.options_of(client);
+        options.is_some_and(|options| options.domains_of(name).next().is_some())
     }
 
     fn learn(&self, client: IpAddr, resolved: Resolved, release: Release) {
@@ -98,6 +86,10 @@ impl ContainerPolicy {
         let Some(mut waiting) = locked(&self.screen.waiting).take() else {
             return;
         };
+        // Until then the sets may be those of an earlier release, or missing.
+        let mut views = self.service.subscribe();
+        let _ = views.wait_for(|view| view.is_compiled).await;
+
         let mut batch = Vec::new();
         while waiting.recv_many(&mut batch, BATCH_MAX).await > 0 {
             let lessons = std::mem::take(&mut batch);

@@ -8,7 +8,7 @@ use futures_util::future::BoxFuture;
 use linux::bridge_netfilter::MISSING;
 use policy::Direction;
 use policy::blocked::Blocked;
-use policy::containers::{EGRESS, INGRESS, UNBOUND};
+use policy::containers::{EGRESS, INGRESS, Rule};
 use report::health::{Condition, Kind};
 use wire::quote::printable;
 
@@ -33,16 +33,8 @@ impl View {
 impl ContainerRules {
     pub(super) fn describe(&self, interface: &Interface) -> Container {
         let member = &interface.member;
-        let rules = |direction| {
-            Some(
-                member
-                    .options
-                    .rules(direction)?
-                    .iter()
-                    .map(ToString::to_string)
-                    .collect(),
-            )
-        };
+        let options = &member.options;
+        let texts = |rules: Option<&[Rule]>| Some(rules?.iter().map(ToString::to_string).collect());
         let addresses = self
             .compiler
             .settings()
@@ -54,9 +46,11 @@ impl ContainerRules {
                 .iter()
                 .map(|it| it.address().to_string())
                 .collect(),
-            ingress: rules(Direction::Ingress),
-            egress: rules(Direction::Egress),
-            audit: member.options.is_audited,
+            ingress: texts(options.rules(Direction::Ingress)),
+            egress: texts(options.rules(Direction::Egress)),
+            network_ingress: texts(options.network_rules(Direction::Ingress)),
+            network_egress: texts(options.network_rules(Direction::Egress)),
+            audit: options.is_audited(),
             unbound: member.options.is_unbound,
             ports: member.published.iter().map(ToString::to_string).collect(),
             learned: self.learned.count(member, clock::now()),
@@ -72,8 +66,7 @@ impl ContainerPolicy {
             .service
             .turn(|enforcer| {
                 enforcer.reconcile();
-                let rules = &mut enforcer.source;
-                rules.find_bypasses(false);
+                let rules = &enforcer.source;
                 let used = rules
                     .interfaces
                     .values()
@@ -146,7 +139,7 @@ impl ContainerPolicy {
                 let name = printable(found.map_or(port, |it| &it.name));
                 let line = format!(
                     "the container {name} sent a frame with an address that is not its own, a VLAN tag or an unknown protocol, \
-                     which was dropped; if it routes or has a floating address, give it {UNBOUND}=true"
+                     which was dropped; see docs/container-policy.md if it routes or has a floating address"
                 );
                 (Ipv4Addr::UNSPECIFIED.into(), line)
             }
@@ -185,9 +178,14 @@ impl RuntimeSource for Source {
             Vec::from_iter(failed.map(|what| Condition::new(Kind::PolicyRulesFailed, what)));
         for interface in &view.interfaces {
             let name = printable(&interface.name);
-            if let Some(other) = interface.bypasses.first() {
+            let open = interface.bypasses.first().zip(Some("leads past them"));
+            let cut_off = interface
+                .cut_off
+                .first()
+                .zip(Some("would lead past them, and is cut off"));
+            if let Some((other, effect)) = open.or(cut_off) {
                 let what = format!(
-                    "the container {name} has rules, but its interface {} leads past them",
+                    "the container {name} has rules, but its interface {} {effect}",
                     printable(other)
                 );
                 found.push(Condition::new(Kind::PolicyBypassed, what).about(&name));

@@ -5,7 +5,7 @@
 
 mod events;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -125,6 +125,10 @@ pub(crate) struct Listed {
     pub(crate) id: String,
     #[serde(default)]
     pub(crate) state: String,
+    #[serde(default, rename = "ImageID")]
+    pub(crate) image: String,
+    pub(crate) labels: Option<BTreeMap<String, String>>,
+    names: Option<Vec<String>>,
     pub(crate) network_settings: Option<NetworkSettings>,
 }
 
@@ -311,6 +315,19 @@ impl Docker {
     /// Lists all containers, including stopped ones.
     pub(crate) async fn all_containers(&self) -> Result<Vec<Listed>, DockerError> {
         self.list("containers/json?all=1").await
+    }
+
+    /// Returns the list entry of the container with this name. Unlike an inspection, it does not wait for a start to complete.
+    pub(crate) async fn listed_as(&self, name: &str) -> Result<Option<Listed>, DockerError> {
+        // The filter is a regular expression, and a name has no other special character than the dot.
+        let filters = serde_json::json!({ "name": [format!("^/?{name}$")] }).to_string();
+        let query = api::client::encode_form([("all", "1"), ("filters", &filters)]);
+        let listed: Vec<Listed> = self.list(&format!("containers/json?{query}")).await?;
+
+        let path = format!("/{name}");
+        Ok(listed
+            .into_iter()
+            .find(|container| container.names.iter().flatten().any(|name| *name == path)))
     }
 
     /// Lists all networks, without their containers.

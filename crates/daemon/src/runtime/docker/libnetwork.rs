@@ -9,8 +9,10 @@
 mod default_network;
 mod drivers;
 mod messages;
+mod network_policies;
 mod networks;
 mod pools;
+mod start_check;
 
 use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
@@ -94,6 +96,8 @@ impl Bound {
             tasks: tasks.clone(),
             offer: self.offer,
             networks: Mutex::new(store.get(NETWORKS)?.unwrap_or_default()),
+            policies: Mutex::new(store.get(network_policies::RECORD)?.unwrap_or_default()),
+            is_engine_serving: false.into(),
             store: Arc::clone(store),
         });
         for (listener, kind) in self.sockets {

@@ -20,8 +20,10 @@ pub(crate) struct Offer {
     pub(crate) default: Option<Ipv4Cidr>,
     /// The allocation range; `None` if IPAM is off.
     pub(crate) range: Option<Ipv4Cidr>,
-    /// Whether DNS is enabled.
-    pub(crate) has_names: bool,
+    /// The DNS domain, without the final dot; empty with `--no-dns`.
+    pub(crate) domain: String,
+    /// The networks of other drivers that have options of network policy.
+    pub(super) ignored_options: std::sync::Mutex<Vec<report::health::Condition>>,
 }
 
 impl Offer {
@@ -50,7 +52,7 @@ impl Offer {
                 enable: !options.is_managed,
                 enable_v2: options.is_managed,
                 enable_v2_multicast: options.multicast,
-                dns: self.has_names,
+                dns: !self.domain.is_empty(),
                 default_subnet: self
                     .default
                     .map(|cidr| cidr.to_string())

@@ -1,21 +1,22 @@
 //! The options of network policy on Docker's containers: where they count, and what keeps them from working.
 
 use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Mutex;
 
 use api::v1::endpoint::PublishedPort;
 use docker::container::Container;
 use docker::ports::Binding;
-use policy::containers::{KEYS, Keys, Options, UNBOUND};
+use policy::containers::{EGRESS, INGRESS, KEYS, Keys, OTHER_NETWORKS, UNBOUND, resembles_key};
 use report::health::{Condition, Kind};
 use wire::quote::printable;
 
 use super::client::{Docker, DockerError};
+use super::libnetwork::Plugin;
 use crate::base::sync::locked;
 use crate::base::task;
 use crate::dns::Dns;
-use crate::endpoint::Confinement;
+use crate::endpoint::{Confinement, WayOut};
 
 /// The size limit of a container's `resolv.conf`.
 const RESOLV_CONF_BYTES_MAX: usize = 64 << 10;
@@ -40,28 +41,55 @@ pub(super) async fn confinement(
     let mut keys = labels_of(container);
     keys.retain(|_, _| container.is_from_proxy);
     // The proxy of an earlier release has let the image's labels through.
-    if keys.contains_key(UNBOUND) {
-        let image = docker::rewrite::Image::parse(&docker.describe_image(&container.image).await?);
-        if image.is_ok_and(|it| it.label(UNBOUND).is_some_and(|it| !it.is_empty())) {
-            keys.remove(UNBOUND);
-        }
+    let weakening = [UNBOUND, OTHER_NETWORKS];
+    if weakening.iter().any(|key| keys.contains_key(*key)) {
+        let image = docker::rewrite::Image::parse(&docker.describe_image(&container.image).await?)?;
+        let is_of_image = |key: &str| image.label(key).is_some_and(|value| !value.is_empty());
+        keys.retain(|key, _| !weakening.contains(&key.as_str()) || !is_of_image(key));
     }
-    let publishes = !keys.is_empty() && container.has_no_docker_network();
-    let ports = container
-        .ports
-        .iter()
-        .filter(|_| publishes)
-        .cloned()
-        .map(published)
-        .collect();
-    Ok(Confinement { keys, ports })
+
+    let has_rules = keys.contains_key(INGRESS) || keys.contains_key(EGRESS);
+    let mut confinement = Confinement {
+        keys,
+        ports: Vec::new(),
+        way_out: WayOut::OfRuntime,
+    };
+    if has_rules && container.has_left_docker_network() {
+        confinement.way_out = WayOut::InPlaceOfRuntime;
+        confinement.ports = ports_in_place_of_bridge(docker, container).await?;
+    }
+    Ok(confinement)
 }
 
-pub(super) fn published(binding: Binding) -> PublishedPort {
+/// Returns a container's ports as Docker's default bridge would publish them.
+async fn ports_in_place_of_bridge(
+    docker: &Docker,
+    container: &Container,
+) -> Result<Vec<PublishedPort>, DockerError> {
+    let mut default_address = None;
+    if container
+        .ports
+        .iter()
+        .any(|binding| binding.host_address.is_none())
+    {
+        default_address = match docker.network("bridge").await {
+            Ok(bridge) => bridge.default_port_address(),
+            Err(DockerError::NoSuchNetwork(_)) => None,
+            Err(error) => return Err(error),
+        };
+    }
+    let bindings = container.ports.iter().cloned();
+    Ok(bindings
+        .map(|binding| published(binding, default_address))
+        .collect())
+}
+
+/// Converts a binding. One that names no address of the host gets the default, if there is one.
+pub(super) fn published(binding: Binding, default_address: Option<IpAddr>) -> PublishedPort {
     let (first, last) = binding.host_ports;
     PublishedPort {
         protocol: binding.protocol,
-        host_address: binding.host_address,
+        host_address: binding.host_address.or(default_address),
         host_port: first,
         host_port_max: (last > first).then_some(last),
         port: binding.port,
@@ -88,13 +116,17 @@ impl Findings {
     }
 
     /// Checks a running container, whose addresses on Weft's Docker networks are `own`.
-    pub(super) async fn check(&self, container: &Container, own: &[Ipv4Addr], dns: Option<&Dns>) {
+    pub(super) async fn check(
+        &self,
+        container: &Container,
+        own: &[Ipv4Addr],
+        plugin: Option<&Plugin>,
+        dns: Option<&Dns>,
+    ) {
         let (name, mut found) = (printable(&container.name), Vec::new());
         let mut ignored = |place: &str, keys: &Keys| {
-            let what = keys
-                .keys()
-                .next()
-                .map(|key| format!("the container {name} has {key} as {place}"));
+            let key = keys.keys().next().map(|key| printable(key));
+            let what = key.map(|key| format!("the container {name} has {key} as {place}"));
             found.extend(
                 what.map(|what| Condition::new(Kind::PolicyLabelIgnored, what).about(&name)),
             );
@@ -108,11 +140,10 @@ impl Findings {
         let mut is_screened = false;
         for endpoint in &container.endpoints {
             let mut keys = endpoint.options.clone().unwrap_or_default();
-            keys.retain(|key, _| KEYS.contains(&key.as_str()));
+            keys.retain(|key, _| resembles_key(key));
             if endpoint.address.parse().is_ok_and(|it| own.contains(&it)) {
-                let domain = dns.map(|it| it.domain().folded().trim_end_matches('.'));
                 is_screened |=
-                    Options::parse(&keys, domain).is_ok_and(|it| !it.resolves_all_names());
+                    plugin.is_some_and(|plugin| plugin.needs_own_dns(&endpoint.network, keys));
             } else {
                 ignored("an option of a network that is not Weft's", &keys);
             }

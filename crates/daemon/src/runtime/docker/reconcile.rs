@@ -153,7 +153,13 @@ impl Reconciler {
         self.endpoints.gc().running(DOCKER, running.clone()).await;
         self.handle_list(running, state).await;
 
+        self.plugin
+            .iter()
+            .for_each(|plugin| plugin.set_engine_serving(true));
         let outcome = self.follow_events(events, state).await;
+        self.plugin
+            .iter()
+            .for_each(|plugin| plugin.set_engine_serving(false));
         self.endpoints.gc().away(DOCKER).await;
         outcome
     }
@@ -298,7 +304,7 @@ impl Reconciler {
         if container.pid.is_none() {
             return Ok(());
         } else if container.shares_network() {
-            findings.check(&container, &[], None).await;
+            findings.check(&container, &[], None, None).await;
             return Ok(());
         }
         if has_started && container.requires_health() && container.is_healthy.is_none() {
@@ -311,11 +317,15 @@ impl Reconciler {
             proxy.reconcile(&container, has_started).await;
         }
         self.keep_ipv6_off(&container).await;
-        let has_new_pair = self.name_pairs(&container).await;
+        let has_named_pair = self.name_pairs(&container).await;
+        let pair_addresses = self.endpoints.pair_addresses(id);
+        // Under network policy, a pair has its user before the start.
+        let has_new_pair = has_named_pair || has_started && !pair_addresses.is_empty();
         findings
             .check(
                 &container,
-                &self.endpoints.pair_addresses(id),
+                &pair_addresses,
+                self.plugin.as_deref(),
                 self.dns.as_ref(),
             )
             .await;

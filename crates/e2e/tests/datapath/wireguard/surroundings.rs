@@ -127,6 +127,9 @@ fn congestion_on_the_way_reaches_those_who_want_to_know_also_in_merged_segments(
     assert_eq!(ping(a, "10.9.0.2", 8, &[]).received, 8);
     assert_eq!(ping(a, "10.9.0.2", 8, &["-Q", "2"]).received, 8);
     assert!(counted().contains("counter packets 2 "), "{}", counted());
+    if !lab::require::kernel_version("GRO on veth", [5, 13]) {
+        return;
+    }
     a.run("sh", &["-c", "echo 1 >/proc/sys/net/ipv4/tcp_ecn"]);
     transfer(a, b, "10.9.0.2", 3_000_000);
     assert!(!counted().contains("counter packets 0 "), "{}", counted());

@@ -47,14 +47,7 @@ pub(super) fn observe_audit_and_enforce(site: &Site) {
     wait_until("the audit", || {
         is_audited(["egress audited", "ingress audited"])
     });
-    // A node lists the pods of other nodes only after the cluster's first policy, and knows no selector's members until then.
-    wait_until("the pods of the other nodes", || {
-        site.nodes.iter().all(|node| {
-            let status = node.weft(&["status", "policy", "--json"]).ok();
-            let status: api::v1::policy::Status = serde_json::from_str(&status).expect("JSON");
-            !status.own_pods_only && status.cluster_pods > status.pods.len()
-        })
-    });
+    wait_for_all_pods(site);
     let unseen = [(b1, "tcp"), (&a1.namespace, "udp")];
     for (from, protocol) in unseen {
         reaches(from, protocol, (&a2.address, 8080)).expect("an audit drops nothing");
@@ -83,4 +76,15 @@ pub(super) fn observe_audit_and_enforce(site: &Site) {
     }
     assert_eq!(marked(Verdict::Blocked), audited);
     site.run("kubectl delete networkpolicy --all");
+}
+
+/// A node lists the pods of other nodes only after the cluster's first policy, and knows no selector's members until then.
+fn wait_for_all_pods(site: &Site) {
+    wait_until("the pods of the other nodes", || {
+        site.nodes.iter().all(|node| {
+            let status = node.weft(&["status", "policy", "--json"]).ok();
+            let status: api::v1::policy::Status = serde_json::from_str(&status).expect("JSON");
+            !status.own_pods_only && status.cluster_pods > status.pods.len()
+        })
+    });
 }

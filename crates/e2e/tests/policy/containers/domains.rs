@@ -4,6 +4,7 @@ use std::net::{IpAddr, TcpStream, UdpSocket};
 use std::time::Duration;
 
 use lab::names::{server, short, status};
+use linux::netlink::conntrack::{Connection, delete_entries_where};
 use names::{Hostname, Lookup};
 
 use super::site::{LAN, PUBLIC, PUBLIC_IPV6, Server, Site, ip, is_allowed};
@@ -150,4 +151,95 @@ fn a_container_that_has_learned_too_much_gets_a_server_failure() {
     assert!(status(&job, &dns, &[&synthetic(4096)]).starts_with("SERVFAIL"));
     assert!(status(&job, &dns, &[&synthetic(1)]).starts_with("NOERROR"));
     assert!(status(&twin, &dns, &[&synthetic(4096)]).starts_with("NOERROR"));
+}
+
+#[test]
+#[ignore = "needs root"]
+fn an_address_is_renewed_while_it_is_used() {
+    let Some(site) = Site::new(["a"]) else { return };
+    let host = &site.hosts[0];
+    let job = site.guest(0, "job", &["--egress", "*.example.com:443"]);
+    let https = Server::new(&site.outside.host.namespace, 443);
+    let dns = server(host);
+    let [connected, used, unused] = [0, 1, 2].map(|number| {
+        job.within(|| look_up(&client_of(&dns), number, &synthetic(number)))
+            .expect("it resolves")[0]
+    });
+    let _open = job
+        .within(|| TcpStream::connect((connected, 443)))
+        .expect("it is allowed");
+
+    // The next daemon finds the addresses shortly before their end, and unused so far.
+    host.weft(&["stop"]).ok();
+    let listing = || {
+        host.namespace
+            .run("nft", &["list", "table", "inet", "weft_policy"])
+    };
+    let set = listing();
+    let set = set
+        .split_whitespace()
+        .find(|word| word.starts_with("learned_"))
+        .expect("a set");
+    let elements = [connected, used, unused].map(|address| format!("{address} timeout 100s"));
+    let set = format!("inet weft_policy {set}");
+    host.shell(&format!(
+        "nft 'flush set {set}; add element {set} {{ {} }}'",
+        elements.join(", ")
+    ))
+    .ok();
+    site.launch(0);
+    host.status("policy");
+
+    // Only the set's counter remembers this connection.
+    https.wait(&job, used, TCP);
+    let is_meant = |connection: Connection| connection.server == used;
+    host.namespace
+        .within(|| delete_entries_where(&is_meant))
+        .expect("root may");
+    let is_renewed = |address: IpAddr| {
+        listing().split(',').any(|element| {
+            element.contains(&format!("{address} ")) && element.contains("timeout 1h")
+        })
+    };
+    lab::polling::wait_until("the renewal", || is_renewed(connected) && is_renewed(used));
+    assert!(!is_renewed(unused), "{}", listing());
+}
+
+#[test]
+#[ignore = "needs root"]
+fn no_lookup_gets_an_error_during_a_reload() {
+    let Some(site) = Site::new(["a"]) else { return };
+    let host = &site.hosts[0];
+    let job = site.guest(0, "job", &["--egress", "*.example.com:443"]);
+    let dns = server(host);
+    let socket = job.within(|| client_of(&dns));
+    let patience = Some(Duration::from_millis(10));
+    socket.set_read_timeout(patience).expect("it is not zero");
+
+    // Each name is new, so each response waits for the kernel.
+    let codes = std::sync::Mutex::new(Vec::new());
+    let asked = std::sync::atomic::AtomicU16::new(0);
+    let ask = || {
+        let number = asked.fetch_add(1, std::sync::atomic::Ordering::Relaxed) % 4000;
+        let lookup = Lookup::new(
+            &Hostname::parse(&synthetic(number)).expect("a name"),
+            number,
+        );
+        socket.send(lookup.message()).expect("it is sent");
+        let mut response = [0; 512];
+        while socket.recv(&mut response).is_ok() {
+            codes.lock().expect("no panic").push(response[3] & 0xf);
+        }
+    };
+    lab::polling::during(ask, || {
+        for _ in 0..3 {
+            host.weft(&["reload"]).ok();
+            host.status("policy");
+        }
+    });
+    let codes = codes.into_inner().expect("no panic");
+    assert!(
+        !codes.is_empty() && codes.iter().all(|code| *code == 0),
+        "{codes:?}"
+    );
 }

@@ -76,7 +76,9 @@ fn raw_sockets_give_no_other_address() {
         assert_eq!(forge(sender, &web, &db, &server), [0; 0]);
     }
     wait_until("the warning", || {
-        site.hosts[1].log().contains("weft.unbound=true")
+        site.hosts[1]
+            .log()
+            .contains("an address that is not its own")
     });
 
     // Neither a false ARP request nor another's MAC address diverts traffic.

@@ -1,13 +1,18 @@
-//! The chains that exist without any container: where packets meet the rules, and which addresses are public.
+//! The chains that belong to no single container: where packets meet the rules, and which addresses are public.
 
-use std::net::{IpAddr, SocketAddr};
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::sync::Arc;
 
-use super::Settings;
+use super::{Member, Settings};
 use crate::chain::block_set;
 use crate::containers::internet::Internet;
-use crate::ruleset::Table;
+use crate::ruleset::{Element, Ruleset, Set, SetKind, Table};
 use crate::spec::Direction;
-use crate::tables::{DROP, add_forward_chains, dispatch};
+use crate::tables::{DROP, add_forward_chains, add_verdict_maps, dispatch};
+
+/// The prefix of the maps and chains for containers that have two lists of rules in a direction.
+pub(super) const SECOND_STAGE: &str = "second_";
 
 /// Returns the chain that accepts a connection if its other end is on the internet.
 pub(super) const fn public_chain(direction: Direction) -> &'static str {
@@ -26,19 +31,12 @@ pub(super) fn add(
     let (name, prefix) = (&settings.bridge, settings.families.prefix());
     add_source_guard(inet, name);
     add_forward_chains(inet, Vec::new(), prefix.is_some());
-    let dns = dns_addresses.iter().map(|address| {
-        let family = if address.is_ipv6() { "ip6" } else { "ip" };
-        let (ip, port): (IpAddr, u16) = (address.ip(), address.port());
-        format!("{family} daddr {ip} meta l4proto {{ tcp, udp }} th dport {port} accept")
-    });
-    let input = [format!("iifname != \"{name}\" accept")]
-        .into_iter()
-        .chain(dns);
     inet.chain(
         "egress_input",
         Some("filter hook input priority -6"),
-        input.chain(dispatch("", "saddr", "egress", prefix.is_some())),
+        input_rules(settings, dns_addresses, "egress"),
     );
+    add_verdict_maps(inet, SECOND_STAGE, prefix.is_some());
     // The bridge hands frames for the reserved addresses 01:80:c2:00:00:0x to the host on the port itself, past all its hooks.
     inet.chain(
         "port_guard",
@@ -61,6 +59,116 @@ pub(super) fn add(
     }
     inet.chain(public_chain(Direction::Ingress), None, from);
     inet.chain(public_chain(Direction::Egress), None, to);
+}
+
+/// Returns the rules that lead a container's connections with its host to the chains in a verdict map.
+fn input_rules(settings: &Settings, dns_addresses: &[SocketAddr], map: &str) -> Vec<String> {
+    let mut rules = vec![format!("iifname != \"{}\" accept", settings.bridge)];
+    for address in dns_addresses {
+        let family = if address.is_ipv6() { "ip6" } else { "ip" };
+        rules.push(format!(
+            "{family} daddr {} meta l4proto {{ tcp, udp }} th dport {} accept",
+            address.ip(),
+            address.port()
+        ));
+    }
+    rules.extend(dispatch(
+        "",
+        "saddr",
+        map,
+        settings.families.prefix().is_some(),
+    ));
+    rules
+}
+
+/// Adds the base chains in which a connection meets a second list of rules. `accept` ends only one base chain.
+pub(super) fn add_second_stage(
+    inet: &mut Table,
+    settings: &Settings,
+    dns_addresses: &[SocketAddr],
+) {
+    let has_ipv6 = settings.families.prefix().is_some();
+    let egress = format!("{SECOND_STAGE}egress");
+    let ingress = format!("{SECOND_STAGE}ingress");
+    inet.chain(
+        &format!("{egress}_input"),
+        Some("filter hook input priority -4"),
+        input_rules(settings, dns_addresses, &egress),
+    );
+    inet.chain(
+        &format!("{egress}_forward"),
+        Some("filter hook forward priority -4"),
+        dispatch("", "saddr", &egress, has_ipv6),
+    );
+    inet.chain(
+        &format!("{ingress}_forward"),
+        Some("filter hook forward priority -3"),
+        dispatch("", "daddr", &ingress, has_ipv6),
+    );
+}
+
+/// Keeps a host that is the gateway of containers only because they have rules from routing them where they could not go without:
+/// into the other subnets of the bridge, and by IPv6 to anything that no rule names.
+pub(super) fn add_gateway_guards(inet: &mut Table, settings: &Settings, members: &[&Member]) {
+    let bridge = &settings.bridge;
+    let guarded = members.iter().filter(|member| member.has_gateway_for_rules);
+    let mut add_set = |name: &str, kind, members: &mut dyn Iterator<Item = &&Member>| {
+        let addresses = members.flat_map(|member| &member.addresses);
+        let elements = Arc::new(
+            addresses
+                .map(|cidr| Element::Address(cidr.address()))
+                .collect(),
+        );
+        inet.sets.insert(name.into(), Set { kind, elements });
+    };
+
+    // In postrouting, a bridged packet has no input interface.
+    let routed_back =
+        format!("iifname \"{bridge}\" oifname \"{bridge}\" ct state new ct status & dnat == 0");
+    add_set("in_own_subnet", SetKind::Addresses, &mut guarded.clone());
+    let mut between_subnets = vec![format!("{routed_back} ip saddr @in_own_subnet {DROP}")];
+
+    if let Some(prefix) = settings.families.prefix() {
+        let kind = SetKind::DerivedAddresses(prefix);
+        add_set("in_own_subnet_6", kind, &mut guarded.clone());
+        between_subnets.push(format!("{routed_back} ip6 saddr @in_own_subnet_6 {DROP}"));
+
+        // A rejection makes programs fall back to IPv4 at once.
+        add_set(
+            "ipv4_only",
+            kind,
+            &mut guarded.filter(|member| !member.options.names_the_outside()),
+        );
+        let leaving = format!("iifname \"{bridge}\" oifname != \"{bridge}\" ct state new");
+        inet.chain(
+            "ipv6_guard",
+            Some("filter hook forward priority -2"),
+            [format!(
+                "{leaving} ip6 saddr @ipv4_only counter reject with icmpv6 type no-route"
+            )],
+        );
+    }
+    inet.chain(
+        "subnet_guard",
+        Some("filter hook postrouting priority 90"),
+        between_subnets,
+    );
+}
+
+/// Drops all that containers with egress rules send on their other networks, whether those are bridged or routed.
+pub(super) fn add_cut_off_links(ruleset: &mut Ruleset, members: &[&Member]) {
+    let indexes = BTreeSet::from_iter(members.iter().flat_map(|member| &member.cut_off_links));
+    if indexes.is_empty() {
+        return;
+    }
+    for table in [&mut ruleset.inet, &mut ruleset.bridge] {
+        let rules = indexes.iter().map(|index| format!("iif {index} {DROP}"));
+        table.chain(
+            "other_networks",
+            Some("filter hook prerouting priority -301"),
+            rules,
+        );
+    }
 }
 
 /// Keeps packets that claim to come from the bridge from being routed to it. The routes decide, because a named address need not

@@ -1,7 +1,7 @@
 //! Arguments of `policy`, and the flags of network policy in `attach` (docs/container-policy.md, docs/network-policy.md).
 
 use clap::{Args, ValueEnum};
-use policy::containers::{AUDIT, EGRESS, INGRESS, Keys, UNBOUND};
+use policy::containers::{AUDIT, EGRESS, INGRESS, Keys, OTHER_NETWORKS, UNBOUND};
 
 #[derive(Args)]
 pub(crate) struct PolicyArgs {
@@ -39,12 +39,16 @@ pub(crate) struct AttachPolicyFlags {
     /// Let the container send from other addresses than its own [default: unchanged].
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     unbound: Option<bool>,
+    /// Let a container with egress rules use networks to which they do not apply [default: unchanged].
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    other_networks: Option<bool>,
 }
 
 impl AttachPolicyFlags {
     /// Returns the options that the flags stand for.
     pub(crate) fn keys(self) -> Keys {
-        let [audit, unbound] = [self.audit, self.unbound].map(|it| Some(it?.to_string()));
+        let [audit, unbound, other_networks] =
+            [self.audit, self.unbound, self.other_networks].map(|it| Some(it?.to_string()));
         let [ingress, egress] =
             [self.ingress, self.egress].map(|it| (!it.is_empty()).then(|| it.join(" ")));
         let all = [
@@ -52,6 +56,7 @@ impl AttachPolicyFlags {
             (EGRESS, egress),
             (AUDIT, audit),
             (UNBOUND, unbound),
+            (OTHER_NETWORKS, other_networks),
         ];
         all.into_iter()
             .filter_map(|(key, value)| Some((key.to_owned(), value?)))

@@ -1,18 +1,18 @@
 //! Records a new interface and loads its rules, before it is up.
 
 use std::net::Ipv4Addr;
+use std::sync::Arc;
 
-use linux::netlink::conntrack::delete_udp_entries_to;
-use policy::Protocol;
-use policy::containers::{Options, PublishedPort};
+use linux::host_ports::Reservation;
+use policy::containers::Options;
 use wire::{Cidr, Ipv4Cidr};
 
 use super::ContainerRules;
+use super::publish::forget_udp_flows;
 use crate::endpoint::Candidate;
 use crate::policy::containers::interfaces::{Interface, new_serial};
-use crate::policy::containers::ports::{self, PortError};
 use crate::policy::containers::records::Record;
-use crate::policy::enforcer::{Enforcer, warn_on_failure};
+use crate::policy::enforcer::Enforcer;
 
 /// Why an interface is not admitted.
 pub(in crate::policy::containers) enum Refusal {
@@ -21,94 +21,167 @@ pub(in crate::policy::containers) enum Refusal {
     ForGood(String),
 }
 
+impl ContainerRules {
+    /// Follows the endpoint table, or fails if that cannot be read yet.
+    pub(super) fn require_endpoints(&mut self) -> Result<(), Refusal> {
+        let not_ready =
+            || Refusal::ForNow("network policy is not ready; see 'weft status'".to_owned());
+        self.follow_endpoints().then_some(()).ok_or_else(not_ready)
+    }
+
+    /// See [`crate::endpoint::ContainerAdmission::join`].
+    pub(in crate::policy::containers) fn join(
+        &mut self,
+        port: &str,
+        sandbox: &str,
+    ) -> Result<(Arc<Options>, Option<Ipv4Cidr>), Refusal> {
+        self.require_endpoints()?;
+        let Some(interface) = self.interfaces.get_mut(port) else {
+            return Ok(Default::default());
+        };
+        interface.sandbox = (!sandbox.is_empty()).then(|| sandbox.to_owned());
+
+        let member = &interface.member;
+        let routed_address = member
+            .addresses
+            .first()
+            .filter(|_| member.has_default_route);
+        let joined = (Arc::clone(&member.options), routed_address.copied());
+        self.check_other_networks(port).map_err(Refusal::ForGood)?;
+        Ok(joined)
+    }
+}
+
 impl Enforcer<ContainerRules> {
     /// Returns the addresses whose connections began under other rules, or with another holder.
     pub(in crate::policy::containers) fn admit(
         &mut self,
-        candidate: Candidate,
+        candidate: &Candidate,
     ) -> Result<Vec<Ipv4Addr>, Refusal> {
-        if !self.source.follow_endpoints() {
-            return Err(Refusal::ForNow(
-                "network policy is not ready; see 'weft status'".to_owned(),
-            ));
-        }
-        let port = candidate.port.clone();
+        let rules = &mut self.source;
+        rules.require_endpoints()?;
+        let port = &candidate.port;
         let addresses = Vec::from_iter(candidate.addresses.iter().copied().filter_map(Cidr::ipv4));
-        let old = self
-            .source
+        let old = rules
             .interfaces
-            .get(&port)
-            .filter(|it| !candidate.is_new && it.id == candidate.id);
-        let mut record = merged(old.map(|it| &it.record), &candidate, &addresses);
-        // Connections that began under other rules, or with another holder of the address, must not count as established.
-        let forgotten = record.addresses.iter().filter(|address| {
-            old.is_none_or(|it| {
-                it.record.keys != record.keys || !it.record.addresses.contains(address)
-            })
+            .get(port)
+            .filter(|old| !candidate.is_new && old.id == candidate.id);
+        let old = old.map(|old| &old.record);
+        let mut record = merged(old, candidate, &addresses);
+
+        let changed = record.addresses.iter().filter(|address| {
+            old.is_none_or(|old| old.keys != record.keys || !old.addresses.contains(address))
         });
-        let forgotten =
-            Vec::from_iter(forgotten.filter_map(|it| Some(it.parse::<Ipv4Cidr>().ok()?.address())));
-        let options = Options::parse(&record.keys, self.source.domain.as_deref())
-            .map_err(Refusal::ForGood)?;
+        let changed = changed.filter_map(|address| address.parse::<Ipv4Cidr>().ok());
+        let to_forget = changed.map(|cidr| cidr.address()).collect();
+
+        let options =
+            Options::parse(&record.keys, rules.domain.as_deref()).map_err(Refusal::ForGood)?;
         if options.has_rules() && !linux::bridge_netfilter::is_loaded() {
             return Err(Refusal::ForGood(format!(
                 "cannot enforce the container's rules, because {}",
                 linux::bridge_netfilter::MISSING
             )));
         }
+
         let mut reservations = None;
-        if record.ports.is_empty() && !candidate.confinement.ports.is_empty() {
-            let chosen = self.choose_ports(&candidate)?;
-            (record.ports, reservations) = (chosen.0, Some(chosen.1));
+        let requested = &candidate.confinement.ports;
+        if record.ports.is_empty() && !requested.is_empty() {
+            let (chosen, bound) = rules.choose_ports(port, &candidate.id, requested)?;
+            record.ports = chosen;
+            reservations = Some(bound);
         }
-        let saved = self.source.records.put(&port, &record);
+
+        for (other, former) in rules
+            .interfaces
+            .iter_mut()
+            .filter(|(other, _)| *other != port)
+        {
+            if former.give_up(&addresses) {
+                rules.records.update([(other, Some(&former.record))]);
+            }
+        }
+        self.replace_interface(port, record, reservations)?;
+        Ok(to_forget)
+    }
+
+    /// Stores a new or changed record, and loads the rules with it. After a failure, the earlier state holds again.
+    pub(super) fn replace_interface(
+        &mut self,
+        port: &str,
+        record: Record,
+        reservations: Option<Vec<Reservation>>,
+    ) -> Result<(), Refusal> {
+        let rules = &mut self.source;
+        let port = port.to_owned();
+        let mut interface = Interface::new(port.clone(), record, rules.domain.as_deref());
+        let published = interface.member.published.clone();
+        let before = rules.interfaces.remove(&port);
+        let same = before
+            .as_ref()
+            .filter(|old| old.record.serial == interface.record.serial);
+        interface.sandbox = same.and_then(|old| old.sandbox.clone());
+        let keeps_ports = same.is_some() && reservations.is_none();
+        interface.reservations = reservations;
+        rules.interfaces.insert(port.clone(), interface);
+
+        if let Err(refusal) = self.load_with(&port) {
+            let rules = &mut self.source;
+            rules
+                .records
+                .update([(&port, before.as_ref().map(|old| &old.record))]);
+            rules.interfaces.remove(&port);
+            rules.interfaces.extend(before.map(|old| (port, old)));
+            return Err(refusal);
+        }
+
+        if let Some((new, old)) = self
+            .source
+            .interfaces
+            .get_mut(&port)
+            .zip(before)
+            .filter(|_| keeps_ports)
+        {
+            new.reservations = old.reservations;
+            new.relays = old.relays;
+        }
+        self.source.serve_ports();
+        forget_udp_flows(&published);
+        Ok(())
+    }
+
+    /// Checks and stores the interface at a port, and loads the rules.
+    fn load_with(&mut self, port: &str) -> Result<(), Refusal> {
+        let rules = &mut self.source;
+        // This finds the interface's namespace, which would otherwise cause a second load.
+        rules.follow_endpoints();
+        rules.find_other_links(false);
+        rules.check_other_networks(port).map_err(Refusal::ForGood)?;
+
+        let interface = rules.interfaces.get(port);
+        let interface = interface
+            .ok_or_else(|| Refusal::ForGood("the container's interface has vanished".to_owned()))?;
+        let saved = rules.records.put(port, &interface.record);
         saved.map_err(|error| {
             Refusal::ForGood(format!("cannot record the container's rules: {error}"))
         })?;
-        let mut interface = Interface::new(port.clone(), record, self.source.domain.as_deref());
-        interface.reservations = reservations;
-        let published = interface.member.published.clone();
-        for (other, former) in self
-            .source
-            .interfaces
-            .iter_mut()
-            .filter(|(other, _)| **other != port)
-        {
-            if former.give_up(&addresses) {
-                self.source.records.update([(other, Some(&former.record))]);
-            }
-        }
-        self.load_for(interface)?;
-        forget_udp_flows(&published);
-        Ok(forgotten)
-    }
 
-    /// Loads the rules with a new or changed interface. After a failure, the earlier state holds again.
-    fn load_for(&mut self, interface: Interface) -> Result<(), Refusal> {
-        let port = interface.member.port.clone();
-        let before = self.source.interfaces.insert(port.clone(), interface);
-        // This names the interface and its namespace, which would otherwise cause a second load.
-        self.source.follow_endpoints();
-        let refusal = if !self.enforce_now() {
-            Refusal::ForNow("another program keeps changing the rules of network policy".to_owned())
+        if !self.enforce_now() {
+            Err(Refusal::ForNow(
+                "another program keeps changing the rules of network policy".to_owned(),
+            ))
         } else if let Some(error) = &self.status.error
             && self.needs_tables()
         {
-            Refusal::ForGood(error.clone())
-        } else if self.source.view.crowded_out.contains(&port) {
-            Refusal::ForGood(format!(
+            Err(Refusal::ForGood(error.clone()))
+        } else if self.source.view.crowded_out.contains(port) {
+            Err(Refusal::ForGood(format!(
                 "the container's rules do not fit: {}",
                 policy::no_room()
-            ))
+            )))
         } else {
-            return Ok(());
-        };
-        self.source
-            .records
-            .update([(&port, before.as_ref().map(|it| &it.record))]);
-        self.source.interfaces.remove(&port);
-        self.source.interfaces.extend(before.map(|it| (port, it)));
-        Err(refusal)
+            Ok(())
+        }
     }
 
     /// Returns whether a new interface has to wait for the tables. On a host that has never been able to load them, containers
@@ -121,40 +194,6 @@ impl Enforcer<ContainerRules> {
             .map(|interface| &interface.member);
         self.has_had_tables
             || members.any(|member| member.options.has_rules() || !member.published.is_empty())
-    }
-
-    fn choose_ports(
-        &mut self,
-        candidate: &Candidate,
-    ) -> Result<
-        (
-            Vec<api::v1::endpoint::PublishedPort>,
-            Vec<linux::host_ports::Reservation>,
-        ),
-        Refusal,
-    > {
-        // A restarted container takes its ports from its old interface, and Podman asks each network for the same ones.
-        let container = candidate.id.managed().map(|it| it.container());
-        let earlier = self
-            .source
-            .interfaces
-            .values_mut()
-            .filter(|it| it.id == candidate.id);
-        earlier.for_each(Interface::unpublish);
-        let others = self.source.interfaces.iter().filter(|(_, it)| {
-            container.is_none() || it.id.managed().map(|it| it.container()) != container
-        });
-        let taken =
-            others.flat_map(|(port, it)| it.member.published.iter().map(|it| (port.as_str(), it)));
-        let taken = Vec::from_iter(taken);
-        ports::choose(&candidate.id, &candidate.confinement.ports, &taken).map_err(|error| match error {
-            // That container may just have ended.
-            PortError::Published(owner, port) => Refusal::ForNow(format!(
-                "cannot publish {port}: the container {} has that port of the host; stop it, or publish another port",
-                self.source.interfaces[&owner].name
-            )),
-            PortError::Other(why) => Refusal::ForGood(why),
-        })
     }
 }
 
@@ -174,12 +213,4 @@ fn merged(old: Option<&Record>, candidate: &Candidate, addresses: &[Ipv4Cidr]) -
     record.keys.extend(candidate.confinement.keys.clone());
     record.has_default_route |= candidate.has_default_route;
     record
-}
-
-fn forget_udp_flows(published: &[PublishedPort]) {
-    let udp = Vec::from_iter(published.iter().filter(|it| it.protocol == Protocol::Udp));
-    let has_port = |port| udp.iter().any(|it| it.host_ports.contains(&port));
-    if !udp.is_empty() {
-        warn_on_failure(delete_udp_entries_to(&has_port));
-    }
 }

@@ -3,10 +3,12 @@
 use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::net::Ipv4Addr;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use ipam::address::Subnet;
 use linux::libnetwork_veth::{INSIDE_PREFIX, LibnetworkVeth};
+use policy::containers::select_network_keys;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
 use tokio::sync::Notify;
@@ -18,15 +20,21 @@ use super::default_network::DefaultNetwork;
 use super::messages::{
     CreateEndpoint, CreateNetwork, OfEndpoint, OfPool, Pool, RequestPool, multicast,
 };
+use super::network_policies::{NetworkPolicies, NetworkPolicy};
 use super::pools::Pools;
 use crate::base::clock;
 use crate::base::store::Store;
+use crate::base::sync::locked;
 use crate::base::task::Tasks;
-use crate::endpoint::{Endpoints, Wanted};
+use crate::endpoint::{Confinement, Endpoints, Wanted, WayOut};
 use crate::runtime::docker::offer::Offer;
 
 /// How often the default subnet is offered for one network. Docker Engine asks again for as long as it rejects the answer.
 const OFFERS_MAX: u32 = 32;
+
+/// Why a container with egress rules needs a DNS server of its own.
+const RESOLVER_OF_HOST: &str = "the container has egress rules, but Docker would look up any name for it from outside, where no rule \
+    applies: give it Weft's DNS server, with $(weft dns-args), with dns: in Compose, or for all containers with \"dns\" in daemon.json";
 
 /// The state of both drivers, shared by all sockets.
 pub(crate) struct Plugin {
@@ -40,6 +48,9 @@ pub(crate) struct Plugin {
     pub(super) networks: Mutex<BTreeMap<String, bool>>,
     /// Persists `networks`, because an Engine that starts its containers at boot serves no requests until they run.
     pub(super) store: Arc<Store>,
+    pub(super) policies: Mutex<NetworkPolicies>,
+    /// Whether the reconciler has a subscription to the Engine's events.
+    pub(super) is_engine_serving: AtomicBool,
     pub(super) tasks: Tasks,
 }
 
@@ -71,7 +82,7 @@ fn read<T: DeserializeOwned>(body: &[u8]) -> Result<T, Complaint> {
 
 impl Plugin {
     /// Handles a driver call (docs/protocol/docker.md D2).
-    pub(super) async fn call(&self, kind: Kind, call: &str, body: &[u8]) -> Answer {
+    pub(super) async fn call(self: &Arc<Self>, kind: Kind, call: &str, body: &[u8]) -> Answer {
         let (driver, method) = call.split_once('.').ok_or(Complaint::Unknown)?;
         match (driver, method, kind) {
             ("Plugin", "Activate", Kind::Mesh) => {
@@ -84,7 +95,7 @@ impl Plugin {
         }
     }
 
-    async fn network(&self, kind: Kind, method: &str, body: &[u8]) -> Answer {
+    async fn network(self: &Arc<Self>, kind: Kind, method: &str, body: &[u8]) -> Answer {
         match method {
             "GetCapabilities" => {
                 let scope = match kind {
@@ -102,6 +113,7 @@ impl Plugin {
             "DeleteNetwork" => {
                 let request: CreateNetwork = read(body)?;
                 self.change_networks(|all| all.remove(&request.network));
+                self.set_network_policy(&request.network, None);
                 Ok(json!({}))
             }
             "Leave" => Ok(json!({})),
@@ -114,21 +126,29 @@ impl Plugin {
                 Ok(json!({}))
             }
             "EndpointOperInfo" => Ok(json!({ "Err": "", "Value": {} })),
-            "Join" => self.join(&read(body)?).await,
+            "Join" => self.join(read(body)?).await,
+            // Docker Engine calls these for the one endpoint that has the container's gateway. A revocation names no ports.
+            "ProgramExternalConnectivity" | "RevokeExternalConnectivity"
+                if self.endpoints.enforces_policy() =>
+            {
+                self.publish(&read(body)?).await
+            }
             _ => Err(Complaint::Unknown),
         }
     }
 
     fn create_network(&self, request: &CreateNetwork) -> Answer {
         let (is_multicast, unknown) = request.multicast().map_err(Complaint::Refused)?;
-        if let Some(option) = unknown.iter().find(|it| it.starts_with("weft.")) {
-            return Err(Complaint::Refused(format!(
-                "{option:?} is no option of a network: give it to each container, as --network name=NETWORK,driver-opt=OPTION=VALUE"
-            )));
-        }
+        let keys = select_network_keys(request.driver_options()).map_err(Complaint::Refused)?;
+        self.endpoints
+            .check_policy(&keys)
+            .map_err(Complaint::refused)?;
+
         for option in unknown {
             tracing::warn!(network = request.network, "unrecognized option {option:?}");
         }
+        let is_internal = request.is_internal();
+        self.set_network_policy(&request.network, Some(NetworkPolicy { keys, is_internal }));
         self.note(&request.network, is_multicast);
         for subnet in request
             .pools
@@ -145,7 +165,7 @@ impl Plugin {
         self.pools.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn networks(&self) -> MutexGuard<'_, BTreeMap<String, bool>> {
+    pub(super) fn networks(&self) -> MutexGuard<'_, BTreeMap<String, bool>> {
         let networks = self.networks.lock();
         networks.unwrap_or_else(PoisonError::into_inner)
     }
@@ -184,8 +204,45 @@ impl Plugin {
         Ok(is_multicast)
     }
 
+    /// Returns what a container and its network ask of network policy.
+    async fn confinement(&self, request: &CreateEndpoint) -> Result<Confinement, String> {
+        let mut keys = request.policy_keys()?;
+        let network = self
+            .network_policy(&request.network, !keys.is_empty())
+            .await?;
+        keys.extend(network.keys);
+
+        let options = self
+            .endpoints
+            .check_policy(&keys)
+            .map_err(|error| error.to_string())?;
+        if options.restricts_lookups() && !network.is_internal && request.uses_resolver_of_host() {
+            return Err(RESOLVER_OF_HOST.to_owned());
+        }
+        Ok(Confinement {
+            keys,
+            ports: Vec::new(),
+            way_out: if network.is_internal {
+                WayOut::OfRuntime
+            } else {
+                WayOut::InPlaceOfRuntime
+            },
+        })
+    }
+
+    async fn publish(&self, request: &OfEndpoint) -> Answer {
+        let pair = LibnetworkVeth::new(&request.endpoint).map_err(Complaint::refused)?;
+        let default_address = locked(&self.policies).default_port_address;
+        let ports = request.ports(default_address).map_err(Complaint::Refused)?;
+        let published = self.endpoints.publish_for_pair(&pair, ports).await;
+        published.map(|()| json!({})).map_err(Complaint::Refused)
+    }
+
     async fn create_endpoint(&self, kind: Kind, request: CreateEndpoint) -> Answer {
-        let confinement = request.confinement().map_err(Complaint::Refused)?;
+        let confinement = self
+            .confinement(&request)
+            .await
+            .map_err(Complaint::Refused)?;
         let Some(interface) = request.interface else {
             let error = "Not supported: creating an interface from within CreateEndpoint";
             return Err(Complaint::refused(error));
@@ -231,20 +288,21 @@ impl Plugin {
         }))
     }
 
-    async fn join(&self, request: &OfEndpoint) -> Answer {
+    async fn join(self: &Arc<Self>, request: OfEndpoint) -> Answer {
         let endpoint = LibnetworkVeth::new(&request.endpoint).map_err(Complaint::refused)?;
         let route = json!([{ "Destination": "224.0.0.0/4", "RouteType": 1, "NextHop": "" }]);
         let is_multicast = self.is_multicast(&request.network).await?;
         if is_multicast {
             self.endpoints.note_multicast_route(&request.endpoint).await;
         }
-        self.name_pair(request);
-        // With a gateway, Docker Engine gives the container no second interface.
-        let routing = self
-            .endpoints
-            .routing_of_pair(&endpoint)
+
+        let joined = self.endpoints.join_pair(&endpoint, &request.sandbox).await;
+        let (options, routing) = joined.map_err(Complaint::refused)?;
+        self.check_start(request, &options)
             .await
-            .map_err(Complaint::refused)?;
+            .map_err(Complaint::Refused)?;
+
+        // With a gateway, Docker Engine gives the container no second interface.
         Ok(json!({
             "Err": "",
             "InterfaceName": {

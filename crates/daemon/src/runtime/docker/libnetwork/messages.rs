@@ -1,15 +1,15 @@
 //! The requests of libnetwork's remote driver protocol, for networks and IPAM (docs/protocol/docker.md D2).
 
 use std::fmt;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 
+use api::v1::endpoint::PublishedPort;
 use docker::ports::DriverBinding;
-use policy::containers::select_keys;
+use policy::containers::{Keys, resembles_key, select_keys};
 use serde::Deserialize;
 use serde_json::{Map, Value};
 use wire::Ipv4Cidr;
 
-use crate::endpoint::Confinement;
 use crate::runtime::docker::offer::MULTICAST;
 use crate::runtime::docker::policy_options::published;
 
@@ -17,6 +17,9 @@ use crate::runtime::docker::policy_options::published;
 const GENERIC: &str = "com.docker.network.generic";
 /// The key of the ports that a container publishes.
 const PORT_MAP: &str = "com.docker.network.portmap";
+/// The key of the DNS servers that were given for a container or for the Engine. It is absent if there are none.
+const DNS_SERVERS: &str = "com.docker.network.endpoint.dnsservers";
+const INTERNAL: &str = "com.docker.network.internal";
 /// The key of the option that says what an address is for.
 const PURPOSE: &str = "RequestAddressType";
 const GATEWAY: &str = "com.docker.network.gateway";
@@ -37,6 +40,8 @@ pub(super) struct CreateNetwork {
 /// A request to create a container's interface in a network.
 #[derive(Debug, Deserialize)]
 pub(super) struct CreateEndpoint {
+    #[serde(rename = "NetworkID", default)]
+    pub(super) network: String,
     #[serde(rename = "EndpointID")]
     pub(super) endpoint: String,
     #[serde(rename = "Interface", default)]
@@ -47,37 +52,26 @@ pub(super) struct CreateEndpoint {
 }
 
 impl CreateEndpoint {
-    /// Returns what the container asks of network policy.
-    pub(super) fn confinement(&self) -> Result<Confinement, String> {
-        let text = |value: &Value| {
-            value
-                .as_str()
-                .map_or_else(|| value.to_string(), str::to_owned)
-        };
-        let options = self.options.iter().flatten();
-        let keys = select_keys(
-            options.map(|(name, value)| (name.clone(), text(value))),
-            false,
-        )?;
-        let ports = self
+    /// Returns the container's own options of network policy.
+    pub(super) fn policy_keys(&self) -> Result<Keys, String> {
+        select_keys(self.options.iter().flatten().map(as_texts), false)
+    }
+
+    /// Returns whether Docker's resolver forwards the container's queries to the host's servers, from outside the container.
+    pub(super) fn uses_resolver_of_host(&self) -> bool {
+        let servers = self
             .options
             .as_ref()
-            .and_then(|all| all.get(PORT_MAP))
-            .filter(|_| !keys.is_empty());
-        let ports = ports
-            .map(Option::<Vec<DriverBinding>>::deserialize)
-            .transpose();
-        let ports = ports.map_err(|error| format!("cannot read the published ports: {error}"))?;
-        let ports = ports
-            .flatten()
-            .into_iter()
-            .flatten()
-            .map(|it| published(it.into()));
-        Ok(Confinement {
-            keys,
-            ports: ports.collect(),
-        })
+            .and_then(|options| options.get(DNS_SERVERS));
+        servers.and_then(Value::as_array).is_none_or(Vec::is_empty)
     }
+}
+
+fn as_texts((name, value): (&String, &Value)) -> (String, String) {
+    let text = value
+        .as_str()
+        .map_or_else(|| value.to_string(), str::to_owned);
+    (name.clone(), text)
 }
 
 /// The addresses that Docker Engine has already chosen for an interface. A missing one is empty.
@@ -97,6 +91,33 @@ pub(super) struct OfEndpoint {
     pub(super) network: String,
     #[serde(rename = "EndpointID")]
     pub(super) endpoint: String,
+    /// Names the container's network namespace, in a request to join.
+    #[serde(rename = "SandboxKey", default)]
+    pub(super) sandbox: String,
+    #[serde(rename = "Options", default)]
+    options: Option<Map<String, Value>>,
+}
+
+impl OfEndpoint {
+    /// Returns the ports that its container publishes.
+    pub(super) fn ports(
+        &self,
+        default_address: Option<IpAddr>,
+    ) -> Result<Vec<PublishedPort>, String> {
+        let Some(given) = self
+            .options
+            .as_ref()
+            .and_then(|options| options.get(PORT_MAP))
+        else {
+            return Ok(Vec::new());
+        };
+        let bindings = Option::<Vec<DriverBinding>>::deserialize(given)
+            .map_err(|error| format!("cannot read the published ports: {error}"))?;
+        let bindings = bindings.into_iter().flatten();
+        Ok(bindings
+            .map(|binding| published(binding.into(), default_address))
+            .collect())
+    }
 }
 
 /// A request for a network's address pool.
@@ -128,6 +149,27 @@ impl OfPool {
 }
 
 impl CreateNetwork {
+    /// Returns the options that the user gave for the driver.
+    pub(super) fn driver_options(&self) -> impl Iterator<Item = (String, String)> {
+        let given = self
+            .options
+            .as_ref()
+            .and_then(|options| options.get(GENERIC));
+        given
+            .and_then(Value::as_object)
+            .into_iter()
+            .flatten()
+            .map(as_texts)
+    }
+
+    pub(super) fn is_internal(&self) -> bool {
+        let given = self
+            .options
+            .as_ref()
+            .and_then(|options| options.get(INTERNAL));
+        given.is_some_and(|value| *value == true || value == "true")
+    }
+
     /// Returns whether the network is to have a multicast route, and the names of unknown options.
     pub(super) fn multicast(&self) -> Result<(bool, Vec<String>), String> {
         let given = self.options.as_ref().and_then(|all| all.get(GENERIC));
@@ -140,7 +182,9 @@ impl CreateNetwork {
 
 /// Parses driver options. Returns whether multicast is on, and the names of unknown options.
 pub(super) fn multicast(options: &Map<String, Value>) -> Result<(bool, Vec<String>), String> {
-    let unknown = options.keys().filter(|name| *name != MULTICAST);
+    let unknown = options
+        .keys()
+        .filter(|name| *name != MULTICAST && !resembles_key(name));
     let unknown = unknown.cloned().collect();
     let is_on = match options.get(MULTICAST) {
         None => false,

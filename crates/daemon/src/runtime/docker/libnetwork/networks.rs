@@ -10,7 +10,6 @@ use tokio::sync::mpsc;
 use wire::Ipv4Cidr;
 
 use super::drivers::Plugin;
-use super::messages::OfEndpoint;
 use crate::base::clock;
 use crate::runtime::docker::client::{DockerError, Event};
 
@@ -47,25 +46,10 @@ impl Plugin {
         }
     }
 
-    /// Records the name of a joining container. An inspection of the container waits until its start is
-    /// complete, and a short job has left the network by then. The network lists it at once.
-    pub(super) fn name_pair(&self, request: &OfEndpoint) {
-        if !self.endpoints.has_admission() || self.offer.options.is_managed {
-            return;
-        }
-        let endpoints = self.endpoints.clone();
-        let offer = Arc::clone(&self.offer);
-        let (network, endpoint) = (request.network.clone(), request.endpoint.clone());
-        // The join must not wait, because an Engine that starts its containers at boot serves no requests yet.
-        self.tasks.detach("Docker endpoint", async move {
-            let members = match offer.docker.network(&network).await {
-                Ok(network) => network.containers.unwrap_or_default(),
-                Err(error) => return tracing::debug!(network, %error, "cannot inspect the network"),
-            };
-            if let Some(member) = members.into_values().find(|it| it.endpoint == endpoint) {
-                endpoints.name_pair(&endpoint, member.name).await;
-            }
-        });
+    /// Records whether Docker Engine serves requests.
+    pub(crate) fn set_engine_serving(&self, is_serving: bool) {
+        self.is_engine_serving
+            .store(is_serving, std::sync::atomic::Ordering::Relaxed);
     }
 
     /// Runs a pass now and whenever one is requested. `starting` is dropped after the first.
@@ -95,6 +79,10 @@ impl Plugin {
     }
 
     async fn pass(&self) -> Result<(), DockerError> {
+        self.pools().begin_listing(clock::now());
+        let mut networks = self.offer.docker.networks().await?;
+        self.note_policies(&networks);
+
         let Some(driver) = self
             .offer
             .mesh_driver()
@@ -102,8 +90,6 @@ impl Plugin {
         else {
             return Ok(());
         };
-        self.pools().begin_listing(clock::now());
-        let mut networks = self.offer.docker.networks().await?;
         let default = self.default_network.reconcile(&networks).await;
         networks.retain(|network| network.ipam.driver == driver);
         default.and(self.reserve_addresses(&networks, &driver).await)

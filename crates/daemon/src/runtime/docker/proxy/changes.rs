@@ -150,9 +150,13 @@ impl Changes {
         injection: &Injection,
     ) -> Result<(), Refusal> {
         let refused = |words: String| Refusal { status: 400, words };
-        let keys =
-            select_keys(creation.labels().map_err(Refusal::failed)?, true).map_err(refused)?;
-        let has_rules = self
+        let mut labels = creation.labels().map_err(Refusal::failed)?;
+        if !self.endpoints.enforces_policy() {
+            // Only the image's labels are masked then, so a copy of a container has no other empty ones.
+            labels.retain(|name, value| !value.is_empty() || image.label(name).is_none());
+        }
+        let keys = select_keys(labels, true).map_err(refused)?;
+        let options = self
             .endpoints
             .check_policy(&keys)
             .map_err(|it| refused(it.to_string()))?;
@@ -168,8 +172,10 @@ impl Changes {
             .into_iter()
             .filter(|it| self.endpoints.enforces_policy() || image.label(it).is_some());
         creation.mask_labels(masked).map_err(Refusal::failed)?;
-        if has_rules {
-            creation.leave_docker_network();
+        if options.has_rules()
+            && (!options.allows_other_networks() || creation.has_no_docker_network())
+        {
+            creation.leave_docker_network().map_err(Refusal::failed)?;
         }
         Ok(())
     }

@@ -6,6 +6,39 @@ const KILL: &str = "pkill -KILL -f '^weft kube'";
 const FLUSH: &str = "nft 'delete table inet weft_policy; delete table bridge weft_policy'";
 
 impl Shop {
+    /// A connection that began while the rules were gone is cut off afterwards, unless they allow it.
+    fn check_connections_after_flush(&self, shut: &Listener) {
+        let node = &self.site.cluster.nodes[0];
+        let open = Listener::new(&self.db.namespace, OPEN);
+        let establish = |client: &Pod, listener: &Listener, port: u16| {
+            let socket = client
+                .namespace
+                .within(|| UdpSocket::bind("0.0.0.0:0"))
+                .expect("a port");
+            socket
+                .connect((self.db.address.as_str(), port))
+                .expect("a route");
+            wait_until("the datagram", || {
+                listener.hears_after(|| drop(socket.send(b"?")))
+            });
+            listener.answer((
+                &client.address,
+                socket.local_addr().expect("it is bound").port(),
+            ));
+            socket
+        };
+
+        let allowed = establish(&self.web, &open, OPEN);
+        node.run(&format!("pkill -STOP -f '^weft kube'; {FLUSH}"));
+        let forbidden = establish(&self.strangers[0], shut, SHUT + 1);
+        node.run("pkill -CONT -f '^weft kube'");
+
+        wait_until("the connection to be cut off", || {
+            !shut.hears_after(|| drop(forbidden.send(b"?")))
+        });
+        assert!(open.hears_after(|| drop(allowed.send(b"?"))));
+    }
+
     pub(super) fn check_faults(&self) {
         let (site, db, near) = (&self.site, &self.db, &self.strangers[0]);
         let (node, n1, control) = (
@@ -47,6 +80,7 @@ impl Shop {
             ));
             assert!(!shut.hears(&near.namespace, &db.address));
         }
+        self.check_connections_after_flush(&shut);
         assert!(node.run("nft list table inet other").contains("own"));
     }
 

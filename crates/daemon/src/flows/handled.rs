@@ -1,0 +1,70 @@
+//! Counts the lookups and connections that the daemon handles itself, until the next reading.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use ::flows::{Directory, Increment, Ledger};
+use api::v1::flows::{Tuple, Verdict};
+use policy::containers::Outcome;
+
+use crate::base::clock;
+
+/// The most different items of all clients, and of one.
+const ITEMS_MAX: usize = 16_384;
+const CLIENT_ITEMS_MAX: usize = 1024;
+
+/// A tuple, the name if it is that of lookups, and the verdict.
+type Item = (Tuple, Option<String>, Verdict);
+
+#[derive(Default)]
+pub(super) struct Handled {
+    items: BTreeMap<Item, Increment>,
+    items_by_client: BTreeMap<IpAddr, usize>,
+    has_overflowed: bool,
+}
+
+impl Handled {
+    pub(super) fn count(&mut self, tuple: Tuple, name: Option<&str>, outcome: Outcome) {
+        let verdict = match outcome {
+            Outcome::Allowed => Verdict::Allowed,
+            Outcome::WouldBlock => Verdict::WouldBlock,
+            Outcome::Blocked => Verdict::Blocked,
+        };
+        let item = (tuple, name.map(str::to_owned), verdict);
+        let at = clock::since_boot();
+        if let Some(increment) = self.items.get_mut(&item) {
+            increment.count += 1;
+            increment.at = at;
+            return;
+        }
+
+        let of_client = self.items_by_client.get(&tuple.0).copied().unwrap_or(0);
+        if of_client >= CLIENT_ITEMS_MAX || self.items.len() >= ITEMS_MAX {
+            self.has_overflowed = true;
+            return;
+        }
+        self.items_by_client.insert(tuple.0, of_client + 1);
+        self.items.insert(
+            item,
+            Increment {
+                tuple,
+                mac: None,
+                count: 1,
+                at,
+            },
+        );
+    }
+
+    pub(super) fn add_to(self, ledger: &mut Ledger, directory: &Directory) {
+        if self.has_overflowed {
+            ledger.mark_gap(clock::since_boot());
+        }
+        for ((Tuple(client, server, ..), name, verdict), increment) in self.items {
+            let ends = match name {
+                Some(name) => directory.parties_of_lookup(client, &name, increment.at),
+                None => directory.parties([client, server], None, increment.at),
+            };
+            ledger.record_handled(&increment, ends, verdict);
+        }
+    }
+}

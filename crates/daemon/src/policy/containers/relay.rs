@@ -1,0 +1,233 @@
+//! Relays IPv6 clients of a published port to the container's IPv4 address, as Docker's userland proxy does.
+//!
+//! It gets what the kernel cannot translate: all IPv6 clients of a container without an IPv6 address, and those at `[::1]`.
+//! The container sees the host as its client, so the relay applies the ingress rules itself.
+
+use std::collections::HashMap;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::os::fd::{AsFd, OwnedFd};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use api::v1::flows::Tuple;
+use linux::cmsg::UdpPeer;
+use linux::datagrams::SendBatch;
+use linux::host_ports::Reservation;
+use policy::blocked::Blocked;
+use policy::containers::{Member, Outcome};
+use policy::{Direction, Protocol};
+use tokio::io::{Interest, copy_bidirectional};
+use tokio::net::{TcpListener, TcpStream, UdpSocket};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::{sleep, timeout};
+
+use super::ContainerPolicy;
+use crate::base::task::{Task, Tasks};
+use crate::flows::Flows;
+
+/// The most connections and UDP clients at once. Each takes up to two descriptors.
+const CLIENTS_MAX: usize = 1024;
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a UDP client keeps its socket without a reply.
+const UDP_IDLE_TIME: Duration = Duration::from_secs(90);
+const DATAGRAM_BYTES_MAX: usize = 65_535;
+/// The pause after an error such as a lack of descriptors.
+const ERROR_PAUSE: Duration = Duration::from_millis(100);
+
+/// Starts relays.
+#[derive(Clone)]
+pub(super) struct Relay {
+    policy: Weak<ContainerPolicy>,
+    flows: Option<Arc<Flows>>,
+    tasks: Tasks,
+    room: Arc<Semaphore>,
+}
+
+/// The relay of one port.
+struct PortRelay {
+    relay: Relay,
+    bridge_port: String,
+    protocol: Protocol,
+    container_port: u16,
+}
+
+impl Relay {
+    pub(super) fn new(
+        policy: &Arc<ContainerPolicy>,
+        flows: Option<Arc<Flows>>,
+        tasks: Tasks,
+    ) -> Self {
+        Self {
+            policy: Arc::downgrade(policy),
+            flows,
+            tasks,
+            room: Arc::new(Semaphore::new(CLIENTS_MAX)),
+        }
+    }
+
+    /// Serves the sockets of a container's ports, for as long as the returned tasks live.
+    pub(super) fn start(&self, member: &Member, reservations: &[Reservation]) -> Vec<Task> {
+        let start = |reservation: &Reservation| {
+            let mut published = member.published.iter();
+            let container_port = published
+                .find_map(|port| port.target_of(reservation.protocol, reservation.address))?;
+            let socket = reservation.ipv6_socket()?;
+            let relay = PortRelay {
+                relay: self.clone(),
+                bridge_port: member.port.clone(),
+                protocol: reservation.protocol,
+                container_port,
+            };
+            Some(self.tasks.spawn("published port", relay.serve(socket)))
+        };
+        reservations.iter().filter_map(start).collect()
+    }
+}
+
+impl PortRelay {
+    async fn serve(self, socket: OwnedFd) {
+        let served = match self.protocol {
+            Protocol::Tcp => self.serve_tcp(socket).await,
+            Protocol::Udp => self.serve_udp(socket).await,
+            Protocol::Sctp => Ok(()),
+        };
+        if let Err(error) = served {
+            tracing::warn!(%error, port = self.container_port, "cannot serve the IPv6 clients of a published port");
+        }
+    }
+
+    /// Returns the container's address if a new client may reach it and there is room. Logs and counts the attempt.
+    fn admit(
+        &self,
+        client: SocketAddr,
+        is_host: bool,
+    ) -> Option<(SocketAddr, OwnedSemaphorePermit)> {
+        let policy = self.relay.policy.upgrade()?;
+        let view = policy.service.view();
+        let mut members = view.interfaces.iter().map(|interface| &interface.member);
+        let member = members.find(|member| member.port == self.bridge_port)?;
+        let server = SocketAddr::from((member.addresses.first()?.address(), self.container_port));
+
+        let client = SocketAddr::new(client.ip().to_canonical(), client.port());
+        if !is_host && !client.ip().is_loopback() {
+            let number = self.protocol.number();
+            let verdict = member.options.verdict_for_outside_client(client.ip());
+            let outcome = verdict.outcome(number, server.port());
+            if let Some(flows) = &self.relay.flows {
+                flows.note_connection(
+                    Tuple(client.ip(), server.ip(), number, server.port()),
+                    outcome,
+                );
+            }
+            if outcome != Outcome::Allowed {
+                policy.report(&Blocked::Connection {
+                    direction: Direction::Ingress,
+                    is_audited: outcome == Outcome::WouldBlock,
+                    protocol: self.protocol,
+                    from: client,
+                    to: server,
+                });
+            }
+            if outcome == Outcome::Blocked {
+                return None;
+            }
+        }
+        Some((
+            server,
+            Arc::clone(&self.relay.room).try_acquire_owned().ok()?,
+        ))
+    }
+
+    async fn serve_tcp(&self, socket: OwnedFd) -> std::io::Result<()> {
+        let listener = TcpListener::from_std(socket.into())?;
+        loop {
+            let Ok((mut outer, client)) = listener.accept().await else {
+                sleep(ERROR_PAUSE).await;
+                continue;
+            };
+            let is_host = outer.local_addr().is_ok_and(|own| own.ip() == client.ip());
+            let Some((server, permit)) = self.admit(client, is_host) else {
+                continue;
+            };
+
+            self.relay.tasks.detach("relayed connection", async move {
+                let _permit = permit;
+                if let Ok(Ok(mut inner)) =
+                    timeout(CONNECT_TIMEOUT, TcpStream::connect(server)).await
+                {
+                    for stream in [&outer, &inner] {
+                        // A failure of either option only delays data, or the end of a dead connection.
+                        let _ = stream.set_nodelay(true);
+                        let _ = rustix::net::sockopt::set_socket_keepalive(stream, true);
+                    }
+                    // Each end sees an error as the end of its connection.
+                    let _ = copy_bidirectional(&mut outer, &mut inner).await;
+                }
+            });
+        }
+    }
+
+    async fn serve_udp(&self, socket: OwnedFd) -> std::io::Result<()> {
+        let outer = Arc::new(UdpSocket::from_std(socket.into())?);
+        // A client's task owns its socket, and ends when the client is idle.
+        let mut clients = HashMap::<(SocketAddr, Option<IpAddr>), (Weak<UdpSocket>, Task)>::new();
+        loop {
+            outer.readable().await?;
+            let mut datagram = vec![0; DATAGRAM_BYTES_MAX];
+            let receive = || linux::udp::receive(outer.as_fd(), &mut datagram);
+            let Ok(received) = outer.try_io(Interest::READABLE, receive) else {
+                continue;
+            };
+            datagram.truncate(received.bytes);
+            let client = UdpPeer {
+                address: received.from,
+                local: received.to,
+            };
+            let key = (client.address, client.local);
+            let is_host = client.local == Some(client.address.ip());
+
+            let mut inner = clients.get(&key).and_then(|(socket, _)| socket.upgrade());
+            if inner.is_none()
+                && let Some((server, permit)) = self.admit(client.address, is_host)
+                && let Ok(socket) = connect_udp(server).await
+            {
+                clients.retain(|_, (socket, _)| socket.strong_count() > 0);
+                let replies = pass_replies(Arc::clone(&socket), Arc::clone(&outer), client, permit);
+                let task = self.relay.tasks.spawn("relayed datagrams", replies);
+                clients.insert(key, (Arc::downgrade(&socket), task));
+                inner = Some(socket);
+            }
+            if let Some(inner) = inner {
+                // A datagram may be lost.
+                let _ = inner.send(&datagram).await;
+            }
+        }
+    }
+}
+
+async fn connect_udp(server: SocketAddr) -> std::io::Result<Arc<UdpSocket>> {
+    let socket = UdpSocket::bind((IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0)).await?;
+    socket.connect(server).await?;
+    Ok(Arc::new(socket))
+}
+
+async fn pass_replies(
+    inner: Arc<UdpSocket>,
+    outer: Arc<UdpSocket>,
+    client: UdpPeer,
+    _permit: OwnedSemaphorePermit,
+) {
+    while timeout(UDP_IDLE_TIME, inner.ready(Interest::READABLE))
+        .await
+        .is_ok()
+    {
+        let mut datagram = Vec::with_capacity(DATAGRAM_BYTES_MAX);
+        if inner.try_recv_buf(&mut datagram).is_ok() {
+            // A client accepts replies only from the address that it has sent to.
+            let mut reply = SendBatch::default();
+            reply.push(client, &datagram);
+            // A datagram may be lost.
+            let _ = reply.send(&outer);
+        }
+    }
+}

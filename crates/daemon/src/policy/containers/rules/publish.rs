@@ -1,0 +1,88 @@
+//! Publishes the ports of an interface.
+
+use api::v1::endpoint::PublishedPort as Requested;
+use host::EndpointId;
+use linux::host_ports::Reservation;
+use linux::netlink::conntrack::delete_udp_entries_to;
+use policy::Protocol;
+use policy::containers::PublishedPort;
+
+use super::{ContainerRules, Refusal};
+use crate::policy::containers::interfaces::Interface;
+use crate::policy::containers::ports::{self, PortError};
+use crate::policy::enforcer::{Enforcer, warn_on_failure};
+
+impl Enforcer<ContainerRules> {
+    /// Publishes ports for an admitted interface whose gateway is this host, unless it has some. An empty list withdraws them.
+    pub(in crate::policy::containers) fn publish(
+        &mut self,
+        port: &str,
+        requested: &[Requested],
+    ) -> Result<(), Refusal> {
+        self.source.require_endpoints()?;
+        let Some(interface) = self.source.interfaces.get(port) else {
+            return Ok(());
+        };
+        let mut record = interface.record.clone();
+        if !record.has_default_route || record.ports.is_empty() == requested.is_empty() {
+            return Ok(());
+        }
+
+        let (chosen, reservations) =
+            self.source
+                .choose_ports(port, &interface.id.clone(), requested)?;
+        record.ports = chosen;
+        self.replace_interface(port, record, Some(reservations))
+    }
+}
+
+impl ContainerRules {
+    /// Chooses and binds the host's ports for the interface at a bridge port.
+    pub(super) fn choose_ports(
+        &mut self,
+        own_port: &str,
+        id: &EndpointId,
+        requested: &[Requested],
+    ) -> Result<(Vec<Requested>, Vec<Reservation>), Refusal> {
+        // A restarted container takes its ports from its old interface.
+        let earlier = self
+            .interfaces
+            .values_mut()
+            .filter(|interface| interface.id == *id);
+        earlier.for_each(Interface::unpublish);
+
+        // Podman asks each network for the same ones.
+        let container = id.managed().map(|id| id.container());
+        let mut taken = Vec::new();
+        for (port, interface) in self.interfaces.iter().filter(|(port, _)| *port != own_port) {
+            if container.is_none() || interface.id.managed().map(|id| id.container()) != container {
+                taken.extend(
+                    interface
+                        .member
+                        .published
+                        .iter()
+                        .map(|published| (port.as_str(), published)),
+                );
+            }
+        }
+
+        // That container may just have ended, and its relay closes the socket a moment later.
+        ports::choose(id, requested, &taken).map_err(|error| match error {
+            PortError::Published(owner, port) => Refusal::ForNow(format!(
+                "cannot publish {port}: the container {} has that port of the host; stop it, or publish another port",
+                self.interfaces[&owner].name
+            )),
+            PortError::InUse(why) => Refusal::ForNow(why),
+            PortError::Other(why) => Refusal::ForGood(why),
+        })
+    }
+}
+
+/// Deletes the entries of UDP flows that began before their port was published.
+pub(super) fn forget_udp_flows(published: &[PublishedPort]) {
+    let udp = Vec::from_iter(published.iter().filter(|it| it.protocol == Protocol::Udp));
+    let has_port = |port| udp.iter().any(|it| it.host_ports.contains(&port));
+    if !udp.is_empty() {
+        warn_on_failure(delete_udp_entries_to(&has_port));
+    }
+}

@@ -1,0 +1,134 @@
+//! What network policy needs to know about Docker's networks. It is stored, because an Engine that starts its containers at boot
+//! serves no requests until they run.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use docker::network::Network;
+use policy::containers::{Keys, resembles_key, select_network_keys};
+use report::health::{Condition, Kind};
+use serde::{Deserialize, Serialize};
+use wire::quote::printable;
+
+use super::drivers::Plugin;
+use crate::base::sync::locked;
+
+/// The name of the record.
+pub(super) const RECORD: &str = "docker_network_policies";
+/// The network through which Docker Engine publishes the ports of containers without rules.
+const GATEWAY_NETWORK: &str = "docker_gwbridge";
+
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct NetworkPolicies {
+    /// Weft's networks, by their ids.
+    networks: BTreeMap<String, NetworkPolicy>,
+    /// The host's address for the published ports that name none.
+    pub(super) default_port_address: Option<IpAddr>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+pub(super) struct NetworkPolicy {
+    /// The options that it gives all its containers.
+    pub(super) keys: Keys,
+    pub(super) is_internal: bool,
+}
+
+impl NetworkPolicy {
+    fn of(network: &Network) -> Result<Self, String> {
+        Ok(Self {
+            keys: select_network_keys(network.options.clone().unwrap_or_default())?,
+            is_internal: network.internal,
+        })
+    }
+}
+
+impl Plugin {
+    /// Records the policy of a network, or that it is gone.
+    pub(super) fn set_network_policy(&self, network: &str, policy: Option<NetworkPolicy>) {
+        self.change_policies(|policies| {
+            policies.networks.remove(network);
+            policies
+                .networks
+                .extend(policy.map(|policy| (network.to_owned(), policy)));
+        });
+    }
+
+    /// Returns the policy of a network for one of its containers. Asks Docker Engine if it is not recorded.
+    pub(super) async fn network_policy(
+        &self,
+        network: &str,
+        has_own_rules: bool,
+    ) -> Result<NetworkPolicy, String> {
+        if let Some(policy) = locked(&self.policies).networks.get(network) {
+            return Ok(policy.clone());
+        }
+        // A release that recorded no policy has refused to create a network with rules.
+        let has_no_rules = self.offer.options.is_managed || self.networks().contains_key(network);
+        if has_no_rules && !has_own_rules {
+            return Ok(NetworkPolicy::default());
+        }
+
+        let described = self.offer.docker.network(network).await;
+        let described =
+            described.map_err(|error| format!("unable to find network info: {error}"))?;
+        let policy = NetworkPolicy::of(&described)?;
+        self.set_network_policy(network, Some(policy.clone()));
+        Ok(policy)
+    }
+
+    /// Returns whether an endpoint with these options has rules on lookups that another DNS server than Weft's would evade.
+    pub(crate) fn needs_own_dns(&self, network: &str, mut keys: Keys) -> bool {
+        let recorded = locked(&self.policies).networks.get(network).cloned();
+        let network = recorded.unwrap_or_default();
+        keys.extend(network.keys);
+
+        let options = self.endpoints.check_policy(&keys);
+        !network.is_internal && options.is_ok_and(|options| options.restricts_lookups())
+    }
+
+    /// Records what a list of all networks says, and reports rules on networks of other drivers.
+    pub(super) fn note_policies(&self, networks: &[Network]) {
+        let drivers = self.offer.drivers();
+        let (own, foreign): (Vec<_>, Vec<_>) = networks
+            .iter()
+            .partition(|network| drivers.contains(&network.driver));
+
+        self.change_policies(|policies| {
+            for network in own {
+                policies
+                    .networks
+                    .extend(NetworkPolicy::of(network).map(|policy| (network.id.clone(), policy)));
+            }
+            let gateway = foreign
+                .iter()
+                .find(|network| network.name == GATEWAY_NETWORK);
+            policies.default_port_address =
+                gateway.and_then(|network| network.default_port_address());
+        });
+
+        let ignored = foreign.into_iter().filter_map(|network| {
+            let key = network
+                .options
+                .as_ref()?
+                .keys()
+                .find(|name| resembles_key(name))?;
+            let name = printable(&network.name);
+            let what = format!(
+                "the network {name} has the option {}, but its driver is not Weft's",
+                printable(key)
+            );
+            Some(Condition::new(Kind::PolicyLabelIgnored, what).about(&name))
+        });
+        *locked(&self.offer.ignored_options) = ignored.collect();
+    }
+
+    fn change_policies(&self, change: impl FnOnce(&mut NetworkPolicies)) {
+        let mut policies = locked(&self.policies);
+        let before = policies.clone();
+        change(&mut policies);
+        if *policies != before {
+            self.store.put_eventually(RECORD, &*policies);
+        }
+    }
+}

@@ -1,0 +1,186 @@
+//! Refuses the start of a container whose rules would not hold: because they are labels, or because it has a second network.
+//!
+//! A driver is told neither. An inspection of the container waits until its start is complete, but the lists of a network's
+//! members and of all containers do not.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use docker::naming::COMPOSE_LABEL;
+use docker::network::Member;
+use docker::rewrite::Image;
+use host::PairUser;
+use policy::Direction;
+use policy::containers::{EGRESS, INGRESS, Options, resembles_key, select_keys};
+use wire::Cidr;
+use wire::quote::printable;
+
+use super::drivers::Plugin;
+use super::messages::OfEndpoint;
+use crate::endpoint::OwnNames;
+use crate::policy::second_network_refusal;
+use crate::runtime::docker::client::{DockerError, Listed};
+
+/// How long a join waits for an Engine that has not served Weft yet. One that starts its containers at boot serves no requests
+/// until they run, and those have passed the check before.
+const BOOT_PATIENCE: Duration = Duration::from_secs(1);
+const COMPOSE_ONE_OFF: &str = "com.docker.compose.oneoff";
+
+impl Plugin {
+    /// Checks a joining container, whose interface has these options, and records its name.
+    pub(super) async fn check_start(
+        self: &Arc<Self>,
+        request: OfEndpoint,
+        options: &Options,
+    ) -> Result<(), String> {
+        if !self.endpoints.has_admission() || self.offer.options.is_managed {
+            return Ok(());
+        }
+        if !self.endpoints.enforces_policy() {
+            let plugin = Arc::clone(self);
+            self.tasks.detach("Docker endpoint", async move {
+                if let Err(error) = plugin.name_pair(&request).await {
+                    tracing::debug!(%error, "cannot inspect the network");
+                }
+            });
+            return Ok(());
+        }
+
+        let search = self.find_slip(&request, options);
+        let is_serving = self.is_engine_serving.load(Ordering::Relaxed);
+        let found = if is_serving {
+            search.await
+        } else {
+            tokio::time::timeout(BOOT_PATIENCE, search)
+                .await
+                .unwrap_or(Ok(None))
+        };
+        match found {
+            Ok(slip) => slip.map_or(Ok(()), Err),
+            Err(error) if is_serving && !options.tolerates(None) => Err(format!(
+                "cannot check the container's other networks: {error}"
+            )),
+            Err(error) => {
+                tracing::debug!(%error, "cannot check a starting container");
+                Ok(())
+            }
+        }
+    }
+
+    /// Records the name of a joining container, and returns its entry in the network. A short job has left the network before it can be inspected.
+    async fn name_pair(&self, request: &OfEndpoint) -> Result<Option<Member>, DockerError> {
+        let network = self.offer.docker.network(&request.network).await?;
+        let mut members = network.containers.unwrap_or_default().into_values();
+        let Some(member) = members.find(|member| member.endpoint == request.endpoint) else {
+            return Ok(None);
+        };
+        self.endpoints
+            .name_pair(&request.endpoint, member.name.clone())
+            .await;
+        Ok(Some(member))
+    }
+
+    async fn find_slip(
+        &self,
+        request: &OfEndpoint,
+        options: &Options,
+    ) -> Result<Option<String>, DockerError> {
+        let docker = &self.offer.docker;
+        let Some(member) = self.name_pair(request).await? else {
+            return Ok(None);
+        };
+        let Some(container) = docker.listed_as(&member.name).await? else {
+            return Ok(None);
+        };
+        if let Some(slip) = self.find_rules_in_labels(&container, options).await? {
+            return Ok(Some(slip));
+        }
+
+        // Network policy itself compares the container's interfaces in Weft's networks.
+        let networks = container
+            .network_settings
+            .as_ref()
+            .and_then(|settings| settings.networks.as_ref());
+        for (name, endpoint) in networks.into_iter().flatten() {
+            if !options.tolerates(None)
+                && endpoint.network != request.network
+                && !self
+                    .offer
+                    .drivers()
+                    .contains(&docker.network(name).await?.driver)
+            {
+                return Ok(Some(second_network_refusal(&format!(
+                    "its network {}",
+                    printable(name)
+                ))));
+            }
+        }
+
+        self.hold_names(&container, member).await;
+        Ok(None)
+    }
+
+    /// Registers the names that a starting container is known to get, so that its first connection meets the rules that name it.
+    /// They stay out of DNS until it runs, when the reconciler adds its other aliases.
+    async fn hold_names(&self, container: &Listed, member: Member) {
+        let is_starting = ["created", "exited", "restarting"].contains(&container.state.as_str());
+        let address = member.address.parse::<Cidr>().ok().filter(|_| is_starting);
+        let Some(address) = address else {
+            return;
+        };
+
+        // Compose gives the service's name as an alias, except to the containers of `docker compose run`.
+        let label = |key: &str| container.labels.as_ref()?.get(key);
+        let is_of_service = label(COMPOSE_ONE_OFF).is_some_and(|value| value == "False");
+        let service = label(COMPOSE_LABEL).filter(|_| is_of_service);
+
+        let names = service.into_iter().chain([&member.name]);
+        let names = OwnNames {
+            hostnames: names
+                .map(|name| format!("{name}.{}", self.offer.domain))
+                .collect(),
+            is_suspended: true,
+        };
+        let user = PairUser {
+            container: container.id.clone(),
+            name: member.name,
+            address: address.address(),
+        };
+        self.endpoints
+            .set_pair_user(&member.endpoint, user, names)
+            .await;
+    }
+
+    async fn find_rules_in_labels(
+        &self,
+        container: &Listed,
+        options: &Options,
+    ) -> Result<Option<String>, DockerError> {
+        let mut labels = container.labels.clone().unwrap_or_default();
+        labels.retain(|name, _| resembles_key(name));
+        if select_keys(labels.clone(), true).is_ok_and(|keys| keys.is_empty()) {
+            return Ok(None);
+        }
+
+        // An image's labels never count.
+        let image = Image::parse(&self.offer.docker.describe_image(&container.image).await?)?;
+        labels.retain(|name, value| value.is_empty() || image.label(name) != Some(value));
+        let keys = match select_keys(labels, true) {
+            Ok(keys) => keys,
+            Err(why) => return Ok(Some(why)),
+        };
+
+        let mut directions =
+            [(EGRESS, Direction::Egress), (INGRESS, Direction::Ingress)].into_iter();
+        let ignored = directions.find(|(key, direction)| {
+            keys.contains_key(*key) && options.rules(*direction).is_none()
+        });
+        Ok(ignored.map(|(key, _)| {
+            format!(
+                "the label {key} would have no effect on a Weft network: give it as --network name=NETWORK,driver-opt={key}=VALUE, \
+                 or in Compose under the service's networks as driver_opts"
+            )
+        }))
+    }
+}
