@@ -73,7 +73,7 @@ impl Place {
         ))
     }
 
-    /// Returns the network namespace of a running container.
+    /// Returns the network namespace of a running container. Dropping it kills the container.
     fn namespace_of(&self, container: &str) -> Namespace {
         let pid = self
             .engine

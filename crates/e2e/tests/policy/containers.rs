@@ -38,6 +38,7 @@ fn a_connection_needs_the_consent_of_both_ends_on_any_host() {
     let web = site.guest(1, "web", &["--egress", "db:5432 db:5432/udp"]);
     let (other, admin) = (site.guest(0, "other", &[]), site.guest(1, "admin.ops", &[]));
     let (server, open) = (Server::new(&db, 5432), Server::new(&other, 5432));
+    site.hosts[0].weft(&["expose"]).ok();
     for family in 0..2 {
         server.wait(&web, db.addresses[family], TCP);
         server.wait(&admin, db.addresses[family], UDP);
@@ -124,9 +125,7 @@ fn without_egress_a_container_reaches_only_the_dns_server_of_its_host() {
     let closed = site.guest(0, "closed", &["--egress", "none"]);
     // Weft gives it no way out, but it may add one itself.
     let gateway = lab::names::server(host);
-    let ipv6_gateway = format!("fd32::{gateway}");
-    closed.ip(&["route", "add", "default", "via", &gateway]);
-    closed.ip(&["-6", "route", "add", "default", "via", &ipv6_gateway]);
+    closed.add_default_routes(host);
     let public = site.guest(0, "public", &["--egress", "internet:80 multicast:81/udp"]);
     let open = site.guest(0, "open", &["--egress", "any", "--ingress", "any"]);
     host.shell("ip address add 198.19.0.1/32 dev lo").ok();

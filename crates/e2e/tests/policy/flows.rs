@@ -214,6 +214,8 @@ fn audit_marks_what_enforcement_blocks_and_a_suggestion_allows_what_was_seen() {
     let db = site.guest(0, "db", &["--audit", "--ingress", "web:80"]);
     let web = site.guest(1, "web", &["--audit", "--egress", "db:80 db:81/udp"]);
     let near = site.guest(0, "near", &["--audit", "--egress", "db:81"]);
+    web.add_default_routes(b);
+    near.add_default_routes(a);
     let outside = Server::new(&site.outside.host.namespace, 80);
     let servers = [80, 81].map(|port| Server::new(&db, port));
     let dns = lab::names::server(b);

@@ -33,7 +33,9 @@ impl Registry {
             self.suspended.insert(container.into(), names);
             self.update_held(now);
             self.delete_own(is_meant, now);
-            self.log(format_args!("suspending the names of {container}"));
+            if !self.suspended[container].is_empty() {
+                self.log(format_args!("suspending the names of {container}"));
+            }
             self.finish(now);
         }
     }

@@ -167,12 +167,12 @@ async fn uses_other_resolver(container: &Container, dns: Option<&Dns>) -> bool {
     if !container.dns_servers.is_empty() {
         return !container.dns_servers.iter().all(|it| is_own(it));
     }
-    // Docker Engine may have a default of its own, which versions from 26 on name in a comment.
+    // Docker Engine may have a default of its own, which versions from 26 on name in a comment. Earlier ones do not say.
     let path = std::path::PathBuf::from(&container.resolv_conf_path);
     let text = task::run_blocking(move || linux::file::read(&path, RESOLV_CONF_BYTES_MAX)).await;
     let text = String::from_utf8_lossy(&text.unwrap_or_default()).into_owned();
     let servers = text
         .lines()
         .find_map(|it| it.strip_prefix("# ExtServers: ["));
-    !servers.is_some_and(|it| it.trim_end_matches(']').split(' ').all(is_own))
+    servers.is_some_and(|list| !list.trim_end_matches(']').split(' ').all(is_own))
 }

@@ -1,6 +1,7 @@
 //! Compares containers with and without rules by real probes: a rule opens nothing, and what it allows works as without it.
 
 use std::collections::BTreeSet;
+use std::io::{Read, Write};
 use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream};
 use std::time::Duration;
 
@@ -15,6 +16,8 @@ use crate::kubernetes::cluster::find_process;
 use crate::policy::containers::site::{Guest, LAN, Outside, PUBLIC, PUBLIC_IPV6, ip};
 use crate::runtimes::containers::{create_podman_network, podman_node};
 
+/// How long each step of a probe may take. Those that should pass are repeated.
+const PATIENCE: Duration = Duration::from_millis(400);
 /// Closes the host as ufw does.
 const FIREWALL: &str = r#"for tables in iptables ip6tables; do
     $tables -A INPUT -i lo -j ACCEPT; $tables -A INPUT -m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT
@@ -49,13 +52,17 @@ fn probe<'a>(
     }
 }
 
-fn listen(namespace: &Namespace) -> TcpListener {
+/// Greets every client at port 80. A connection alone proves nothing, because Podman listens at the ports that it reserves.
+fn serve(namespace: &Namespace) {
     let listener = namespace
         .within(|| TcpListener::bind("[::]:80"))
         .expect("the port is free");
-    // Nothing accepts the connections.
-    rustix::net::listen(&listener, 4096).expect("it is a socket");
-    listener
+    std::thread::spawn(move || {
+        for mut stream in listener.incoming().flatten() {
+            // The client may have given up.
+            let _ = stream.write_all(b"!");
+        }
+    });
 }
 
 /// Returns the names of the probes that connect.
@@ -66,9 +73,12 @@ fn passing<'a>(probes: &[Probe<'a>], container: &Namespace, published: u16) -> B
             .unwrap_or(published);
         let server = SocketAddr::new(probe.server.ip(), port);
         let client = probe.client.unwrap_or(container);
-        client
-            .within(|| TcpStream::connect_timeout(&server, Duration::from_millis(400)))
-            .is_ok()
+        let greeting = client.within(|| {
+            let mut stream = TcpStream::connect_timeout(&server, PATIENCE)?;
+            stream.set_read_timeout(Some(PATIENCE))?;
+            stream.read_exact(&mut [0])
+        });
+        greeting.is_ok()
     };
     std::thread::scope(|scope| {
         let running = probes
@@ -95,7 +105,7 @@ fn compare(
     for rules in [&[][..]].into_iter().chain(RULES) {
         let port = NEXT_PORT.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
         let container = start(rules, port);
-        let _server = listen(&container);
+        serve(&container);
 
         // Rules take away only the IPv6 destinations that they do not name.
         let mut expected = expected.clone();
@@ -140,7 +150,7 @@ fn a_rule_opens_nothing_and_what_it_allows_works_as_without_it() {
     let engine = Engine::start_with(&host, &["--bip", "172.21.215.1/24", "--ip", "127.0.0.1"]);
     host.shell(FIREWALL).ok();
     let place = Place::of(lab, host, outside, engine);
-    let _far_server = listen(&place.outside.host.namespace);
+    serve(&place.outside.host.namespace);
 
     compare_on_docker(&place);
 
@@ -197,7 +207,7 @@ fn compare_on_docker(place: &Place) {
     let neighbour = Guest::new(lab, host, "neighbour", &["net:10.32.1.0/24"]);
     // Its rule makes the host a gateway in its subnet.
     let apart = Guest::new(lab, host, "apart", &["net:10.32.2.0/24", "--egress", "any"]);
-    let _servers = [&on_own, &neighbour, &apart].map(listen);
+    [&on_own, &neighbour, &apart].into_iter().for_each(serve);
 
     let mut probes = outside_probes(&place.outside, host, "fd77::1");
     probes.extend([

@@ -119,7 +119,7 @@ fn the_rules_of_a_network_bind_its_containers_and_a_build() {
         place.host.shell(&run).ok();
     }
     let check = |place: &Place| {
-        for (name, _, expected) in cases {
+        cases.map(|(name, _, expected)| {
             wait_until("its lookup", || {
                 place
                     .host
@@ -138,13 +138,14 @@ fn the_rules_of_a_network_bind_its_containers_and_a_build() {
             for (server, is_open) in servers.iter().zip(expected) {
                 server.wait(&container, ip(PUBLIC), [is_open, false]);
             }
-        }
+            container
+        })
     };
-    check(&place);
+    let _first_namespaces = check(&place);
     place.engine.stop();
     place.host.weft(&["reload"]).ok();
     place.engine.start_again();
-    check(&place);
+    let _namespaces = check(&place);
 
     check_build(&place);
 
@@ -204,8 +205,8 @@ fn a_port_is_published_once_on_two_networks_and_for_ipv6_clients_without_a_prefi
         wait_until(command, serves_both);
     }
 
-    let inside = place
-        .namespace_of("web")
+    let web = place.namespace_of("web");
+    let inside = web
         .within(|| UdpSocket::bind("0.0.0.0:53"))
         .expect("the port is free");
     let client = far

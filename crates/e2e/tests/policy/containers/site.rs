@@ -125,6 +125,22 @@ pub(crate) struct Guest {
 }
 
 impl Guest {
+    /// Makes its host its gateway, which Weft does only for rules that name the outside.
+    pub(crate) fn add_default_routes(&self, host: &Host) {
+        host.shell("sysctl -w net.ipv4.ip_forward=1 net.ipv6.conf.all.forwarding=1")
+            .ok();
+        let gateway = lab::names::server(host);
+        self.ip(&["route", "add", "default", "via", &gateway]);
+        self.ip(&[
+            "-6",
+            "route",
+            "add",
+            "default",
+            "via",
+            &format!("fd32::{gateway}"),
+        ]);
+    }
+
     /// Like [`Site::guest`], on any host with an IPv6 prefix.
     pub(crate) fn new(lab: &Lab, host: &Rc<Host>, name: &str, flags: &[&str]) -> Self {
         let container = lab.container(host, name);
