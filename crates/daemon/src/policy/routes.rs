@@ -1,5 +1,6 @@
 //! The routes under `/v1/policy`.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use api::v1::policy::{self as v1, EXPLAIN_ROUTE, STATUS_ROUTE};
@@ -14,6 +15,11 @@ use crate::http::Refusal;
 
 /// What enforces NetworkPolicies, and what enforces the rules of containers. A daemon has at most one of them.
 type Shared = State<(Option<Arc<Policies>>, Option<Arc<ContainerPolicy>>)>;
+
+#[derive(Deserialize)]
+struct Selection {
+    address: Option<IpAddr>,
+}
 
 #[derive(Deserialize)]
 struct Question {
@@ -39,9 +45,14 @@ fn enforced(State((policies, _)): Shared) -> Result<Arc<Policies>, Refusal> {
     })
 }
 
-async fn status(shared: Shared) -> Result<Json<v1::Status>, Refusal> {
+async fn status(
+    shared: Shared,
+    selection: Result<Query<Selection>, QueryRejection>,
+) -> Result<Json<v1::Status>, Refusal> {
+    let Query(Selection { address }) =
+        selection.map_err(|error| Refusal::bad(error.body_text()))?;
     if let Some(containers) = &shared.1
-        && let Some(status) = containers.status().await
+        && let Some(status) = containers.status(address).await
     {
         return Ok(Json(status));
     }

@@ -14,7 +14,13 @@ const WIDTH: usize = 120;
 
 /// Fails unless the daemon enforces the rules of containers. One of an earlier release would ignore them in a request.
 pub(super) fn require_enforcement(client: &Client) -> Outcome {
-    let answer = client.exchange("GET", STATUS_ROUTE, None, None)?;
+    // No container has this address, so the answer is short.
+    let answer = client.exchange(
+        "GET",
+        &format!("{STATUS_ROUTE}?address=0.0.0.0"),
+        None,
+        None,
+    )?;
     if answer.status == 403 {
         client.served(answer)?;
     } else if serde_json::from_str::<Status>(&answer.body).is_ok_and(|it| it.containers.is_some()) {
@@ -29,7 +35,9 @@ pub(super) fn require_enforcement(client: &Client) -> Outcome {
 /// Returns a warning if the container with these addresses has an interface that leads past its rules.
 pub(super) fn bypass_warning(client: &Client, cidrs: &[String]) -> Option<String> {
     let address = cidrs.first()?.split('/').next()?;
-    let containers = get::<Status>(client, STATUS_ROUTE).ok()?.containers?;
+    let containers = get::<Status>(client, &format!("{STATUS_ROUTE}?address={address}"))
+        .ok()?
+        .containers?;
     let mut all = containers.iter();
     let container = all.find(|it| it.addresses.iter().any(|it| it == address))?;
     let other = container.bypasses.first()?;

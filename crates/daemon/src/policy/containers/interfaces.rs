@@ -38,6 +38,8 @@ pub(super) struct Interface {
     pub(super) bypasses: Vec<String>,
     /// The names of those that would, but are cut off.
     pub(super) cut_off: Vec<String>,
+    /// The entry that it has followed last. The table replaces an entry when that changes.
+    followed: Option<Arc<Entry>>,
 }
 
 /// Another link in the namespace of an interface with rules.
@@ -88,6 +90,7 @@ impl Interface {
             reservations: None,
             bypasses: Vec::new(),
             cut_off: Vec::new(),
+            followed: None,
             relays: None,
             sandbox: None,
             host_ends: Vec::new(),
@@ -145,12 +148,25 @@ impl Interface {
             .addresses
             .retain(|it| it.parse().is_ok_and(|it| is_kept(&it)));
         self.member.addresses.retain(is_kept);
-        self.record.addresses.len() < before
+
+        let has_changed = self.record.addresses.len() < before;
+        if has_changed {
+            self.followed = None;
+        }
+        has_changed
     }
 
     /// Follows the entry of its endpoint. Returns `false` if the interface has ended. One that was deleted while its
     /// container lives has not, because it is created again.
-    pub(super) fn follow(&mut self, entry: Option<&Entry>) -> bool {
+    pub(super) fn follow(&mut self, entry: Option<&Arc<Entry>>) -> bool {
+        if let Some((entry, followed)) = entry.zip(self.followed.as_ref())
+            && Arc::ptr_eq(entry, followed)
+        {
+            return true;
+        }
+        self.followed = entry.cloned();
+
+        let entry = entry.map(Arc::as_ref);
         let port = entry.and_then(|entry| {
             entry
                 .ports

@@ -266,7 +266,7 @@ impl ContainerRules {
                 interface.record.addresses.len() + interface.record.ports.len()
             };
             let size_before = size(interface);
-            let exists = interface.follow(entries.get(&interface.id).map(Arc::as_ref));
+            let exists = interface.follow(entries.get(&interface.id));
             let is_kept = exists && (self.is_on || interface.member.options.has_rules());
             if !is_kept || size(interface) != size_before {
                 changed.insert(port.clone());

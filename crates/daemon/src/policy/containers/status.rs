@@ -60,13 +60,22 @@ impl ContainerRules {
 }
 
 impl ContainerPolicy {
-    /// Returns the answer of `GET /v1/policy`, unless policy is off and nothing is left of it.
-    pub(in crate::policy) async fn status(&self) -> Option<Status> {
+    /// Returns the answer of `GET /v1/policy`, unless policy is off and nothing is left of it. With an `address`, it lists only
+    /// the container that has it.
+    pub(in crate::policy) async fn status(&self, address: Option<IpAddr>) -> Option<Status> {
         let mut containers = self
             .service
-            .turn(|enforcer| {
+            .turn(move |enforcer| {
                 enforcer.reconcile();
                 let rules = &enforcer.source;
+                if let Some(address) = address {
+                    return Vec::from_iter(
+                        rules
+                            .holder_of(address)
+                            .map(|holder| rules.describe(holder)),
+                    );
+                }
+
                 let used = rules
                     .interfaces
                     .values()
