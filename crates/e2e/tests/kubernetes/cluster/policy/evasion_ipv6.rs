@@ -55,7 +55,6 @@ impl Shop {
             let [source, destination] = [far, to].map(|pod| pod.mac().link_local());
             for addresses in [
                 [source, destination],
-                [source, to.global()],
                 [far.global(), destination],
                 [far.global(), all_nodes],
             ] {
@@ -65,6 +64,8 @@ impl Shop {
                     "{addresses:?}"
                 );
             }
+            // A node could masquerade such a packet as its own.
+            assert!(!far.reaches(to, [source, to.global()], &[], OPEN));
         }
         self.check_advertisements();
     }
