@@ -5,14 +5,12 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use api::v1::endpoint::PublishedPort;
-use host::{EndpointId, Pod, TableEvent};
+use host::{EndpointId, Pod};
 use policy::containers::{Keys, Options};
 use wire::ethernet::MacAddr;
 use wire::{Cidr, Ipv4Cidr};
 
 use super::addresses::AddressError;
-use super::steps::{Steps, forget_connections};
-use crate::base::task;
 
 /// A pending decision, or the reason for a refusal.
 pub(crate) type Decision<'a, T> = Pin<Box<dyn Future<Output = Result<T, String>> + Send + 'a>>;
@@ -123,53 +121,5 @@ impl Gate {
         self.observers
             .iter()
             .for_each(|observer| observer.read_table());
-    }
-}
-
-impl Steps {
-    /// Enters an interface in the table, has its rules loaded, and deletes the connections that it must not inherit.
-    pub(super) async fn admit(&self, candidate: Candidate) -> Result<(), AddressError> {
-        if !self.gate.is_used() {
-            return Ok(());
-        }
-        self.table.catch_up().await;
-        self.table.apply(TableEvent::Admitted {
-            id: candidate.id.clone(),
-            admission: host::Admission {
-                port: candidate.port.clone(),
-                mac: candidate.mac,
-                addresses: candidate
-                    .addresses
-                    .iter()
-                    .map(|cidr| (*cidr, true))
-                    .collect(),
-            },
-            is_new_interface: candidate.is_new,
-        });
-
-        let mut to_forget = Vec::new();
-        if let Some(policy) = &self.gate.policy {
-            to_forget = policy.admit(candidate.clone()).await.map_err(|why| {
-                let pod = candidate.pod.clone();
-                let (namespace, pod) = pod.map(|pod| (pod.namespace, pod.name)).unzip();
-                tracing::warn!(namespace, pod, "{why}");
-                AddressError::NotAdmitted(why)
-            })?;
-        }
-        // A ping with the same id, or UDP between the same ports, would continue a connection of the address's last holder,
-        // and observers would not see it begin.
-        if candidate.is_new && !self.gate.observers.is_empty() {
-            let cidrs = candidate.addresses.iter().copied().filter_map(Cidr::ipv4);
-            to_forget = cidrs.map(|cidr| cidr.address()).collect();
-        }
-
-        let gate = self.gate.clone();
-        let prefix = self.host.families.configured.prefix();
-        task::run_blocking(move || {
-            forget_connections(&to_forget, prefix);
-            gate.tell_observers();
-        })
-        .await;
-        Ok(())
     }
 }

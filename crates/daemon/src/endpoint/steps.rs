@@ -3,6 +3,7 @@
 //! Addresses, interface, DNS names and the table change together here, so no caller of the service can forget one of them.
 
 mod add;
+mod admit;
 mod remove;
 
 use std::net::Ipv4Addr;

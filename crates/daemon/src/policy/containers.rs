@@ -5,6 +5,7 @@ mod interfaces;
 mod ports;
 mod records;
 mod relay;
+mod relay_filter;
 mod rules;
 mod screen;
 mod status;
@@ -32,6 +33,7 @@ use crate::endpoint::{Admission, Admitted, Candidate, ContainerAdmission, Decisi
 use crate::flows::Flows;
 use records::Records;
 use relay::Relay;
+use relay_filter::RelayFilter;
 pub(crate) use rules::second_network_refusal;
 use rules::{ContainerRules, Refusal};
 use screen::DnsScreen;
@@ -128,7 +130,11 @@ impl ContainerPolicy {
         tasks: &Tasks,
     ) -> Vec<Task> {
         self.driver.get_or_init(|| driver);
-        let relay = Relay::new(self, flows, tasks.clone());
+        let filter = RelayFilter {
+            policy: Arc::downgrade(self),
+            flows,
+        };
+        let relay = Relay::new(filter, tasks.clone());
         let own = || Arc::clone(self);
         let mut all = vec![tasks.keep("network policy", own().enforce(endpoints, dns, relay))];
         if self.is_on {

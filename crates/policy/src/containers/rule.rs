@@ -9,6 +9,9 @@ use wire::Cidr;
 use crate::object::Protocol;
 use crate::spec::Direction;
 
+/// A protocol's number, or 0 for all protocols, with a first and a last port.
+pub type Span = (u8, u16, u16);
+
 /// The limits of a DNS name (RFC 1035).
 const NAME_BYTES_MAX: usize = 253;
 const LABEL_BYTES_MAX: usize = 63;

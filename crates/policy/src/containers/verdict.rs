@@ -7,12 +7,9 @@ use super::compiler::{Compiler, Member};
 use super::internet::is_public;
 use super::learned::Learned;
 use super::options::{Options, RuleList};
-use super::rule::{Peer, Rule, parse_ports};
+use super::rule::{Peer, Rule, Span, parse_ports};
 use crate::object::Protocol;
 use crate::spec::Direction;
-
-/// A protocol's number, or 0 for all protocols, with a first and a last port.
-pub type Span = (u8, u16, u16);
 
 const EVERYTHING: Span = (0, 0, u16::MAX);
 

@@ -1,7 +1,7 @@
 //! Relays IPv6 clients of a published port to the container's IPv4 address, as Docker's userland proxy does.
 //!
 //! It gets what the kernel cannot translate: all IPv6 clients of a container without an IPv6 address, and those at `[::1]`.
-//! The container sees the host as its client, so the relay applies the ingress rules itself.
+//! The container sees the host as its client, so a [`Filter`] applies the ingress rules.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -9,21 +9,17 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use api::v1::flows::Tuple;
 use linux::cmsg::UdpPeer;
 use linux::datagrams::SendBatch;
 use linux::host_ports::Reservation;
-use policy::blocked::Blocked;
-use policy::containers::{Member, Outcome};
-use policy::{Direction, Protocol};
+use policy::Protocol;
+use policy::containers::Member;
 use tokio::io::{Interest, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{sleep, timeout};
 
-use super::ContainerPolicy;
 use crate::base::task::{Task, Tasks};
-use crate::flows::Flows;
 
 /// The most connections and UDP clients at once. Each takes up to two descriptors.
 const CLIENTS_MAX: usize = 1024;
@@ -37,29 +33,35 @@ const ERROR_PAUSE: Duration = Duration::from_millis(100);
 /// Starts relays.
 #[derive(Clone)]
 pub(super) struct Relay {
-    policy: Weak<ContainerPolicy>,
-    flows: Option<Arc<Flows>>,
+    filter: Arc<dyn Filter>,
     tasks: Tasks,
     room: Arc<Semaphore>,
+}
+
+/// The port of a container to which a relay leads.
+pub(super) struct Target {
+    pub(super) bridge_port: String,
+    pub(super) protocol: Protocol,
+    pub(super) container_port: u16,
+}
+
+/// Decides about new clients.
+pub(super) trait Filter: Send + Sync {
+    /// Returns the target's address if a client may reach it. Without an `outside_client`, the client is this host.
+    fn server_for(&self, target: &Target, outside_client: Option<SocketAddr>)
+    -> Option<SocketAddr>;
 }
 
 /// The relay of one port.
 struct PortRelay {
     relay: Relay,
-    bridge_port: String,
-    protocol: Protocol,
-    container_port: u16,
+    target: Target,
 }
 
 impl Relay {
-    pub(super) fn new(
-        policy: &Arc<ContainerPolicy>,
-        flows: Option<Arc<Flows>>,
-        tasks: Tasks,
-    ) -> Self {
+    pub(super) fn new(filter: impl Filter + 'static, tasks: Tasks) -> Self {
         Self {
-            policy: Arc::downgrade(policy),
-            flows,
+            filter: Arc::new(filter),
             tasks,
             room: Arc::new(Semaphore::new(CLIENTS_MAX)),
         }
@@ -74,9 +76,11 @@ impl Relay {
             let socket = reservation.ipv6_socket()?;
             let relay = PortRelay {
                 relay: self.clone(),
-                bridge_port: member.port.clone(),
-                protocol: reservation.protocol,
-                container_port,
+                target: Target {
+                    bridge_port: member.port.clone(),
+                    protocol: reservation.protocol,
+                    container_port,
+                },
             };
             Some(self.tasks.spawn("published port", relay.serve(socket)))
         };
@@ -86,56 +90,29 @@ impl Relay {
 
 impl PortRelay {
     async fn serve(self, socket: OwnedFd) {
-        let served = match self.protocol {
+        let served = match self.target.protocol {
             Protocol::Tcp => self.serve_tcp(socket).await,
             Protocol::Udp => self.serve_udp(socket).await,
             Protocol::Sctp => Ok(()),
         };
         if let Err(error) = served {
-            tracing::warn!(%error, port = self.container_port, "cannot serve the IPv6 clients of a published port");
+            tracing::warn!(%error, port = self.target.container_port, "cannot serve the IPv6 clients of a published port");
         }
     }
 
-    /// Returns the container's address if a new client may reach it and there is room. Logs and counts the attempt.
+    /// Returns the container's address if a new client may reach it and there is room.
     fn admit(
         &self,
         client: SocketAddr,
         is_host: bool,
     ) -> Option<(SocketAddr, OwnedSemaphorePermit)> {
-        let policy = self.relay.policy.upgrade()?;
-        let view = policy.service.view();
-        let mut members = view.interfaces.iter().map(|interface| &interface.member);
-        let member = members.find(|member| member.port == self.bridge_port)?;
-        let server = SocketAddr::from((member.addresses.first()?.address(), self.container_port));
-
         let client = SocketAddr::new(client.ip().to_canonical(), client.port());
-        if !is_host && !client.ip().is_loopback() {
-            let number = self.protocol.number();
-            let verdict = member.options.verdict_for_outside_client(client.ip());
-            let outcome = verdict.outcome(number, server.port());
-            if let Some(flows) = &self.relay.flows {
-                flows.note_connection(
-                    Tuple(client.ip(), server.ip(), number, server.port()),
-                    outcome,
-                );
-            }
-            if outcome != Outcome::Allowed {
-                policy.report(&Blocked::Connection {
-                    direction: Direction::Ingress,
-                    is_audited: outcome == Outcome::WouldBlock,
-                    protocol: self.protocol,
-                    from: client,
-                    to: server,
-                });
-            }
-            if outcome == Outcome::Blocked {
-                return None;
-            }
-        }
-        Some((
-            server,
-            Arc::clone(&self.relay.room).try_acquire_owned().ok()?,
-        ))
+        let is_outside = !is_host && !client.ip().is_loopback();
+        let outside_client = is_outside.then_some(client);
+
+        let server = self.relay.filter.server_for(&self.target, outside_client)?;
+        let permit = Arc::clone(&self.relay.room).try_acquire_owned().ok()?;
+        Some((server, permit))
     }
 
     async fn serve_tcp(&self, socket: OwnedFd) -> std::io::Result<()> {

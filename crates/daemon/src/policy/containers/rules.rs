@@ -28,13 +28,19 @@ use crate::base::store::StoreError;
 use crate::dns::Dns;
 use crate::endpoint::Endpoints;
 use crate::policy::enforcer::{Enforcer, IsForbidden, RuleSource};
-pub(super) use admit::Refusal;
 pub(crate) use other_networks::second_network_refusal;
 
 /// The interval between searches for interfaces that lead past the rules.
 const SEARCH_PERIOD: Duration = Duration::from_secs(5);
 /// The interval between renewals of learned addresses.
 const RENEWAL_PERIOD: Duration = Duration::from_secs(20);
+
+/// Why an interface is not admitted.
+pub(super) enum Refusal {
+    /// Another attempt may succeed.
+    ForNow(String),
+    ForGood(String),
+}
 
 /// The interfaces as of the last compilation.
 #[derive(Debug, Clone, Default)]

@@ -12,7 +12,6 @@ use report::health::{Condition, Kind};
 use wire::quote::printable;
 
 use super::client::{Docker, DockerError};
-use super::libnetwork::Plugin;
 use crate::base::sync::locked;
 use crate::base::task;
 use crate::dns::Dns;
@@ -115,12 +114,13 @@ impl Findings {
         locked(&self.0).retain(|id, _| is_running(id));
     }
 
-    /// Checks a running container, whose addresses on Weft's Docker networks are `own`.
+    /// Checks a running container, whose addresses on Weft's Docker networks are `own`. `needs_own_dns` gets the network
+    /// and the options of such an endpoint.
     pub(super) async fn check(
         &self,
         container: &Container,
         own: &[Ipv4Addr],
-        plugin: Option<&Plugin>,
+        needs_own_dns: impl Fn(&str, Keys) -> bool,
         dns: Option<&Dns>,
     ) {
         let (name, mut found) = (printable(&container.name), Vec::new());
@@ -142,8 +142,7 @@ impl Findings {
             let mut keys = endpoint.options.clone().unwrap_or_default();
             keys.retain(|key, _| resembles_key(key));
             if endpoint.address.parse().is_ok_and(|it| own.contains(&it)) {
-                is_screened |=
-                    plugin.is_some_and(|plugin| plugin.needs_own_dns(&endpoint.network, keys));
+                is_screened |= needs_own_dns(&endpoint.network, keys);
             } else {
                 ignored("an option of a network that is not Weft's", &keys);
             }

@@ -304,7 +304,7 @@ impl Reconciler {
         if container.pid.is_none() {
             return Ok(());
         } else if container.shares_network() {
-            findings.check(&container, &[], None, None).await;
+            findings.check(&container, &[], |_, _| false, None).await;
             return Ok(());
         }
         if has_started && container.requires_health() && container.is_healthy.is_none() {
@@ -321,11 +321,15 @@ impl Reconciler {
         let pair_addresses = self.endpoints.pair_addresses(id);
         // Under network policy, a pair has its user before the start.
         let has_new_pair = has_named_pair || has_started && !pair_addresses.is_empty();
+        let needs_own_dns = |network: &str, keys| {
+            let plugin = self.plugin.as_ref();
+            plugin.is_some_and(|plugin| plugin.needs_own_dns(network, keys))
+        };
         findings
             .check(
                 &container,
                 &pair_addresses,
-                self.plugin.as_deref(),
+                needs_own_dns,
                 self.dns.as_ref(),
             )
             .await;

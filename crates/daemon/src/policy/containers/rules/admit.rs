@@ -7,19 +7,12 @@ use linux::host_ports::Reservation;
 use policy::containers::Options;
 use wire::{Cidr, Ipv4Cidr};
 
-use super::ContainerRules;
 use super::publish::forget_udp_flows;
+use super::{ContainerRules, Refusal};
 use crate::endpoint::Candidate;
 use crate::policy::containers::interfaces::{Interface, new_serial};
 use crate::policy::containers::records::Record;
 use crate::policy::enforcer::Enforcer;
-
-/// Why an interface is not admitted.
-pub(in crate::policy::containers) enum Refusal {
-    /// Another attempt may succeed.
-    ForNow(String),
-    ForGood(String),
-}
 
 impl ContainerRules {
     /// Follows the endpoint table, or fails if that cannot be read yet.
