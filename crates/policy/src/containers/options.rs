@@ -121,8 +121,13 @@ impl Options {
 
     /// Returns the container's own rules for a direction, or else those of its network. Returns `None` if it is open.
     pub fn rules(&self, direction: Direction) -> Option<&[Rule]> {
-        let own = self.own.list(direction).map(|list| list.rules);
-        own.or_else(|| self.network_rules(direction))
+        self.own_rules(direction)
+            .or_else(|| self.network_rules(direction))
+    }
+
+    /// Returns the rules that the container itself has for a direction.
+    pub fn own_rules(&self, direction: Direction) -> Option<&[Rule]> {
+        Some(self.own.list(direction)?.rules)
     }
 
     /// Returns the rules that its network has for a direction.

@@ -6,7 +6,7 @@ use lab::Lab;
 use lab::docker::{Engine, IMAGE};
 use lab::host::Answer;
 use lab::polling::{wait_for, wait_until};
-use lab::troubles::wait_trouble;
+use lab::troubles::{wait_over, wait_trouble};
 
 use super::{HTTPD, Place, serves};
 use crate::policy::containers::site::{LAN, Outside, PUBLIC, PUBLIC_IPV6, Server, ip};
@@ -65,12 +65,15 @@ fn a_slip_is_refused_with_its_remedy_and_a_later_network_is_cut_off() {
         .run(
             false,
             &["weft.egress=none"],
-            &format!("-d --init --name late {IMAGE} sleep 1000"),
+            &format!("-d --init --name late -p 8080:80 {IMAGE} sleep 1000"),
         )
         .ok();
     host.shell("docker network connect own late").ok();
     assert!(wait_trouble(host, "policy-bypassed").contains("is cut off"));
-    far.assert_blocked(&place.namespace_of("late"), ip(PUBLIC));
+    let late = place.namespace_of("late");
+    far.assert_blocked(&late, ip(PUBLIC));
+    host.shell("docker network disconnect own late").ok();
+    wait_over(host, "policy-bypassed");
 
     host.shell("docker network create -o weft.egress=none forgotten")
         .ok();
@@ -148,11 +151,26 @@ fn the_rules_of_a_network_bind_its_containers_and_a_build() {
     let _namespaces = check(&place);
 
     check_build(&place);
+    check_slips_on_network(&place);
+}
+
+fn check_slips_on_network(place: &Place) {
+    let labelled =
+        format!("docker run --rm --network sandbox --label weft.egress=none {IMAGE} echo started");
+    assert_refused(&place.host.shell(&labelled), "driver-opt=weft.egress");
 
     place.host.shell(&format!(
         "docker run -d --init --name elsewhere --network sandbox --dns {PUBLIC} {IMAGE} sleep 1000"
     )).ok();
     assert!(wait_trouble(&place.host, "policy-bypassed").contains("the container elsewhere"));
+
+    let options = "-o weft.egress=none -o weft.other-networks=true";
+    place
+        .create_network(&format!("--subnet 10.40.2.0/24 {options} loose"))
+        .ok();
+    place.host.shell(&format!(
+        "docker run -d --init --name both -p 8080:80 {IMAGE} sleep 1000; docker network connect loose both"
+    )).ok();
 }
 
 /// Builds images on the network `sandbox`, whose rules allow `www.example.com`.

@@ -94,16 +94,19 @@ impl Enforcer<ContainerRules> {
                 rules.records.update([(other, Some(&former.record))]);
             }
         }
-        self.replace_interface(port, record, reservations)?;
+        self.replace_interface(port, record, reservations, |rules| {
+            rules.check_other_networks(port)
+        })?;
         Ok(to_forget)
     }
 
-    /// Stores a new or changed record, and loads the rules with it. After a failure, the earlier state holds again.
+    /// Stores a new or changed record, and loads the rules with it if they pass `check`. After a failure, the earlier state holds again.
     pub(super) fn replace_interface(
         &mut self,
         port: &str,
         record: Record,
         reservations: Option<Vec<Reservation>>,
+        check: impl FnOnce(&ContainerRules) -> Result<(), String>,
     ) -> Result<(), Refusal> {
         let rules = &mut self.source;
         let port = port.to_owned();
@@ -118,7 +121,7 @@ impl Enforcer<ContainerRules> {
         interface.reservations = reservations;
         rules.interfaces.insert(port.clone(), interface);
 
-        if let Err(refusal) = self.load_with(&port) {
+        if let Err(refusal) = self.load_with(&port, check) {
             let rules = &mut self.source;
             rules
                 .records
@@ -144,12 +147,16 @@ impl Enforcer<ContainerRules> {
     }
 
     /// Checks and stores the interface at a port, and loads the rules.
-    fn load_with(&mut self, port: &str) -> Result<(), Refusal> {
+    fn load_with(
+        &mut self,
+        port: &str,
+        check: impl FnOnce(&ContainerRules) -> Result<(), String>,
+    ) -> Result<(), Refusal> {
         let rules = &mut self.source;
         // This finds the interface's namespace, which would otherwise cause a second load.
         rules.follow_endpoints();
         rules.find_other_links(false);
-        rules.check_other_networks(port).map_err(Refusal::ForGood)?;
+        check(rules).map_err(Refusal::ForGood)?;
 
         let interface = rules.interfaces.get(port);
         let interface = interface

@@ -32,7 +32,8 @@ impl Enforcer<ContainerRules> {
             self.source
                 .choose_ports(port, &interface.id.clone(), requested)?;
         record.ports = chosen;
-        self.replace_interface(port, record, Some(reservations))
+        // Docker withdraws the ports in favour of a second network, and cannot undo its connection after a refusal.
+        self.replace_interface(port, record, Some(reservations), |_| Ok(()))
     }
 }
 

@@ -148,7 +148,14 @@ impl Plugin {
             tracing::warn!(network = request.network, "unrecognized option {option:?}");
         }
         let is_internal = request.is_internal();
-        self.set_network_policy(&request.network, Some(NetworkPolicy { keys, is_internal }));
+        self.set_network_policy(
+            &request.network,
+            Some(NetworkPolicy {
+                keys,
+                is_internal,
+                slip: None,
+            }),
+        );
         self.note(&request.network, is_multicast);
         for subnet in request
             .pools
@@ -210,6 +217,9 @@ impl Plugin {
         let network = self
             .network_policy(&request.network, !keys.is_empty())
             .await?;
+        if let Some(slip) = network.slip {
+            return Err(format!("the network must be created again: {slip}"));
+        }
         keys.extend(network.keys);
 
         let options = self

@@ -59,11 +59,11 @@ impl CreateEndpoint {
 
     /// Returns whether Docker's resolver forwards the container's queries to the host's servers, from outside the container.
     pub(super) fn uses_resolver_of_host(&self) -> bool {
-        let servers = self
-            .options
-            .as_ref()
-            .and_then(|options| options.get(DNS_SERVERS));
-        servers.and_then(Value::as_array).is_none_or(Vec::is_empty)
+        let option = |key: &str| self.options.as_ref()?.get(key);
+        let servers = option(DNS_SERVERS).and_then(Value::as_array);
+
+        // Old Engines name neither ports nor servers once another network publishes the container's ports.
+        option(PORT_MAP).is_some() && servers.is_none_or(Vec::is_empty)
     }
 }
 

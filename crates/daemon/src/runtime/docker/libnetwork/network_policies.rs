@@ -32,14 +32,18 @@ pub(super) struct NetworkPolicy {
     /// The options that it gives all its containers.
     pub(super) keys: Keys,
     pub(super) is_internal: bool,
+    /// What is wrong with its options, if an earlier release has accepted them.
+    pub(super) slip: Option<String>,
 }
 
 impl NetworkPolicy {
-    fn of(network: &Network) -> Result<Self, String> {
-        Ok(Self {
-            keys: select_network_keys(network.options.clone().unwrap_or_default())?,
+    fn of(network: &Network) -> Self {
+        let keys = select_network_keys(network.options.clone().unwrap_or_default());
+        Self {
+            slip: keys.as_ref().err().cloned(),
+            keys: keys.unwrap_or_default(),
             is_internal: network.internal,
-        })
+        }
     }
 }
 
@@ -72,7 +76,7 @@ impl Plugin {
         let described = self.offer.docker.network(network).await;
         let described =
             described.map_err(|error| format!("unable to find network info: {error}"))?;
-        let policy = NetworkPolicy::of(&described)?;
+        let policy = NetworkPolicy::of(&described);
         self.set_network_policy(network, Some(policy.clone()));
         Ok(policy)
     }
@@ -98,7 +102,7 @@ impl Plugin {
             for network in own {
                 policies
                     .networks
-                    .extend(NetworkPolicy::of(network).map(|policy| (network.id.clone(), policy)));
+                    .insert(network.id.clone(), NetworkPolicy::of(network));
             }
             let gateway = foreign
                 .iter()
@@ -107,7 +111,11 @@ impl Plugin {
                 gateway.and_then(|network| network.default_port_address());
         });
 
-        let ignored = foreign.into_iter().filter_map(|network| {
+        // A network without a driver only holds the configuration of others.
+        let usable = foreign
+            .into_iter()
+            .filter(|network| network.driver != "null");
+        let ignored = usable.filter_map(|network| {
             let key = network
                 .options
                 .as_ref()?

@@ -23,7 +23,7 @@ use crate::policy::second_network_refusal;
 use crate::runtime::docker::client::{DockerError, Listed};
 
 /// How long a join waits for an Engine that has not served Weft yet. One that starts its containers at boot serves no requests
-/// until they run, and those have passed the check before.
+/// until they run. Network policy then finds a second network as if it had been connected later.
 const BOOT_PATIENCE: Duration = Duration::from_secs(1);
 const COMPOSE_ONE_OFF: &str = "com.docker.compose.oneoff";
 
@@ -130,9 +130,14 @@ impl Plugin {
             return;
         };
 
-        // Compose gives the service's name as an alias, except to the containers of `docker compose run`.
+        // Compose gives the service's name as an alias, except to the containers of `docker compose run`. An image that was
+        // committed from a service has its labels too.
         let label = |key: &str| container.labels.as_ref()?.get(key);
-        let is_of_service = label(COMPOSE_ONE_OFF).is_some_and(|value| value == "False");
+        let is_of_service = label(COMPOSE_ONE_OFF).is_some_and(|value| value == "False")
+            && self
+                .image_of(container)
+                .await
+                .is_ok_and(|image| image.label(COMPOSE_ONE_OFF).is_none());
         let service = label(COMPOSE_LABEL).filter(|_| is_of_service);
 
         let names = service.into_iter().chain([&member.name]);
@@ -152,6 +157,11 @@ impl Plugin {
             .await;
     }
 
+    async fn image_of(&self, container: &Listed) -> Result<Image, DockerError> {
+        let described = self.offer.docker.describe_image(&container.image).await?;
+        Ok(Image::parse(&described)?)
+    }
+
     async fn find_rules_in_labels(
         &self,
         container: &Listed,
@@ -164,7 +174,7 @@ impl Plugin {
         }
 
         // An image's labels never count.
-        let image = Image::parse(&self.offer.docker.describe_image(&container.image).await?)?;
+        let image = self.image_of(container).await?;
         labels.retain(|name, value| value.is_empty() || image.label(name) != Some(value));
         let keys = match select_keys(labels, true) {
             Ok(keys) => keys,
@@ -174,7 +184,7 @@ impl Plugin {
         let mut directions =
             [(EGRESS, Direction::Egress), (INGRESS, Direction::Ingress)].into_iter();
         let ignored = directions.find(|(key, direction)| {
-            keys.contains_key(*key) && options.rules(*direction).is_none()
+            keys.contains_key(*key) && options.own_rules(*direction).is_none()
         });
         Ok(ignored.map(|(key, _)| {
             format!(
