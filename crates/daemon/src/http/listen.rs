@@ -30,6 +30,7 @@ use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
+use super::commands::Commands;
 use super::control::Caller;
 use super::descriptor::{self, Passed};
 use super::write_timeout::{Timeouts, WriteTimeout};
@@ -140,13 +141,14 @@ fn listen_in_private(path: &Path) -> io::Result<UnixListener> {
     UnixListener::from_std(OwnedFd::from(socket).into())
 }
 
-/// Serves until the task is dropped, which ends all connections.
+/// Serves until the task is dropped, which ends all connections. With `commands`, a handover waits for each connection to end.
 pub(crate) fn serve(
     tasks: &Tasks,
     name: &'static str,
     listener: Listener,
     router: Router,
     group: Option<AdminGroup>,
+    commands: Option<Arc<Commands>>,
 ) -> Task {
     let router = router.layer(middleware::from_fn(check_head));
     tasks.keep(name, async move {
@@ -175,7 +177,13 @@ pub(crate) fn serve(
                         Some((stream, caller.await, Passed::default()))
                     }
                 };
-                run(listener, super::origin::guarded(router, loopback), who).await
+                run(
+                    listener,
+                    super::origin::guarded(router, loopback),
+                    who,
+                    commands,
+                )
+                .await
             }
             Listener::Unix(listener, _file) => {
                 let who = async |stream: UnixStream| {
@@ -183,7 +191,7 @@ pub(crate) fn serve(
                     let (stream, passed) = received.await.ok()?.ok()?;
                     Some((stream, Caller::Controller, passed))
                 };
-                run(listener, router, who).await
+                run(listener, router, who, commands).await
             }
         }
     })
@@ -206,6 +214,7 @@ async fn run<L, F, S>(
     mut listener: L,
     router: Router,
     who: impl Fn(L::Io) -> F,
+    commands: Option<Arc<Commands>>,
 ) -> Result<(), Infallible>
 where
     L: axum::serve::Listener,
@@ -214,10 +223,18 @@ where
 {
     let mut connections = JoinSet::new();
     loop {
+        let accept = async {
+            let Some(commands) = &commands else {
+                return (listener.accept().await.0, None);
+            };
+            let (stream, running) = commands.accept(&mut listener).await;
+            (stream, Some(running))
+        };
         tokio::select! {
-            (stream, _) = listener.accept(), if connections.len() < CONNECTIONS_MAX => {
+            (stream, running) = accept, if connections.len() < CONNECTIONS_MAX => {
                 let (client, router) = (who(stream), router.clone());
                 connections.spawn(async move {
+                    let _running = running;
                     if let Some((stream, caller, passed)) = client.await {
                         let timeouts = Timeouts { stall: STALL_MAX, whole: ANSWER_MAX };
                         answer(WriteTimeout::new(stream, timeouts), caller, passed, router).await;
@@ -390,7 +407,14 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("bind");
         let address = listener.local_addr().expect("bound");
         let router = Router::new().route("/", get(broken));
-        let _server = serve(&tasks, "HTTP status", Listener::Tcp(listener), router, None);
+        let _server = serve(
+            &tasks,
+            "HTTP status",
+            Listener::Tcp(listener),
+            router,
+            None,
+            None,
+        );
         let mut client = TcpStream::connect(address).await.expect("connect");
         let request = format!("GET / HTTP/1.1\r\nHost: {address}\r\n\r\n");
         client.write_all(request.as_bytes()).await.expect("write");

@@ -12,6 +12,7 @@ use crate::base::task::Tasks;
 use crate::cluster::driver::Handle;
 use crate::dns::Dns;
 use crate::endpoint::Endpoints;
+use crate::http::Commands;
 
 /// The services that are passed to a runtime when it starts.
 pub(crate) struct Context {
@@ -26,5 +27,7 @@ pub(crate) struct Context {
     pub(crate) host_root: PathBuf,
     /// The daemon's health conditions, as of their last periodic check.
     pub(crate) conditions: watch::Receiver<Vec<Condition>>,
+    /// The requests for which a handover waits.
+    pub(crate) commands: Arc<Commands>,
     pub(crate) tasks: Tasks,
 }

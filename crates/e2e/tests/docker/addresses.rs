@@ -73,6 +73,19 @@ fn an_address_on_a_network_of_another_driver_survives_a_reload() {
 }
 
 #[test]
+#[ignore = "needs root, Docker and an idle machine"]
+fn containers_start_and_end_during_reloads() {
+    let Some(lab) = Lab::plain() else { return };
+    let shell = Shell::launched(&lab);
+    shell.run(
+        "(while [ ! -e done ] && weft reload; do sleep 0.3; done; touch ended) >/dev/null 2>&1 &
+        for run in $(seq 12); do docker run --rm --net weave box echo; done
+        test ! -e ended; touch done; wait",
+    );
+    shell.wait(HELD, "");
+}
+
+#[test]
 #[ignore = "needs root and Docker"]
 fn a_late_release_does_not_free_an_address_of_another_pool() {
     let Some(lab) = Lab::plain() else { return };

@@ -330,6 +330,7 @@ fn runtime_context(name: PeerName, api: &Api, config: &Config, tasks: &Tasks) ->
         state_dir: config.host.state_dir.clone(),
         host_root: config.host.host_root.clone(),
         conditions: api.status.subscribe(),
+        commands: Arc::clone(&api.commands),
         tasks: tasks.clone(),
     }
 }

@@ -152,6 +152,7 @@ impl HttpListeners {
                 listener,
                 router,
                 options.control_group.clone(),
+                None,
             )
         });
         serving.collect()

@@ -104,6 +104,7 @@ impl Bound {
             let router = Router::new()
                 .fallback(post(answer))
                 .layer(axum::middleware::from_fn(crate::http::body::read))
+                .layer(axum::middleware::map_response(close_connection))
                 .with_state((Arc::clone(&plugin), kind));
             kept.push(listen::serve(
                 tasks,
@@ -111,6 +112,7 @@ impl Bound {
                 listener,
                 router,
                 None,
+                Some(Arc::clone(&context.commands)),
             ));
         }
         // A managed plugin has no access to the Engine's API.
@@ -141,6 +143,11 @@ pub fn remove_stale(sockets: &[PathBuf]) {
             let _ = std::fs::remove_file(socket);
         }
     }
+}
+
+/// Leaves Docker Engine no idle connection on which its next call could meet a handover.
+async fn close_connection(response: Response) -> impl IntoResponse {
+    ([(header::CONNECTION, "close")], response)
 }
 
 /// Handles one request from Docker Engine.
