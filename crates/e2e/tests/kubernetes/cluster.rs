@@ -333,6 +333,11 @@ fn make_mistakes(site: &Site) {
 fn check_by_the_guide(site: &Site) {
     site.workload();
     Workload::check_weave_command(site);
+    // A daemon that called the API server while kube-proxy restarted reports that until its next attempt.
+    for host in &site.nodes {
+        wait_summary(host, |status| !status.contains("Trouble"));
+    }
+
     assert!(site.follow_guide("Check").contains("Encryption: enabled"));
 }
 
