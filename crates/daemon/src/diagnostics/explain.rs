@@ -301,7 +301,7 @@ impl Inquiry<'_> {
         domain: Option<&str>,
         port: Option<Port>,
     ) -> Explanation {
-        let texts = self.in_family(found.addresses).map(|it| it.to_string());
+        let texts = self.in_family(found.addresses).map(|ip| ip.to_string());
         let ask = async |to: &str| {
             self.peers
                 .status

@@ -57,7 +57,7 @@ fn podman_guide() -> Guide {
 /// Installs the plugin and creates the network `weave`, as the guide does.
 pub(crate) fn create_podman_network(node: &Node) {
     let title = "Create the network";
-    node.run(&podman_guide().only(|it| it == title).take(title));
+    node.run(&podman_guide().only(|heading| heading == title).take(title));
 }
 
 const OWN_NETWORKS: &str = "Add one of Podman's own networks";

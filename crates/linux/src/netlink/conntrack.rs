@@ -112,7 +112,7 @@ fn parse(entry: &[u8]) -> Option<Connection> {
         client: source(entry, TUPLE_ORIGINAL)?,
         server: source(entry, TUPLE_REPLY)?,
         protocol: *find(transport, PROTOCOL_NUMBER)?.first()?,
-        port: port.map_or(0, |it| u16::from_be_bytes(*it)),
+        port: port.map_or(0, |bytes| u16::from_be_bytes(*bytes)),
     })
 }
 

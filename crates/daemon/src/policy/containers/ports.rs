@@ -69,7 +69,7 @@ pub(super) fn choose(
     for (port, probe) in requested.iter().zip(probes) {
         let first = match port.host_port {
             0 => reserve(probe.protocol, probe.host_address, 0)
-                .map_err(|it| unbound(&probe, &it))?
+                .map_err(|error| unbound(&probe, &error))?
                 .address
                 .port(),
             given => given,

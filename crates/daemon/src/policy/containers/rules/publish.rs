@@ -81,8 +81,12 @@ impl ContainerRules {
 
 /// Deletes the entries of UDP flows that began before their port was published.
 pub(super) fn forget_udp_flows(published: &[PublishedPort]) {
-    let udp = Vec::from_iter(published.iter().filter(|it| it.protocol == Protocol::Udp));
-    let has_port = |port| udp.iter().any(|it| it.host_ports.contains(&port));
+    let udp = Vec::from_iter(
+        published
+            .iter()
+            .filter(|entry| entry.protocol == Protocol::Udp),
+    );
+    let has_port = |port| udp.iter().any(|entry| entry.host_ports.contains(&port));
     if !udp.is_empty() {
         warn_on_failure(delete_udp_entries_to(&has_port));
     }
