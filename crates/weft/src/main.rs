@@ -5,7 +5,7 @@
 //! standard error.
 //!
 //! The folders are layers. Each uses only those listed before it (ARCHITECTURE.md):
-//! `base`, `client`, `cli`, `config`, `plugin`, `lifecycle`, `passphrase_change`, `takeover`, `kubernetes`, `commands`.
+//! `base`, `weave_net`, `client`, `cli`, `config`, `plugin`, `lifecycle`, `passphrase_change`, `takeover`, `kubernetes`, `commands`.
 
 /// Replaces the standard macro, which panics if it cannot write. A daemon's standard error is its log, and that disk may be full.
 macro_rules! eprintln {
@@ -30,6 +30,7 @@ mod reference;
 #[path = "released/tests.rs"]
 mod released;
 mod takeover;
+mod weave_net;
 
 use std::ffi::OsString;
 use std::process::ExitCode;

@@ -7,9 +7,7 @@
 //! Anything may have happened after an interruption, even a boot that started Weave Net. So going on repeats the steps, and going back
 //! undoes them all; the journal has the plan for that.
 
-mod engine;
 pub(crate) mod plan;
-mod router;
 mod steps;
 mod survey;
 

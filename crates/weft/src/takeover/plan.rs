@@ -8,10 +8,10 @@ use linux::weave::Switch;
 use serde::{Deserialize, Serialize};
 use wire::ipam::stored::Database;
 
-use super::engine::Container;
-use super::router::Router;
 use crate::base::files::{remove, replace};
 use crate::base::variables::state_dir;
+use crate::weave_net::engine::Container;
+use crate::weave_net::router::Router;
 
 const JOURNAL_NAME: &str = "weft.takeover.json";
 /// Size limit of the journal.

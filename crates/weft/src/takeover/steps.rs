@@ -9,12 +9,12 @@ use mesh::Password;
 use serde_json::json;
 
 use super::plan::{Journal, Plan};
-use super::router;
 use crate::base::files::{remove, replace};
 use crate::base::systemd;
 use crate::base::variables::state_dir;
 use crate::config;
 use crate::lifecycle::{service, stop};
+use crate::weave_net::router;
 
 /// What Weave Net's wait program is called while ours has its place.
 const KEPT_PROGRAM: &str = "w.weave";

@@ -11,9 +11,7 @@ use wire::PeerName;
 use wire::ipam::stored::Database;
 use zeroize::Zeroizing;
 
-use super::engine::{self, Container};
 use super::plan::{Plan, read_database};
-use super::router::Router;
 use crate::base::argv0::CalledAs;
 use crate::base::error::Failure;
 use crate::base::systemd;
@@ -22,6 +20,8 @@ use crate::cli::args::parse::{Given, PEERS, parse};
 use crate::cli::args::{TakeoverArgs, Verb};
 use crate::config;
 use crate::config::settings::{self, Passphrase};
+use crate::weave_net::engine::{self, Container};
+use crate::weave_net::router::Router;
 
 /// What the name of its database begins with unless it is told, and where that is without a container.
 const DB_PREFIX: &str = "/weavedb/weave";

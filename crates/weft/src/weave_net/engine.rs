@@ -14,18 +14,18 @@ const ENDING: Duration = Duration::from_secs(2);
 
 /// One of Weave Net's.
 #[derive(Clone, Serialize, Deserialize)]
-pub(super) struct Container {
-    pub(super) engine: String,
-    pub(super) id: String,
-    pub(super) name: String,
+pub(crate) struct Container {
+    pub(crate) engine: String,
+    pub(crate) id: String,
+    pub(crate) name: String,
     /// When it was found.
-    pub(super) was_running: bool,
+    pub(crate) was_running: bool,
     /// As the engine writes it.
-    pub(super) restart_policy: Value,
+    pub(crate) restart_policy: Value,
 }
 
 /// Where the engine itself is: after `weave env` clients talk to Weave Net's proxy, which is about to end.
-pub(super) fn address() -> String {
+pub(crate) fn address() -> String {
     let is_proxied = std::env::var_os("ORIG_DOCKER_HOST").is_some();
     let told = variables::read(if is_proxied {
         "ORIG_DOCKER_HOST"
@@ -36,7 +36,7 @@ pub(super) fn address() -> String {
 }
 
 /// All it says of a container; `None` if there is no such one, or no engine on this host.
-pub(super) fn describe(engine: &str, container: &str) -> anyhow::Result<Option<Value>> {
+pub(crate) fn describe(engine: &str, container: &str) -> anyhow::Result<Option<Value>> {
     let is_name = container
         .chars()
         .all(|letter| letter.is_ascii_alphanumeric() || "_.-".contains(letter));
@@ -51,7 +51,7 @@ pub(super) fn describe(engine: &str, container: &str) -> anyhow::Result<Option<V
 
 impl Container {
     /// Whether it is there.
-    pub(super) fn set_restart_policy(&self, policy: &Value) -> anyhow::Result<bool> {
+    pub(crate) fn set_restart_policy(&self, policy: &Value) -> anyhow::Result<bool> {
         let update = || self.post("update", Some(json!({ "RestartPolicy": policy })));
         // It is refused while the container ends, which a takeover that was killed may have asked for.
         update().or_else(|_| {
@@ -61,12 +61,12 @@ impl Container {
     }
 
     /// Likewise.
-    pub(super) fn stop(&self) -> anyhow::Result<bool> {
+    pub(crate) fn stop(&self) -> anyhow::Result<bool> {
         self.post("stop?t=10", None)
     }
 
     /// Likewise.
-    pub(super) fn start(&self) -> anyhow::Result<bool> {
+    pub(crate) fn start(&self) -> anyhow::Result<bool> {
         self.post("start", None)
     }
 

@@ -12,39 +12,39 @@ use super::engine::{self, Container};
 const PROGRAM: &str = "weaver";
 
 /// Never printed: words and environment may have the passphrase.
-pub(super) struct Router {
-    pub(super) container: Option<Container>,
+pub(crate) struct Router {
+    pub(crate) container: Option<Container>,
     /// Its arguments.
-    pub(super) words: Zeroizing<Vec<String>>,
+    pub(crate) words: Zeroizing<Vec<String>>,
     environment: Zeroizing<Vec<String>>,
     /// Its paths and ours for the same directories.
-    pub(super) mounts: Vec<(PathBuf, PathBuf)>,
+    pub(crate) mounts: Vec<(PathBuf, PathBuf)>,
     /// Where its relative paths begin.
     directory: PathBuf,
 }
 
 impl Router {
     /// That of the container of this name, else any that runs.
-    pub(super) fn find(name: &str) -> anyhow::Result<Option<Self>> {
+    pub(crate) fn find(name: &str) -> anyhow::Result<Option<Self>> {
         let of_container = Self::of_name(&engine::address(), name)?;
         Ok(of_container.or_else(|| processes().into_iter().find_map(Self::of_process)))
     }
 
     /// That of a container, or whatever else that has.
-    pub(super) fn of_name(engine: &str, name: &str) -> anyhow::Result<Option<Self>> {
+    pub(crate) fn of_name(engine: &str, name: &str) -> anyhow::Result<Option<Self>> {
         Ok(engine::describe(engine, name)?
             .map(|described| Self::of_container(engine.to_owned(), &described)))
     }
 
     /// Those that run, whoever started them.
-    pub(super) fn running() -> Vec<Self> {
+    pub(crate) fn running() -> Vec<Self> {
         processes()
             .into_iter()
             .filter_map(Self::of_process)
             .collect()
     }
 
-    pub(super) fn variable(&self, name: &str) -> Option<&str> {
+    pub(crate) fn variable(&self, name: &str) -> Option<&str> {
         let mut values = self
             .environment
             .iter()
@@ -53,7 +53,7 @@ impl Router {
     }
 
     /// Our path for one of its own; `None` if that is inside its container alone.
-    pub(super) fn our_path(&self, its: &str) -> Option<PathBuf> {
+    pub(crate) fn our_path(&self, its: &str) -> Option<PathBuf> {
         let its = self.directory.join(its);
         let below = self
             .mounts
@@ -118,7 +118,7 @@ impl Router {
 }
 
 /// Those of routers in our network namespace.
-pub(super) fn processes() -> Vec<u32> {
+pub(crate) fn processes() -> Vec<u32> {
     let namespace = |netns: Result<Netns, _>| netns.ok().map(|netns| netns.identity());
     let ours = namespace(Netns::current());
     let is_router = |pid: &u32| {
