@@ -30,6 +30,7 @@ mod unsaved;
 mod unsettled;
 mod waiting;
 mod weave;
+mod weave_conflicts;
 
 pub use weave::{ExportError, export, import};
 
@@ -63,6 +64,7 @@ use reclaim::Victims;
 use store::{Foreign, Occupants, Saved, Store, damaged};
 use unsaved::Unpolled;
 use waiting::Queues;
+use weave_conflicts::WeaveConflicts;
 
 /// How often pending requests are tried again and dead containers looked at.
 const TICK: Duration = Duration::from_secs(5);
@@ -92,6 +94,7 @@ pub struct Ipam {
     /// What is told beside the ring of [unsettled] cuts: the unheard ones, then those that were heard last.
     cuts: Vec<Cut>,
     disputes: Disputes,
+    weave_conflicts: WeaveConflicts,
     objections: Objections,
     victims: Victims,
     /// The subnets in which a request was refused for lack of addresses, and when; the latest is last.
@@ -172,6 +175,7 @@ impl Ipam {
             occupants: Occupants::new(),
             cuts: Vec::new(),
             disputes: Disputes::default(),
+            weave_conflicts: WeaveConflicts::default(),
             objections: Objections::default(),
             victims: Victims::default(),
             refused_subnets: Vec::new(),
@@ -295,6 +299,7 @@ impl Ipam {
             cuts: self.cuts.clone(),
             objections: self.objections.clone(),
             disputes: self.disputes.clone(),
+            weave_conflicts: self.weave_conflicts.clone(),
             victims: self.victims.clone(),
             refused_subnets: self.refused_subnets.clone(),
             event: self.event.clone(),
@@ -396,6 +401,7 @@ impl Ipam {
             self.repeat_urgent_claims();
             self.event.should_retry = true;
         }
+        self.weave_conflicts.expire(now);
         self.donate_late(now);
         self.retry(now);
         self.give_up_late(now);
@@ -409,6 +415,7 @@ impl Ipam {
             self.queues.next_deadline(),
             self.donors.next_timeout(),
             self.askers.next_timeout(),
+            self.weave_conflicts.next_timeout(),
         ];
         timers.into_iter().flatten().min()
     }

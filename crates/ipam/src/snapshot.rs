@@ -35,6 +35,7 @@ pub struct IpamSnapshot {
     pub(crate) unconfirmed: Vec<Range>,
     pub(crate) displaced: Vec<DisplacedStatus>,
     pub(crate) refused: Vec<(Peer, String)>,
+    pub(crate) refused_earlier: Vec<(Peer, String)>,
     pub(crate) hoarders: Vec<PeerName>,
     /// The subnets to check for a shortage, with the time of the last refusal.
     pub(crate) depleted: BTreeMap<Subnet, Option<Instant>>,
@@ -138,6 +139,7 @@ impl IpamSnapshot {
             unconfirmed: self.unconfirmed.clone(),
             displaced: self.displaced.clone(),
             refused: self.refused.clone(),
+            refused_earlier: self.refused_earlier.clone(),
             shortages: self
                 .depleted
                 .iter()

@@ -38,6 +38,8 @@ pub struct IpamStatus {
     pub displaced: Vec<DisplacedStatus>,
     /// Peers whose ring cannot be merged with ours at all, and why: other seeds, another range.
     pub refused: Vec<(Peer, String)>,
+    /// Likewise, the Weave Net peers that have closed their connection for that reason, and are expected to call again.
+    pub refused_earlier: Vec<(Peer, String)>,
     /// Peers that got half of everything within a minute, by asking, and have it still.
     pub hoarders: Vec<OwnerStatus>,
     /// The subnets in which this peer cannot get an address.

@@ -86,7 +86,7 @@ fn owned_elsewhere(status: &IpamStatus) -> impl Iterator<Item = Condition> {
 /// Returns each distinct reason why a ring was rejected, with the peers that sent it.
 pub(crate) fn refused_rings(status: &IpamStatus) -> impl Iterator<Item = String> {
     let mut tellers = BTreeMap::<&str, Vec<&Peer>>::new();
-    for (peer, text) in &status.refused {
+    for (peer, text) in status.refused.iter().chain(&status.refused_earlier) {
         tellers.entry(text).or_default().push(peer);
     }
     let lines = tellers.into_iter().map(|(text, peers)| match peers[..] {

@@ -53,6 +53,7 @@ impl Ipam {
             unconfirmed: self.disputes.unconfirmed(),
             displaced: self.displaced.status(),
             refused: self.refused(),
+            refused_earlier: self.refused_earlier(),
             hoarders: self.askers.hoarders.iter().copied().collect(),
             depleted: self.depleted_subnets(),
         }
@@ -78,6 +79,14 @@ impl Ipam {
         let text = |error: &RingError| error.describe(|peer| self.nickname(peer).to_owned());
         refused
             .map(|(peer, error)| (self.mention(*peer), text(error)))
+            .collect()
+    }
+
+    fn refused_earlier(&self) -> Vec<(Peer, String)> {
+        let current = self.disputes.refused();
+        let remembered = self.weave_conflicts.iter();
+        remembered
+            .filter(|(peer, _)| !current.contains_key(&peer.name))
             .collect()
     }
 

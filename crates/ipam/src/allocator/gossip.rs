@@ -14,6 +14,7 @@ use super::Ipam;
 use super::departure::HELD_MAX;
 use crate::IpamOutput;
 use crate::address::{merge_ranges, overlaps_any};
+use crate::ring::RingError;
 use crate::ring::{Contest, Entry, Gain, Merged, Ring};
 
 /// Most nicknames kept, of whomever.
@@ -72,7 +73,12 @@ impl Ipam {
 
     fn receive_state(&mut self, delivery: Delivery, state: GossipState, now: Instant) {
         let sender = delivery.sender();
+        let is_neighbour = matches!(delivery, Delivery::Neighbour(_));
+        if is_neighbour {
+            self.weave_conflicts.forget(sender);
+        }
         self.learn_nicknames(state.nicknames);
+
         if let Some(theirs) = state.ring {
             let Some(teller) = self.teller(delivery, &theirs) else {
                 return debug!(%sender, peer = %theirs.peer, "ignoring the ring of an unknown peer");
@@ -83,13 +89,20 @@ impl Ipam {
             } else {
                 &[]
             };
-            self.receive_ring(teller, &theirs, (used, &state.cuts), now);
+            if let Err(error) = self.receive_ring(teller, &theirs, (used, &state.cuts), now) {
+                if is_neighbour {
+                    let reason = error.describe(|peer| self.nickname(peer).to_owned());
+                    self.weave_conflicts
+                        .record(self.mention(teller), reason, now);
+                }
+                self.refuse_ring(teller, error);
+            }
             if theirs.peer == teller {
                 self.donate_to_teller(teller, now);
             }
         } else if !self.ring.is_empty() {
             // Periodic gossip does not say who needs the ring.
-            if matches!(delivery, Delivery::Neighbour(_)) {
+            if is_neighbour {
                 self.disputes.has_no_ring(sender);
             } else {
                 self.send_ring(sender);
@@ -202,12 +215,10 @@ impl Ipam {
         theirs: &wire::ipam::Ring,
         (used, cuts): (&[u32], &[Cut]),
         now: Instant,
-    ) {
+    ) -> Result<(), RingError> {
         self.disputes.possible_rivals.remove(&teller);
         // Rings of different ranges have different seeds too, mostly: the range says more.
-        if self.hear_range(teller, Range::new(theirs.start, theirs.end)) {
-            return;
-        }
+        self.check_range(teller, Range::new(theirs.start, theirs.end))?;
         let (had_none, was_electing) = (self.ring.is_empty(), self.is_electing());
         // The merge forgets those of whom others only speak.
         let is_blank = had_none || self.disputes.remembers_nothing();
@@ -220,10 +231,9 @@ impl Ipam {
         for _ in 0..YIELDS_MAX {
             let before = self.ring.clone();
             let space = &self.space;
-            let merged = match self.ring.merge(theirs, |range| space.is_free_range(range)) {
-                Ok(merged) => merged,
-                Err(error) => return self.refuse_ring(teller, error),
-            };
+            let merged = self
+                .ring
+                .merge(theirs, |range| space.is_free_range(range))?;
             if !merged.lost.is_empty() {
                 let frozen = merged.contests.iter().filter(|contest| contest.is_lost);
                 let frozen: Vec<Range> = frozen.map(|contest| contest.range).collect();
@@ -262,6 +272,7 @@ impl Ipam {
         if self.disputes.remembers_nothing() {
             self.may_ask_for_space(teller);
         }
+        Ok(())
     }
 
     /// Replaces what a teller disputes by what the merge of its ring found, and by what it took over as well as we did.
@@ -528,6 +539,7 @@ impl Ipam {
         self.mesh.known = Arc::new(names);
         self.learn_nicknames(known);
         self.prune_nicknames();
+        self.weave_conflicts.peers_changed(&self.mesh.known);
         if self.disputes.forget_others(&self.mesh.known) {
             self.after_blocking_changed();
         }

@@ -163,9 +163,7 @@ impl Ipam {
             return;
         }
         match Said::decode(payload) {
-            Some(Said::Manages(range)) => {
-                self.hear_range(from, range);
-            }
+            Some(Said::Manages(range)) => self.hear_range(from, range),
             Some(Said::Holds(range)) => self.donate_to_holder(from, range, now),
             Some(Said::Uses(_)) if self.disputes.refused().contains_key(&from) => {}
             Some(Said::Uses(range)) => self.keep_for_user(from, &[range.start]),

@@ -16,16 +16,27 @@ impl Ipam {
         Said::Manages(self.config.universe.range()).encode()
     }
 
-    /// A peer manages a range; returns whether it is another than ours.
-    pub(super) fn hear_range(&mut self, teller: PeerName, received: Range) -> bool {
-        let ours = self.config.universe.range();
-        let is_other = received != ours;
-        if is_other {
-            self.refuse_ring(teller, RingError::DifferentRange { received, ours });
-        } else {
-            self.disputes.same_range(teller);
+    /// A Weft peer says which range it manages.
+    pub(super) fn hear_range(&mut self, teller: PeerName, received: Range) {
+        let is_known = self.mesh.known.contains(&teller);
+        self.weave_conflicts.note_weft_peer(teller, is_known);
+        if let Err(error) = self.check_range(teller, received) {
+            self.refuse_ring(teller, error);
         }
-        is_other
+    }
+
+    /// Fails if a peer manages another range than ours.
+    pub(super) fn check_range(
+        &mut self,
+        teller: PeerName,
+        received: Range,
+    ) -> Result<(), RingError> {
+        let ours = self.config.universe.range();
+        if received != ours {
+            return Err(RingError::DifferentRange { received, ours });
+        }
+        self.disputes.same_range(teller);
+        Ok(())
     }
 
     /// The ring of a peer is none of ours. Said once.

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::cluster::{Cluster, allocate_soon, config, name, unavailable};
 use ipam::{Answer, Init, IpamConfig, Request, TakeOver};
+use wire::message::Delivery;
 
 const OURS: &str = "10.32.0.0/24";
 const THEIRS: &str = "10.33.0.0/24";
@@ -139,4 +140,66 @@ fn nothing_is_kept_of_who_is_not_in_the_mesh() {
         c.at(1, |ipam, now| ipam.handle_weft(name(stranger), &said, now));
     }
     assert_eq!(refused(&c, 1), [""; 0]);
+}
+
+/// Returns two peers that have divided one range separately, and have not gossiped yet.
+fn separate_rings() -> Cluster {
+    let mut c = Cluster::new();
+    for n in 1..=2 {
+        let init = Init::Seed(vec![name(n)]);
+        c.join(
+            n,
+            IpamConfig {
+                init,
+                ..config(n, OURS)
+            },
+            0,
+        );
+        c.isolate(n);
+    }
+    c
+}
+
+/// Peer 2 connects as Weave Net does: it sends its ring, says nothing on Weft's channel, and hangs up.
+fn call_as_weave_net(c: &mut Cluster) {
+    let state = c.peers[&2].ipam.gossip_state().expect("it is saved");
+    c.know(1, &[1, 2]);
+    c.deliver(1, Delivery::Neighbour(name(2)), &state);
+    c.know(1, &[1]);
+}
+
+#[test]
+fn a_conflict_with_weave_net_is_reported_between_its_calls_and_ends_with_them() {
+    let mut c = separate_rings();
+    for _ in 0..2 {
+        call_as_weave_net(&mut c);
+        c.pass_secs(9 * 60);
+        assert_eq!(c.status(1).refused_earlier.len(), 1);
+    }
+    c.pass_secs(2 * 60);
+    assert_eq!(c.status(1).refused_earlier, []);
+
+    call_as_weave_net(&mut c);
+    c.crash(2);
+    c.restart_as(2, config(2, OURS), BTreeMap::new())
+        .expect("it starts");
+    c.isolate(2);
+    c.deliver(
+        2,
+        Delivery::Neighbour(name(1)),
+        &c.peers[&1].ipam.gossip_state().expect("it is saved"),
+    );
+    call_as_weave_net(&mut c);
+    assert_eq!(c.status(1).refused_earlier, []);
+}
+
+#[test]
+fn a_conflict_with_a_weft_peer_ends_when_it_leaves() {
+    let mut c = separate_rings();
+    c.heal();
+    c.gossip();
+    assert_eq!(c.status(1).refused.len(), 1);
+    c.isolate(1);
+    let status = c.status(1);
+    assert_eq!((status.refused, status.refused_earlier), (vec![], vec![]));
 }

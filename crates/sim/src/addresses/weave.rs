@@ -654,6 +654,7 @@ impl Allocator for WeavePeer {
             unconfirmed: Vec::new(),
             displaced: Vec::new(),
             refused: Vec::new(),
+            refused_earlier: Vec::new(),
             hoarders: Vec::new(),
             shortages: Vec::new(),
         }
