@@ -60,6 +60,7 @@ pub fn run(bytes: &[u8]) {
     if let Ok(live) = Live::parse(&String::from_utf8_lossy(daemon_set)) {
         let options = Options::default();
         let _ = manifest::daemon_arguments(&live);
+        let _ = manifest::notices(&live);
         for set in [
             manifest::replacement(&live, &options),
             manifest::undo(&live, &options),

@@ -1,6 +1,7 @@
 //! The objects that run Weft in a cluster.
 
 mod input;
+mod installers;
 mod live;
 mod objects;
 mod replace;
@@ -9,7 +10,7 @@ use serde_json::Value;
 
 pub use live::{Error, INPUT_BYTES_MAX, Live};
 pub use objects::{Options, fresh};
-pub use replace::{daemon_arguments, replacement, undo};
+pub use replace::{daemon_arguments, notices, replacement, undo};
 
 /// Formats objects as YAML documents.
 pub fn to_yaml(objects: &[Value]) -> Result<String, Error> {

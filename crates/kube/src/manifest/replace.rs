@@ -5,6 +5,7 @@
 
 use serde_json::{Value, json};
 
+use super::installers;
 use super::live::{Error, Live};
 use super::objects::{
     CONTAINER, DEFAULT_IMAGE, Options, items_of, mount_node, names, put, retain, rolling_update,
@@ -24,6 +25,7 @@ pub fn replacement(live: &Live, options: &Options) -> Result<Value, Error> {
     let is_weft = is_weft(&container);
     if !is_weft {
         inherit_policy_flags(live, &mut container);
+        installers::remove_commands(&mut container);
         if options.range.is_some() || options.secret.is_some() {
             return Err(Error(
                 "a migration keeps the address range and the passphrase, because both programs share one network: \
@@ -56,6 +58,23 @@ pub fn replacement(live: &Live, options: &Options) -> Result<Value, Error> {
     }
     drop_unused_volumes(pod);
     Ok(set)
+}
+
+/// Returns what the operator should know before the [`replacement`] of Weave Net's DaemonSet is applied.
+pub fn notices(live: &Live) -> Result<Vec<String>, Error> {
+    let container = main_container(live)?;
+    if is_weft(container) {
+        return Ok(Vec::new());
+    }
+
+    let pod = &live.daemon_set["spec"]["template"]["spec"];
+    let all = names(&pod["initContainers"]).chain(names(&pod["containers"]));
+    let others = all.filter(|name| *name != CONTAINER && !DROPPED.contains(name));
+
+    let mut notices = installers::removed_commands(container);
+    notices.extend(others.map(installers::kept_container));
+    notices.extend(installers::unseen_passphrase(container));
+    Ok(notices)
 }
 
 /// Returns Weave Net's saved DaemonSet with a first container that gives each node's state back to it, and one that
@@ -134,11 +153,7 @@ fn main_container(live: &Live) -> Result<&Value, Error> {
             "the DaemonSet {NAME} has no container named {CONTAINER}"
         ))
     })?;
-    let is_launcher = |word: &Value| {
-        word.as_str()
-            .is_some_and(|it| it.ends_with("/launch.sh") && !it.contains(' '))
-    };
-    if is_weft(container) || items_of(&container["command"]).all(is_launcher) {
+    if is_weft(container) || installers::only_launches(&container["command"]) {
         return Ok(container);
     }
     Err(Error(format!(

@@ -225,3 +225,73 @@ fn bad_input_is_an_error_that_does_not_quote_it() {
         assert!(!Live::parse(text).unwrap_err().0.contains("secret"));
     }
 }
+
+/// Returns [`weave`] with one more field in its main container.
+fn weave_with(field: &str, value: Value) -> Live {
+    let mut set = weave();
+    set["spec"]["template"]["spec"]["containers"][0][field] = value;
+    live(&[set])
+}
+
+#[test]
+fn a_shell_around_the_launcher_is_accepted_only_if_it_changes_no_setting() {
+    for (script, is_accepted) in [
+        ("exec /home/weave/launch.sh", true),
+        (
+            "sed '/ipset destroy x$/ i sleep 1' /home/weave/launch.sh | /bin/sh",
+            true,
+        ),
+        (
+            "sed '/^set -e/ i WEAVE_MTU=1300' /home/weave/launch.sh | /bin/sh",
+            false,
+        ),
+        (
+            "sed 's/6783/7000/;/x/ i sleep 1' /home/weave/launch.sh | sh",
+            false,
+        ),
+        ("WEAVE_MTU=1300 /home/weave/launch.sh", false),
+        ("/home/weave/launch.sh --no-discovery", false),
+    ] {
+        let live = weave_with("command", json!(["/bin/sh", "-c", script]));
+        assert_eq!(
+            replacement(&live, &options()).is_ok(),
+            is_accepted,
+            "{script}"
+        );
+    }
+}
+
+#[test]
+fn commands_that_need_weave_nets_image_are_removed_and_named() {
+    let probe = json!({"exec": {"command": ["sh", "-c", "iptables-save | grep WEAVE"]}});
+    for (field, value, named) in [
+        ("livenessProbe", probe.clone(), "livenessProbe"),
+        ("startupProbe", probe.clone(), "startupProbe"),
+        ("lifecycle", json!({"preStop": probe}), "preStop"),
+    ] {
+        let live = weave_with(field, value);
+        let set = replacement(&live, &options()).unwrap();
+        assert!(!set.to_string().contains("iptables-save"), "{set}");
+        assert!(notices(&live).unwrap()[0].starts_with(named));
+    }
+
+    let by_http = json!({"httpGet": {"path": "/status", "port": 6784}});
+    let set = replacement(&weave_with("livenessProbe", by_http.clone()), &options()).unwrap();
+    assert_eq!(
+        set["spec"]["template"]["spec"]["containers"][0]["livenessProbe"],
+        by_http
+    );
+}
+
+#[test]
+fn a_sidecar_and_a_secret_are_named_before_a_migration_only() {
+    let before = live(&[weave()]);
+    let said = notices(&before).unwrap();
+    assert!(
+        said[0].contains("container exporter") && said[1].contains("key k of the Secret s"),
+        "{said:?}"
+    );
+
+    let after = live(&[replacement(&before, &options()).unwrap()]);
+    assert_eq!(notices(&after).unwrap(), [""; 0]);
+}

@@ -35,6 +35,7 @@ pub(super) fn print(client: &Client, args: &KubeArgs) -> Outcome {
         Some(live) => {
             let set = manifest::replacement(&live, &options).map_err(anyhow::Error::from)?;
             check_settings(&live)?;
+            hints::warn(manifest::notices(&live).map_err(anyhow::Error::from)?);
             vec![set]
         }
     };

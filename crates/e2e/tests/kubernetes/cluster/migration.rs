@@ -147,6 +147,7 @@ impl Site {
     /// Migrates, and replaces the first pod by another.
     fn migrate(&self, pods: &[Pod; 3], guide: &mut Guide) -> Pod {
         self.run(&guide.take("Migrate from Weave Net"));
+        self.run(&guide.take("Migrate from Weave Net"));
         assert_eq!(
             self.run(
                 "kubectl -n kube-system get daemonset weave-net -o jsonpath={..containers[*].name}"
