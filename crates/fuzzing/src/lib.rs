@@ -36,12 +36,13 @@ pub mod rewrites;
 pub mod settings;
 mod shell;
 pub mod tunnel;
+pub mod units;
 
 /// A target: its name, which is that of its corpus directory, and its body.
 pub type Target = (&'static str, fn(&[u8]));
 
 /// Every target there is.
-pub const TARGETS: [Target; 27] = [
+pub const TARGETS: [Target; 28] = [
     ("cni", cni::run),
     ("container_rules", container_rules::run),
     ("database", database::run),
@@ -69,4 +70,5 @@ pub const TARGETS: [Target; 27] = [
     ("rewrites", rewrites::run),
     ("settings", settings::run),
     ("tunnel", tunnel::run),
+    ("units", units::run),
 ];

@@ -11,7 +11,7 @@
 //!
 //! The crate also has the pure parts of the endpoint service: the table of endpoints ([`EndpointTable`]), the work queue
 //! of one endpoint ([`WorkQueue`]), which endpoints are alive ([`Liveness`]), and the addresses in use when the daemon
-//! starts ([`Claims`]).
+//! starts ([`Claims`]). [`service_unit`] reads the systemd units that a migration from Weave Net adapts.
 
 #![forbid(unsafe_code)]
 
@@ -32,6 +32,7 @@ mod liveness;
 mod managed_id;
 mod observed;
 mod reconciler;
+pub mod service_unit;
 mod work_queue;
 
 pub use change::{Change, Property, Repair, Resource};
