@@ -89,6 +89,18 @@ impl Endpoint {
         self.exchange("GET", path, None, None, Some(patience), None)
     }
 
+    /// Like [`Self::probe`], for a route that gives JSON only when asked for it.
+    pub fn probe_json(&self, path: &str, patience: Duration) -> Result<Response, RequestError> {
+        self.exchange(
+            "GET",
+            path,
+            Some("application/json"),
+            None,
+            Some(patience),
+            None,
+        )
+    }
+
     fn exchange(
         &self,
         method: &str,

@@ -39,7 +39,7 @@ mod sandbox;
 mod service;
 mod steps;
 mod table;
-mod unnamed;
+pub(crate) mod unnamed;
 mod veth;
 mod worker;
 

@@ -72,9 +72,9 @@ pub struct HostConfig {
 
 /// The stored form of an exposed address.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-struct ExposedRecord {
-    address: String,
-    masquerade: bool,
+pub(crate) struct ExposedRecord {
+    pub(crate) address: String,
+    pub(crate) masquerade: bool,
 }
 
 fn exposed_records(exposed: &BTreeMap<Cidr, bool>) -> Vec<ExposedRecord> {

@@ -199,6 +199,24 @@ pub fn has_weave_policy_rules() -> bool {
     })
 }
 
+/// Returns the subnets that Weave Net masquerades, or `None` if its chain cannot be found.
+pub fn weave_masqueraded_subnets() -> Option<Vec<wire::Cidr>> {
+    let programs = IptablesCommand::in_use(&netlink::tables().unwrap_or_default(), "nat");
+    let listings = Vec::from_iter(
+        programs
+            .into_iter()
+            .filter_map(|program| program.list("nat").ok()?),
+    );
+    let lines = || listings.iter().flat_map(|listing| listing.lines());
+    lines().find(|line| *line == "-N WEAVE")?;
+
+    let rules = lines()
+        .filter_map(rule_of)
+        .filter(|(chain, rule)| chain == "WEAVE" && rule.iter().any(|word| word == "MASQUERADE"));
+    let words = rules.flat_map(|(_, rule)| rule);
+    Some(words.filter_map(|word| word.parse().ok()).collect())
+}
+
 type Rule = Vec<String>;
 
 /// Returns Weave Net's rules in chains that are not its own: jumps to its chains, and the exact forms of the others, so

@@ -23,6 +23,7 @@ use crate::base::error::{Failure, Outcome};
 use crate::base::hints;
 use crate::base::output::{print, print_json};
 use crate::base::variables::{self, HTTP_ADDR, run_dir};
+use crate::weave_net;
 
 /// What the allocator is waited for: the daemon says why.
 pub(crate) const ADDRESSES: &str = "addresses";
@@ -229,6 +230,15 @@ impl Client {
             }
         });
         match timeout::wait(request, pulse, tell) {
+            Ok(Ok(answer))
+                if answer.status == 404 && shown.contains(" /v1/") && weave_net::is_running() =>
+            {
+                let (program, hint) = (self.program, weave_net::migration_hint(self.program));
+                let message = format!(
+                    "{program}: Weave Net is running on this host, and this command needs Weft's daemon\n{hint}"
+                );
+                Err(Failure::exit(1, message))
+            }
             Ok(answer) => answer.map_err(|error| self.unreachable(&error)),
             Err(silence) => Err(Failure::exit(
                 self.codes.unreachable,

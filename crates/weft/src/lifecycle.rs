@@ -1,8 +1,10 @@
 //! The commands that set up, start, replace, stop and reset the daemon.
 
+pub(crate) mod first_start;
 pub(crate) mod handover;
 pub(crate) mod init;
 pub(crate) mod launch;
 pub(crate) mod running;
 pub(crate) mod service;
 pub(crate) mod stop;
+mod weave_router;

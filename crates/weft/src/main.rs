@@ -98,7 +98,7 @@ fn main() -> ExitCode {
 fn run(client: Client, verb: Verb, given: &Given) -> Outcome {
     match verb {
         Verb::Init(args) => init::init(&client, &args, given),
-        Verb::Launch(args) => launch::launch(&client, &args, given),
+        Verb::Launch(args) => launch::launch(&client, &args, given, takeover::before_launch),
         Verb::Daemon(args) => launch::daemon(&client, &args, given),
         Verb::Supervise(args) => launch::supervise(&args, given),
         Verb::Stop => stop::stop(&client),

@@ -7,6 +7,10 @@
 //! Anything may have happened after an interruption, even a boot that started Weave Net. So going on repeats the steps, and going back
 //! undoes them all; the journal has the plan for that.
 
+mod by_launch;
+mod installation;
+mod knowledge;
+mod notes;
 pub(crate) mod plan;
 mod steps;
 mod survey;
@@ -18,18 +22,26 @@ use daemon::base::store::Lock;
 use mesh::Password;
 use serde_json::json;
 
+use crate::base::argv0::CalledAs;
 use crate::base::error::Outcome;
 use crate::base::privilege::need_root;
 use crate::base::variables::state_dir;
 use crate::cli::args::TakeoverArgs;
 use crate::client::Client;
-use plan::Journal;
+use crate::weave_net::{TAKEOVER_LOCK, units};
+pub(crate) use by_launch::before_launch;
+use plan::{Journal, Plan};
 use steps::Step;
 
-/// Keeps two of us apart.
-const LOCK_NAME: &str = "weft.takeover.lock";
 /// Each waits a little.
 const LOCK_TRIES: u32 = 100;
+
+/// Whether steps are done or undone.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Direction {
+    Forward,
+    Back,
+}
 
 pub(crate) fn takeover(client: &Client, args: &TakeoverArgs) -> Outcome {
     need_root(client.program)?;
@@ -42,16 +54,10 @@ pub(crate) fn takeover(client: &Client, args: &TakeoverArgs) -> Outcome {
         None if args.undo => {
             return Err(anyhow!("this host was not taken over: there is nothing to undo").into());
         }
-        Some(_) | None => survey::survey(client.program, args).map(|(plan, password)| {
-            (
-                Journal {
-                    plan,
-                    done: 0,
-                    has_state: false,
-                },
-                password,
-            )
-        })?,
+        Some(_) | None => {
+            let (plan, password) = survey::survey(client.program, args)?;
+            (Journal::new(plan), password)
+        }
     };
     // The programs that we run get it as their input: one of them may outlive us, and start a daemon yet.
     lock.map(rustix::stdio::dup2_stdin)
@@ -69,7 +75,12 @@ pub(crate) fn takeover(client: &Client, args: &TakeoverArgs) -> Outcome {
         (journal.done.min(1)..steps.len()).collect()
     };
     if args.yes {
-        walk(&mut journal, (&steps, &order), args, password.as_ref())?;
+        let direction = if args.undo {
+            Direction::Back
+        } else {
+            Direction::Forward
+        };
+        walk(&mut journal, &steps, &order, direction, password.as_ref())?;
     }
     say(client, args, &journal, (&steps, &order))
 }
@@ -77,20 +88,22 @@ pub(crate) fn takeover(client: &Client, args: &TakeoverArgs) -> Outcome {
 /// Does these of the steps, or undoes them.
 fn walk(
     journal: &mut Journal,
-    (steps, order): (&[Step], &[usize]),
-    args: &TakeoverArgs,
+    steps: &[Step],
+    order: &[usize],
+    direction: Direction,
     password: Option<&Password>,
 ) -> anyhow::Result<()> {
+    let is_undo = direction == Direction::Back;
     for at in order.iter().copied() {
         let (step, (forth, back)) = (steps[at], steps[at].words(&journal.plan));
-        journal.write(if args.undo { at.min(journal.done) } else { at })?;
+        journal.write(if is_undo { at.min(journal.done) } else { at })?;
         eprintln!(
             "{}/{} {}",
             at + 1,
             steps.len(),
-            if args.undo { back } else { forth }
+            if is_undo { back } else { forth }
         );
-        let done = if args.undo {
+        let done = if is_undo {
             step.undo(journal)
         } else {
             step.run(journal, password)
@@ -99,12 +112,16 @@ fn walk(
             anyhow!(
                 "{error:#}\n{}",
                 crate::base::hints::line(
-                    "fix the cause and run the command again, or reverse the completed steps by adding or removing --undo"
+                    if is_undo {
+                        "fix the cause and run the command again, or return to Weft with 'weft takeover --yes'"
+                    } else {
+                        "fix the cause and run the command again, or return to Weave Net with 'weft takeover --undo --yes'"
+                    }
                 )
             )
         })?;
     }
-    if args.undo {
+    if is_undo {
         journal.remove()
     } else {
         journal.write(steps.len())
@@ -112,7 +129,7 @@ fn walk(
 }
 
 fn take_lock() -> anyhow::Result<Lock> {
-    let take = || Lock::take_named(&state_dir(), LOCK_NAME);
+    let take = || Lock::take_named(&state_dir(), TAKEOVER_LOCK);
     let lock = (1..LOCK_TRIES)
         .find_map(|_| take().ok())
         .map_or_else(take, Ok);
@@ -148,39 +165,59 @@ fn say(
         }
         listed.push(json!({ "step": at + 1, "does": does, "undo": undo }));
     }
-    let left = if args.undo { &[][..] } else { &plan.left };
-    if !left.is_empty() {
-        let _ = writeln!(text, "\nNot done:\n- {}\n", left.join("\n- "));
-    }
-    let _ = match (args.yes || order.is_empty(), args.undo) {
-        (true, false) => writeln!(text, "This host runs Weft as peer {}.", plan.name),
-        (true, true) if plan.is_unbridged => writeln!(
-            text,
-            "Weft is stopped. Launch Weave Net without --no-bridged-fastdp."
-        ),
-        (true, true) if plan.container.is_some() => {
-            writeln!(
-                text,
-                "Weft is stopped, and the container of Weave Net is started."
-            )
-        }
-        (true, true) => writeln!(text, "Weft is stopped. Start Weave Net as you did before."),
-        (false, false) => writeln!(
-            text,
-            "Nothing was changed. Run '{program} takeover --yes' to apply this plan."
-        ),
-        (false, true) => writeln!(
-            text,
-            "Nothing was changed. Run '{program} takeover --undo --yes' to apply this plan."
-        ),
+
+    let (kept, left) = if args.undo {
+        (Vec::new(), Vec::from_iter(command_to_restore(program)))
+    } else {
+        (plan.kept.clone(), plan.left.clone())
     };
+    for (heading, notes) in [("Kept", &kept), ("Not done", &left)] {
+        if !notes.is_empty() {
+            let _ = writeln!(text, "\n{heading}:\n- {}", notes.join("\n- "));
+        }
+    }
+    if !text.is_empty() {
+        text.push('\n');
+    }
+    let is_done = args.yes || order.is_empty();
+    let _ = writeln!(text, "{}", conclusion(program, plan, is_done, args.undo));
+
     let object = json!({
         "peer": plan.name,
         "database": plan.database,
         "settings": plan.settings,
         "steps": listed,
+        "units": plan.units,
+        "kept": kept,
         "not_done": left,
-        "done": args.yes || order.is_empty(),
+        "done": is_done,
     });
     client.say(&object, &text)
+}
+
+fn conclusion(program: CalledAs, plan: &Plan, is_done: bool, is_undo: bool) -> String {
+    match (is_done, is_undo) {
+        (true, false) => format!("This host runs Weft as peer {}.", plan.name),
+        (true, true) if plan.is_unbridged => {
+            "Weft is stopped. Launch Weave Net without --no-bridged-fastdp.".to_owned()
+        }
+        (true, true) if plan.container.is_some() => {
+            "Weft is stopped, and the container of Weave Net is started.".to_owned()
+        }
+        (true, true) => "Weft is stopped. Start Weave Net as you did before.".to_owned(),
+        (false, false) => {
+            format!("Nothing was changed. Run '{program} takeover --yes' to apply this plan.")
+        }
+        (false, true) => format!(
+            "Nothing was changed. Run '{program} takeover --undo --yes' to apply this plan."
+        ),
+    }
+}
+
+/// Returns a note if the `weave` command is Weft, whose next launch would migrate the host again.
+fn command_to_restore(program: CalledAs) -> Option<String> {
+    let is_replaced =
+        units::installed_command().is_some_and(|path| !units::is_weave_net_script(&path));
+    (is_replaced || program == CalledAs::Weave)
+        .then(|| "The weave command is still Weft: put Weave Net's script back, or the next launch migrates this host again.".to_owned())
 }

@@ -41,6 +41,14 @@ impl AdminGroup {
         })
     }
 
+    /// Returns the name of the group with this ID in the `group` file of a directory.
+    pub fn name_of(id: u32, directory: &Path) -> Option<String> {
+        let groups = read_database(&directory.join("group")).ok()?;
+        let mut names = groups.lines().filter_map(|line| line.split(':').next());
+        let name = names.find(|name| group(&groups, name).is_some_and(|(found, _)| found == id));
+        name.map(str::to_owned)
+    }
+
     /// Returns the group ID.
     pub const fn id(&self) -> u32 {
         self.id

@@ -11,7 +11,7 @@ use crate::base::store::{Batch, Store, StoreError};
 /// The key prefix of the stored names.
 const ROWS: &str = "name/";
 /// The owner of names that belong to no container.
-pub(crate) const EXTERN: &str = "weave:extern";
+pub const EXTERN: &str = "weave:extern";
 
 /// Stores a name in the batch if it is live, and removes it otherwise.
 pub(crate) fn keep(batch: &mut Batch, name: &AddName, is_live: bool) {

@@ -8,7 +8,7 @@ use crate::base::store::Store;
 use crate::base::task;
 
 /// The store key.
-const RECORD: &str = "without_dns";
+pub(crate) const RECORD: &str = "without_dns";
 
 type Entries = BTreeSet<(String, Ipv4Addr)>;
 

@@ -17,7 +17,7 @@ use crate::base::admin_group::AdminGroup;
 
 /// The routes that any client may `GET`, besides those of the status page. None changes anything, opens a file that the caller names, or renders the
 /// caller's input.
-const OPEN: [&str; 19] = [
+const OPEN: [&str; 20] = [
     "/status",
     "/status/targets",
     "/status/connections",
@@ -35,6 +35,7 @@ const OPEN: [&str; 19] = [
     "/domain",
     "/dns-address",
     "/dns-address-port",
+    "/proxyaddrs",
     "/v1/status",
     kube::READY_ROUTE,
 ];

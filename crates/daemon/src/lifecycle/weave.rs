@@ -10,13 +10,20 @@ use host::EndpointId;
 use ipam::address::Subnet;
 use ipam::rows::RowWrite;
 use ipam::{Init, Ipam, IpamConfig};
+use names::{AddName, Hostname};
+use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use wire::PeerName;
 use wire::ipam::stored::{Database, Owned};
 
 use crate::base::clock;
-use crate::base::store::{FILE_NAME, Lock, Store};
+use crate::base::restart::forget_user_stop;
+use crate::base::store::{Batch, FILE_NAME, Lock, Store};
 use crate::cluster::driver::DIRECT_PEERS;
+use crate::cluster::given_names;
+pub use crate::cluster::given_names::EXTERN;
+use crate::endpoint::unnamed;
+use crate::host::{EXPOSED, ExposedRecord};
 use crate::lifecycle::peer_name::PEER_NAME;
 use crate::lifecycle::reset::has_state;
 use crate::runtime::docker::proxy::FOREIGN_DIRECTORIES;
@@ -33,6 +40,53 @@ pub struct Changed {
     pub by_us: bool,
 }
 
+/// What a running Weave Net has that is not in its database.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct RouterState {
+    /// The names from `dns-add` and `expose -h`.
+    pub names: Vec<AddedName>,
+    /// The containers and addresses that were attached with `--without-dns`.
+    pub unnamed: Vec<(String, Ipv4Addr)>,
+    /// The exposed addresses, with their prefix lengths, whose subnets are not masqueraded.
+    pub unmasqueraded: Vec<String>,
+}
+
+/// A DNS name that no container has by itself.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct AddedName {
+    /// The name.
+    pub hostname: String,
+    /// The ID of its container, `weave:expose` or [`EXTERN`].
+    pub owner: String,
+    /// Its address.
+    pub address: Ipv4Addr,
+}
+
+impl RouterState {
+    /// Adds the records that a daemon would have written for the same commands.
+    fn write(&self, batch: &mut Batch) {
+        for added in &self.names {
+            let Ok(hostname) = Hostname::parse(&added.hostname) else {
+                continue;
+            };
+            let name = AddName {
+                hostname,
+                container: added.owner.clone(),
+                address: added.address,
+                is_manual: true,
+            };
+            given_names::keep(batch, &name, true);
+        }
+        batch.put(unnamed::RECORD, &self.unnamed);
+
+        let exposed = self.unmasqueraded.iter().map(|address| ExposedRecord {
+            address: address.clone(),
+            masquerade: false,
+        });
+        batch.put(EXPOSED, &Vec::from_iter(exposed));
+    }
+}
+
 /// Returns the range of the database's ring, if it has one. Fails if the allocator could not continue from it.
 pub fn check(database: &Database) -> anyhow::Result<Option<Subnet>> {
     Ok(rows(database)?.map(|(universe, _)| universe))
@@ -44,6 +98,7 @@ pub fn import(
     state_dir: &Path,
     name: PeerName,
     database: &Database,
+    router_state: &RouterState,
     directories: &[(PathBuf, String)],
 ) -> anyhow::Result<()> {
     let _lock = Lock::take(state_dir)?;
@@ -61,6 +116,9 @@ pub fn import(
     batch.put(DIRECT_PEERS, &database.direct_peers);
     batch.put(FOREIGN_DIRECTORIES, &directories);
     batch.apply(rows);
+    router_state.write(&mut batch);
+    // The mark of an earlier state would make the daemon discard the names.
+    forget_user_stop(state_dir)?;
     Ok(store.commit(&batch)?)
 }
 
@@ -109,10 +167,13 @@ fn digest(database: &Database) -> String {
         direct_peers: Vec::new(),
         ..database.clone()
     };
-    Sha256::digest(addresses.encode())
-        .iter()
-        .map(|byte| format!("{byte:02x}"))
-        .collect()
+    sha256(&addresses.encode())
+}
+
+/// Returns a SHA-256 digest in hexadecimal.
+pub fn sha256(bytes: &[u8]) -> String {
+    let digest = Sha256::digest(bytes);
+    digest.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 /// Moves the state aside, so that no daemon continues from it.

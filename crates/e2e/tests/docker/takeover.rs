@@ -1,6 +1,8 @@
 //! `takeover` beside a real engine (docs/migrating-from-weave.md). A stand-in has the place of the original's router, with a database that
 //! a real one wrote; `interop/takeover.rs` has the real one.
 
+mod by_launch;
+
 use std::io::{BufRead, BufReader};
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;

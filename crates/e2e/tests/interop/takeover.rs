@@ -138,11 +138,11 @@ fn three_originals_become_wefts_one_by_one_and_go_back_while_their_containers_ta
     let Some(places) = places.collect::<Option<Vec<_>>>() else {
         return;
     };
-    let mut guide = Guide::new(include_str!("../../../../docs/migrating-from-weave.md"));
-    let (forth, back) = (
-        guide.take("Preview") + &guide.take("Migrate"),
-        guide.take("Go back"),
-    );
+    let forth_and_back = ["Take over a running router", "Go back"];
+    let mut guide = Guide::new(include_str!("../../../../docs/migrating-from-weave.md"))
+        .only(|heading| forth_and_back.contains(&heading));
+    let forth = guide.take(forth_and_back[0]) + &guide.take(forth_and_back[0]);
+    let back = guide.take(forth_and_back[1]);
     places.iter().for_each(Place::wait_connected);
     let mut guests = Vec::from_iter(places.iter().map(|place| place.start_by_proxy("first")));
     wait_until("the network of the plugin", || {
@@ -187,6 +187,75 @@ fn three_originals_become_wefts_one_by_one_and_go_back_while_their_containers_ta
         }
         assert_all_well(&places, &guests);
     }
+}
+
+#[test]
+#[ignore = "needs root, Docker and Weave Net"]
+fn a_takeover_keeps_the_names_and_the_masquerading_that_the_router_has() {
+    let Some((router, lab)) = find_weaver().zip(Lab::plain()) else {
+        return;
+    };
+    let Some(wait) = lab::require::given("WEFT_PEER_WAIT") else {
+        return;
+    };
+    let [host] = lab.hosts(["a"]);
+    let Some(place) = Place::new(&host, 63, (&router, &wait)) else {
+        return;
+    };
+    wait_until("the router", || {
+        host.shell("curl -sf 127.0.0.1:6784/status").code == 0
+    });
+    host.shell(
+        "curl -sf -d 'replace=true' 127.0.0.1:6784/connect; curl -sf -m 60 127.0.0.1:6784/ring",
+    )
+    .ok();
+    let named = place.start_by_proxy("named");
+    // The requests and the interface of `weave expose`, `dns-add` and `attach --without-dns`.
+    host.shell(&format!(
+        r#"ask() {{ method=$1 path=$2; shift 2; curl -sf -X $method "$@" 127.0.0.1:6784/$path; }}
+        ask POST expose/10.2.0.1/24; ask POST expose/10.3.0.1/24?skipNAT=true
+        ask PUT name/weave:expose/10.2.0.1 -d fqdn=host.weave.local
+        ask PUT name/weave:extern/192.0.2.9 -d fqdn=far.weave.local
+        id=$(docker inspect -f '{{{{.Id}}}}' {name})
+        ask PUT name/$id/{address} -d fqdn=alias.weave.local
+        ask PUT name/$id/192.0.2.8 -d fqdn=virtual.weave.local
+        docker run -d --name unnamed -h unnamed.weave.local --stop-timeout 0 {IMAGE} sleep 100000
+        pid=$(docker inspect -f '{{{{.State.Pid}}}}' unnamed)
+        ip link add vethwepl$pid up master weave type veth peer name ethwe netns $pid
+        nsenter -t $pid -n sh -c 'ip address add 10.2.0.7/24 dev ethwe && ip link set ethwe up'"#,
+        name = named.name,
+        address = named.address
+    ))
+    .ok();
+
+    let preview = host.shell("weft takeover").ok();
+    assert!(
+        preview.contains("virtual.weave.local (192.0.2.8) is kept, but"),
+        "{preview}"
+    );
+    host.shell("weft takeover --yes").ok();
+    for (name, address) in [
+        ("host", "10.2.0.1"),
+        ("far", "192.0.2.9"),
+        ("alias", &named.address),
+        ("virtual", "192.0.2.8"),
+        (&named.name, &named.address),
+    ] {
+        names::wait_answer(
+            &host.namespace,
+            &place.server,
+            &[&format!("{name}.weave.local")],
+            &[address],
+        );
+    }
+    assert!(!host.status("dns").contains("unnamed"));
+    let rules = host
+        .shell("nft list table inet weft | grep masquerade")
+        .ok();
+    assert!(
+        rules.contains("10.2.0.0/24") && !rules.contains("10.3.0.0/24"),
+        "{rules}"
+    );
 }
 
 /// Streams from each of the guests to the next, from this one on; what each saw.

@@ -1,5 +1,6 @@
 //! Where systemd runs: the units of the package (`packaging/`), and a transient one for `launch`.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
@@ -23,8 +24,8 @@ const UNITS: [(&str, &str); 2] = [
 const LOCAL_UNITS: &str = "/usr/local/lib/systemd/system";
 
 /// What runs a program so that it outlives the session it was started from: in a scope, which leaves it our input, output
-/// and namespaces. Whoever runs in a unit already, or has no systemd to ask, gets the bare program.
-pub(crate) fn in_own_unit(program: &Path) -> Command {
+/// and namespaces. Whoever has no systemd to ask gets the bare program, and so does a unit, unless it `leaves_unit`.
+pub(crate) fn in_own_unit(program: &Path, leaves_unit: bool) -> Command {
     let scope = |unit: &str, option: Option<&str>| {
         let mut command = Command::new("systemd-run");
         command.args([
@@ -49,7 +50,7 @@ pub(crate) fn in_own_unit(program: &Path) -> Command {
     // Since version 258, systemd-run expands `$` in the arguments of a scope. Versions before 254 lack the option.
     let options = [Some("--expand-environment=no"), None];
     if is_running()
-        && read("INVOCATION_ID").is_none()
+        && (leaves_unit || read("INVOCATION_ID").is_none())
         && let Some(option) = options.into_iter().find(works)
     {
         scope("launched", option)
@@ -58,13 +59,26 @@ pub(crate) fn in_own_unit(program: &Path) -> Command {
     }
 }
 
-/// Whether our daemon can be a service.
-pub(crate) fn has_service() -> bool {
-    is_running() && has_usual_directories() && systemctl(&["cat", SERVICE]).is_ok()
+/// Returns whether systemd can run the daemon, once the units are installed.
+pub(crate) fn is_usable() -> bool {
+    is_running() && has_usual_directories()
 }
 
-/// Installs the units for this binary, which no package has brought. Returns their directory.
-pub(crate) fn install_units() -> anyhow::Result<&'static str> {
+/// Whether our daemon can be a service.
+pub(crate) fn has_service() -> bool {
+    is_usable() && systemctl(&["cat", SERVICE]).is_ok()
+}
+
+/// Fails unless the service is installed, or can be.
+pub(crate) fn check_service() -> anyhow::Result<()> {
+    if has_service() {
+        return Ok(());
+    }
+    service_program().map(drop)
+}
+
+/// Returns the path of this binary, if a service can run it.
+fn service_program() -> anyhow::Result<String> {
     let program = std::env::current_exe().context("locating the weft binary")?;
     let is_plain = |it: char| it.is_ascii_alphanumeric() || "/._-+".contains(it);
     let is_lasting = !["/tmp", "/var/tmp", "/run", "/dev"]
@@ -73,18 +87,55 @@ pub(crate) fn install_units() -> anyhow::Result<&'static str> {
     let path = program
         .to_str()
         .filter(|it| is_lasting && it.chars().all(is_plain));
-    let path = path.with_context(|| {
+    path.map(str::to_owned).with_context(|| {
         format!(
             "a service cannot run {}: install it as /usr/local/bin/weft, and run that",
             program.display()
         )
-    })?;
+    })
+}
+
+/// Installs the units for this binary, which no package has brought. Returns their directory.
+pub(crate) fn install_units() -> anyhow::Result<&'static str> {
+    let path = service_program()?;
     for (name, text) in UNITS {
-        let text = text.replace("/usr/bin/weft", path);
+        let text = text.replace("/usr/bin/weft", &path);
         files::replace(&Path::new(LOCAL_UNITS).join(name), text.as_bytes(), 0o644)?;
     }
-    systemctl(&["daemon-reload"])?;
+    reload_units()?;
     Ok(LOCAL_UNITS)
+}
+
+/// Has systemd read all unit files again.
+pub(crate) fn reload_units() -> anyhow::Result<()> {
+    systemctl(&["daemon-reload"]).map(drop)
+}
+
+/// Returns these properties of each unit that one of the names or patterns matches.
+pub(crate) fn show(
+    names: &[&str],
+    properties: &[&str],
+) -> anyhow::Result<Vec<BTreeMap<String, String>>> {
+    let properties = format!("--property={}", properties.join(","));
+    let shown = systemctl(&[&["show", "--all", &properties, "--"], names].concat())?;
+    let read = |unit: &str| {
+        let pairs = unit.lines().filter_map(|line| line.split_once('='));
+        pairs
+            .map(|(name, value)| (name.to_owned(), value.to_owned()))
+            .collect()
+    };
+    Ok(shown.split("\n\n").map(read).collect())
+}
+
+/// Returns whether systemd has a Docker Engine that is not running, or is still starting.
+pub(crate) fn is_docker_inactive() -> bool {
+    let is_inactive = |unit: &BTreeMap<String, String>| {
+        let has = |name: &str, value: &str| unit.get(name).is_some_and(|found| found == value);
+        has("LoadState", "loaded") && !has("ActiveState", "active")
+    };
+    is_running()
+        && show(&["docker.service"], &["LoadState", "ActiveState"])
+            .is_ok_and(|units| units.iter().any(is_inactive))
 }
 
 /// Returns the process of the service, if it runs.

@@ -14,6 +14,7 @@ use crate::base::argv0::CalledAs;
 use crate::base::hints;
 use crate::base::variables::{RUN_DIR, STATE_DIR, Variable, run_dir, state_dir};
 use crate::client::timeout::{Silence, TIMEOUT};
+use crate::weave_net;
 
 /// Returns the error message for a `request`, such as `GET /status`, that timed out.
 pub(crate) fn hanging(program: CalledAs, request: &str, silence: Silence) -> String {
@@ -68,6 +69,12 @@ fn state(directory: &Path) -> Option<char> {
 pub(crate) fn not_listening(program: CalledAs) -> String {
     if let Some(elsewhere) = elsewhere(program) {
         return elsewhere;
+    }
+    if weave_net::is_running() {
+        let hint = weave_net::migration_hint(program);
+        return format!(
+            "{program}: Weave Net is running on this host, but does not answer at this address\n{hint}"
+        );
     }
     let is_watched = Lock::holder_named(&run_dir(), SUPERVISOR_LOCK).is_some();
     match last_fatal_error() {

@@ -9,6 +9,7 @@ mod peer;
 mod podman;
 mod runtimes;
 mod setup;
+mod weave_net;
 
 use api::doctor::Check;
 use daemon::base::config::Config;
@@ -95,7 +96,7 @@ fn run_checks(client: &Client, setup: &Setup, args: &DoctorArgs) -> Vec<Check> {
         &|| runtimes::docker(setup),
         &|| podman::names(setup),
         &|| cni::installation(setup, args),
-        &runtimes::weave_net,
+        &|| weave_net::leftovers(setup),
     ];
     let mut all = Vec::new();
     std::thread::scope(|scope| {

@@ -1,5 +1,7 @@
 //! Verbs that make Docker clients talk to the proxy: env, config (docs/protocol/cli-api.md 2).
 
+use std::os::unix::net::UnixStream;
+
 use serde_json::json;
 
 use crate::base::argv0::CalledAs;
@@ -8,6 +10,7 @@ use crate::base::variables;
 use crate::cli::args::EnvArgs;
 use crate::client::Client;
 use crate::config::docker_host::{self, HOST, HOST_BEFORE};
+use crate::config::proxy::usual_socket;
 
 const PROXY_IS_OFF: &str =
     "the Docker proxy is not running: launch without --proxy=false or --docker-api=";
@@ -67,8 +70,11 @@ pub(crate) fn config(client: &Client) -> Outcome {
 /// because Weave Net's scripts expect no output then.
 fn address(client: &Client) -> Result<Option<String>, Failure> {
     let is_weave = client.program == CalledAs::Weave;
+    let socket = usual_socket(&variables::run_dir());
     let addresses = match client.get("/proxyaddrs") {
         Err(Failure::Exit { code, .. }) if code == client.codes.not_found => return Ok(None),
+        // The daemon has no TCP address for other users, or it is an older one that refuses them.
+        Err(_) if UnixStream::connect(&socket).is_ok() => format!("unix://{}", socket.display()),
         Err(Failure::Absent { .. }) if is_weave => return Ok(None),
         addresses => addresses?,
     };

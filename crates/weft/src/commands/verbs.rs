@@ -13,6 +13,7 @@ use crate::base::variables::state_dir;
 use crate::cli::args::{ConnectArgs, PeersArgs, ReportArgs, RmpeerArgs, Section, StatusArgs};
 use crate::client::{ADDRESSES, Client};
 use crate::commands::names;
+use crate::weave_net;
 
 /// What a daemon answers that is about to end; nothing is worth waiting for then.
 const STOPPING: &str = "the daemon is stopping";
@@ -250,10 +251,27 @@ pub(crate) fn version(client: &Client) -> Outcome {
         let value = json!({ "program": own, "daemon": running, "commit": commit });
         return print_json(&value);
     }
-    match running {
-        Some(version) if version != own => print(&format!(
-            "{program} command line {own}\n{program} {version}\n"
-        )),
-        _ => print(&format!("{program} {own}\n")),
-    }
+    let daemon = running.as_deref().unwrap_or(own);
+    print(&match program {
+        // Installers read both lines.
+        CalledAs::Weave => format!(
+            "weave script {own}
+weave {daemon}
+"
+        ),
+        CalledAs::Weft if daemon == own => format!(
+            "weft {own}
+"
+        ),
+        CalledAs::Weft if weave_net::is_running() => format!(
+            "weft command line {own}
+Weave Net {daemon}
+"
+        ),
+        CalledAs::Weft => format!(
+            "weft command line {own}
+weft {daemon}
+"
+        ),
+    })
 }

@@ -86,7 +86,13 @@ pub(super) fn take_over(config: &Config, options: &KubernetesOptions) -> anyhow:
     weave::remove_ipsec_and_rules(bridge)?;
     if let Some(name) = name {
         state::retire(state_dir)?;
-        state::import(state_dir, name, &database, &[])?;
+        state::import(
+            state_dir,
+            name,
+            &database,
+            &state::RouterState::default(),
+            &[],
+        )?;
         remove(&state_dir.join(SETTINGS_FILE))?;
         eprintln!(
             "took over Weave Net's peer {name} with {} pods",

@@ -19,7 +19,7 @@ use serde_json::json;
 
 use super::launch::{self, started};
 use super::running::{Running, is_passphrase_of_daemon};
-use super::{handover, service, stop};
+use super::{first_start, handover, service, stop};
 use crate::base::argv0::CalledAs;
 use crate::base::error::{Failure, Outcome};
 use crate::base::privilege::need_root;
@@ -108,18 +108,13 @@ pub(crate) fn init(client: &Client, args: &InitArgs, given: &Given) -> Outcome {
     report(client, &draft, &changes, was_given)
 }
 
-/// Returns whether systemd can run the daemon, once the units are installed.
-fn uses_systemd() -> bool {
-    linux::systemd::is_running() && variables::has_usual_directories()
-}
-
 fn settings_path(args: &InitArgs) -> anyhow::Result<PathBuf> {
     let Some(named) = args.daemon.config.as_deref() else {
         return Ok(variables::settings_file());
     };
     let path = std::path::absolute(named).context("--config needs the path of a file")?;
     anyhow::ensure!(
-        !uses_systemd() || path == Path::new(USUAL_SETTINGS_FILE),
+        !systemd::is_usable() || path == Path::new(USUAL_SETTINGS_FILE),
         "the service reads {USUAL_SETTINGS_FILE}: copy {named} there, and leave out --config"
     );
     Ok(path)
@@ -152,6 +147,7 @@ fn check(program: CalledAs, draft: &Draft, owner: Owner) -> Result<Config, Failu
     };
     let config = Options::new(args, &whole.given).config_without_password()?;
     if owner == Owner::Nobody {
+        first_start::refuse_new_ring(program, &config, &whole.given)?;
         launch::refuse_taken_address(program, &args.api.http_addr)?;
         if let Some(ipam) = &config.ipam
             && let Some(warning) =
@@ -172,7 +168,7 @@ fn activate(
     changes: &mut Vec<String>,
 ) -> anyhow::Result<()> {
     let (has_drivers, has_new_files) = (config.plugin.is_some(), !changes.is_empty());
-    if uses_systemd() {
+    if systemd::is_usable() {
         if !systemd::has_service() {
             changes.push(format!(
                 "installed the units in {}",
@@ -186,7 +182,7 @@ fn activate(
     let can_stay = match owner {
         Owner::Nobody => false,
         Owner::Service => true,
-        Owner::Launch { has_flags } => !has_flags && !uses_systemd(),
+        Owner::Launch { has_flags } => !has_flags && !systemd::is_usable(),
     };
     if can_stay && !has_new_files && is_up_to_date(client) == Some(true) {
         return Ok(());
@@ -201,7 +197,9 @@ fn activate(
     changes.push(
         match owner {
             Owner::Nobody => "started the daemon",
-            Owner::Launch { .. } if uses_systemd() => "moved the running daemon to weft.service",
+            Owner::Launch { .. } if systemd::is_usable() => {
+                "moved the running daemon to weft.service"
+            }
             Owner::Launch { .. } | Owner::Service => "restarted the daemon",
         }
         .to_owned(),
@@ -275,7 +273,7 @@ fn report(client: &Client, draft: &Draft, changes: &[String], was_given: bool) -
         };
         eprintln!("{unchanged}{program} runs{}", started::in_words(&status));
     }
-    if !uses_systemd() {
+    if !systemd::is_usable() {
         hints::warn([format!(
             "systemd does not manage this daemon: have your init system run '{program} launch' at boot, before Docker"
         )]);
@@ -285,7 +283,7 @@ fn report(client: &Client, draft: &Draft, changes: &[String], was_given: bool) -
         "settings_file": draft.path(),
         "name": status.name,
         "encryption": status.encryption,
-        "starts_at_boot": uses_systemd(),
+        "starts_at_boot": systemd::is_usable(),
     });
     if let Some(refusal) = refusal(program, draft, &status, was_given) {
         return Err(Failure::Partly {

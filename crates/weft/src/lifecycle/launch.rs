@@ -3,6 +3,7 @@
 //! `launch` starts `supervise` in a session of its own and waits for its word; `supervise` starts
 //! `daemon` and starts it again when it dies. The passphrase travels through pipes only.
 
+mod old_unit;
 pub(super) mod started;
 
 use std::fs::OpenOptions;
@@ -15,10 +16,12 @@ use std::time::Duration;
 
 use anyhow::Context;
 use api::client::Endpoint;
+use daemon::base::config::Config;
 use daemon::base::store::{self, Lock};
 use daemon::lifecycle::supervise::{self, Orphan, Plan, SUPERVISOR_LOCK};
 use mesh::Password;
 
+use super::first_start::{self, EXIT_RUNNING};
 use super::running::is_passphrase_of_daemon;
 use crate::base::argv0::CalledAs;
 use crate::base::error::{Failure, Outcome};
@@ -35,9 +38,8 @@ use crate::config::check::refuse_wrong_words;
 use crate::config::docker_host;
 use crate::config::passphrase::{changed_mark, read_input};
 use crate::config::{Options, addresses, names, warnings};
+use old_unit::Supervision;
 
-/// Exit status when a daemon runs already.
-const EXIT_RUNNING: u8 = 3;
 /// How long whoever has the control address may take to say what it is.
 const PROBE_PATIENCE: Duration = Duration::from_secs(2);
 /// How long a supervisor is given to end.
@@ -59,13 +61,28 @@ const SECONDARY_FLAG: &str = "secondary-password-file";
 /// Log files larger than this are put aside at launch, bytes.
 const LOG_BYTES_KEPT: u64 = 1 << 20;
 
-pub(crate) fn launch(client: &Client, args: &LaunchArgs, given: &Given) -> Outcome {
+/// Imports the state of Weave Net, if the host has that and none of Weft's.
+pub(crate) type Migrate = fn(CalledAs, &Given, &mut Config) -> Outcome;
+
+pub(crate) fn launch(
+    client: &Client,
+    args: &LaunchArgs,
+    given: &Given,
+    migrate: Migrate,
+) -> Outcome {
     let program = client.program;
     let options = Options::new(&args.daemon, given);
     if answers_at_once(client, &args.daemon, &options)? {
         return Ok(());
     }
     need_root(program)?;
+    if old_unit::is_served(program) {
+        eprintln!(
+            "weft.service has already started the daemon, so the flags of this launch have no effect"
+        );
+        return started::say(client, &run_dir());
+    }
+
     docker_host::settle(program, "launch", &args.daemon, given)?;
     hints::warn(warnings::conflicting_variables());
     if args.launch.foreground {
@@ -83,13 +100,15 @@ pub(crate) fn launch(client: &Client, args: &LaunchArgs, given: &Given) -> Outco
     }
     refuse_second(program, &args.daemon.api.http_addr)?;
     let password = take_password(program, &options)?;
-    let config = options.config(password.as_ref())?;
+    let mut config = options.config(password.as_ref())?;
     if let Some(ipam) = &config.ipam {
         let bridge = &config.host.bridge;
         if let Some(warning) = addresses::check_routes(&args.daemon.addresses, ipam, bridge)? {
             eprintln!("{warning}");
         }
     }
+    migrate(program, given, &mut config)?;
+
     let run_dir = run_dir();
     store::create_directory(&run_dir).map_err(anyhow::Error::from)?;
     daemon::base::restart::forget_launch(&run_dir);
@@ -141,6 +160,16 @@ pub(crate) fn warn_of_flags(args: &DaemonArgs, is_in_kubernetes: bool) {
     }
 }
 
+fn supervisor_command(supervision: Supervision) -> anyhow::Result<Command> {
+    let binary = std::env::current_exe().context("locating the weft binary")?;
+    let mut command = systemd::in_own_unit(&binary, supervision.leaves_unit);
+    command.arg("supervise");
+    if !supervision.restarts {
+        command.arg("--no-restart");
+    }
+    Ok(command)
+}
+
 /// Starts the supervisor and waits until the daemon is ready or has died.
 fn start_supervisor(
     program: CalledAs,
@@ -165,12 +194,7 @@ fn start_supervisor(
 
     // The daemon reads a file that its settings name by itself, each time.
     let password = password.filter(|_| !given.from_file.contains("password-file"));
-    let mut command =
-        systemd::in_own_unit(&std::env::current_exe().context("locating the weft binary")?);
-    command.arg("supervise");
-    if args.launch.no_restart {
-        command.arg("--no-restart");
-    }
+    let mut command = supervisor_command(old_unit::supervision(program, args.launch.no_restart)?)?;
     // An adopted daemon keeps its file. Without it, a crash would undo any later change of the passphrase.
     let adopted = orphan().and_then(|it| it.variable(LAUNCHED_PASSWORD_FILE));
     let file = adopted.or_else(|| Options::new(&args.daemon, given).password_file());
@@ -312,6 +336,7 @@ pub(super) fn refuse_taken_address(program: CalledAs, control_address: &str) -> 
         let endpoint = Endpoint::Tcp(control_address.to_owned());
         let status = endpoint.probe("/status", PROBE_PATIENCE);
         if status.is_ok_and(|answer| answer.body.contains("Service: router")) {
+            first_start::refuse_running_router(program)?;
             let ours = diagnose::elsewhere(program).filter(|_| program == CalledAs::Weft);
             let taken = hints::address_is_taken(program, control_address);
             let taken = ours.map_or(taken, |ours| {
@@ -386,10 +411,11 @@ pub(crate) fn daemon(client: &Client, args: &DaemonArgs, given: &Given) -> Outco
     warn(args);
     let password = take_password(program, &options)?;
     let config = options.config(password.as_ref())?;
+    first_start::refuse_new_ring(program, &config, given)?;
     run_daemon(&options, config)
 }
 
-pub(crate) fn run_daemon(options: &Options<'_>, config: daemon::base::config::Config) -> Outcome {
+pub(crate) fn run_daemon(options: &Options<'_>, config: Config) -> Outcome {
     daemon::base::log::init(&options.log_filter()).map_err(anyhow::Error::from)?;
     match daemon::lifecycle::start::run(config) {
         Ok(()) => Ok(()),

@@ -10,8 +10,11 @@ use crate::base::systemd;
 use crate::base::variables::{self, state_dir};
 use crate::config::settings;
 
-/// Starts the daemon, and has it started at each boot if the service is installed.
+/// Starts the daemon, and has it started at each boot if the service is installed or can be.
 pub(crate) fn start(settings_file: &Path, has_drivers: bool) -> anyhow::Result<()> {
+    if systemd::is_usable() && !systemd::has_service() && systemd::check_service().is_ok() {
+        systemd::install_units()?;
+    }
     if systemd::has_service() {
         systemd::enable_service(has_drivers)?;
         return systemd::start_service(has_drivers);

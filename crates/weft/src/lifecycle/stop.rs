@@ -10,6 +10,7 @@ use daemon::runtime::kubernetes::PodState;
 use report::health::Kind;
 use serde_json::json;
 
+use super::weave_router;
 use crate::base::error::{Failure, Outcome};
 use crate::base::privilege::need_root;
 use crate::base::variables::{run_dir, state_dir};
@@ -18,14 +19,20 @@ use crate::cli::args::ResetArgs;
 use crate::client::Client;
 use crate::client::diagnose;
 use crate::config::{plugin, proxy};
+use crate::weave_net;
 
 /// How long a daemon that hands its addresses over goes on running (docs/protocol/ipam.md 7).
 const FAREWELL: Duration = Duration::from_millis(500);
 
 pub(crate) fn stop(client: &Client) -> Outcome {
     need_root(client.program)?;
+    weave_net::refuse_during_takeover()?;
     leave_docker(client);
     let stopped = end_daemon()?;
+    if !stopped && weave_net::is_running() {
+        let stopped = weave_router::stop(client.program)?;
+        return client.say(&json!({ "stopped": stopped }), "");
+    }
     if !stopped {
         refuse_beside_another(client)?;
         eprintln!("{}", hints::nothing_to_stop(client.program));
@@ -82,9 +89,16 @@ pub(crate) fn reset(client: &Client, args: &ResetArgs) -> Outcome {
         let wrong = "a reset would end this pod before it is complete: follow 'Reset a node' in Weft's Kubernetes guide, which uses the annotation weft/remove=true";
         return Err(Failure::exit(1, wrong));
     }
+    weave_net::refuse_during_takeover()?;
     let running = Lock::holder(&state_dir()).is_some();
     if !running {
         refuse_beside_another(client)?;
+    }
+    let remains = weave_router::Remains::find(client.program)?;
+    if remains.is_running {
+        hand_over(client);
+    } else if !running && !args.force {
+        remains.refuse_unannounced_loss(client.program)?;
     }
     if !running && daemon::lifecycle::reset::has_state(&state_dir()) && !args.force {
         let message = hints::reset_needs_force(client.program);
@@ -101,6 +115,7 @@ pub(crate) fn reset(client: &Client, args: &ResetArgs) -> Outcome {
         eprintln!("WARNING: addresses not handed over: run 'rmpeer' on a remaining host");
     }
     end_daemon()?;
+    remains.retire()?;
     let in_use = linux::libnetwork_veth::LibnetworkVeth::count_in_use().unwrap_or(0);
     hints::warn((in_use > 0).then(|| hints::slow_removal(client.program)));
     let failures = daemon::lifecycle::reset::reset(&state_dir(), &run_dir());

@@ -4,20 +4,21 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
+use daemon::lifecycle::weave::RouterState;
 use linux::weave::Switch;
 use serde::{Deserialize, Serialize};
 use wire::ipam::stored::Database;
 
 use crate::base::files::{remove, replace};
 use crate::base::variables::state_dir;
+use crate::weave_net::database;
 use crate::weave_net::engine::Container;
 use crate::weave_net::router::Router;
+use crate::weave_net::units::Unit;
 
 const JOURNAL_NAME: &str = "weft.takeover.json";
 /// Size limit of the journal.
 const JOURNAL_BYTES_MAX: usize = 16 << 20;
-/// Far more than Weave Net's database ever has, bytes.
-const DATABASE_BYTES_MAX: u64 = 256 << 20;
 
 #[derive(Serialize, Deserialize)]
 pub(super) struct Journal {
@@ -57,6 +58,41 @@ pub(super) struct Plan {
     pub(super) has_drivers: bool,
     /// What is not done, and why.
     pub(super) left: Vec<String>,
+    // The journals of earlier releases lack the following fields.
+    /// What is kept besides the addresses, for people.
+    #[serde(default)]
+    pub(super) kept: Vec<String>,
+    #[serde(default)]
+    pub(super) router_state: RouterState,
+    /// The units that get a drop-in.
+    #[serde(default)]
+    pub(super) units: Vec<OldUnit>,
+    /// The name by which those units know the router's container.
+    #[serde(default)]
+    pub(super) container_name: String,
+    /// The group that `settings` gives control to.
+    #[serde(default)]
+    pub(super) control_group: Option<String>,
+    /// Whether a launch made this plan. Only a launch can then start Weft, and `settings` may be empty.
+    #[serde(default)]
+    pub(super) is_by_launch: bool,
+}
+
+/// A systemd service that starts or follows Weave Net.
+#[derive(Serialize, Deserialize)]
+pub(super) struct OldUnit {
+    pub(super) name: String,
+    /// The services that depend on it.
+    pub(super) dependents: Vec<String>,
+}
+
+impl From<&Unit> for OldUnit {
+    fn from(unit: &Unit) -> Self {
+        Self {
+            name: unit.name.clone(),
+            dependents: unit.dependents.clone(),
+        }
+    }
 }
 
 /// A [`Switch`] as it is written down.
@@ -70,6 +106,14 @@ pub(super) struct Layout {
 }
 
 impl Journal {
+    pub(super) const fn new(plan: Plan) -> Self {
+        Self {
+            plan,
+            done: 0,
+            has_state: false,
+        }
+    }
+
     pub(super) fn read() -> anyhow::Result<Option<Self>> {
         let path = state_dir().join(JOURNAL_NAME);
         let read = match linux::file::read(&path, JOURNAL_BYTES_MAX) {
@@ -95,6 +139,10 @@ impl Journal {
 }
 
 impl Plan {
+    pub(super) fn unit_names(&self) -> Vec<String> {
+        self.units.iter().map(|unit| unit.name.clone()).collect()
+    }
+
     pub(super) fn read_database(&self) -> anyhow::Result<Database> {
         Ok(read_database(&self.database, self.allocates)?.0)
     }
@@ -188,7 +236,7 @@ pub(crate) fn read_database(
     let read = || {
         let file = std::fs::metadata(path)?;
         anyhow::ensure!(
-            file.is_file() && file.len() <= DATABASE_BYTES_MAX,
+            file.is_file() && file.len() <= database::BYTES_MAX as u64,
             "it is not a regular file, or is too large"
         );
         let mut database = Database::decode(&std::fs::read(path)?)?;

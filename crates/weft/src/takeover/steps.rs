@@ -3,10 +3,11 @@
 use std::path::Path;
 
 use anyhow::{Context, ensure};
+use daemon::base::store::Lock;
 use daemon::lifecycle::weave::Changed;
+use host::service_unit::Starter;
 use linux::weave::{self, DEFAULT_DATAPATH, Switch};
 use mesh::Password;
-use serde_json::json;
 
 use super::plan::{Journal, Plan};
 use crate::base::files::{remove, replace};
@@ -14,7 +15,7 @@ use crate::base::systemd;
 use crate::base::variables::state_dir;
 use crate::config;
 use crate::lifecycle::{service, stop};
-use crate::weave_net::router;
+use crate::weave_net::{database, router, units};
 
 /// What Weave Net's wait program is called while ours has its place.
 const KEPT_PROGRAM: &str = "w.weave";
@@ -23,6 +24,7 @@ const KEPT_PROGRAM: &str = "w.weave";
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Step {
     Settings,
+    Units,
     RestartPolicy,
     Stop,
     State,
@@ -35,7 +37,8 @@ impl Step {
     /// Those that a plan has.
     pub(super) fn all(plan: &Plan) -> Vec<Self> {
         let all = [
-            (Self::Settings, true),
+            (Self::Settings, !plan.settings.is_empty()),
+            (Self::Units, !plan.units.is_empty()),
             (Self::RestartPolicy, plan.container.is_some()),
             (Self::Stop, true),
             (Self::State, true),
@@ -65,6 +68,7 @@ impl Step {
                     "move those files aside".to_owned(),
                 )
             }
+            (Self::Units, _) => (describe_drop_ins(plan), "remove Weft's drop-ins".to_owned()),
             (Self::RestartPolicy, _) => both(
                 "disable the restart policy of Weave Net's container",
                 "restore the container's restart policy",
@@ -114,10 +118,18 @@ impl Step {
                 }
                 replace(&plan.settings_file, plan.settings.as_bytes(), 0o644)
             }
+            Self::Units => {
+                let starter = if plan.is_by_launch {
+                    Starter::Launch
+                } else {
+                    Starter::Service
+                };
+                units::adapt(&plan.unit_names(), &plan.container_name, starter)
+            }
             Self::RestartPolicy => plan
                 .container
                 .iter()
-                .try_for_each(|of| of.set_restart_policy(&json!({ "Name": "no" })).map(drop)),
+                .try_for_each(|container| container.disable_restart().map(drop)),
             Self::Stop => {
                 plan.switch()
                     .iter()
@@ -168,6 +180,7 @@ impl Step {
                 .container
                 .iter()
                 .try_for_each(|of| of.set_restart_policy(&of.restart_policy).map(drop)),
+            Self::Units => units::restore(&plan.unit_names()),
             Self::Stop => start_original(journal),
             Self::State => give_state_back(journal),
             Self::Leftovers => give_kernel_back(plan),
@@ -179,6 +192,18 @@ impl Step {
             Self::Start => stop_weft(journal),
         }
     }
+}
+
+fn describe_drop_ins(plan: &Plan) -> String {
+    let effect = if plan.is_by_launch {
+        "no longer use Weave Net's container"
+    } else {
+        "wait for weft.service, and no longer start or stop Weave Net"
+    };
+    format!(
+        "add a drop-in that makes {} {effect}",
+        plan.unit_names().join(" and ")
+    )
 }
 
 /// An error if Weave Net could not go on from what Weft knows.
@@ -225,8 +250,10 @@ fn take_state(journal: &mut Journal) -> anyhow::Result<()> {
         &state_dir(),
         plan.name.parse()?,
         &plan.read_database()?,
+        &plan.router_state,
         &plan.wait_directories,
     )?;
+    database::supersede(&plan.database)?;
     journal.has_state = true;
     Ok(())
 }
@@ -238,6 +265,7 @@ fn give_state_back(journal: &mut Journal) -> anyhow::Result<()> {
         refuse_beside_router()?;
         replace(&journal.plan.database, &database.encode(), 0o660)?;
     }
+    database::reinstate(&journal.plan.database)?;
     retire(journal)
 }
 
@@ -257,6 +285,10 @@ fn refuse_beside_router() -> anyhow::Result<()> {
 }
 
 fn start(plan: &Plan) -> anyhow::Result<()> {
+    ensure!(
+        !plan.is_by_launch || Lock::holder(&state_dir()).is_some(),
+        "a launch began this migration, and only that has the settings: launch as you did before"
+    );
     service::start(&plan.settings_file, plan.has_drivers)
 }
 
@@ -265,7 +297,7 @@ fn stop_weft(journal: &Journal) -> anyhow::Result<()> {
     let was_running = stop::end_daemon().map_err(|failure| anyhow::anyhow!("{failure}"))?;
     if let Err(refusal) = refuse_to_undo(journal) {
         if was_running {
-            start(&journal.plan)?;
+            start(&journal.plan).with_context(|| format!("{refusal:#}\nWeft is stopped"))?;
         }
         return Err(refusal);
     }

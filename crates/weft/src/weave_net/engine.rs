@@ -1,9 +1,12 @@
-//! The few things that a takeover asks of Docker.
+//! The few things that a migration asks of Docker.
 
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
 use api::client::{Endpoint, RequestError};
+use daemon::base::config::AdminGroup;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -11,6 +14,9 @@ use crate::base::variables;
 
 /// Longer than an engine takes to notice that a container has ended.
 const ENDING: Duration = Duration::from_secs(2);
+
+/// How long the engine may take to describe containers.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// One of Weave Net's.
 #[derive(Clone, Serialize, Deserialize)]
@@ -49,7 +55,42 @@ pub(crate) fn describe(engine: &str, container: &str) -> anyhow::Result<Option<V
     }
 }
 
+/// Returns the IDs of the running containers.
+pub(crate) fn running_containers(engine: &str) -> anyhow::Result<Vec<String>> {
+    let body = match call(engine, "GET", "json", None) {
+        Err(error) if is_absent(&error) => return Ok(Vec::new()),
+        body => body?.unwrap_or_default(),
+    };
+    let containers: Vec<Value> =
+        serde_json::from_str(&body).context("invalid response from Docker")?;
+    let ids = containers
+        .iter()
+        .filter_map(|container| container["Id"].as_str());
+    Ok(ids.map(str::to_owned).collect())
+}
+
+/// Returns the group that may use the engine's socket besides root, if there is one.
+pub(crate) fn group(engine: &str) -> Option<String> {
+    const GROUP_WRITES: u32 = 0o020;
+
+    let socket = std::fs::metadata(engine.trim_start_matches("unix://")).ok()?;
+    if socket.uid() != 0 || socket.gid() == 0 || socket.mode() & GROUP_WRITES == 0 {
+        return None;
+    }
+    AdminGroup::name_of(socket.gid(), Path::new("/etc"))
+}
+
 impl Container {
+    /// Returns whether Docker starts the container by itself, at the latest when it restarts.
+    pub(crate) fn will_restart(&self) -> bool {
+        self.restart_policy["Name"] == "always"
+    }
+
+    /// Keeps Docker from starting the container. Returns whether it is there.
+    pub(crate) fn disable_restart(&self) -> anyhow::Result<bool> {
+        self.set_restart_policy(&json!({ "Name": "no" }))
+    }
+
     /// Whether it is there.
     pub(crate) fn set_restart_policy(&self, policy: &Value) -> anyhow::Result<bool> {
         let update = || self.post("update", Some(json!({ "RestartPolicy": policy })));
@@ -87,9 +128,13 @@ fn call(
     };
     let body = body.map(|body| body.to_string());
     let body = body.as_deref().map(|body| ("application/json", body));
-    let answer = endpoint
-        .request(method, &format!("/containers/{path}"), None, body)
-        .context("querying Docker")?;
+    let path = format!("/containers/{path}");
+    let answer = if method == "GET" {
+        endpoint.probe(&path, QUERY_TIMEOUT)
+    } else {
+        endpoint.request(method, &path, None, body)
+    };
+    let answer = answer.context("querying Docker")?;
     match answer.status {
         // Or it is so already.
         200..300 | 304 => Ok(Some(answer.body)),

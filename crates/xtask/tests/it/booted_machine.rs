@@ -1,13 +1,12 @@
 //! The packages on a machine that boots, with the real systemd, Docker, networkd and NetworkManager: by the commands of
-//! docs/install.md, docs/operations.md, docs/upgrading.md and docs/migrating-from-weave.md.
+//! docs/install.md, docs/operations.md and docs/upgrading.md.
 
 mod podman;
 mod three_hosts;
+mod weave_net;
 
-use std::fs;
 use std::path::Path;
 
-use lab::contained::{self, DATABASE, RANGE, Router};
 use lab::docker::IMAGE;
 use lab::guide::Guide;
 use lab::machine::Machine;
@@ -62,7 +61,6 @@ fn a_machine_is_set_up_booted_upgraded_and_cleared_by_the_guides() {
     ));
     assert_eq!(machine.run("find /etc /usr/bin /usr/lib/systemd /usr/share/man /var/lib/weft/* -name '*weft*' 2>&- || true"), "");
     assert!(!machine.run("ip link; nft list ruleset").contains("weave"));
-    take_over(&mut machine);
 }
 
 #[test]
@@ -281,25 +279,4 @@ fn run_otherwise(machine: &Machine, guide: &mut Guide, install: &mut Guide) {
     ));
     machine.wait(&format!("{} | grep 'firewall.*nft'", status.trim()));
     machine.run("docker rm -f weft");
-}
-
-/// With the usual directories and the service, which the tests of `takeover` itself are without.
-fn take_over(machine: &mut Machine) {
-    let mut guide = Guide::new(include_str!("../../../../docs/migrating-from-weave.md"));
-    fs::write(machine.home().join("recorded.db"), DATABASE).expect("written");
-    let (router, flags) = (
-        Router::StandIn(Path::new("recorded.db")),
-        format!("--ipalloc-range {RANGE} --proxy --plugin"),
-    );
-    machine.run(&format!(
-        "dpkg -i weft_*.deb\n{}",
-        contained::launch(router, Path::new("/root/original"), &flags)
-    ));
-    machine.run(&(guide.take("Preview") + &guide.take("Migrate")));
-    machine.shut_down();
-    machine.boot();
-    machine.run("systemctl is-active weft; weft status peers | grep ^00:00:00:00:00:01; test -z \"$(docker ps -q)\"");
-    machine.run(&guide.take("Go back"));
-    machine
-        .run("! systemctl is-enabled weft && ! systemctl is-active weft && docker ps | grep weave");
 }

@@ -51,6 +51,16 @@ impl Given {
         self.flags.get(name).map_or(&[], Vec::as_slice)
     }
 
+    /// Returns the last value of a flag, or `default` if it was not given.
+    pub(crate) fn last<'a>(&'a self, name: &str, default: &'a str) -> &'a str {
+        self.values(name).last().map_or(default, String::as_str)
+    }
+
+    /// Returns whether a switch was turned on.
+    pub(crate) fn is_on(&self, name: &str) -> bool {
+        self.last(name, "false").starts_with(['1', 't', 'T'])
+    }
+
     /// Returns the flags with their values, and without secrets.
     pub(crate) fn redacted(&self) -> BTreeMap<String, String> {
         let flags = self.flags.iter().map(|(name, values)| match name.as_str() {

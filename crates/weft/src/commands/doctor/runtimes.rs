@@ -1,4 +1,4 @@
-//! The checks of Docker and of what Weave Net has left.
+//! The check of Docker.
 
 use std::time::Duration;
 
@@ -40,33 +40,6 @@ pub(super) fn docker(setup: &Setup) -> Check {
     check(
         "docker",
         format!("the engine responds at {address}"),
-        findings.into_iter().collect(),
-    )
-}
-
-pub(super) fn weave_net() -> Check {
-    const NAMES: [&str; 3] = [
-        linux::weave::DEFAULT_DATAPATH,
-        "vethwe-datapath",
-        "vxlan-6784",
-    ];
-    let links = super::host::links()
-        .into_iter()
-        .filter(|link| NAMES.contains(&link.name.as_str()));
-    let mut found = Vec::from_iter(links.map(|link| format!("the interface {}", link.name)));
-    found.extend(
-        linux::iptables::has_weave_policy_rules()
-            .then(|| "the iptables chain WEAVE-NPC".to_owned()),
-    );
-    let findings = (!found.is_empty()).then(|| {
-        finding(
-            Kind::WeaveLeftovers,
-            format!("Weave Net has left {}", found.join(", ")),
-        )
-    });
-    check(
-        "weave",
-        "nothing of Weave Net is left",
         findings.into_iter().collect(),
     )
 }

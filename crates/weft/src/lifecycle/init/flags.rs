@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 
+use crate::base::systemd;
 use crate::base::variables::{self, DEBUG, FASTDP, KEEP_ENTRYPOINT, QUEUES, WIREGUARD};
 use crate::cli::args::DaemonArgs;
 use crate::cli::args::parse::{Environment, Given, PEERS, is_switch, variable};
@@ -48,7 +49,7 @@ pub(super) fn override_file(daemon: &Running, draft: &Draft) -> bool {
 pub(super) fn dropped_variables(daemon: &Running) -> Vec<String> {
     let names = [DEBUG, FASTDP, KEEP_ENTRYPOINT, QUEUES, WIREGUARD].map(|it| it.name);
     let is_dropped = |name: &&str| {
-        let next = std::env::var_os(name).filter(|_| !super::uses_systemd());
+        let next = std::env::var_os(name).filter(|_| !systemd::is_usable());
         daemon
             .variable(name.as_ref())
             .is_some_and(|it| Some(it) != next)

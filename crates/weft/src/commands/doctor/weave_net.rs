@@ -1,0 +1,109 @@
+//! The check of what Weave Net has left on this host.
+
+use api::doctor::Check;
+use daemon::base::config::DEFAULT_DOCKER_ADDRESS;
+use daemon::lifecycle::reset::has_state;
+use host::service_unit::Role;
+use report::doctor::finding;
+use report::health::Kind;
+
+use super::setup::{Setup, check};
+use crate::base::systemd;
+use crate::base::variables::state_dir;
+use crate::weave_net::database::{self, Search};
+use crate::weave_net::router::Router;
+use crate::weave_net::{self, units};
+
+const INTERFACES: [&str; 3] = [
+    linux::weave::DEFAULT_DATAPATH,
+    "vethwe-datapath",
+    "vxlan-6784",
+];
+
+pub(super) fn leftovers(setup: &Setup) -> Check {
+    let engine = setup
+        .flag("docker-api")
+        .or(setup.config.host.docker_address.as_deref());
+    let engine = engine.filter(|address| !address.is_empty());
+    let container = weave_net::container_name();
+
+    let mut findings = Vec::new();
+    let mut left = in_kernel();
+    let search = Search {
+        engine,
+        container: &container,
+        prefix: None,
+    };
+    if let Some(found) = database::find(&search).filter(|_| !has_state(&state_dir())) {
+        left.push(format!("its addresses in {}", found.path().display()));
+    }
+    if !left.is_empty() {
+        let verb = if weave_net::is_running() {
+            "is running, with"
+        } else {
+            "has left"
+        };
+        findings.push(finding(
+            Kind::WeaveLeftovers,
+            format!("Weave Net {verb} {}", left.join(", ")),
+        ));
+    }
+
+    let starters = restarting_container(engine, &container)
+        .into_iter()
+        .chain(starting_units(&container));
+    findings.extend(starters.map(|evidence| finding(Kind::WeaveRestarts, evidence)));
+    check("weave", "nothing of Weave Net is left", findings)
+}
+
+fn in_kernel() -> Vec<String> {
+    let links = super::host::links()
+        .into_iter()
+        .filter(|link| INTERFACES.contains(&link.name.as_str()));
+    let mut found = Vec::from_iter(links.map(|link| format!("the interface {}", link.name)));
+    if linux::iptables::has_weave_policy_rules() {
+        found.push("the iptables chain WEAVE-NPC".to_owned());
+    }
+    if linux::iptables::weave_masqueraded_subnets().is_some() {
+        found.push("the iptables chain WEAVE".to_owned());
+    }
+    found
+}
+
+fn restarting_container(engine: Option<&str>, name: &str) -> Option<String> {
+    // A request would start the Engine.
+    let engine = engine
+        .filter(|engine| *engine != DEFAULT_DOCKER_ADDRESS || !systemd::is_docker_inactive())?;
+    let router = Router::of_name(engine, name).ok()??;
+    router.our_path(&database::file_name(database::PREFIX))?;
+    let will_restart = router.container?.will_restart();
+    will_restart.then(|| {
+        format!(
+            "Docker will start Weave Net's container {name} again, because of its restart policy"
+        )
+    })
+}
+
+fn starting_units(container: &str) -> Vec<String> {
+    let mut evidence = Vec::new();
+    for unit in units::find(container)
+        .unwrap_or_default()
+        .into_iter()
+        .filter(|unit| unit.is_enabled)
+    {
+        let (name, definition) = (&unit.name, &unit.definition);
+        let starts_router = definition.has_role(Role::StartRouter, container) && !unit.is_adapted;
+        // A drop-in that waits for weft.service has removed the unit's own launch.
+        let launches = unit.launch_script().is_some() || !unit.waits_for_weft;
+
+        if starts_router || unit.script_with(Role::StartRouter).is_some() {
+            evidence.push(format!("{name} starts Weave Net's router"));
+        } else if let Some(command) = unit.weave_net_command().filter(|_| launches) {
+            evidence.push(format!(
+                "{name} launches Weave Net with {}",
+                command.display()
+            ));
+        }
+    }
+    evidence
+}

@@ -1,0 +1,209 @@
+//! The takeover that a `launch` makes on a host where Weave Net has stopped. That is how Weave Net was always upgraded.
+//!
+//! It has the steps and the journal of `takeover`, with two differences. The settings are the launch's own flags, and the launch
+//! itself starts the daemon, so the operator's scripts and units go on starting it.
+
+use std::path::Path;
+
+use anyhow::anyhow;
+use daemon::base::config::{AdminGroup, Config};
+use daemon::lifecycle::reset::has_state;
+use host::service_unit::Starter;
+use ipam::address::Subnet;
+use linux::weave::{DEFAULT_DATAPATH, Switch};
+
+use super::installation::Installation;
+use super::knowledge::Knowledge;
+use super::plan::{Journal, OldUnit, Plan, read_database};
+use super::steps::Step;
+use super::{Direction, survey, take_lock, walk};
+use crate::base::argv0::CalledAs;
+use crate::base::error::{Failure, Outcome};
+use crate::base::hints;
+use crate::base::variables::{self, settings_file, state_dir};
+use crate::cli::args::parse::Given;
+use crate::lifecycle::first_start;
+use crate::weave_net::database::Found;
+use crate::weave_net::router::Router;
+use crate::weave_net::units::{self, Unit};
+use crate::weave_net::{self, engine};
+
+/// Imports Weave Net's state, unless Weft has its own or there is none. `config` is that of the daemon about to start.
+pub(crate) fn before_launch(program: CalledAs, given: &Given, config: &mut Config) -> Outcome {
+    if interrupted()?.is_none() && first_start::find_database(config, given).is_none() {
+        return Ok(());
+    }
+    first_start::refuse_running_router(program)?;
+    let _lock = take_lock()?;
+
+    // Another command may have had the lock in the meantime.
+    let mut journal = match (interrupted()?, first_start::find_database(config, given)) {
+        (Some(mut journal), _) => {
+            journal.plan.look_again()?;
+            journal
+        }
+        (None, Some(Found::Usable(path))) => Journal::new(plan(program, given, config, &path)?),
+        (None, Some(found)) => return Err(first_start::refusal(program, &found)),
+        (None, None) => return Ok(()),
+    };
+
+    eprintln!(
+        "migrating from Weave Net: continuing as peer {} from {}",
+        journal.plan.name,
+        journal.plan.database.display()
+    );
+    let steps = Step::all(&journal.plan);
+    // A takeover's first step had the passphrase, and its last is this launch.
+    let order = Vec::from_iter(journal.done.min(1)..steps.len() - 1);
+    walk(&mut journal, &steps, &order, Direction::Forward, None)?;
+
+    let plan = &journal.plan;
+    plan.kept.iter().for_each(|note| eprintln!("note: {note}"));
+    hints::warn(plan.left.iter().cloned());
+    eprintln!("note: '{program} takeover --undo' shows the way back to Weave Net");
+    // A daemon in the foreground does not read the new settings file.
+    if let Some(group) = &plan.control_group {
+        config.http.control_group = AdminGroup::find(group, Path::new("/etc")).ok();
+    }
+    Ok(())
+}
+
+/// Returns the journal of a takeover that has changed something, and has not come as far as starting Weft.
+fn interrupted() -> anyhow::Result<Option<Journal>> {
+    let journal = Journal::read()?;
+    let is_interrupted = |journal: &Journal| {
+        let has_begun = journal.done > 0 || has_state(&state_dir());
+        has_begun && journal.done + 1 < Step::all(&journal.plan).len()
+    };
+    Ok(journal.filter(is_interrupted))
+}
+
+fn plan(program: CalledAs, given: &Given, config: &Config, path: &Path) -> Result<Plan, Failure> {
+    let container = weave_net::container_name();
+    let engine = config.host.docker_address.as_deref();
+    let router = engine
+        .map(|engine| Router::of_name(engine, &container))
+        .transpose()?
+        .flatten();
+    router.iter().try_for_each(survey::refuse_unsupported)?;
+    let former = router
+        .as_ref()
+        .and_then(|router| survey::flags_of(router).ok())
+        .unwrap_or_default();
+
+    let (database, range) = read_database(path, config.ipam.is_some())
+        .map_err(|error| anyhow!("{error:#}\n{}", first_start::reset_hint(program)))?;
+    let datapath = former.last("datapath", DEFAULT_DATAPATH);
+    let switch = Switch::find(&config.host.bridge, datapath).map_err(anyhow::Error::from)?;
+    let name = match survey::name(&database, switch.as_ref(), given.values("name"))? {
+        Some(name) => name,
+        None => daemon::lifecycle::peer_name::derive(config)?,
+    };
+
+    let units = units::find(&container)?;
+    refuse_other_range(program, config, range)?;
+    refuse_lost_passphrase(program, config, router.as_ref(), &former)?;
+    refuse_other_mtu(given, config, switch.as_ref())?;
+    refuse_old_command(program, &units)?;
+
+    // An existing settings file is the operator's decision.
+    let may_write_settings =
+        !given.has("config") && !given.has("control-group") && !settings_file().exists();
+    let installation = Installation {
+        engine,
+        container_name: &container,
+        router: router.as_ref(),
+        flags: &former,
+        name,
+        database_path: path.to_owned(),
+        database,
+        bridge: config.host.bridge.clone(),
+        switch,
+        units: &units,
+        control_group: engine
+            .and_then(engine::group)
+            .filter(|_| may_write_settings),
+    };
+    let mut plan = installation.into_plan(Knowledge::default())?;
+    plan.is_by_launch = true;
+    plan.allocates = config.ipam.is_some();
+    if let Some(group) = &plan.control_group {
+        plan.settings = survey::settings_with("control-group", group);
+    }
+    let needs_drop_in = |unit: &&Unit| {
+        unit.definition
+            .drop_in(&container, Starter::Launch)
+            .is_some()
+    };
+    plan.units = units
+        .iter()
+        .filter(needs_drop_in)
+        .map(OldUnit::from)
+        .collect();
+    Ok(plan)
+}
+
+/// The allocator would discard a ring of another range.
+fn refuse_other_range(
+    program: CalledAs,
+    config: &Config,
+    range: Option<Subnet>,
+) -> anyhow::Result<()> {
+    let wanted = config.ipam.as_ref().map(|ipam| ipam.universe);
+    match range.zip(wanted) {
+        Some((range, wanted)) if range != wanted => Err(anyhow!(
+            "Weave Net's address range on this host is {range}, not {wanted}\n{}",
+            hints::line(&format!(
+                "launch with --ipalloc-range {range}, or run '{program} reset --force' to give up its addresses"
+            ))
+        )),
+        _ => Ok(()),
+    }
+}
+
+fn refuse_lost_passphrase(
+    program: CalledAs,
+    config: &Config,
+    router: Option<&Router>,
+    former: &Given,
+) -> anyhow::Result<()> {
+    let was_encrypted = router.is_some_and(|router| survey::password_of(router, former).is_some());
+    anyhow::ensure!(
+        !was_encrypted || config.mesh.password.is_some() || config.mesh.no_encryption,
+        "Weave Net ran with a passphrase, and this launch has none\n{}",
+        hints::line(&format!(
+            "give it as before, or run '{program} takeover', which takes it from the container; --no-encryption turns encryption off"
+        ))
+    );
+    Ok(())
+}
+
+/// Weave Net keeps the MTU of an existing bridge, whereas Weft applies its setting.
+fn refuse_other_mtu(given: &Given, config: &Config, switch: Option<&Switch>) -> anyhow::Result<()> {
+    let is_chosen = given.has("mtu") || variables::read("WEAVE_MTU").is_some();
+    match switch.filter(|switch| !is_chosen && !switch.ports.is_empty()) {
+        Some(Switch { mtu_bytes, .. }) if *mtu_bytes != config.host.mtu_bytes => Err(anyhow!(
+            "Weave Net's containers have an MTU of {mtu_bytes}, and this launch would change it to {}\n{}",
+            config.host.mtu_bytes,
+            hints::line(&format!("launch with --mtu {mtu_bytes}"))
+        )),
+        _ => Ok(()),
+    }
+}
+
+/// At the next boot, Weave Net would run again from a database that is outdated by then.
+fn refuse_old_command(program: CalledAs, units: &[Unit]) -> anyhow::Result<()> {
+    let found = units
+        .iter()
+        .find_map(|unit| Some((&unit.name, unit.weave_net_command()?)));
+    let Some((unit, command)) = found else {
+        return Ok(());
+    };
+    let command = command.display();
+    Err(anyhow!(
+        "{unit} launches Weave Net with {command}, and would do so again at the next boot\n{}",
+        hints::line(&format!(
+            "replace {command} with a link to Weft, or run '{program} takeover', which adapts the unit"
+        ))
+    ))
+}

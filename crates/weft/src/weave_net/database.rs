@@ -1,0 +1,163 @@
+//! Finds Weave Net's database, and records when Weft has superseded it.
+//!
+//! Once Weft has run, the database no longer says which addresses are in use. A marker beside it then has its digest. The
+//! marker outlives Weft's state, and stops applying when Weave Net runs again, because each start writes to the database.
+
+use std::path::{Path, PathBuf};
+
+use daemon::base::config::DEFAULT_DOCKER_ADDRESS;
+use daemon::lifecycle::weave::sha256;
+use linux::bridge::DEFAULT_BRIDGE;
+use linux::netlink::Netlink;
+use linux::netns::Netns;
+
+use super::router::Router;
+use crate::base::files::{remove, replace};
+use crate::base::systemd;
+
+/// The start of the database's path in the router's container, and on a host whose router has no container.
+pub(crate) const PREFIX: &str = "/weavedb/weave";
+pub(crate) const PREFIX_ON_HOST: &str = "/var/lib/weave/weave";
+/// The database of Weave Net's DaemonSet.
+pub(crate) const KUBERNETES_PATH: &str = "/var/lib/weave/weave-netdata.db";
+/// Far more than the database ever has.
+pub(crate) const BYTES_MAX: usize = 256 << 20;
+
+const MARKER_EXTENSION: &str = "superseded";
+const DOCKER_SETTINGS: &str = "/etc/docker/daemon.json";
+const DOCKER_SETTINGS_BYTES_MAX: usize = 1 << 20;
+const DOCKER_DATA_ROOT: &str = "/var/lib/docker";
+
+/// Where to look.
+pub(crate) struct Search<'a> {
+    /// The address of Docker Engine, unless it is not used.
+    pub(crate) engine: Option<&'a str>,
+    /// The name of the router's container.
+    pub(crate) container: &'a str,
+    /// The value of `--db-prefix`.
+    pub(crate) prefix: Option<&'a str>,
+}
+
+/// A database that Weft has not superseded.
+pub(crate) enum Found {
+    Usable(PathBuf),
+    /// It is in a volume of a Docker Engine that does not answer, and that may start Weave Net at any time.
+    EngineDown(PathBuf),
+    /// It belongs to a DaemonSet.
+    Kubernetes,
+}
+
+impl Found {
+    pub(crate) fn path(&self) -> &Path {
+        match self {
+            Self::Usable(path) | Self::EngineDown(path) => path,
+            Self::Kubernetes => Path::new(KUBERNETES_PATH),
+        }
+    }
+}
+
+/// Returns the name of the database's file for a value of `--db-prefix`.
+pub(crate) fn file_name(prefix: &str) -> String {
+    format!("{prefix}data.db")
+}
+
+/// Looks for a database that still describes this host.
+pub(crate) fn find(search: &Search<'_>) -> Option<Found> {
+    if !is_weave_nets_namespace() {
+        return None;
+    }
+
+    let mut candidates = Vec::new();
+    if let Some(engine) = search.engine {
+        match in_containers(engine, search) {
+            Some(paths) => candidates.extend(paths.into_iter().map(Found::Usable)),
+            None if engine == DEFAULT_DOCKER_ADDRESS => {
+                candidates.extend(in_volumes().map(Found::EngineDown))
+            }
+            None => {}
+        }
+    }
+    let on_host = search.prefix.into_iter().chain([PREFIX_ON_HOST]);
+    let on_host = on_host.filter_map(|prefix| std::path::absolute(file_name(prefix)).ok());
+    candidates.extend(on_host.map(Found::Usable));
+    candidates.push(Found::Kubernetes);
+
+    candidates
+        .into_iter()
+        .find(|found| found.path().exists() && !is_superseded(found.path()))
+}
+
+/// A daemon in a network namespace of its own shares the files and the Engine with the host, but not its network.
+fn is_weave_nets_namespace() -> bool {
+    let identity = |netns: Result<Netns, _>| netns.ok().map(|netns| netns.identity());
+    let has_bridge = || {
+        Netlink::open()
+            .and_then(|mut netlink| netlink.link(DEFAULT_BRIDGE))
+            .is_ok_and(|link| link.is_some())
+    };
+    identity(Netns::current()) == identity(Netns::of_process(1)) || has_bridge()
+}
+
+/// Returns the possible paths in the volumes of Weave Net's containers, or `None` if the Engine cannot be asked.
+fn in_containers(engine: &str, search: &Search<'_>) -> Option<Vec<PathBuf>> {
+    // A request would start the Engine, and at boot that waits for Weft.
+    if engine == DEFAULT_DOCKER_ADDRESS && systemd::is_docker_inactive() {
+        return None;
+    }
+    if engine
+        .strip_prefix("unix://")
+        .is_some_and(|socket| !Path::new(socket).exists())
+    {
+        return None;
+    }
+
+    let file = file_name(search.prefix.unwrap_or(PREFIX));
+    let mut paths = Vec::new();
+    for name in [search.container, &format!("{}db", search.container)] {
+        let container = Router::of_name(engine, name).ok()?;
+        paths.extend(container.and_then(|container| container.our_path(&file)));
+    }
+    Some(paths)
+}
+
+/// Returns the path that the database would have in each of Docker's volumes.
+fn in_volumes() -> impl Iterator<Item = PathBuf> {
+    let settings = linux::file::read(Path::new(DOCKER_SETTINGS), DOCKER_SETTINGS_BYTES_MAX)
+        .unwrap_or_default();
+    let settings: serde_json::Value = serde_json::from_slice(&settings).unwrap_or_default();
+    let root = Path::new(settings["data-root"].as_str().unwrap_or(DOCKER_DATA_ROOT));
+
+    let volumes = std::fs::read_dir(root.join("volumes"))
+        .into_iter()
+        .flatten()
+        .flatten();
+    volumes.map(|volume| volume.path().join(file_name("_data/weave")))
+}
+
+fn marker(database: &Path) -> PathBuf {
+    database.with_added_extension(MARKER_EXTENSION)
+}
+
+fn digest(database: &Path) -> std::io::Result<String> {
+    Ok(sha256(&linux::file::read(database, BYTES_MAX)?))
+}
+
+/// Returns whether Weft has run or reset this host since Weave Net last wrote its database.
+pub(crate) fn is_superseded(database: &Path) -> bool {
+    let Ok(marked) = linux::file::read(&marker(database), BYTES_MAX) else {
+        return false;
+    };
+    digest(database).is_ok_and(|digest| digest.as_bytes() == marked)
+}
+
+/// Keeps Weft from importing the database as it is now.
+pub(crate) fn supersede(database: &Path) -> anyhow::Result<()> {
+    let digest = digest(database)
+        .map_err(|error| anyhow::anyhow!("reading {}: {error}", database.display()))?;
+    replace(&marker(database), digest.as_bytes(), 0o644)
+}
+
+/// Undoes [`supersede`].
+pub(crate) fn reinstate(database: &Path) -> anyhow::Result<()> {
+    remove(&marker(database))
+}

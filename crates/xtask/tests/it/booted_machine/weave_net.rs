@@ -1,0 +1,202 @@
+//! A host on which systemd runs Weave Net migrates by each way of docs/migrating-from-weave.md, and goes back.
+
+use std::fs;
+use std::path::Path;
+
+use lab::contained::{self, DATABASE, RANGE, Router};
+use lab::guide::Guide;
+use lab::machine::Machine;
+
+use super::{bring_packages, start_docker};
+
+/// Stands in for Weave Net's script, beside the stand-in for its router.
+const SCRIPT: &str = "#!/bin/sh
+# Weft recognises the script by the word weaveexec.
+case $1 in launch) docker start weave ;; stop) docker stop weave ;; esac
+";
+/// The usual unit: a launch, a process that follows the container, and one more command.
+const UNIT: &str = "[Unit]
+Requires=docker.service
+After=docker.service
+[Service]
+EnvironmentFile=/etc/default/weave
+ExecStartPre=/usr/local/bin/weave launch --no-restart \\
+  $FLAGS_AND_PEERS
+ExecStart=/usr/bin/docker attach weave
+ExecStartPost=/bin/touch /run/started
+ExecStop=/usr/local/bin/weave stop
+Restart=always
+[Install]
+WantedBy=multi-user.target
+";
+const DEPENDENT_UNIT: &str = "[Unit]
+BindsTo=weave.service
+After=weave.service
+[Service]
+ExecStart=/bin/sleep 100000
+[Install]
+WantedBy=multi-user.target
+";
+const APPLICATION_PID: &str = "systemctl show --value --property MainPID app";
+const IS_SAME_PEER: &str = "weft status ipam | grep '^00:00:00:00:00:01.*50.0%'";
+const RESTORE_SCRIPT: &str = "rm -f /usr/local/bin/weave; install weave /usr/local/bin";
+
+#[test]
+#[ignore = "needs root, a booted machine and Docker"]
+fn a_host_with_the_unit_of_weave_net_migrates_by_each_way_and_goes_back() {
+    let Some(mut machine) = Machine::new(&["docker.io"]) else {
+        return;
+    };
+    let mut guide = Guide::new(include_str!("../../../../../docs/migrating-from-weave.md"));
+    let go_back = guide.take("Go back") + RESTORE_SCRIPT;
+    bring_packages(&machine.home());
+    machine.boot();
+    start_docker(&machine);
+    install_weave_net(&machine);
+    assert_no_second_ring(&machine);
+
+    take_over(&mut machine, &mut guide);
+    machine.run(&go_back);
+    assert_runs_weave_net(&machine);
+    reboot(&mut machine);
+    assert_runs_weave_net(&machine);
+
+    machine.run(&guide.take("A systemd unit"));
+    assert_unit_runs_weft(&machine);
+    reboot(&mut machine);
+    assert_unit_runs_weft(&machine);
+    machine.run(&format!("{go_back}; systemctl restart weave"));
+    assert_runs_weave_net(&machine);
+
+    // By hand, on a host that has the unit too.
+    let replace = guide.take("Replace the command");
+    machine.run(&format!(
+        "systemctl stop weave; PATH=$PATH:/usr/local/bin; set -a; . /etc/default/weave\n{replace}\n{IS_SAME_PEER}"
+    ));
+    reboot(&mut machine);
+    assert_unit_runs_weft(&machine);
+
+    assert_unadapted_unit_is_refused(&machine);
+}
+
+fn install_weave_net(machine: &Machine) {
+    let flags = format!("--ipalloc-range {RANGE} --proxy --plugin");
+    let variables = format!(
+        "FLAGS_AND_PEERS='{flags}'\nWEAVE_PASSWORD={}\n",
+        lab::PASSWORD
+    );
+    for (name, contents) in [
+        ("recorded.db", DATABASE),
+        ("weave", SCRIPT.as_bytes()),
+        ("weave.service", UNIT.as_bytes()),
+        ("app.service", DEPENDENT_UNIT.as_bytes()),
+        ("variables", variables.as_bytes()),
+    ] {
+        fs::write(machine.home().join(name), contents).expect("written");
+    }
+
+    let router = Router::StandIn(Path::new("recorded.db"));
+    machine.run(&contained::launch(
+        router,
+        Path::new("/root/original"),
+        &flags,
+    ));
+    machine.run(&format!(
+        "docker update --restart no weave; {RESTORE_SCRIPT}; cp variables /etc/default/weave; cp *.service /etc/systemd/system
+        systemctl enable --now weave app; dpkg -i weft_*.deb"
+    ));
+    assert_runs_weave_net(machine);
+}
+
+fn reboot(machine: &mut Machine) {
+    machine.shut_down();
+    machine.boot();
+}
+
+fn assert_runs_weave_net(machine: &Machine) {
+    machine.wait("docker ps | grep weave && systemctl is-active weave && systemctl is-active app");
+    machine.run("! systemctl is-enabled weft && ! weft status && test ! -e /etc/systemd/system/weave.service.d");
+}
+
+fn assert_runs_weft(machine: &Machine) {
+    machine.wait(&format!(
+        "{IS_SAME_PEER} && systemctl is-active weave && systemctl is-active app"
+    ));
+    machine.run("test -e /run/started && test -z \"$(docker ps -q)\"");
+    let doctor = machine.try_run("weft doctor").out;
+    assert!(doctor.contains("nothing of Weave Net is left"), "{doctor}");
+}
+
+/// No way of starting Weft ignores the database, with or without an Engine to ask.
+fn assert_no_second_ring(machine: &Machine) {
+    let doctor = machine.try_run("weft doctor").out;
+    assert!(
+        doctor.contains("weave.service launches Weave Net with /usr/local/bin/weave"),
+        "{doctor}"
+    );
+
+    let start_service = "install -D /dev/null /etc/weft/weft.toml
+        systemctl start weft || journalctl --sync; journalctl -o cat -u weft -n 20 >&2
+        systemctl stop weft; rm /etc/weft/weft.toml; false";
+    for (command, remedy) in [
+        ("weft launch", "Weave Net is running"),
+        ("weft reset --force", "stop Weave Net first"),
+        ("weft init", "run 'weft takeover'"),
+        (start_service, "run 'weft takeover'"),
+        (
+            "systemctl stop weave; set -a; . ./variables; weft launch $FLAGS_AND_PEERS",
+            "would do so again at the next boot",
+        ),
+        ("systemctl stop docker; weft launch", "start Docker"),
+        (start_service, "start Docker"),
+    ] {
+        let answer = machine.try_run(command);
+        assert!(
+            answer.code == 1 && answer.err.contains(remedy),
+            "{command}: {answer:?}"
+        );
+    }
+    machine.run("test ! -e /var/lib/weft/weft.redb; systemctl start app");
+    assert_runs_weave_net(machine);
+}
+
+fn take_over(machine: &mut Machine, guide: &mut Guide) {
+    let application = machine.run(APPLICATION_PID);
+    let preview = machine.run(&guide.take("Take over a running router"));
+    assert!(
+        preview.contains("weave.service, needed by app.service"),
+        "{preview}"
+    );
+    assert!(preview.contains("control-group = \"docker\""), "{preview}");
+
+    machine.run(&guide.take("Take over a running router"));
+    assert_runs_weft(machine);
+    assert_eq!(machine.run(APPLICATION_PID), application);
+    assert_member_of_docker_has_access(machine);
+
+    reboot(machine);
+    assert_runs_weft(machine);
+    machine.run("test $(systemctl show --value --property NRestarts weft) = 0");
+}
+
+fn assert_member_of_docker_has_access(machine: &Machine) {
+    machine.run("setpriv --reuid 4242 --regid 4242 --groups docker sh -ec 'weft env | grep weave.sock; weft ps'");
+}
+
+/// The daemon outlives the unit's commands, is restarted after a crash, and stops with the unit.
+fn assert_unit_runs_weft(machine: &Machine) {
+    assert_runs_weft(machine);
+    assert_member_of_docker_has_access(machine);
+    machine.run("! systemctl is-active weft && kill -9 $(cat /var/lib/weft/weft.lock)");
+    machine.wait(IS_SAME_PEER);
+    machine.run("systemctl stop weave; ! weft status && systemctl start app");
+    assert_runs_weft(machine);
+}
+
+fn assert_unadapted_unit_is_refused(machine: &Machine) {
+    machine.run(
+        "weft reset; systemctl stop weave; rm -r /etc/systemd/system/weave.service.d; systemctl daemon-reload
+        ! systemctl start weave && systemctl stop weave",
+    );
+    machine.wait("journalctl -o cat -u weave | grep 'disable weave.service, and use weft.service'");
+}
