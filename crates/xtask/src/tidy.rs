@@ -60,6 +60,7 @@ const PURE_MAY_USE: [&str; 24] = [
     "serde-saphyr",
     "serde_json",
     "sha2",
+    "shlex",
     "strsim",
     "subtle",
     "thiserror",

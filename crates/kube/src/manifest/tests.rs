@@ -236,21 +236,21 @@ fn weave_with(field: &str, value: Value) -> Live {
 #[test]
 fn a_shell_around_the_launcher_is_accepted_only_if_it_changes_no_setting() {
     for (script, is_accepted) in [
-        ("exec /home/weave/launch.sh", true),
+        ("exec /weave/launch.sh", true),
         (
-            "sed '/ipset destroy x$/ i sleep 1' /home/weave/launch.sh | /bin/sh",
+            "sed '/ipset destroy x$/ i sleep 1' /weave/launch.sh | /bin/sh",
             true,
         ),
         (
-            "sed '/^set -e/ i WEAVE_MTU=1300' /home/weave/launch.sh | /bin/sh",
+            "sed '/^set -e/ i WEAVE_MTU=1300' /weave/launch.sh | /bin/sh",
             false,
         ),
         (
-            "sed 's/6783/7000/;/x/ i sleep 1' /home/weave/launch.sh | sh",
+            "sed 's/6783/7000/;/x/ i sleep 1' /weave/launch.sh | sh",
             false,
         ),
-        ("WEAVE_MTU=1300 /home/weave/launch.sh", false),
-        ("/home/weave/launch.sh --no-discovery", false),
+        ("WEAVE_MTU=1300 /weave/launch.sh", false),
+        ("/weave/launch.sh --no-discovery", false),
     ] {
         let live = weave_with("command", json!(["/bin/sh", "-c", script]));
         assert_eq!(

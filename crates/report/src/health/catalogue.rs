@@ -271,7 +271,7 @@ catalogue! {
     WeaveLeftovers, "weave-leftovers", Notice,
         "migrate with 'weft takeover', or remove them with Weave Net's 'weave reset' or a reboot";
     /// Something will start Weave Net again.
-    WeaveRestarts, "weave-restarts", Warning,
+    WeaveRestarts, "weave-restarts", Notice,
         "migrate with 'weft takeover'; if Weft already runs, use 'docker update --restart no' on the container, and disable the unit";
     /// The disk of the state is nearly full.
     DiskNearlyFull, "disk-nearly-full", Notice,

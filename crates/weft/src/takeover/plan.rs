@@ -117,7 +117,11 @@ impl Journal {
     pub(super) fn read() -> anyhow::Result<Option<Self>> {
         let path = state_dir().join(JOURNAL_NAME);
         let read = match linux::file::read(&path, JOURNAL_BYTES_MAX) {
-            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+            Err(error)
+                if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) =>
+            {
+                return Ok(None);
+            }
             read => read.and_then(|bytes| Ok(serde_json::from_slice(&bytes)?)),
         };
         read.with_context(|| format!("reading {}", path.display()))
