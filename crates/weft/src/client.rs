@@ -107,6 +107,12 @@ pub(crate) struct Client {
     waits_for: Option<&'static str>,
 }
 
+/// Returns whether Weave Net has refused a route that only Weft has. Only root can find its process.
+fn is_from_weave_net(answer: &Response) -> bool {
+    let is_from_go = answer.body.starts_with("404 page not found") && !has_socket();
+    answer.status == 404 && (is_from_go || weave_net::is_running())
+}
+
 impl Client {
     /// One for requests that are answered at once.
     pub(crate) const fn new(program: CalledAs, codes: Codes, json: bool) -> Self {
@@ -230,9 +236,7 @@ impl Client {
             }
         });
         match timeout::wait(request, pulse, tell) {
-            Ok(Ok(answer))
-                if answer.status == 404 && shown.contains(" /v1/") && weave_net::is_running() =>
-            {
+            Ok(Ok(answer)) if shown.contains(" /v1/") && is_from_weave_net(&answer) => {
                 let (program, hint) = (self.program, weave_net::migration_hint(self.program));
                 let message = format!(
                     "{program}: Weave Net is running on this host, and this command needs Weft's daemon\n{hint}"

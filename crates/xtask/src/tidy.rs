@@ -43,7 +43,7 @@ const PURE: [&str; 15] = [
 const ABOUT_TYPES_OF: [(&str, &str); 3] = [("flows", "api"), ("report", "api"), ("plugins", "api")];
 
 /// Everything foreign a pure crate may link.
-const PURE_MAY_USE: [&str; 24] = [
+const PURE_MAY_USE: [&str; 25] = [
     "blake2",
     "curve25519-dalek",
     "domain",

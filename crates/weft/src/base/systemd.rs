@@ -169,7 +169,12 @@ fn is_enabled(unit: &str) -> bool {
 /// Starts the service, and first the sockets of Docker's drivers if it has those. The error has the daemon's own reason.
 pub(crate) fn start_service(has_drivers: bool) -> anyhow::Result<()> {
     let since = format!("--since=@{}", daemon::base::clock::unix_time().as_secs());
-    let mut units = has_drivers.then_some(SOCKET).into_iter().chain([SERVICE]);
+    // systemd refuses to start the sockets while the service runs, or waits to be restarted.
+    let needs_sockets = has_drivers && is_stopped(SOCKET) && service_pid().is_none();
+    if needs_sockets {
+        stop_service()?;
+    }
+    let mut units = needs_sockets.then_some(SOCKET).into_iter().chain([SERVICE]);
     let started = units.try_for_each(|unit| systemctl(&["start", unit]).map(drop));
     started.map_err(|error| {
         let _ = run("journalctl", &["--sync"]);
@@ -198,11 +203,23 @@ pub(crate) fn disable_service() -> anyhow::Result<()> {
 
 /// Stops it, if there is one: a daemon that is only signalled is started again.
 pub(crate) fn stop_service() -> anyhow::Result<()> {
-    if has_service() {
-        systemctl(&["stop", SOCKET, SERVICE]).map(drop)
-    } else {
-        Ok(())
+    if !has_service() {
+        return Ok(());
     }
+    // The service stops after Docker, and Docker may be waiting for the unit that runs this command.
+    let mode = match read("INVOCATION_ID") {
+        Some(_) => "--job-mode=ignore-dependencies",
+        None => "--job-mode=replace",
+    };
+    let mut running = [SOCKET, SERVICE]
+        .into_iter()
+        .filter(|unit| !is_stopped(unit));
+    running.try_for_each(|unit| systemctl(&["stop", mode, unit]).map(drop))
+}
+
+fn is_stopped(unit: &str) -> bool {
+    let state = systemctl(&["show", "--value", "--property=ActiveState", unit]);
+    state.is_ok_and(|state| ["inactive", "failed"].contains(&state.trim()))
 }
 
 fn systemctl(words: &[&str]) -> anyhow::Result<String> {

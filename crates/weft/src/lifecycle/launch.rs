@@ -62,7 +62,16 @@ const SECONDARY_FLAG: &str = "secondary-password-file";
 const LOG_BYTES_KEPT: u64 = 1 << 20;
 
 /// Imports the state of Weave Net, if the host has that and none of Weft's.
-pub(crate) type Migrate = fn(CalledAs, &Given, &mut Config) -> Outcome;
+pub(crate) type Migrate = fn(CalledAs, &Given, &mut Config) -> Result<Inheritance, Failure>;
+
+/// What a launch keeps of the Weave Net that it has replaced, now or earlier.
+#[derive(Default)]
+pub(crate) struct Inheritance {
+    /// Further flags for the daemon. The launch's `Config` already has their values.
+    pub(crate) flags: Vec<String>,
+    /// Whether Docker started the router at boot until this launch, and nothing else will.
+    pub(crate) starts_at_boot: bool,
+}
 
 pub(crate) fn launch(
     client: &Client,
@@ -107,7 +116,8 @@ pub(crate) fn launch(
             eprintln!("{warning}");
         }
     }
-    migrate(program, given, &mut config)?;
+    old_unit::refuse_following_script(program)?;
+    let inheritance = migrate(program, given, &mut config)?;
 
     let run_dir = run_dir();
     store::create_directory(&run_dir).map_err(anyhow::Error::from)?;
@@ -121,7 +131,10 @@ pub(crate) fn launch(
     if let Some(notice) = daemon::lifecycle::start::notice() {
         eprintln!("WARNING: {notice}");
     }
-    start_supervisor(program, args, given, password.as_ref(), &run_dir)?;
+    start_supervisor(program, args, given, password.as_ref(), &inheritance.flags)?;
+    if inheritance.starts_at_boot && !args.launch.no_restart {
+        old_unit::keep_start_at_boot(program);
+    }
     started::say(client, &run_dir)
 }
 
@@ -176,8 +189,9 @@ fn start_supervisor(
     args: &LaunchArgs,
     given: &Given,
     password: Option<&Password>,
-    run_dir: &Path,
+    inherited_flags: &[String],
 ) -> Outcome {
+    let run_dir = &run_dir();
     let log_path = run_dir.join(supervise::LOG_NAME);
     let is_large = std::fs::metadata(&log_path).is_ok_and(|log| log.len() > LOG_BYTES_KEPT);
     // A daemon that runs goes on writing to it.
@@ -214,6 +228,7 @@ fn start_supervisor(
         command.arg(format!("--{SECONDARY_FLAG}={}", absolute.display()));
     }
     command
+        .args(inherited_flags)
         .args(given.without(
             &[NOT_PASSED_ON, &[SECONDARY_FLAG]].concat(),
             &args.daemon.peers,
@@ -320,7 +335,7 @@ fn watch_again(
             "it uses a different passphrase",
         ));
     }
-    start_supervisor(program, args, given, password.as_ref(), &run_dir())
+    start_supervisor(program, args, given, password.as_ref(), &[])
 }
 
 fn refuse_second(program: CalledAs, control_address: &str) -> Outcome {

@@ -1,6 +1,7 @@
 //! `stop` and `reset` on a host of Weave Net. Called as `weave`, this binary has replaced the script that did both.
 
 use anyhow::anyhow;
+use host::service_unit::Starter;
 use linux::bridge::DEFAULT_BRIDGE;
 use linux::weave::{DEFAULT_DATAPATH, Switch};
 
@@ -8,6 +9,7 @@ use crate::base::argv0::CalledAs;
 use crate::base::hints;
 use crate::weave_net::database::{self, Found, Search};
 use crate::weave_net::router::Router;
+use crate::weave_net::units::{self, Unit};
 use crate::weave_net::{self, engine, migration_hint};
 
 /// Stops the running router if this command is the one to do so, and returns whether it did.
@@ -104,6 +106,10 @@ impl Remains {
     /// Stops the router for good, and marks its database as outdated.
     pub(super) fn retire(&self) -> anyhow::Result<()> {
         if let Some(router) = &self.router {
+            // Some units reset before each launch, which then has nothing to migrate.
+            if let Some(unit) = units::own().filter(Unit::needs_drop_in_for_launch) {
+                units::adapt(&[unit.name], &unit.container, Starter::Launch)?;
+            }
             router
                 .container
                 .iter()

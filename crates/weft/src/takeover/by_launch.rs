@@ -8,7 +8,6 @@ use std::path::Path;
 use anyhow::anyhow;
 use daemon::base::config::{AdminGroup, Config};
 use daemon::lifecycle::reset::has_state;
-use host::service_unit::Starter;
 use ipam::address::Subnet;
 use linux::weave::{DEFAULT_DATAPATH, Switch};
 
@@ -23,16 +22,60 @@ use crate::base::hints;
 use crate::base::variables::{self, settings_file, state_dir};
 use crate::cli::args::parse::Given;
 use crate::lifecycle::first_start;
+use crate::lifecycle::launch::Inheritance;
 use crate::weave_net::database::Found;
+use crate::weave_net::engine::Container;
 use crate::weave_net::router::Router;
 use crate::weave_net::units::{self, Unit};
 use crate::weave_net::{self, engine};
 
 /// Imports Weave Net's state, unless Weft has its own or there is none. `config` is that of the daemon about to start.
-pub(crate) fn before_launch(program: CalledAs, given: &Given, config: &mut Config) -> Outcome {
-    if interrupted()?.is_none() && first_start::find_database(config, given).is_none() {
-        return Ok(());
+pub(crate) fn before_launch(
+    program: CalledAs,
+    given: &Given,
+    config: &mut Config,
+) -> Result<Inheritance, Failure> {
+    let is_pending =
+        interrupted()?.is_some() || first_start::find_database(config, given).is_some();
+    if is_pending {
+        migrate(program, given, config)?;
     }
+
+    let plan = Journal::read()?.map(|journal| journal.plan);
+    let Some(plan) = plan.filter(|plan| plan.is_by_launch && has_state(&state_dir())) else {
+        return Ok(Inheritance::default());
+    };
+    Ok(Inheritance {
+        flags: inherit_settings(&plan, given, config),
+        starts_at_boot: is_pending && plan.was_started_by_docker,
+    })
+}
+
+/// Applies the settings that Weave Net had without a flag, unless this launch chooses others. Returns them as flags.
+fn inherit_settings(plan: &Plan, given: &Given, config: &mut Config) -> Vec<String> {
+    let mut flags = Vec::new();
+    if let Some(name) = plan
+        .control_group
+        .as_ref()
+        .filter(|_| !given.has("control-group"))
+        && let Ok(group) = AdminGroup::find(name, Path::new("/etc"))
+    {
+        config.http.control_group = Some(group);
+        flags.push(format!("--control-group={name}"));
+    }
+
+    // Weave Net keeps the MTU of an existing bridge.
+    let is_mtu_chosen = given.has("mtu") || variables::read("WEAVE_MTU").is_some();
+    if let Some(Switch { mtu_bytes, .. }) = plan.switch().filter(|_| !is_mtu_chosen)
+        && mtu_bytes != config.host.mtu_bytes
+    {
+        config.host.mtu_bytes = mtu_bytes;
+        flags.push(format!("--mtu={mtu_bytes}"));
+    }
+    flags
+}
+
+fn migrate(program: CalledAs, given: &Given, config: &Config) -> Outcome {
     first_start::refuse_running_router(program)?;
     let _lock = take_lock()?;
 
@@ -61,10 +104,6 @@ pub(crate) fn before_launch(program: CalledAs, given: &Given, config: &mut Confi
     plan.kept.iter().for_each(|note| eprintln!("note: {note}"));
     hints::warn(plan.left.iter().cloned());
     eprintln!("note: '{program} takeover --undo' shows the way back to Weave Net");
-    // A daemon in the foreground does not read the new settings file.
-    if let Some(group) = &plan.control_group {
-        config.http.control_group = AdminGroup::find(group, Path::new("/etc")).ok();
-    }
     Ok(())
 }
 
@@ -103,11 +142,10 @@ fn plan(program: CalledAs, given: &Given, config: &Config, path: &Path) -> Resul
     let units = units::find(&container)?;
     refuse_other_range(program, config, range)?;
     refuse_lost_passphrase(program, config, router.as_ref(), &former)?;
-    refuse_other_mtu(given, config, switch.as_ref())?;
     refuse_old_command(program, &units)?;
 
     // An existing settings file is the operator's decision.
-    let may_write_settings =
+    let may_add_group =
         !given.has("config") && !given.has("control-group") && !settings_file().exists();
     let installation = Installation {
         engine,
@@ -120,26 +158,18 @@ fn plan(program: CalledAs, given: &Given, config: &Config, path: &Path) -> Resul
         bridge: config.host.bridge.clone(),
         switch,
         units: &units,
-        control_group: engine
-            .and_then(engine::group)
-            .filter(|_| may_write_settings),
+        control_group: engine.and_then(engine::group).filter(|_| may_add_group),
     };
     let mut plan = installation.into_plan(Knowledge::default())?;
     plan.is_by_launch = true;
     plan.allocates = config.ipam.is_some();
-    if let Some(group) = &plan.control_group {
-        plan.settings = survey::settings_with("control-group", group);
-    }
-    let needs_drop_in = |unit: &&Unit| {
-        unit.definition
-            .drop_in(&container, Starter::Launch)
-            .is_some()
-    };
-    plan.units = units
-        .iter()
-        .filter(needs_drop_in)
-        .map(OldUnit::from)
-        .collect();
+    let restarts = plan
+        .container
+        .as_ref()
+        .is_some_and(Container::starts_at_boot);
+    plan.was_started_by_docker = restarts && !units.iter().any(|unit| unit.is_enabled);
+    let adapted = units.iter().filter(|unit| unit.needs_drop_in_for_launch());
+    plan.units = adapted.map(OldUnit::from).collect();
     Ok(plan)
 }
 
@@ -176,19 +206,6 @@ fn refuse_lost_passphrase(
         ))
     );
     Ok(())
-}
-
-/// Weave Net keeps the MTU of an existing bridge, whereas Weft applies its setting.
-fn refuse_other_mtu(given: &Given, config: &Config, switch: Option<&Switch>) -> anyhow::Result<()> {
-    let is_chosen = given.has("mtu") || variables::read("WEAVE_MTU").is_some();
-    match switch.filter(|switch| !is_chosen && !switch.ports.is_empty()) {
-        Some(Switch { mtu_bytes, .. }) if *mtu_bytes != config.host.mtu_bytes => Err(anyhow!(
-            "Weave Net's containers have an MTU of {mtu_bytes}, and this launch would change it to {}\n{}",
-            config.host.mtu_bytes,
-            hints::line(&format!("launch with --mtu {mtu_bytes}"))
-        )),
-        _ => Ok(()),
-    }
 }
 
 /// At the next boot, Weave Net would run again from a database that is outdated by then.

@@ -86,6 +86,7 @@ impl Installation<'_> {
             container_name: self.container_name.to_owned(),
             control_group: self.control_group,
             is_by_launch: false,
+            was_started_by_docker: false,
         })
     }
 

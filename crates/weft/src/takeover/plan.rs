@@ -70,12 +70,15 @@ pub(super) struct Plan {
     /// The name by which those units know the router's container.
     #[serde(default)]
     pub(super) container_name: String,
-    /// The group that `settings` gives control to.
+    /// The group that gets control.
     #[serde(default)]
     pub(super) control_group: Option<String>,
-    /// Whether a launch made this plan. Only a launch can then start Weft, and `settings` may be empty.
+    /// Whether a launch made this plan. Only a launch can then start Weft, and `settings` is empty.
     #[serde(default)]
     pub(super) is_by_launch: bool,
+    /// Whether only the container's restart policy started the router at boot.
+    #[serde(default)]
+    pub(super) was_started_by_docker: bool,
 }
 
 /// A systemd service that starts or follows Weave Net.

@@ -353,18 +353,6 @@ pub(super) fn name(
     Ok(running.or(stored))
 }
 
-/// Returns a settings file with one setting.
-pub(super) fn settings_with(flag: &str, value: &str) -> String {
-    let keys = settings::all_keys()
-        .into_iter()
-        .filter(|key| key.flag == flag);
-    let lines = keys.map(|key| key.line(&[value.to_owned()]));
-    [SETTINGS_HEADER.to_owned()]
-        .into_iter()
-        .chain(lines)
-        .collect()
-}
-
 /// The file that says what its flags did, and what was `found` to be so.
 fn settings_of(router: Option<&Router>, given: &Given, found: &[(&str, String)]) -> String {
     let mut text = SETTINGS_HEADER.to_owned();

@@ -81,6 +81,12 @@ pub(crate) fn group(engine: &str) -> Option<String> {
 }
 
 impl Container {
+    /// Returns whether its restart policy starts it with Docker.
+    pub(crate) fn starts_at_boot(&self) -> bool {
+        let policy = self.restart_policy["Name"].as_str();
+        matches!(policy, Some("always" | "unless-stopped"))
+    }
+
     /// Returns whether Docker starts the container by itself, at the latest when it restarts.
     pub(crate) fn will_restart(&self) -> bool {
         self.restart_policy["Name"] == "always"

@@ -117,6 +117,12 @@ impl Unit {
             })
     }
 
+    /// Returns whether it needs a drop-in once its `weave launch` starts Weft.
+    pub(crate) fn needs_drop_in_for_launch(&self) -> bool {
+        let drop_in = self.definition.drop_in(&self.container, Starter::Launch);
+        drop_in.is_some()
+    }
+
     fn concerns_router(&self) -> bool {
         let roles = [Role::Launch, Role::StartRouter, Role::Follow];
         roles.into_iter().any(|role| {

@@ -51,7 +51,6 @@ fn a_launch_goes_on_from_the_database_and_never_does_after_a_reset() {
     assert!(place.linked("weft doctor").out.contains("[weave-restarts]"));
     for (answer, remedy) in [
         (place.launch(""), range.as_str()),
-        (place.launch(&format!("{range} --no-fastdp")), "--mtu 1376"),
         (
             place.launch(&format!("{range} --name ::2")),
             "belongs to peer",
@@ -94,6 +93,7 @@ fn a_launch_goes_on_from_the_database_and_never_does_after_a_reset() {
     place.takeover("--undo --yes").ok();
     place.assert_is_original();
     place.linked("weave stop").ok();
+    assert_each_launch_keeps_the_mtu(&place, &range);
     place.launch(&range).ok();
     place.assert_is_weft();
 
@@ -103,6 +103,26 @@ fn a_launch_goes_on_from_the_database_and_never_does_after_a_reset() {
     place.host.shell("ip link add weave type bridge").ok();
     assert!(!place.launch(&range).err.contains("migrating"));
     assert_eq!(place.share_of_range(), "100.0%\n");
+}
+
+/// `--no-fastdp` has another default MTU than the containers.
+fn assert_each_launch_keeps_the_mtu(place: &Place, range: &str) {
+    for is_migration in [true, false] {
+        let launched = place.launch(&format!("{range} --no-fastdp"));
+        assert_eq!(launched.code, 0, "{launched:?}");
+        assert_eq!(
+            launched.err.contains("nothing will start Weft"),
+            is_migration
+        );
+        assert!(
+            place
+                .host
+                .shell("ip link show weave")
+                .ok()
+                .contains("mtu 1376")
+        );
+        place.linked("weave stop").ok();
+    }
 }
 
 #[test]

@@ -1,13 +1,18 @@
-//! A launch from a systemd unit that was written for Weave Net, whose router ran in a container and not in the unit.
+//! A launch on a host whose units were written for Weave Net. Its router ran in a container, and not in a unit.
+
+use std::process::{Command, Stdio};
 
 use anyhow::anyhow;
 use daemon::base::store::Lock;
 use host::service_unit::Role;
 
 use crate::base::argv0::CalledAs;
-use crate::base::variables::state_dir;
+use crate::base::variables::{self, settings_file, state_dir};
 use crate::base::{hints, systemd};
-use crate::weave_net::units;
+use crate::weave_net::units::{self, Unit};
+
+const REMEDY: &str =
+    "use weft.service in its place, which 'weave init' sets up from this command's flags";
 
 /// How the daemon is to be supervised.
 #[derive(Clone, Copy)]
@@ -36,29 +41,65 @@ pub(super) fn supervision(program: CalledAs, no_restart: bool) -> anyhow::Result
         return Ok(plain);
     }
 
-    let remedy =
-        "use weft.service in its place, which 'weave init' sets up from this command's flags";
     let Some(unit) = units::own() else {
         if no_restart {
             eprintln!(
-                "note: Weft has no container, so a unit that runs 'docker attach weave' cannot work: {remedy}"
+                "note: Weft has no container, so a unit that runs 'docker attach weave' cannot work: {REMEDY}"
             );
         }
         return Ok(plain);
     };
 
     let follows = unit.definition.has_role(Role::Follow, &unit.container);
-    if follows && !unit.is_adapted || unit.script_with(Role::Follow).is_some() {
-        let name = &unit.name;
-        return Err(anyhow!(
-            "{name} follows the container {}, but Weft has no container\n{}",
-            unit.container,
-            hints::line(&format!("disable {name}, and {remedy}"))
-        ));
+    if follows && !unit.is_adapted {
+        return Err(refusal(&unit));
     }
     Ok(Supervision {
         // Without the command that followed the container, the unit no longer notices a crash.
         restarts: follows || !no_restart,
         leaves_unit: !unit.definition.keeps_launched_processes(),
     })
+}
+
+/// Fails in a unit whose script follows the container, which no drop-in can change.
+pub(super) fn refuse_following_script(program: CalledAs) -> anyhow::Result<()> {
+    let unit = (program == CalledAs::Weave).then(units::own).flatten();
+    let following = unit.filter(|unit| unit.script_with(Role::Follow).is_some());
+    following.map_or(Ok(()), |unit| Err(refusal(&unit)))
+}
+
+fn refusal(unit: &Unit) -> anyhow::Error {
+    let name = &unit.name;
+    anyhow!(
+        "{name} follows the container {}, but Weft has no container\n{}",
+        unit.container,
+        hints::line(&format!("disable {name}, and {REMEDY}"))
+    )
+}
+
+/// Has `weft.service` take the place of the container's restart policy, with the flags of the running daemon.
+pub(super) fn keep_start_at_boot(program: CalledAs) {
+    let init = || {
+        let mut command = Command::new(std::env::current_exe()?);
+        command
+            .arg("init")
+            .stdin(Stdio::null())
+            .stdout(Stdio::null());
+        Ok::<_, std::io::Error>(command.status()?.success())
+    };
+    let remedy = if !systemd::is_usable() {
+        "have your init system run this launch at boot, before Docker".to_owned()
+    } else {
+        // An existing settings file is the operator's decision, and a unit cannot wait for another.
+        let may_init = !settings_file().exists() && variables::read("INVOCATION_ID").is_none();
+        if may_init && systemd::check_service().is_ok() && init().unwrap_or(false) {
+            return eprintln!(
+                "note: Docker started Weave Net at boot, so weft.service now starts Weft, with the settings of this launch"
+            );
+        }
+        format!("run '{program} init'")
+    };
+    hints::warn([format!(
+        "Docker started Weave Net at boot, but nothing will start Weft: {remedy}"
+    )]);
 }

@@ -76,6 +76,14 @@ fn a_host_with_the_unit_of_weave_net_migrates_by_each_way_and_goes_back() {
     reboot(&mut machine);
     assert_unit_runs_weft(&machine);
 
+    // On a host where only Docker starts Weave Net.
+    machine.run(&format!(
+        "{go_back}; systemctl disable --now app weave; docker update --restart always weave; docker start weave
+        PATH=$PATH:/usr/local/bin; set -a; . /etc/default/weave\n{replace}"
+    ));
+    reboot(&mut machine);
+    machine.wait(&format!("{IS_SAME_PEER} && systemctl is-active weft"));
+
     assert_unadapted_unit_is_refused(&machine);
 }
 
@@ -189,13 +197,14 @@ fn assert_unit_runs_weft(machine: &Machine) {
     assert_member_of_docker_has_access(machine);
     machine.run("! systemctl is-active weft && kill -9 $(cat /var/lib/weft/weft.lock)");
     machine.wait(IS_SAME_PEER);
-    machine.run("systemctl stop weave; ! weft status && systemctl start app");
+    machine.run("test ! -e /etc/weft/weft.toml");
+    machine.run("timeout 30 systemctl stop docker; ! weft status && systemctl start app");
     assert_runs_weft(machine);
 }
 
 fn assert_unadapted_unit_is_refused(machine: &Machine) {
     machine.run(
-        "weft reset; systemctl stop weave; rm -r /etc/systemd/system/weave.service.d; systemctl daemon-reload
+        "systemctl start docker; weft reset; systemctl stop weave; rm -r /etc/systemd/system/weave.service.d; systemctl daemon-reload
         ! systemctl start weave && systemctl stop weave",
     );
     machine.wait("journalctl -o cat -u weave | grep 'disable weave.service, and use weft.service'");
