@@ -208,7 +208,6 @@ fn who_is_not_root_is_told_that_permission_is_denied() {
         &["stop"],
         &["expose"],
         &["ps"],
-        &["env"],
         &["connect", "192.168.77.9"],
         &["log"],
     ] {

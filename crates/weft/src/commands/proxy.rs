@@ -6,6 +6,7 @@ use serde_json::json;
 
 use crate::base::argv0::CalledAs;
 use crate::base::error::{Failure, Outcome};
+use crate::base::privilege::need_root;
 use crate::base::variables;
 use crate::cli::args::EnvArgs;
 use crate::client::Client;
@@ -74,7 +75,9 @@ fn address(client: &Client) -> Result<Option<String>, Failure> {
     let addresses = match client.get("/proxyaddrs") {
         Err(Failure::Exit { code, .. }) if code == client.codes.not_found => return Ok(None),
         // The daemon has no TCP address for other users, or it is an older one that refuses them.
-        Err(_) if UnixStream::connect(&socket).is_ok() => format!("unix://{}", socket.display()),
+        Err(_) if need_root(client.program).is_err() && UnixStream::connect(&socket).is_ok() => {
+            format!("unix://{}", socket.display())
+        }
         Err(Failure::Absent { .. }) if is_weave => return Ok(None),
         addresses => addresses?,
     };

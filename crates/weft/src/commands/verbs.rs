@@ -254,24 +254,11 @@ pub(crate) fn version(client: &Client) -> Outcome {
     let daemon = running.as_deref().unwrap_or(own);
     print(&match program {
         // Installers read both lines.
-        CalledAs::Weave => format!(
-            "weave script {own}
-weave {daemon}
-"
-        ),
-        CalledAs::Weft if daemon == own => format!(
-            "weft {own}
-"
-        ),
-        CalledAs::Weft if weave_net::is_running() => format!(
-            "weft command line {own}
-Weave Net {daemon}
-"
-        ),
-        CalledAs::Weft => format!(
-            "weft command line {own}
-weft {daemon}
-"
-        ),
+        CalledAs::Weave => format!("weave script {own}\nweave {daemon}\n"),
+        CalledAs::Weft if daemon == own => format!("weft {own}\n"),
+        CalledAs::Weft if weave_net::is_running() => {
+            format!("weft command line {own}\nWeave Net {daemon}\n")
+        }
+        CalledAs::Weft => format!("weft command line {own}\nweft {daemon}\n"),
     })
 }
