@@ -163,7 +163,7 @@ fn find_router(args: &TakeoverArgs) -> anyhow::Result<Option<Router>> {
     }
     let container = router.as_ref().and_then(|router| router.container.as_ref());
     ensure!(
-        running.is_empty() || container.is_none_or(|of| of.was_running),
+        running.is_empty() || container.is_none_or(|container| container.was_running),
         "the container {} is stopped, but another router is running: name its container with --container, or remove the stopped one",
         args.container
     );
@@ -324,7 +324,7 @@ fn database_path(
         (None, None) => {
             // `weave stop` leaves this container, whose volume it is in.
             let of_volume = Router::of_name(&engine::address(), &format!("{}db", args.container))?
-                .and_then(|of| of.our_path(&file(database::PREFIX)));
+                .and_then(|router| router.our_path(&file(database::PREFIX)));
             let mut paths = of_volume
                 .into_iter()
                 .chain([file(database::PREFIX_ON_HOST).into()]);
