@@ -111,6 +111,10 @@ impl Flows {
         let own = Arc::clone(self);
         self.turn(move |reader| {
             own.update_holders();
+            if let Some(nodes) = own.nodes() {
+                locked(&own.directory).set_nodes(&nodes);
+            }
+
             let dns = own.sources.get().and_then(|it| it.dns.as_ref());
             let dns = dns.map(crate::dns::Dns::addresses).unwrap_or_default();
             let handled = std::mem::take(&mut *locked(&own.handled));

@@ -1,5 +1,5 @@
-//! Gives addresses their names: those of this host's containers, those in Weft's DNS, and the outside names that containers
-//! have looked up.
+//! Gives addresses their names: those of this host's containers, those in Weft's DNS, those of Kubernetes Nodes, and the
+//! outside names that containers have looked up.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
@@ -8,6 +8,8 @@ use std::time::Duration;
 use api::v1::flows::{End, Kind, Party};
 use serde::{Deserialize, Serialize};
 use wire::IpFamilies;
+
+use crate::Nodes;
 
 /// How long a holder or a name is remembered after its end. The counters are read much more often.
 const AFTERLIFE: Duration = Duration::from_secs(30);
@@ -66,6 +68,8 @@ pub struct Directory {
     #[serde(skip)]
     names: BTreeMap<Ipv4Addr, Names>,
     #[serde(skip)]
+    nodes: BTreeMap<IpAddr, End>,
+    #[serde(skip)]
     families: IpFamilies,
     #[serde(skip)]
     domain: String,
@@ -75,6 +79,11 @@ impl Directory {
     /// Sets the containers' address families, and the domain of Weft's DNS without the final dot.
     pub fn configure(&mut self, families: IpFamilies, domain: Option<&str>) {
         (self.families, self.domain) = (families, domain.unwrap_or_default().to_owned());
+    }
+
+    /// Sets the cluster's Nodes.
+    pub fn set_nodes(&mut self, nodes: &Nodes) {
+        self.nodes = nodes.ends();
     }
 
     /// Sets all current holders. The others have ended. Returns whether any has just done so.
@@ -307,6 +316,10 @@ impl Directory {
                 ..End::default()
             };
         }
+        if let Some(node) = self.nodes.get(&address) {
+            return node.clone();
+        }
+
         let names = self
             .families
             .allocation_of(address)

@@ -14,6 +14,7 @@ pub mod graph;
 mod increments;
 mod ledger;
 mod merge;
+mod nodes;
 pub mod suggest;
 pub mod text;
 
@@ -21,6 +22,7 @@ pub use directory::{Directory, Holder};
 pub use increments::{Increment, Increments};
 pub use ledger::{Change, Ledger};
 pub use merge::Merger;
+pub use nodes::Nodes;
 
 #[cfg(test)]
 mod tests;

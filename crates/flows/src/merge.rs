@@ -6,6 +6,8 @@ use std::sync::Arc;
 
 use api::v1::flows::{End, Flow, Kind, LOOKUP, Page, Party, Tuple, Verdict};
 
+use crate::Nodes;
+
 /// The most rows and parties of all hosts together, and the most holders of one page.
 const ITEMS_MAX: usize = 200_000;
 const HOLDERS_MAX: usize = 256;
@@ -68,6 +70,7 @@ pub struct Merger {
     /// The ends that their own hosts have named, by address and MAC address.
     owners: BTreeMap<(IpAddr, Mac), Arc<Party>>,
     holders: BTreeMap<IpAddr, (Arc<Party>, u64)>,
+    nodes: BTreeMap<IpAddr, End>,
     items: usize,
 }
 
@@ -98,6 +101,11 @@ fn bounded(mut end: End) -> End {
 }
 
 impl Merger {
+    /// Sets the cluster's Nodes, which name the addresses that a host has left without a name.
+    pub fn set_nodes(&mut self, nodes: &Nodes) {
+        self.nodes = nodes.ends();
+    }
+
     /// Adds a page of any host. Returns `false` if there is no room for it.
     pub fn add(&mut self, page: Page) -> bool {
         let items = self.items + page.rows.len() + page.parties.len();
@@ -255,7 +263,11 @@ impl Merger {
                 .map(|it| &it.0)
         };
         let found = owner(party).or_else(|| party.is_local.then_some(party));
-        &found.or_else(witness).or_else(holder).unwrap_or(party).end
+        let end = &found.or_else(witness).or_else(holder).unwrap_or(party).end;
+
+        let is_unnamed = end.kind == Kind::Address && end.name.is_empty();
+        let node = self.nodes.get(&address).filter(|_| is_unnamed);
+        node.unwrap_or(end)
     }
 }
 
@@ -443,6 +455,7 @@ fn add_to(flows: &mut BTreeMap<FlowKey, Flow>, tuple: Tuple, ends: [&End; 2], ro
         if has_address && end.addresses.len() < ADDRESSES_MAX {
             end.addresses.insert(addresses[side]);
         }
+        end.is_node |= end.kind == Kind::Address && ends[side].is_node;
         if end.dns_names.len() < NAMES_MAX {
             end.dns_names.extend(ends[side].dns_names.iter().cloned());
         }

@@ -1,6 +1,7 @@
 //! Writes the rules, or the NetworkPolicy, that allow what was observed of one container or pod.
 
 mod containers;
+mod nodes;
 mod pods;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -84,7 +85,9 @@ pub fn suggest(flows: &Flows, word: &str, since_secs: Option<u64>) -> Result<Sug
             format!("no labels of the pod {shown} are known, and a NetworkPolicy needs them: label it, and observe it again")
         })?;
         let observed = observed(&flows.flows, &|end| selector.selects(end), notes);
-        suggestion.network_policy = Some(pods::policy(subject, &selector, &observed, notes));
+        let node_blocks = nodes::NodeBlocks::new(flows);
+        let policy = pods::policy(subject, &selector, &observed, &node_blocks, notes);
+        suggestion.network_policy = Some(policy);
     } else {
         let observed = observed(
             &flows.flows,

@@ -1,5 +1,7 @@
 //! Tests of the path from counters to texts. `policy/flows.rs` tests it with a kernel.
 
+mod nodes;
+
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;

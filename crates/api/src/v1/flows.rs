@@ -33,6 +33,12 @@ pub struct Flows {
     pub flows: Vec<Flow>,
     /// The hosts that were asked or are known to be absent, this one first.
     pub hosts: Vec<Host>,
+    /// On Kubernetes, the subnets that have a Node, as CIDRs.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub node_subnets: Vec<String>,
+    /// On Kubernetes, the pods' range in each of their address families, as CIDRs.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub pod_ranges: Vec<String>,
 }
 
 /// The connections from one client to one port of a server that had one verdict.
@@ -76,7 +82,7 @@ pub enum Verdict {
 pub struct End {
     /// What it is.
     pub kind: Kind,
-    /// The name of the container, `SERVICE.PROJECT` for those of a Compose service, `NAMESPACE/NAME` of the pod, the domain name, or the address.
+    /// The name of the container, `SERVICE.PROJECT` for those of a Compose service, `NAMESPACE/NAME` of the pod, the Node's name, the domain name, or the address.
     pub name: String,
     /// The addresses that it used, at most 256.
     pub addresses: BTreeSet<IpAddr>,
@@ -89,6 +95,9 @@ pub struct End {
     /// The labels of the pod.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, String>,
+    /// Whether it is a Kubernetes Node. Its kind is then [`Kind::Address`], because older releases refuse an unknown kind.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_node: bool,
 }
 
 /// The kinds of ends.
@@ -101,7 +110,7 @@ pub enum Kind {
     Pod,
     /// An address that the client had looked up.
     Domain,
-    /// An address without a name.
+    /// An address without a name, or that of a Node.
     #[default]
     Address,
     /// Everything beyond the limit of rows for one client.

@@ -8,7 +8,8 @@ use api::v1::flows::{Flows, Host, HostState, Options, Page, PageRequest};
 use api::v1::hosts::HostState as Known;
 use api::v1::query::Query;
 use futures_util::StreamExt as _;
-use wire::PeerName;
+use linux::netlink::Netlink;
+use wire::{Cidr, PeerName};
 
 use super::responder::Responder;
 use crate::base::clock::{self, Calendar};
@@ -52,7 +53,15 @@ pub(crate) async fn gather(peers: &Responder, options: Options) -> Result<Flows,
     };
     let all = futures_util::stream::iter(Vec::from_iter(known.into_iter().map(complete)));
     let hosts = all.buffered(CONCURRENT_MAX).collect().await;
-    let merger = std::mem::take(&mut *locked(&merger));
+    let mut merger = std::mem::take(&mut *locked(&merger));
+
+    let (mut node_subnets, mut pod_ranges) = (Vec::new(), Vec::new());
+    if let Some(nodes) = peers.cluster_nodes() {
+        merger.set_nodes(&nodes);
+        pod_ranges = nodes.pod_ranges();
+        node_subnets = task::run_blocking(move || nodes.subnets(&own_addresses())).await;
+    }
+
     Ok(Flows {
         time: Calendar::from_unix(clock::unix_time()).rfc3339(),
         domain: peers
@@ -61,7 +70,20 @@ pub(crate) async fn gather(peers: &Responder, options: Options) -> Result<Flows,
             .map(|it| it.domain().folded().trim_end_matches('.').to_owned()),
         flows: task::run_blocking(move || merger.finish()).await,
         hosts,
+        node_subnets: node_subnets.iter().map(Cidr::to_string).collect(),
+        pod_ranges: pod_ranges.iter().map(Cidr::to_string).collect(),
     })
+}
+
+/// Returns the addresses of this host's interfaces, or none if they cannot be read. Blocks.
+fn own_addresses() -> Vec<Cidr> {
+    match Netlink::open().and_then(|mut netlink| netlink.all_addresses()) {
+        Ok(addresses) => addresses.into_iter().map(|(_, cidr)| cidr).collect(),
+        Err(error) => {
+            tracing::warn!(%error, "cannot read this node's subnet; assuming a default size");
+            Vec::new()
+        }
+    }
 }
 
 /// Adds the pages of one host. Returns its state, and for how long it has observed.

@@ -212,6 +212,11 @@ impl Responder {
         Some(self.flows.as_ref()?.page(request).await)
     }
 
+    /// Returns the Nodes, if this host counts flows on Kubernetes.
+    pub(super) fn cluster_nodes(&self) -> Option<::flows::Nodes> {
+        self.flows.as_ref()?.nodes()
+    }
+
     /// Returns this host's namespaces, as the status page lists them.
     pub(super) fn namespaces(&self) -> Vec<api::v1::overview::Namespace> {
         self.endpoints.namespaces(NAMESPACES_MAX)

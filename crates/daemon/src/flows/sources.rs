@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use ::flows::Holder;
+use ::flows::{Holder, Nodes};
 use api::v1::flows::{End, Kind, Tuple};
 use host::{EndpointId, Entry};
 use names::ZoneChange;
@@ -70,6 +70,12 @@ impl Flows {
                 self.has_ended.notify_one();
             }
         }
+    }
+
+    /// Returns the Nodes, on Kubernetes.
+    pub(crate) fn nodes(&self) -> Option<Nodes> {
+        let mut runtimes = self.sources.get()?.runtimes.iter();
+        runtimes.find_map(|runtime| runtime.cluster_nodes())
     }
 
     /// Keeps the holders current, so that a container which lives for a moment has its name too.

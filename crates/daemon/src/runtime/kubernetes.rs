@@ -218,6 +218,14 @@ impl RuntimeSource for Kubernetes {
         self.policies()?.pod_of(endpoint)
     }
 
+    fn cluster_nodes(&self) -> Option<::flows::Nodes> {
+        Some(::flows::Nodes {
+            addresses: kube::policy::node_addresses(&self.nodes()),
+            pod_range: self.range,
+            families: self.families,
+        })
+    }
+
     fn pods_at(&self, addresses: &[std::net::Ipv4Addr]) -> Option<Vec<api::v1::query::PodAddress>> {
         self.policies()?.pods_at(addresses)
     }

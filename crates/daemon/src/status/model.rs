@@ -179,6 +179,11 @@ pub(crate) trait RuntimeSource: Send + Sync {
         None
     }
 
+    /// Returns the Nodes, if the runtime is Kubernetes.
+    fn cluster_nodes(&self) -> Option<::flows::Nodes> {
+        None
+    }
+
     /// Returns those of the addresses that the runtime's pods have. `None` if it cannot tell.
     fn pods_at(
         &self,

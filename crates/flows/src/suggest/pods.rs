@@ -4,8 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use api::v1::flows::{End, Kind};
-use policy::Direction;
+use policy::{Direction, Protocol};
 
+use super::nodes::NodeBlocks;
 use super::{Observed, note, ranges};
 
 /// The labels that controllers give to one pod or one revision. The next would not have them.
@@ -32,7 +33,17 @@ pub(super) struct Selector<'a> {
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum Peer<'a> {
     Pods(Selector<'a>),
+    Nodes,
     Address(IpAddr),
+}
+
+/// Where a policy differs from the traffic.
+#[derive(Default)]
+struct Caveats {
+    /// The pods that it gives by their addresses.
+    unlabelled_pods: BTreeSet<String>,
+    /// The connections with nodes that it leaves out.
+    unmatched_nodes: BTreeSet<String>,
 }
 
 impl<'a> Selector<'a> {
@@ -79,6 +90,7 @@ pub(super) fn policy(
     subject: &End,
     selector: &Selector<'_>,
     observed: &[(Direction, Vec<Observed<'_>>); 2],
+    node_blocks: &NodeBlocks,
     notes: &mut Vec<String>,
 ) -> String {
     let name = subject.name.rsplit('/').next().unwrap_or_default();
@@ -89,20 +101,10 @@ pub(super) fn policy(
         quoted(selector.namespace),
         selector.yaml(),
     );
-    let mut unlabelled = BTreeSet::new();
+
+    let mut caveats = Caveats::default();
     for (direction, connections) in observed {
-        let mut peers = BTreeMap::<_, BTreeSet<_>>::new();
-        for (end, port) in connections {
-            let found = Selector::of(end)
-                .map(|it| vec![Peer::Pods(it)])
-                .unwrap_or_else(|| {
-                    unlabelled.extend((end.kind == Kind::Pod).then(|| end.name.clone()));
-                    end.addresses.iter().copied().map(Peer::Address).collect()
-                });
-            for peer in found {
-                peers.entry(peer).or_default().insert(*port);
-            }
-        }
+        let peers = ports_by_peer(connections, *direction, node_blocks, &mut caveats);
         let field = if *direction == Direction::Ingress {
             "from"
         } else {
@@ -113,21 +115,22 @@ pub(super) fn policy(
             if peers.is_empty() { " []" } else { "" }
         );
         for (peer, ports) in peers {
-            let peer = match peer {
-                Peer::Address(it) => format!(
-                    "ipBlock: {{cidr: \"{it}/{}\"}}",
-                    if it.is_ipv6() { 128 } else { 32 }
+            let items = match peer {
+                Peer::Nodes => node_blocks.yaml(*direction),
+                Peer::Address(address) => format!(
+                    "    - ipBlock: {{cidr: \"{address}/{}\"}}\n",
+                    if address.is_ipv6() { 128 } else { 32 }
                 ),
-                Peer::Pods(it) if it.namespace == selector.namespace => {
-                    format!("podSelector: {}", it.yaml())
+                Peer::Pods(pods) if pods.namespace == selector.namespace => {
+                    format!("    - podSelector: {}\n", pods.yaml())
                 }
-                Peer::Pods(it) => format!(
-                    "namespaceSelector: {{matchLabels: {{kubernetes.io/metadata.name: {}}}}}\n      podSelector: {}",
-                    quoted(it.namespace),
-                    it.yaml()
+                Peer::Pods(pods) => format!(
+                    "    - namespaceSelector: {{matchLabels: {{kubernetes.io/metadata.name: {}}}}}\n      podSelector: {}\n",
+                    quoted(pods.namespace),
+                    pods.yaml()
                 ),
             };
-            yaml += &format!("  - {field}:\n    - {peer}\n    ports:\n");
+            yaml += &format!("  - {field}:\n{items}    ports:\n");
             for (protocol, first, last) in ranges(&ports) {
                 let end = (first < last).then(|| format!(", endPort: {last}"));
                 yaml += &format!(
@@ -137,11 +140,49 @@ pub(super) fn policy(
             }
         }
     }
+
     notes.push("Each selector also covers the other pods that have its labels.".to_owned());
     note(
         notes,
         "These pods have no known labels, so whoever has their address is allowed",
-        &unlabelled,
+        &caveats.unlabelled_pods,
+    );
+    note(
+        notes,
+        "Left out, because a lasting rule can match a node only by the subnet of its INTERNAL-IP",
+        &caveats.unmatched_nodes,
     );
     yaml
+}
+
+/// Returns the peers that stand for the other ends of the connections, each with its ports.
+fn ports_by_peer<'a>(
+    connections: &[Observed<'a>],
+    direction: Direction,
+    node_blocks: &NodeBlocks,
+    caveats: &mut Caveats,
+) -> BTreeMap<Peer<'a>, BTreeSet<(Protocol, u16)>> {
+    let mut peers = BTreeMap::<_, BTreeSet<_>>::new();
+    for &(end, (protocol, port)) in connections {
+        let mut allow = |peer| peers.entry(peer).or_default().insert((protocol, port));
+        if let Some(selector) = Selector::of(end) {
+            allow(Peer::Pods(selector));
+            continue;
+        }
+
+        if end.kind == Kind::Pod {
+            caveats.unlabelled_pods.insert(end.name.clone());
+        }
+        for &address in &end.addresses {
+            if !end.is_node {
+                allow(Peer::Address(address));
+            } else if node_blocks.matches(address, direction) {
+                allow(Peer::Nodes);
+            } else {
+                let connection = format!("{} {port}/{}", end.name, protocol.keyword());
+                caveats.unmatched_nodes.insert(connection);
+            }
+        }
+    }
+    peers
 }

@@ -1,4 +1,4 @@
-//! The flows of pods: through Services, and from a suggested NetworkPolicy by way of an audit to its enforcement.
+//! The flows of pods: through Services, with nodes, and from a suggested NetworkPolicy by way of an audit to its enforcement.
 
 use api::v1::flows::Verdict;
 
@@ -21,22 +21,19 @@ pub(super) fn observe_audit_and_enforce(site: &Site) {
             reaches(&a1.namespace, "tcp", (service, 80))
         });
     }
+    let [n1, n2, n3] = &site.nodes;
+    let [n2_address, n3_address] = [n2, n3].map(|host| host.address(0));
+    reaches(&n3.namespace, "tcp", (&a2.address, 8080)).expect("a node reaches a pod");
+    reaches(&a1.namespace, "tcp", (&n2_address, 8080)).expect("a pod reaches a node");
     let seen = [
         "default/a1 default/a2 8080/tcp",
         "default/a1 default/b1 8080/tcp",
+        "default/a1 n2 8080/tcp",
+        "n3 default/a2 8080/tcp",
     ];
     assert_eq!(marked(Verdict::Allowed), seen);
 
-    let suggested =
-        ["default/a1", "default/a2"].map(|pod| node.weft(&["flows", "--suggest", pod]).ok());
-    let written = site
-        .cluster
-        .control
-        .write("/run/policy.yaml", &suggested.join("\n---\n"));
-    written.expect("it is written");
-    site.run(
-        "kubectl annotate --local -f /run/policy.yaml weft.audit=true -o yaml | kubectl apply -f -",
-    );
+    audit_suggested_policies(site, node);
     let is_audited = |expected: [&str; 2]| {
         site.nodes.iter().zip(expected).all(|(node, word)| {
             node.weft(&["status", "policy", "--wide"])
@@ -74,8 +71,32 @@ pub(super) fn observe_audit_and_enforce(site: &Site) {
     for service in ["10.96.1.2", "10.96.1.3"] {
         reaches(&a1.namespace, "tcp", (service, 80)).expect("it was observed");
     }
+    reaches(&n1.namespace, "tcp", (&a2.address, 8080)).expect("an unobserved node is admitted");
+    let without_server = reaches(&a1.namespace, "tcp", (&n3_address, 8080));
+    assert!(without_server.is_err_and(|error| error.contains("refused")));
     assert_eq!(marked(Verdict::Blocked), audited);
     site.run("kubectl delete networkpolicy --all");
+}
+
+/// Applies the suggestions for both pods, with the annotation that audits them.
+fn audit_suggested_policies(site: &Site, node: &Host) {
+    let suggested =
+        ["default/a1", "default/a2"].map(|pod| node.weft(&["flows", "--suggest", pod]).ok());
+    for policy in &suggested {
+        assert!(
+            policy.contains("# The nodes' subnets") && !policy.contains("/32"),
+            "{policy}"
+        );
+    }
+
+    let written = site
+        .cluster
+        .control
+        .write("/run/policy.yaml", &suggested.join("\n---\n"));
+    written.expect("it is written");
+    site.run(
+        "kubectl annotate --local -f /run/policy.yaml weft.audit=true -o yaml | kubectl apply -f -",
+    );
 }
 
 /// A node lists the pods of other nodes only after the cluster's first policy, and knows no selector's members until then.
