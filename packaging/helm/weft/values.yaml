@@ -1,3 +1,6 @@
+# For a parent chart, whose dependency can have "condition: weft.enabled". With false, this chart renders nothing.
+enabled: true
+
 image:
   repository: weft
   # The default is the chart's appVersion.
@@ -59,6 +62,18 @@ tolerations:
 # If Weft runs on only N of the Linux nodes, also set env.IPALLOC_INIT to consensus=N.
 nodeSelector:
   kubernetes.io/os: linux
+
+affinity: {}
+
+podLabels: {}
+podAnnotations: {}
+
+# Each node's pod is replaced in place, on two nodes at a time; a large cluster can take "maxUnavailable: 10%".
+# A maxSurge starts the new pod beside the old one instead, and evicts another pod if the node has no room for it.
+updateStrategy:
+  type: RollingUpdate
+  rollingUpdate:
+    maxUnavailable: 2
 
 # Removes the pod network and Weft's files from every node, as the step before "helm uninstall".
 remove: false

@@ -128,6 +128,46 @@ fn the_values_that_the_manifest_lacks_reach_their_objects() {
 
 #[test]
 #[ignore = "needs Helm"]
+fn the_chart_takes_the_usual_values() {
+    let affinity = json!({"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": []}}});
+    let values = json!({"affinity": affinity, "podLabels": {"team": "a"}, "podAnnotations": {"prometheus.io/scrape": true}});
+    let Some(rendered) = template("net", &values.to_string()) else {
+        return;
+    };
+    let daemon_set =
+        |rendered: Answer| of_kind(&objects(&rendered.ok()), "DaemonSet")["spec"].clone();
+
+    let pod = &daemon_set(rendered)["template"];
+    assert_eq!(pod["spec"]["affinity"], affinity);
+    assert_eq!(
+        pod["metadata"],
+        json!({"labels": {"name": "weave-net", "team": "a"}, "annotations": {"prometheus.io/scrape": "true"}})
+    );
+
+    let rolling = |surge: Value, unavailable: Value| json!({"type": "RollingUpdate", "rollingUpdate": {"maxSurge": surge, "maxUnavailable": unavailable}});
+    for (strategy, expected) in [
+        ("{type: OnDelete}", json!({"type": "OnDelete"})),
+        (
+            "{rollingUpdate: {maxSurge: 10%}}",
+            rolling(json!("10%"), json!(0)),
+        ),
+        (
+            "{rollingUpdate: {maxUnavailable: 10%}}",
+            rolling(json!(0), json!("10%")),
+        ),
+        ("null", rolling(json!(0), json!(2))),
+    ] {
+        let rendered =
+            template("net", &format!("updateStrategy: {strategy}")).expect("Helm is there");
+        assert_eq!(daemon_set(rendered)["updateStrategy"], expected);
+    }
+
+    let turned_off = template("default", "enabled: false").expect("Helm is there");
+    assert_eq!(turned_off.ok().trim(), "");
+}
+
+#[test]
+#[ignore = "needs Helm"]
 fn a_mistake_names_its_value_and_renders_nothing() {
     for (namespace, values, expected) in [
         ("default", "", "-n kube-system"),
@@ -138,6 +178,12 @@ fn a_mistake_names_its_value_and_renders_nothing() {
         ("net", "ipRange: 10.0.0.0", "ipRange"),
         ("net", "ipRange: 10.256.0.0/16", "ipRange"),
         ("net", "ipRange: 10.33.0.0/12", "ipRange"),
+        ("net", "podLabels: {name: a}", "podLabels"),
+        (
+            "net",
+            "updateStrategy: {rollingUpdate: {maxSurge: many}}",
+            "maxSurge",
+        ),
         ("net", "mtu: 575", "mtu"),
         ("net", "mtu: 65536", "mtu"),
         ("net", "ipv6: {prefix: 'fd32::/112'}", "prefix"),

@@ -103,16 +103,16 @@ fn daemon_set(options: &Options) -> Value {
     set["spec"] = json!({
         "selector": {"matchLabels": {"name": NAME}},
         "minReadySeconds": 5,
-        "updateStrategy": rolling_update(true),
+        "updateStrategy": rolling_update(),
         "template": {"metadata": {"labels": {"name": NAME}}, "spec": pod},
     });
     set
 }
 
-/// With `overlaps`, a node's new pod starts beside the old one, so the node does not wait for an image.
-pub(super) fn rolling_update(overlaps: bool) -> Value {
-    let (surge, unavailable) = (u8::from(overlaps), u8::from(!overlaps));
-    json!({"type": "RollingUpdate", "rollingUpdate": {"maxSurge": surge, "maxUnavailable": unavailable}})
+/// Replaces a node's pod in place, because a second one beside it would evict a pod from a full node. Two may be unavailable,
+/// so that one node that is switched off does not stop the update.
+pub(super) fn rolling_update() -> Value {
+    json!({"type": "RollingUpdate", "rollingUpdate": {"maxSurge": 0, "maxUnavailable": 2}})
 }
 
 /// Makes a container of a pod run `weft kube`. Other settings of both stay.

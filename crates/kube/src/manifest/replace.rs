@@ -39,12 +39,11 @@ pub fn replacement(live: &Live, options: &Options) -> Result<Value, Error> {
             it["name"] != "WEAVE_PASSWORD" && it["name"] != "WEFT_PASSWORD"
         });
     }
-    // A new pod cannot start beside Weave Net's, and after a migration some nodes may still have that.
-    let status = &live.daemon_set["status"];
-    let overlaps = is_weft
-        && (status["updatedNumberScheduled"] == status["desiredNumberScheduled"] || overlaps(&set));
+    // A new pod cannot start beside Weave Net's, or beside one that has the same host ports.
     let has_ports = items_of(&container["ports"]).next().is_some();
-    set_strategy(&mut set, overlaps && !has_ports);
+    if !is_weft || has_ports || has_former_default_strategy(&set) {
+        stop_overlap(&mut set);
+    }
     let pod = &mut set["spec"]["template"]["spec"];
     run_weft(pod, &mut container, options);
     retain(&mut container["env"], |it| !is_obsolete(it));
@@ -84,7 +83,7 @@ pub fn undo(saved: &Live, options: &Options) -> Result<Value, Error> {
     if is_weft(main) {
         return Err(Error("this DaemonSet runs Weft: give the one of Weave Net that was saved before the migration".to_owned()));
     }
-    set_strategy(&mut set, false);
+    stop_overlap(&mut set);
     let is_needed = |it: &&Value| {
         ["DB_PREFIX", "HOST_ROOT", "WEAVE_NO_FASTDP"]
             .iter()
@@ -222,14 +221,16 @@ fn cleaned(live: &Live) -> Value {
     set
 }
 
-fn overlaps(set: &Value) -> bool {
-    set["spec"]["updateStrategy"]["rollingUpdate"]["maxUnavailable"] == 0
+/// Releases before 0.4.0 started one new pod at a time beside the old one.
+fn has_former_default_strategy(set: &Value) -> bool {
+    set["spec"]["updateStrategy"]["rollingUpdate"]["maxSurge"] == 1
 }
 
-/// An operator who replaces the pods by hand keeps doing so.
-fn set_strategy(set: &mut Value, with_overlap: bool) {
-    if set["spec"]["updateStrategy"]["type"] != "OnDelete" && overlaps(set) != with_overlap {
-        set["spec"]["updateStrategy"] = rolling_update(with_overlap);
+/// Makes an update end a node's pod before it starts the next. Any strategy that does so already stays.
+fn stop_overlap(set: &mut Value) {
+    let strategy = &mut set["spec"]["updateStrategy"];
+    if strategy["type"] != "OnDelete" && strategy["rollingUpdate"]["maxUnavailable"] == 0 {
+        *strategy = rolling_update();
     }
 }
 

@@ -125,17 +125,16 @@ fn a_migration_installs_the_plugin_where_weave_net_did() {
 }
 
 #[test]
-fn pods_overlap_only_once_weave_net_is_gone_from_every_node() {
-    let mut set = replacement(&live(&[weave()]), &options()).unwrap();
-    let surge = |set: &Value| set["spec"]["updateStrategy"]["rollingUpdate"]["maxSurge"] == 1;
-    assert!(!surge(&set));
-    for (updated, expected) in [(2, false), (3, true)] {
-        set["status"] = json!({"desiredNumberScheduled": 3, "updatedNumberScheduled": updated});
-        let next = replacement(&live(&[set.clone()]), &options()).unwrap();
-        assert_eq!(
-            (surge(&next), &next["spec"]["template"]),
-            (expected, &set["spec"]["template"])
-        );
+fn an_upgrade_ends_the_former_default_overlap_and_keeps_a_chosen_one() {
+    let default = json!({"maxSurge": 0, "maxUnavailable": 2});
+    let former = json!({"maxSurge": 1, "maxUnavailable": 0});
+    let chosen = json!({"maxSurge": "10%", "maxUnavailable": 0});
+
+    for (before, expected) in [(&former, &default), (&chosen, &chosen)] {
+        let mut objects = fresh(&options());
+        objects[5]["spec"]["updateStrategy"]["rollingUpdate"] = before.clone();
+        let next = replacement(&live(&objects), &options()).unwrap();
+        assert_eq!(next["spec"]["updateStrategy"]["rollingUpdate"], *expected);
     }
 }
 

@@ -1,7 +1,7 @@
 # Has the Prometheus Operator scrape Weft's pods.
 #
-# It sets the port by relabeling, because the DaemonSet must not declare one. In the host's network a container port is also a
-# host port, and the scheduler would not start a node's new pod beside the old one.
+# It sets the port by relabeling, because the DaemonSet declares none. In the host's network a container port is also a
+# host port, which would rule out an update with maxSurge.
 apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
 metadata:
@@ -19,10 +19,14 @@ spec:
         - sourceLabels: [__meta_kubernetes_pod_ip]
           targetLabel: __address__
           replacement: $1:6782
+        - sourceLabels: [__meta_kubernetes_pod_ip]
+          regex: (.*:.*)
+          targetLabel: __address__
+          replacement: "[$1]:6782"
         - sourceLabels: [__meta_kubernetes_pod_node_name]
           targetLabel: instance
         - targetLabel: job
           replacement: weft
-        # During an update one daemon answers for both pods of a node. Without this label they are one target.
+        # Without this label a node stays one target, whichever pod runs its daemon.
         - action: labeldrop
           regex: pod

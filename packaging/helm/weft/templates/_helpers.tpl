@@ -36,3 +36,24 @@ labels:
   {{- if regexMatch "--password-file|(WEAVE|WEFT)_PASSWORD" (toJson (list .args .env)) }}true{{ end }}
 {{- end }}
 {{- end }}
+
+{{- /* Not empty unless the chart is turned off. "helm upgrade --reuse-values" from an older chart leaves the value out. */}}
+{{- define "weft.enabled" -}}
+{{ if dig "enabled" true .Values.AsMap }}true{{ end }}
+{{- end }}
+
+{{- /* Kubernetes takes only one of the two limits, so a maxSurge turns the default maxUnavailable off. */}}
+{{- define "weft.updateStrategy" -}}
+{{- $strategy := .Values.updateStrategy | default dict }}
+{{- $limits := $strategy.rollingUpdate | default dict }}
+{{- $surge := $limits.maxSurge | default 0 }}
+{{- if eq ($strategy.type | default "") "OnDelete" -}}
+type: OnDelete
+{{- else if has (toString $surge) (list "0" "0%") -}}
+type: RollingUpdate
+rollingUpdate: {maxSurge: 0, maxUnavailable: {{ dig "maxUnavailable" 2 $limits | toJson }}}
+{{- else -}}
+type: RollingUpdate
+rollingUpdate: {maxSurge: {{ toJson $surge }}, maxUnavailable: 0}
+{{- end }}
+{{- end }}

@@ -1,3 +1,4 @@
+{{- if include "weft.enabled" . -}}
 {{- /* Mistakes that the schema cannot find or cannot explain. This file renders nothing. */}}
 {{- $namespace := include "weft.namespace" . }}
 {{- $flags := include "weft.flags" . }}
@@ -51,6 +52,10 @@
   {{- fail "the range is given twice: remove --ipalloc-range from the daemon's flags, and keep ipRange" }}
 {{- end }}
 
+{{- if hasKey (.Values.podLabels | default dict) "name" }}
+  {{- fail "podLabels must not have the label name, by which the DaemonSet finds its pods" }}
+{{- end }}
+
 {{- /* The remaining checks need a cluster. Without one, lookup finds nothing. */}}
 {{- range dig "subjects" list (lookup "rbac.authorization.k8s.io/v1" "ClusterRoleBinding" "" "weave-net") }}
   {{- $live := lookup "apps/v1" "DaemonSet" (.namespace | default "kube-system") "weave-net" }}
@@ -66,4 +71,46 @@
 
 {{- if and (include "weft.wasEncrypted" .) (not (include "weft.secret" .)) (not (regexMatch "--no-encryption(=true)?(\\s|$)" $flags)) }}
   {{- fail "this cluster encrypts its traffic, but these values do not: keep the previous values with --reset-then-reuse-values, set encryption.enabled=true, or add --no-encryption to extraArgs" }}
+{{- end }}
+
+{{- /*
+The pods refuse these changes too, but only Helm can do so before it replaces one. The live DaemonSet shows what the nodes use only
+if all of them run it; otherwise this upgrade may be the correction.
+*/}}
+{{- $live := lookup "apps/v1" "DaemonSet" $namespace "weave-net" }}
+{{- $nodes := dig "status" "desiredNumberScheduled" 0 $live | int }}
+{{- $isSettled := and $nodes (eq $nodes (dig "status" "updatedNumberScheduled" 0 $live | int)) (eq $nodes (dig "status" "numberReady" 0 $live | int)) }}
+{{- $before := dict }}
+{{- range dig "spec" "template" "spec" "containers" list $live }}
+  {{- if eq .name "weave" }}
+    {{- range .env }}{{ $_ := set $before .name (.value | default "") }}{{ end }}
+  {{- end }}
+{{- end }}
+{{- $confirmation := get (.Values.env | default dict) "WEFT_KUBE_CONFIRM_CHANGE" | default "" | include "weft.text" }}
+{{- $isConfirmed := and $confirmation (ne $confirmation (get $before "WEFT_KUBE_CONFIRM_CHANGE")) }}
+{{- if and $isSettled (not .Values.remove) (not (get $before "WEFT_KUBE_REMOVE")) }}
+  {{- $keep := "keep the previous values with --reset-then-reuse-values" }}
+  {{- $onPurpose := "or make the change on purpose with --set env.WEFT_KUBE_CONFIRM_CHANGE=$(date +%s)" }}
+
+  {{- $range := get $before "IPALLOC_RANGE" }}
+  {{- if and $range (ne $range (.Values.ipRange | default "10.32.0.0/12")) (not (contains "ipalloc-range" $flags)) }}
+    {{- fail (printf "the pods use %s, but these values have another ipRange: %s, or follow 'Change the range' in the Kubernetes guide" $range $keep) }}
+  {{- end }}
+
+  {{- $prefixBefore := get $before "WEFT_IPV6_PREFIX" }}
+  {{- if and $prefixBefore (ne $prefixBefore $prefix) (not (contains "ipv6-prefix" $flags)) (not $isConfirmed) }}
+    {{- fail (printf "running pods would lose their IPv6 addresses in %s, because ipv6.prefix differs: %s, %s" $prefixBefore $keep $onPurpose) }}
+  {{- end }}
+
+  {{- range dig "spec" "template" "spec" "volumes" list $live }}
+    {{- $secret := include "weft.secret" $ }}
+    {{- if and (eq .name "weft-secret") $secret (ne $secret .secret.secretName) (not $isConfirmed) }}
+      {{- $old := dig "data" "passphrase" "" (lookup "v1" "Secret" $namespace .secret.secretName) }}
+      {{- $new := dig "data" "passphrase" "" (lookup "v1" "Secret" $namespace $secret) }}
+      {{- if and $old $new (ne (b64dec $old | trim) (b64dec $new | trim)) }}
+        {{- fail (printf "updated nodes would be cut off, because the Secrets %s and %s have different passphrases: %s, %s" .secret.secretName $secret $keep $onPurpose) }}
+      {{- end }}
+    {{- end }}
+  {{- end }}
+{{- end }}
 {{- end }}

@@ -1,3 +1,4 @@
+{{- if include "weft.enabled" . -}}
 {{- $secret := include "weft.secret" . }}
 {{- $args := .Values.extraArgs | default list }}
 {{- if $secret }}
@@ -13,19 +14,25 @@ spec:
     matchLabels:
       name: weave-net
   minReadySeconds: 5
-  # A node's new pod starts beside the old one. A declared port would prevent that, because it would be a host port.
-  updateStrategy:
-    type: RollingUpdate
-    rollingUpdate: {maxSurge: 1, maxUnavailable: 0}
+  updateStrategy: {{- include "weft.updateStrategy" . | nindent 4 }}
   template:
     metadata:
       labels:
         name: weave-net
+        {{- range $name, $value := .Values.podLabels }}
+        {{ quote $name }}: {{ include "weft.text" $value | quote }}
+        {{- end }}
+      {{- with .Values.podAnnotations }}
+      annotations:
+        {{- range $name, $value := . }}
+        {{ quote $name }}: {{ include "weft.text" $value | quote }}
+        {{- end }}
+      {{- end }}
     spec:
       serviceAccountName: weave-net
       priorityClassName: system-node-critical
       hostNetwork: true
-      {{- range $field, $value := pick .Values "imagePullSecrets" "nodeSelector" "tolerations" }}
+      {{- range $field, $value := pick .Values "affinity" "imagePullSecrets" "nodeSelector" "tolerations" }}
       {{- with $value }}
       {{ $field }}: {{- toYaml . | nindent 8 }}
       {{- end }}
@@ -116,3 +123,4 @@ spec:
         - name: weft-secret
           secret: {secretName: {{ quote . }}, defaultMode: 256}
         {{- end }}
+{{- end }}

@@ -1,3 +1,4 @@
+{{- if include "weft.enabled" . -}}
 {{- $namespace := include "weft.namespace" . | quote }}
 {{- if .Values.podMonitor.enabled }}
 ---
@@ -28,4 +29,5 @@ metadata:
   namespace: {{ $namespace }}
   labels: {{ .Values.dashboard.labels | default dict | toJson }}
 data: {{- dict "weft.json" (.Files.Get "monitoring/dashboard.json") | toYaml | nindent 2 }}
+{{- end }}
 {{- end }}

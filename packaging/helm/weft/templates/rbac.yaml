@@ -1,3 +1,4 @@
+{{- if include "weft.enabled" . -}}
 {{- $namespace := include "weft.namespace" . | quote -}}
 apiVersion: v1
 kind: ServiceAccount
@@ -44,3 +45,4 @@ metadata:
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: weave-net}
 subjects:
   - {kind: ServiceAccount, name: weave-net, namespace: {{ $namespace }}}
+{{- end }}

@@ -1,3 +1,4 @@
+{{- if include "weft.enabled" . -}}
 {{- /*
 The generated Secret is a hook, which is rendered only while the Secret is missing. It is thus no part of any revision, so
 an upgrade, a rollback or an uninstall cannot undo a change of the passphrase.
@@ -30,4 +31,5 @@ metadata:
 data:
   passphrase: {{ randAlphaNum 43 | b64enc | quote }}
   {{- end }}
+{{- end }}
 {{- end }}
