@@ -26,7 +26,9 @@ pub fn run(bytes: &[u8]) {
     Error::of_delegate("other", output);
     conflist::uses_weft(config);
     assert!(conflist::mistakes(config).iter().all(|it| it.len() < 8192));
-    assert!(conflist::render(true, Some(output))["cniVersion"].is_string());
+    assert!(
+        conflist::render(true, &[(conflist::Chained::Portmap, output)])["cniVersion"].is_string()
+    );
     for (role, command) in [Role::Network, Role::Ipam]
         .into_iter()
         .flat_map(|role| COMMANDS.map(|it| (role, it)))

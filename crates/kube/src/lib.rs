@@ -22,6 +22,7 @@ pub mod request;
 pub mod ring;
 pub mod settings;
 pub mod strays;
+pub mod update;
 pub mod watch;
 
 /// The namespace of Weft's objects.

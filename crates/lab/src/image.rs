@@ -79,7 +79,7 @@ pub fn pause(directory: &Path) -> Outcome<PathBuf> {
 }
 
 /// Builds the archive of [`WEFT`]. Unlike the image of `cargo xtask package`, it is made of this machine's files, and so needs no download.
-pub fn weft(directory: &Path, program: &Path) -> Outcome<PathBuf> {
+pub fn weft(directory: &Path, program: &Path, cni_plugins: &Path) -> Outcome<PathBuf> {
     let root = directory.join("weft-image");
     add_firewall(&root)?;
     output(
@@ -90,6 +90,7 @@ pub fn weft(directory: &Path, program: &Path) -> Outcome<PathBuf> {
     )?;
     add_libraries(program, &root)?;
     add_weave_command(&root, "/usr/sbin/weft")?;
+    add_reference_plugins(&root, cni_plugins)?;
     pack(WEFT, &root, r#""Entrypoint":["weft"]"#)
 }
 
@@ -101,6 +102,21 @@ pub fn add_weave_command(root: &Path, weft: &str) -> Outcome<()> {
             .map_err(|error| format!("{}: {error}", directory.display()))?;
     }
     Ok(())
+}
+
+/// Copies the CNI reference plugins that Weft installs on a node without them, and links the image's C library beside them.
+pub fn add_reference_plugins(root: &Path, cni_plugins: &Path) -> Outcome<()> {
+    const STEPS: &str = r#"
+        mkdir -p usr/lib/weft/cni
+        cp "$1/loopback" "$1/portmap" usr/lib/weft/cni/
+        in_image() { find lib* -type f -name "$1" | sort | head -n 1 | grep .; }
+        loader=$(in_image 'ld-linux-*')
+        library=$(in_image libc.so.6)
+        ln -s "/$loader" usr/lib/weft/cni/ld.so
+        ln -s "/$library" usr/lib/weft/cni/libc.so.6"#;
+    let mut shell = command("sh");
+    shell.args(["-ec", STEPS, "sh"]).arg(cni_plugins);
+    output(shell.current_dir(root)).map(drop)
 }
 
 /// Copies `nft` and `iptables` below a directory.

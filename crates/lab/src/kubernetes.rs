@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::bundle::{Bundle, CONTAINERD, ETCD, KUBERNETES};
+use crate::bundle::{Bundle, CNI_PLUGINS, CONTAINERD, ETCD, KUBERNETES};
 use crate::host::Host;
 use crate::node::Node;
 use crate::{Outcome, image};
@@ -95,7 +95,7 @@ impl Cluster {
         let archives = [
             image::busybox(directory)?,
             image::pause(directory)?,
-            image::weft(directory, &control.program())?,
+            image::weft(directory, &control.program(), &containerd.join(CNI_PLUGINS))?,
         ];
         for host in hosts {
             let node = Node::boot(host)?;

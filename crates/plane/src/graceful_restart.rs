@@ -11,8 +11,8 @@ use std::time::{Duration, Instant};
 use linux::fastdp::{FloodRemainder, ForwardingTables, KernelNextHop};
 use wire::{Cidr, PeerName};
 
-/// How long stale routes, neighbours and short ids are kept.
-const LASTS: Duration = Duration::from_secs(10);
+/// How long stale routes, neighbours and short ids are kept, unless the configuration says otherwise.
+pub const DEFAULT_RESTART_GRACE: Duration = Duration::from_secs(10);
 /// How long the topology may take to converge. A route through a relay is trusted once it is this old.
 const CONVERGENCE: Duration = Duration::from_secs(2);
 /// How long a neighbour that is back is served as before, while its new connection tests the path.
@@ -22,6 +22,8 @@ const TRIAL: Duration = Duration::from_secs(1);
 /// and short ids that stay in the maps for a grace period.
 #[derive(Debug, Default)]
 pub(crate) struct GracefulRestart {
+    /// The grace period, if it is not the default.
+    grace: Option<Duration>,
     current: ForwardingTables,
     /// Peers whose connection the kernel must not carry in clear, with their addresses.
     refused: BTreeMap<PeerName, Option<IpAddr>>,
@@ -71,6 +73,16 @@ impl GracefulRestart {
         }
     }
 
+    /// Sets how long stale entries are kept.
+    pub(crate) const fn with_grace(mut self, grace: Duration) -> Self {
+        self.grace = Some(grace);
+        self
+    }
+
+    fn end_of_grace(&self, now: Instant) -> Instant {
+        now + self.grace.unwrap_or(DEFAULT_RESTART_GRACE)
+    }
+
     /// Takes the map contents that the control plane wants, and returns them with the stale entries added. `refused`
     /// lists the peers, with their addresses, that must not be reached unencrypted: no stale unencrypted route may lead
     /// to them.
@@ -84,15 +96,15 @@ impl GracefulRestart {
         self.refused = refused;
         for (ip, peer) in &before.neighbours {
             if !self.current.neighbours.contains_key(ip) {
-                self.gone.insert(*ip, (*peer, now + LASTS));
+                self.gone.insert(*ip, (*peer, self.end_of_grace(now)));
                 if self.is_tunnel(*ip) {
-                    self.keyed.insert(*ip, (*peer, now + LASTS));
+                    self.keyed.insert(*ip, (*peer, self.end_of_grace(now)));
                 }
             }
         }
         for (id, peer) in &before.short_ids {
             if !self.current.short_ids.contains_key(id) {
-                self.ids.insert(*id, (*peer, now + LASTS));
+                self.ids.insert(*id, (*peer, self.end_of_grace(now)));
             }
         }
         self.keep_withdrawn_routes(&before, now);
@@ -114,7 +126,7 @@ impl GracefulRestart {
                 way: *way,
                 next_hop: (ip, peer),
                 parent: before.parents.get(destination).copied(),
-                until: now + LASTS,
+                until: self.end_of_grace(now),
                 is_to_gone: is_direct && is_gone,
                 hold_down: None,
             };
@@ -317,6 +329,16 @@ mod tests {
     }
 
     #[test]
+    fn a_longer_grace_period_keeps_the_routes_until_it_ends() {
+        let (now, grace) = (base(), Duration::from_secs(600));
+        let mut graceful_restart = GracefulRestart::from_tables(&both(10)).with_grace(grace);
+        graceful_restart.update(alone(10), NOBODY, now);
+
+        assert_eq!(graceful_restart.refresh(now + grace / 2), both(10));
+        assert_eq!(graceful_restart.refresh(now + grace), alone(10));
+    }
+
+    #[test]
     fn who_vanishes_is_served_for_ten_seconds() {
         let now = base();
         let mut graceful_restart = GracefulRestart::default();
@@ -325,8 +347,14 @@ mod tests {
         assert_eq!(graceful_restart.update(alone(10), NOBODY, now), both(10));
         let later = now + Duration::from_secs(9);
         assert_eq!(graceful_restart.update(alone(10), NOBODY, later), both(10));
-        assert_eq!(graceful_restart.next_deadline(), Some(now + LASTS));
-        assert_eq!(graceful_restart.refresh(now + LASTS), alone(10));
+        assert_eq!(
+            graceful_restart.next_deadline(),
+            Some(now + DEFAULT_RESTART_GRACE)
+        );
+        assert_eq!(
+            graceful_restart.refresh(now + DEFAULT_RESTART_GRACE),
+            alone(10)
+        );
         assert_eq!(graceful_restart.next_deadline(), None);
     }
 
@@ -362,8 +390,14 @@ mod tests {
         let told = graceful_restart.refresh(now + CONVERGENCE);
         assert_eq!(told.next_hops, relayed().next_hops);
         assert_eq!(told.neighbours[&ip()], OTHER, "it may still send directly");
-        assert_eq!(graceful_restart.next_deadline(), Some(now + LASTS));
-        assert_eq!(graceful_restart.refresh(now + LASTS), relayed());
+        assert_eq!(
+            graceful_restart.next_deadline(),
+            Some(now + DEFAULT_RESTART_GRACE)
+        );
+        assert_eq!(
+            graceful_restart.refresh(now + DEFAULT_RESTART_GRACE),
+            relayed()
+        );
     }
 
     #[test]
@@ -404,7 +438,7 @@ mod tests {
         let told = graceful_restart.update(without_other(relayed()), NOBODY, now);
         assert_eq!(told, relayed());
         assert_eq!(
-            graceful_restart.refresh(now + LASTS),
+            graceful_restart.refresh(now + DEFAULT_RESTART_GRACE),
             without_other(relayed())
         );
     }
@@ -443,7 +477,7 @@ mod tests {
             graceful_restart.update(near.clone(), NOBODY, later),
             both(10)
         );
-        assert_eq!(graceful_restart.refresh(now + LASTS), near);
+        assert_eq!(graceful_restart.refresh(now + DEFAULT_RESTART_GRACE), near);
     }
 
     #[test]
@@ -492,8 +526,11 @@ mod tests {
         graceful_restart.update(relayed, NOBODY, now);
         assert_eq!(Vec::from_iter(graceful_restart.keyed_addresses()), [ip()]);
         graceful_restart.refresh(now + CONVERGENCE);
-        assert_eq!(graceful_restart.next_deadline(), Some(now + LASTS));
-        graceful_restart.refresh(now + LASTS);
+        assert_eq!(
+            graceful_restart.next_deadline(),
+            Some(now + DEFAULT_RESTART_GRACE)
+        );
+        graceful_restart.refresh(now + DEFAULT_RESTART_GRACE);
         assert_eq!(graceful_restart.keyed_addresses().count(), 0);
     }
 

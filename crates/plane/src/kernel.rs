@@ -75,10 +75,14 @@ struct State {
 impl KernelDatapath {
     /// Wraps loaded eBPF programs, and passes their event reader through. Until the first table is written, they
     /// forward only by what a previous daemon left in the BPF maps.
-    pub(crate) fn new((fastdp, bpf_events): (Fastdp, BpfEvents)) -> (Self, BpfEvents) {
+    pub(crate) fn new(
+        (fastdp, bpf_events): (Fastdp, BpfEvents),
+        restart_grace: Duration,
+    ) -> (Self, BpfEvents) {
         let places = fastdp.mac_map();
         let state = State {
-            graceful_restart: GracefulRestart::from_tables(fastdp.tables()),
+            graceful_restart: GracefulRestart::from_tables(fastdp.tables())
+                .with_grace(restart_grace),
             fastdp,
             ipsec: IpsecAssociations::new(None),
             table: Arc::default(),

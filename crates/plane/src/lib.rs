@@ -32,6 +32,7 @@ pub use bridge_port::{
 pub use costs::measure_costs;
 pub use events::{Events, StopReason};
 pub use frame_metadata::METADATA_BYTES;
+pub use graceful_restart::DEFAULT_RESTART_GRACE;
 pub use plane::{
     Config, FastdpConfig, LinkTraffic, Plane, StartError, Successor, remove_leftovers,
 };

@@ -106,6 +106,8 @@ pub struct FastdpConfig {
     pub can_tunnel: bool,
     /// If set, the VXLAN port accepts only IPsec traffic, except from these trusted subnets.
     pub ipsec_exempt: Option<Vec<Cidr>>,
+    /// How long the kernel keeps forwarding to a neighbour whose daemon has ended without a farewell.
+    pub restart_grace: Duration,
 }
 
 /// A running data plane. Dropping it ends the threads and removes the TAP.

@@ -69,6 +69,7 @@ pub struct Pod {
     /// Its IPv4 address, or its IPv6 address if it has no other.
     address: Option<IpAddr>,
     pub(crate) is_terminating: bool,
+    has_bandwidth_limit: bool,
     pub(crate) named_ports: Box<[(NamedPort, u16)]>,
 }
 
@@ -88,6 +89,7 @@ impl Pod {
             labels: labels.into(),
             address: None,
             is_terminating: false,
+            has_bandwidth_limit: false,
             named_ports: Box::default(),
         }
     }
@@ -129,6 +131,11 @@ impl Pod {
         self.address(families).filter(|_| !self.is_terminating)
     }
 
+    /// Returns whether an annotation asks for a limit on its bandwidth.
+    pub const fn has_bandwidth_limit(&self) -> bool {
+        self.has_bandwidth_limit
+    }
+
     /// Returns the pod as the API has it before its address is reported.
     pub fn without_address(self) -> Self {
         Self {
@@ -166,6 +173,10 @@ struct Annotations {
     static_uid: Option<String>,
     #[serde(rename = "weft.audit")]
     audit: Option<String>,
+    #[serde(rename = "kubernetes.io/ingress-bandwidth")]
+    ingress_bandwidth: Option<String>,
+    #[serde(rename = "kubernetes.io/egress-bandwidth")]
+    egress_bandwidth: Option<String>,
 }
 
 impl Metadata {
@@ -272,6 +283,9 @@ impl PodObject {
             let (name, number) = (port.name?, port.container_port.try_into().ok()?);
             Some((NamedPort { protocol, name }, number))
         });
+        let has_bandwidth_limit = metadata.annotations.as_ref().is_some_and(|annotations| {
+            annotations.ingress_bandwidth.is_some() || annotations.egress_bandwidth.is_some()
+        });
         let static_uid = metadata.annotations.and_then(|it| it.static_uid);
         let uid = static_uid.unwrap_or(metadata.uid);
         let parts = [
@@ -293,6 +307,7 @@ impl PodObject {
             labels: metadata.labels.unwrap_or_default().into(),
             address: addresses.min_by_key(IpAddr::is_ipv6),
             is_terminating: metadata.deletion_timestamp.is_some(),
+            has_bandwidth_limit,
             named_ports: named_ports.collect(),
         })
     }

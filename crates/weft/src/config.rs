@@ -271,6 +271,7 @@ impl<'a> Options<'a> {
             families: addresses::families(self.args, mtu(flags)?)?,
             fastdp: fastdp()? && !flags.no_fastdp && mtu(flags)? <= FASTDP_MTU_BYTES_MAX,
             kernel_wireguard: kernel_wireguard()?,
+            restart_grace: None,
             keeps_clients: flags.no_masq_local,
             enforces_policy: self.args.policy.for_containers,
             counts_flows: self.args.policy.flows,

@@ -6,8 +6,10 @@ mod cni;
 mod daemon;
 mod delegate;
 mod expected;
+mod files;
 pub(crate) mod install;
 mod netavark;
+pub(crate) mod reference;
 mod stdio;
 pub(crate) mod uninstall;
 

@@ -15,8 +15,13 @@ const HEADING: &str = "# Architecture, SHA-256 and path of each package. `cargo 
 /// Debian 12 has nft 1.0.6. The sets that 1.1.2 and later create crash older versions, such as kube-proxy's
 /// (kubernetes/kubernetes#136786).
 const SUITE: &str = "bookworm";
-/// The packages of the programs that the daemon runs.
-const PROGRAMS: [&str; 3] = ["nftables", "iptables", "kmod"];
+/// The packages of the programs that the daemon runs, and of the CNI plugins that it installs.
+const PROGRAMS: [&str; 4] = [
+    "nftables",
+    "iptables",
+    "kmod",
+    "containernetworking-plugins",
+];
 /// It has the texts of the licences, and the file by which scanners recognise the distribution.
 pub(crate) const BASE: &str = "base-files";
 const C_LIBRARY: &str = "libc6-dev";

@@ -102,8 +102,27 @@ pub struct KubernetesOptions {
     pub founders: Option<kube::ring::Size>,
     /// The address of the Service `kubernetes`.
     pub api_service: Option<Cidr>,
-    /// Repairs the node's CNI files, and returns what is still wrong with them. It blocks.
-    pub reconcile_cni: std::sync::Arc<dyn Fn() -> Vec<String> + Send + Sync>,
+    /// What the DaemonSet says, and what an update may do with it.
+    pub update: UpdateOptions,
+    /// Keeps the node's CNI files installed.
+    pub reconcile_cni: CniReconciler,
+}
+
+/// Repairs the node's CNI files, and returns what is still wrong with them. It is given the pods that ask for a bandwidth
+/// limit, and blocks.
+pub type CniReconciler = std::sync::Arc<dyn Fn(&[String]) -> Vec<String> + Send + Sync>;
+
+/// A pod's part in an update of the DaemonSet.
+#[derive(Clone)]
+pub struct UpdateOptions {
+    /// The arguments and variables of this process.
+    pub launch: kube::settings::Launch,
+    /// Whether this process may give up its settings for the last ones that worked on this node.
+    pub may_fall_back: bool,
+    /// Why the daemon runs with other settings than those of its pod, if it does.
+    pub held_back: Option<String>,
+    /// Whether that is because encryption begins only when the other nodes' pods are replaced too.
+    pub awaits_encryption: bool,
 }
 
 /// Options of the mesh.
@@ -303,6 +322,8 @@ pub struct HostOptions {
     pub arp_answers: bool,
     /// The number of MAC addresses that the fast datapath remembers; `None` for the default.
     pub mac_table_size: Option<u32>,
+    /// How long the kernel keeps forwarding to a neighbour whose daemon has ended, if that is not the default.
+    pub restart_grace: Option<Duration>,
     /// Whether connections to published ports keep their client's address.
     pub keeps_clients: bool,
     /// Whether the rules of containers are enforced.

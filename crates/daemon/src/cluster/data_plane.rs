@@ -58,6 +58,7 @@ fn config(
         has_proxy_arp: host.arp_answers,
         mac_table_size: host.mac_table_size,
         can_tunnel: carries,
+        restart_grace: host.restart_grace.unwrap_or(plane::DEFAULT_RESTART_GRACE),
         ipsec_exempt: (node_config.has_ipsec || !carries).then(|| mesh.trusted_subnets.clone()),
     });
     let plane_config = plane::Config {

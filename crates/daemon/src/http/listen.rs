@@ -2,7 +2,7 @@
 
 use std::convert::Infallible;
 use std::io;
-use std::net::ToSocketAddrs;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs};
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::{PermissionsExt, chown};
 use std::path::{Path, PathBuf};
@@ -24,9 +24,9 @@ use linux::inherited;
 use linux::socket_owner::Connection;
 use rustix::fs::{Mode, fchmod};
 use rustix::net::sockopt::set_tcp_user_timeout;
-use socket2::{Domain, SockAddr, Socket, Type};
+use socket2::{Domain, SockAddr, SockRef, Socket, Type};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
-use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
+use tokio::net::{TcpListener, TcpSocket, TcpStream, UnixListener, UnixStream};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
@@ -37,6 +37,8 @@ use super::write_timeout::{Timeouts, WriteTimeout};
 use crate::base::admin_group::AdminGroup;
 use crate::base::task::{self, Task, Tasks, pass_panic_on};
 
+/// How many connections may wait to be accepted.
+const TCP_BACKLOG: u32 = 1024;
 /// The most connections per listener. It is high because address requests may wait for long, and the request that
 /// unblocks them must still be accepted.
 const CONNECTIONS_MAX: usize = 1024;
@@ -94,7 +96,13 @@ pub(crate) async fn bind(address: &str, group: Option<&AdminGroup>) -> io::Resul
         socket.set_nonblocking(true)?;
         return Ok(Listener::Tcp(TcpListener::from_std(socket.into())?));
     }
-    match TcpListener::bind(candidates.as_slice()).await {
+    let bound = match candidates[..] {
+        [SocketAddr::V6(address)] if address.ip().is_unspecified() => {
+            bind_both_families(address.port()).await
+        }
+        _ => TcpListener::bind(candidates.as_slice()).await,
+    };
+    match bound {
         Err(error)
             if error.kind() == io::ErrorKind::AddrInUse && inherited::is_handover_pending() =>
         {
@@ -104,6 +112,18 @@ pub(crate) async fn bind(address: &str, group: Option<&AdminGroup>) -> io::Resul
         }
         bound => bound.map(Listener::Tcp),
     }
+}
+
+/// Listens on all addresses of IPv4 and, if the kernel has it, of IPv6.
+async fn bind_both_families(port: u16) -> io::Result<TcpListener> {
+    let Ok(socket) = TcpSocket::new_v6() else {
+        return TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).await;
+    };
+
+    SockRef::from(&socket).set_only_v6(false)?;
+    socket.set_reuseaddr(true)?;
+    socket.bind((Ipv6Addr::UNSPECIFIED, port).into())?;
+    socket.listen(TCP_BACKLOG)
 }
 
 fn bind_unix(path: &Path, group: Option<&AdminGroup>) -> io::Result<Listener> {

@@ -1,22 +1,21 @@
 //! How a daemon in a Kubernetes DaemonSet starts and ends (docs/internals/kubernetes.md).
 //!
-//! In a rolling update the new pod starts beside the old one, and asks its daemon to give way. That daemon ends as if it
-//! were killed, so the kernel keeps forwarding and the peers keep their routes. Its process then stands by.
+//! In a rolling update the daemon ends as if it were killed, so the kernel keeps forwarding and the peers keep their routes.
+//! With `maxSurge` the new pod starts beside the old one, and asks its daemon to give way. That process then stands by.
 
 mod admission;
 mod removal;
 
 use std::collections::BTreeMap;
 use std::fs::{File, TryLockError};
-use std::os::unix::process::CommandExt;
 use std::path::Path;
-use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
 use api::client::{Endpoint, RequestError};
 use ipam::Init;
 use kube::ring::Size;
+use kube::settings::Launch;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::sleep;
 
@@ -25,13 +24,16 @@ use super::reset::has_state;
 use crate::base::config::{Config, HostOptions, KubernetesOptions};
 use crate::base::store::{Lock, Store, StoreError};
 use crate::base::{clock, task};
-use crate::runtime::kubernetes::{self, Client, GIVE_WAY_ROUTE, Kubernetes, PodState, Settings};
+use crate::runtime::kubernetes::{
+    self, Client, GIVE_WAY_ROUTE, Kubernetes, PodState, Settings, other_pods_remain,
+    other_working_launch,
+};
 pub use removal::{CniFiles, Removal};
 
 /// The variable that is set for a process that has given way.
 pub const STANDBY_VARIABLE: &str = "WEFT_KUBE_STANDBY";
 /// The variable that is set for a process that has seen the annotation [`kube::node::REMOVE`].
-const REMOVAL_VARIABLE: &str = "WEFT_KUBE_ANNOTATED";
+pub const REMOVAL_VARIABLE: &str = "WEFT_KUBE_ANNOTATED";
 /// The file in the run directory that a pod locks while it stands by.
 const STANDBY_FILE: &str = "weft.standby";
 /// How long no daemon must have run before a process that stands by starts one.
@@ -41,18 +43,73 @@ const FAILED_PATIENCE: Duration = Duration::from_secs(10);
 const STANDBY_POLL_PERIOD: Duration = Duration::from_millis(250);
 /// The interval between requests to give way.
 const GIVE_WAY_PERIOD: Duration = Duration::from_millis(20);
-/// How long the running daemon may take to list its peers.
-const TARGETS_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long the running daemon may take to answer.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
+/// The interval between two looks at the other nodes' pods.
+const PODS_POLL_PERIOD: Duration = Duration::from_secs(2);
+
+/// Fails if the pod's settings are invalid, or would harm the node's pods. Nothing on the node has changed by then.
+pub fn check_settings(config: &Config) -> anyhow::Result<()> {
+    let (Some(kubernetes), Some(options)) = (Kubernetes::new(config)?, &config.kubernetes) else {
+        return Ok(());
+    };
+    if !has_state(&config.host.state_dir) {
+        return Ok(());
+    }
+
+    kubernetes
+        .settings
+        .refuse_change(config.mesh.no_encryption)?;
+    // The way back from an update that has failed is always open.
+    if options.is_standby || options.update.held_back.is_some() {
+        return Ok(());
+    }
+    kubernetes.settings.refuse_disruption()
+}
+
+/// Returns whether this pod has new settings, and the node would be without a daemon if they failed.
+pub fn needs_fallback(state_dir: &Path, run_dir: &Path, own: &Launch) -> bool {
+    other_working_launch(state_dir, own).is_some()
+        && !has_standby(run_dir)
+        && Lock::take(state_dir).is_ok()
+}
+
+/// Keeps a change of encryption from cutting this node off, while other nodes have pods from before that change.
+async fn hold_encryption_change(config: &mut Config) -> anyhow::Result<()> {
+    const WHY: &str = "turning encryption on or off would cut this node off from the others: replace all pods at once with \
+        'kubectl delete pods -A -l name=weave-net'";
+
+    // After a boot no pod runs that could be cut off.
+    let is_change = Settings::of(config).changes_encryption()
+        && linux::bridge::existing_mac(&config.host.bridge)?.is_some();
+    let Some(options) = config
+        .kubernetes
+        .as_mut()
+        .filter(|options| is_change && !options.is_standby)
+    else {
+        return Ok(());
+    };
+
+    let client = Client::new(options);
+    while other_pods_remain(&client, &options.node).await == Some(true) {
+        if config.mesh.password.is_some() {
+            (config.mesh.password, config.mesh.secondary) = (None, None);
+            options.passphrases = None;
+            options.update.held_back = Some(WHY.to_owned());
+            options.update.awaits_encryption = true;
+            options.update.may_fall_back = false;
+            break;
+        }
+        // Without the passphrase, this pod cannot go on as the last one did.
+        PodState::wait(WHY.to_owned());
+        sleep(PODS_POLL_PERIOD).await;
+    }
+    Ok(())
+}
 
 /// Waits until this process may run the node's daemon, and brings the stored state up to date with the cluster.
 pub(super) async fn prepare(config: &mut Config) -> anyhow::Result<()> {
-    // An invalid setting must not end the daemon that runs.
-    if let Some(kubernetes) = Kubernetes::new(config)?.filter(|_| has_state(&config.host.state_dir))
-    {
-        kubernetes
-            .settings
-            .refuse_change(config.mesh.no_encryption)?;
-    }
+    hold_encryption_change(config).await?;
     let Some(options) = &config.kubernetes else {
         return Ok(());
     };
@@ -136,9 +193,8 @@ async fn stand_by(host: &HostOptions) -> anyhow::Result<Lock> {
 
 /// Returns the lock, and whether a daemon gave way for it or stands by.
 async fn take_place(host: &HostOptions, settings: &Settings) -> anyhow::Result<(Lock, bool)> {
-    let targets = targets_of_daemon(host).await;
-    if (targets.is_some() || has_standby(&host.run_dir))
-        && let Some(why) = settings.refuse_takeover(targets.is_none_or(|it| !it.trim().is_empty()))
+    if let Some(why) = settings.refuse_takeover()
+        && (has_standby(&host.run_dir) || has_daemon(host).await)
     {
         PodState::wait(why);
         loop {
@@ -177,12 +233,12 @@ async fn ask_to_give_way(state_dir: &Path, run_dir: &Path) -> anyhow::Result<(Lo
     }
 }
 
-/// Returns the peers of the running daemon, one on each line, or `None` if no daemon answers.
-async fn targets_of_daemon(host: &HostOptions) -> Option<String> {
+/// Returns whether a daemon answers on this node.
+async fn has_daemon(host: &HostOptions) -> bool {
     let daemon = Endpoint::Unix(host.run_dir.join(api::SOCKET_NAME));
-    let targets =
-        task::run_blocking(move || daemon.probe("/status/targets", TARGETS_TIMEOUT)).await;
-    targets.ok().map(|it| it.body)
+    task::run_blocking(move || daemon.probe("/status/targets", PROBE_TIMEOUT))
+        .await
+        .is_ok()
 }
 
 /// Returns whether a pod whose daemon was ready stands by.
@@ -220,18 +276,12 @@ pub(super) async fn end_for_restart(state: &HandoverState<'_>, next: Next) -> an
 
 /// Runs this process's program again, with a variable that tells it why. Returns only if that fails.
 fn restart(variable: Option<&str>) -> anyhow::Error {
-    let mut words = std::env::args_os();
-    let error = std::env::current_exe().map(|program| {
-        Command::new(program)
-            .arg0(words.next().unwrap_or_default())
-            .args(words)
+    kubernetes::restart(|command| {
+        command
             .env_remove(STANDBY_VARIABLE)
-            .env_remove(REMOVAL_VARIABLE)
-            .envs(variable.map(|name| (name, "1")))
-            .exec()
-    });
-    let (Ok(error) | Err(error)) = error;
-    anyhow::Error::from(error).context("cannot run the weft binary again")
+            .env_remove(REMOVAL_VARIABLE);
+        command.envs(variable.map(|name| (name, "1")));
+    })
 }
 
 /// Waits for SIGTERM, which would not end the first process of a container by itself. Blocks.

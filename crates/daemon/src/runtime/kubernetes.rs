@@ -11,6 +11,7 @@ mod policy_objects;
 mod prepare;
 mod reclaim;
 mod settings;
+mod update;
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -44,8 +45,10 @@ pub use pod_state::PodState;
 use policy_objects::PolicyObjects;
 pub(crate) use policy_objects::enforce_once;
 pub(crate) use reclaim::NODE_UID;
-pub use settings::SETTINGS_FILE;
-pub(crate) use settings::Settings;
+pub use settings::{SETTINGS_FILE, fall_back};
+pub(crate) use settings::{Settings, other_working_launch};
+pub use update::is_being_replaced;
+pub(crate) use update::{other_pods_remain, restart};
 
 /// The route by which a new pod on the same node asks this daemon to end.
 pub(crate) const GIVE_WAY_ROUTE: &str = "/v1/kubernetes/give-way";
@@ -56,6 +59,7 @@ pub(crate) struct Kubernetes {
     pub(crate) settings: Settings,
     /// Absent unless NetworkPolicies are enforced.
     policy_objects: Option<Arc<PolicyObjects>>,
+    state_dir: std::path::PathBuf,
     run_dir: std::path::PathBuf,
     api: Arc<Api>,
     mesh_port: u16,
@@ -76,6 +80,8 @@ pub(crate) struct Kubernetes {
     ring_wait: Mutex<Option<kube::ring::Wait>>,
     /// The results of periodic checks.
     findings: Mutex<Vec<Condition>>,
+    /// This node's pods that ask for a bandwidth limit.
+    limited_pods: Mutex<Vec<String>>,
     asked_to_give_way: Notify,
 }
 
@@ -102,6 +108,7 @@ impl Kubernetes {
                 .clone()
                 .map(|settings| PolicyObjects::new(settings, &config.host.run_dir, &api)),
             api,
+            state_dir: config.host.state_dir.clone(),
             run_dir: config.host.run_dir.clone(),
             options,
             settings: Settings::of(config),
@@ -116,6 +123,7 @@ impl Kubernetes {
             ring_wait: Mutex::default(),
             findings: Mutex::default(),
             obstacle: Mutex::default(),
+            limited_pods: Mutex::default(),
             asked_to_give_way: Notify::new(),
         })))
     }
@@ -140,6 +148,7 @@ impl Kubernetes {
                 own().prepare_node(context.endpoints.clone(), context.driver.clone()),
             ),
             tasks.spawn("giving the node back", own().give_back_on_fault()),
+            tasks.spawn("awaiting encryption", own().await_encryption()),
             tasks.spawn("watching Nodes", own().watch_nodes()),
             tasks.spawn(
                 "connecting to Nodes",

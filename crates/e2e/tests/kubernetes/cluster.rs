@@ -12,6 +12,7 @@ mod policy;
 mod removal;
 mod scenarios;
 mod services;
+mod updates;
 
 use std::cell::{Cell, OnceCell};
 use std::rc::Rc;
@@ -282,54 +283,6 @@ fn change_the_passphrase(site: &Site) {
     );
 }
 
-/// A pod with a mistake in its settings leaves the old one in place.
-fn make_mistakes(site: &Site) {
-    let [from, to] = site.workload().pods_on_two_nodes();
-    let set = "kubectl -n kube-system set env daemonset/weave-net";
-    for (mistake, message) in [
-        ("IPALLOC_RANGE=10.32.0.0/11", "pods use 10.32.0.0/12"),
-        ("WEAVE_METRICS_ADDR=192.0.2.1:1", "standing by"),
-        ("EXTRA_ARGS=--port=7000", "gave the node back"),
-    ] {
-        site.run(&format!("{set} {mistake}"));
-        site.cluster
-            .control
-            .wait(&format!(
-                "kubectl -n kube-system logs -l name=weave-net --tail 1000 | grep '{message}'"
-            ))
-            .expect("it happens");
-        holds_for(
-            Duration::from_secs(20),
-            "every node keeps its old pod",
-            || {
-                let ready = site.run(
-                    "kubectl -n kube-system get pods -o jsonpath={..containerStatuses[0].ready}",
-                );
-                ready.matches("true").count() == 3
-            },
-        );
-        site.nodes.iter().for_each(|node| node.wait_established(2));
-        wait_ping(&from.namespace, &to.address);
-        site.run(&format!(
-            "{set} {}-; {ROLLOUT}",
-            mistake.split('=').next().expect("a variable")
-        ));
-    }
-    site.run(&format!("{set} HOSTNAME=typo"));
-    let logs = "kubectl -n kube-system logs -l name=weave-net";
-    site.cluster
-        .control
-        .wait(&format!("{logs} | grep 'but HOSTNAME is'"))
-        .expect("it happens");
-    site.run(&format!(
-        "kubectl -n kube-system rollout undo daemonset/weave-net; {ROLLOUT}"
-    ));
-    site.cluster
-        .control
-        .wait("test $(kubectl -n kube-system get pods -o name | wc -l) = 3")
-        .expect("it happens");
-}
-
 fn check_by_the_guide(site: &Site) {
     site.workload();
     Workload::check_weave_command(site);
@@ -422,7 +375,8 @@ fn a_plain_cluster_passes_its_scenarios() {
         }),
         ("services", |site| site.workload().check_both_modes(site)),
         ("flows", |site| flows::observe_audit_and_enforce(site)),
-        ("rolling_update", |site| site.roll()),
+        ("full_node", |site| updates::update_a_full_node(site)),
+        ("missing_image", |site| updates::miss_the_image(site)),
         ("lost_api_server", |site| lose_the_api_server(site)),
         ("deleted_node", |site| delete_a_node(site)),
         ("turning_encryption_on", |site| {
@@ -459,7 +413,8 @@ fn an_encrypted_cluster_passes_its_scenarios() {
         ("guide_checks", |site| check_by_the_guide(site)),
         ("passphrase_change", |site| change_the_passphrase(site)),
         ("rolling_update", |site| site.roll()),
-        ("mistaken_settings", |site| make_mistakes(site)),
+        ("mistaken_settings", |site| updates::make_mistakes(site)),
+        ("overlapping_update", |site| updates::overlap(site)),
         ("upgrade", |site| upgrade_by_the_guide(site)),
         (
             "policy_in_tunnels",

@@ -117,7 +117,7 @@ fn open_behind_kernel(
     for other in names.filter(|name| *name != port) {
         remove_leftover(other).map_err(FastdpError::from)?;
     }
-    let (kernel, bpf_events) = KernelDatapath::new(Fastdp::start(&setup)?);
+    let (kernel, bpf_events) = KernelDatapath::new(Fastdp::start(&setup)?, wanted.restart_grace);
     // No programs rely on the seals of a killed daemon any more.
     if adopted.is_some() {
         ipsec::remove_all().map_err(FastdpError::from)?;

@@ -102,9 +102,10 @@ impl Successor {
         if has_fastdp {
             let wanted = config.fastdp.as_ref().ok_or(StartError::Incompatible)?;
             let setup = setup(parts.port_name, &config, wanted, None);
-            let (kernel, _) = parts
-                .kernel
-                .insert(KernelDatapath::new(Fastdp::load_successor(&setup)?));
+            let (kernel, _) = parts.kernel.insert(KernelDatapath::new(
+                Fastdp::load_successor(&setup)?,
+                wanted.restart_grace,
+            ));
             if let Some(trusted) = &wanted.ipsec_exempt {
                 kernel.set_ipsec(
                     Ipsec::block_plaintext(setup.udp_port, trusted).map_err(FastdpError::from)?,

@@ -7,34 +7,76 @@ use super::config::{Arguments, Interface, Ipam};
 use super::input::{Input, check_network};
 use super::{Error, Role, Version, WEAVE_IPAM, WEAVE_NET, WEFT_CNI, keys};
 
-/// Returns the configuration. `portmap` is what that plugin printed for VERSION, if it is installed.
+/// A reference plugin that runs after Weft's, if it is installed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Chained {
+    /// Publishes ports.
+    Portmap,
+    /// Limits the bandwidth of the pods that ask for it.
+    Bandwidth,
+}
+
+impl Chained {
+    /// All of them, in the order in which they run.
+    pub const ALL: [Self; 2] = [Self::Portmap, Self::Bandwidth];
+
+    /// Returns the name of its program.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Portmap => "portmap",
+            Self::Bandwidth => "bandwidth",
+        }
+    }
+
+    /// Returns its entry in a list of plugins.
+    pub fn entry(self) -> Value {
+        match self {
+            Self::Portmap => {
+                json!({"type": self.name(), "capabilities": {"portMappings": true}, "snat": true})
+            }
+            Self::Bandwidth => json!({"type": self.name(), "capabilities": {"bandwidth": true}}),
+        }
+    }
+
+    /// Returns whether a file uses it.
+    pub fn is_in(self, file: &[u8]) -> bool {
+        has_type(file, |name| name == self.name())
+    }
+}
+
+/// Returns the configuration. `chained` has the installed plugins, each with what it printed for VERSION.
 ///
-/// A runtime chooses the version without asking the plugins, so only versions that `portmap` supports too are listed.
-pub fn render(hairpin: bool, portmap: Option<&[u8]>) -> Value {
+/// A runtime chooses the version without asking the plugins, so only versions that all of them support are listed.
+pub fn render(hairpin: bool, chained: &[(Chained, &[u8])]) -> Value {
     #[derive(Deserialize)]
     struct Report {
         #[serde(rename = "supportedVersions")]
         supported: Vec<String>,
     }
-    let report = portmap.and_then(|output| serde_json::from_slice::<Report>(output).ok());
+    let reports = chained
+        .iter()
+        .filter_map(|(_, output)| serde_json::from_slice::<Report>(output).ok());
+    let reports = Vec::from_iter(reports);
     let is_supported = |version: &Version| {
-        let lists = |report: &Report| report.supported.iter().any(|it| it == version.as_str());
-        *version == Version::V0_3_0
-            || *version > Version::V0_3_0 && report.as_ref().is_none_or(lists)
+        let lists = |report: &Report| {
+            report
+                .supported
+                .iter()
+                .any(|listed| listed == version.as_str())
+        };
+        *version == Version::V0_3_0 || *version > Version::V0_3_0 && reports.iter().all(lists)
     };
     let versions = Vec::from_iter(Version::ALL.into_iter().filter(is_supported));
     // Runtimes that do not know version 1.1.0 do not read `cniVersions` either.
     let for_older = versions.iter().rfind(|version| **version < Version::V1_1_0);
+
     let mut plugins = vec![json!({
         "type": WEAVE_NET,
         "hairpinMode": hairpin,
         "capabilities": {"aliases": true, "ips": true, "mac": true},
     })];
-    plugins.extend(
-        portmap.map(
-            |_| json!({"type": "portmap", "capabilities": {"portMappings": true}, "snat": true}),
-        ),
-    );
+    plugins.extend(chained.iter().map(|(plugin, _)| plugin.entry()));
+
     json!({
         "cniVersion": for_older.map(|version| version.as_str()),
         "cniVersions": Vec::from_iter(versions.iter().map(|version| version.as_str())),
@@ -46,11 +88,6 @@ pub fn render(hairpin: bool, portmap: Option<&[u8]>) -> Value {
 /// Returns whether a file is a configuration, or a list of them, that uses the network plugin.
 pub fn uses_weft(file: &[u8]) -> bool {
     has_type(file, |name| Role::of(name) == Some(Role::Network))
-}
-
-/// Returns whether a file uses the plugin `portmap`.
-pub fn uses_portmap(file: &[u8]) -> bool {
-    has_type(file, |name| name == "portmap")
 }
 
 /// Returns whether a file uses a plugin that is meant to come first, and calls the networks of the other files.
@@ -155,6 +192,7 @@ pub fn hairpin_if_unedited(file: &[u8]) -> Option<bool> {
     let found: Value = serde_json::from_slice(file).ok()?;
     let hairpin = found["plugins"][0]["hairpinMode"].as_bool()?;
     let versions = json!({"supportedVersions": found["cniVersions"]}).to_string();
-    let portmap = uses_portmap(file).then_some(versions.as_bytes());
-    (found == render(hairpin, portmap)).then_some(hairpin)
+    let listed = Chained::ALL.into_iter().filter(|plugin| plugin.is_in(file));
+    let chained = Vec::from_iter(listed.map(|plugin| (plugin, versions.as_bytes())));
+    (found == render(hairpin, &chained)).then_some(hairpin)
 }

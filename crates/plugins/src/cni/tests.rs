@@ -275,13 +275,16 @@ fn check_names_each_difference() {
 fn the_installed_configuration_has_only_versions_that_portmap_supports() {
     let old = conflist::render(
         true,
-        Some(br#"{"supportedVersions": ["0.3.0", "0.3.1", "0.4.0"]}"#),
+        &[(
+            conflist::Chained::Portmap,
+            br#"{"supportedVersions": ["0.3.0", "0.3.1", "0.4.0"]}"#,
+        )],
     );
     assert_eq!(
         (&old["cniVersion"], &old["cniVersions"]),
         (&json!("0.4.0"), &json!(["0.3.0", "0.3.1", "0.4.0"]))
     );
-    let alone = conflist::render(true, None);
+    let alone = conflist::render(true, &[]);
     assert_eq!(
         (&alone["cniVersion"], &alone["cniVersions"][4]),
         (&json!("1.0.0"), &json!("1.1.0"))
@@ -291,11 +294,10 @@ fn the_installed_configuration_has_only_versions_that_portmap_supports() {
 
 #[test]
 fn only_an_unedited_configuration_may_be_rewritten() {
-    for portmap in [
-        None,
-        Some(&br#"{"supportedVersions": ["0.3.0", "0.4.0"]}"#[..]),
-    ] {
-        let mut file = conflist::render(false, portmap);
+    let versions = &br#"{"supportedVersions": ["0.3.0", "0.4.0"]}"#[..];
+    let all = conflist::Chained::ALL.map(|plugin| (plugin, versions));
+    for chained in [&[], &all[..1], &all[1..], &all[..]] {
+        let mut file = conflist::render(false, chained);
         assert_eq!(
             conflist::hairpin_if_unedited(file.to_string().as_bytes()),
             Some(false)

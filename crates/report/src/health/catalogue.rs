@@ -135,6 +135,9 @@ catalogue! {
     /// The node is not ready for Kubernetes pods.
     KubernetesNotReady, "kubernetes-not-ready", Critical,
         "fix the cause; until then Weft's pod on this node is not ready";
+    /// A Kubernetes node runs with other settings than those of its pod.
+    UpdateHeldBack, "update-held-back", Warning,
+        "undo the update of the DaemonSet, or do what the message says; until then the update goes no further";
     /// This node does not reach most of the other Nodes.
     NodeIsolated, "node-isolated", Critical,
         "allow TCP port 6783 and UDP ports 6783-6785 between the nodes, and give all the same passphrase; until then this node gets no new pods";

@@ -140,7 +140,7 @@ pub(crate) const DNS_DOMAIN: Variable = Variable {
 };
 
 /// Those that are read where others' conventions are followed, in this crate or another.
-const FOLLOWED: [(&str, &str); 30] = [
+const FOLLOWED: [(&str, &str); 32] = [
     (
         LAUNCHED_PASSWORD_FILE,
         "internal: set for the daemon by launch --password-file",
@@ -156,11 +156,19 @@ const FOLLOWED: [(&str, &str); 30] = [
     ),
     (
         "WEAVE_METRICS_ADDR",
-        "kube: same as launch --metrics-addr [default: 0.0.0.0:6782]",
+        "kube: same as launch --metrics-addr [default: [::]:6782]",
     ),
     (
         "WEFT_KUBE_REMOVE",
         "kube: 1 makes the pod remove Weft from its node",
+    ),
+    (
+        "WEFT_KUBE_CONFIRM_CHANGE",
+        "kube: a new value allows this update to change a setting that cuts running pods off",
+    ),
+    (
+        "WEFT_KUBE_HELD_BACK",
+        "internal: set for a pod that runs with the node's previous settings",
     ),
     (
         "WEFT_KUBE_ANNOTATED",

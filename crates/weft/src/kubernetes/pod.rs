@@ -1,14 +1,20 @@
 //! Runs the daemon of a node. Every setting is checked first, because the daemon of an older pod may still run.
 
+use std::ffi::OsString;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
 use api::client::{Endpoint, RequestError};
-use daemon::base::config::{Config, KubernetesOptions, PassphraseReader};
-use daemon::lifecycle::kubernetes::{Removal, STANDBY_VARIABLE};
+use daemon::base::config::{
+    CniReconciler, Config, KubernetesOptions, PassphraseReader, UpdateOptions,
+};
+use daemon::lifecycle::kubernetes::{
+    REMOVAL_VARIABLE, Removal, STANDBY_VARIABLE, check_settings, needs_fallback,
+};
 use daemon::lifecycle::reset::has_state;
-use daemon::runtime::kubernetes::{PodState, pod_ranges};
+use daemon::runtime::kubernetes::{PodState, fall_back, pod_ranges};
+use kube::settings::{HELD_BACK, Launch};
 use mesh::Password;
 use report::health::{Condition, Kind};
 use wire::Cidr;
@@ -25,14 +31,51 @@ use crate::config::passphrase::{read_file, read_secondary};
 use crate::config::settings;
 use crate::config::{Options, addresses};
 use crate::lifecycle::launch;
-use crate::plugin::install;
 use crate::plugin::uninstall::Directories;
+use crate::plugin::{install, reference};
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 const LIVENESS_TIMEOUT: Duration = Duration::from_secs(10);
 const ACCOUNT_DIR: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 
+/// Runs the daemon with the pod's settings. If they are new and fail, it runs with the last ones that worked on this node.
 pub(super) fn run(program: CalledAs, kube: &KubeArgs) -> Outcome {
+    let update = update_options();
+    let outcome = start(program, kube, update.clone());
+
+    if let Err(failure) = &outcome
+        && update.may_fall_back
+    {
+        let why = Some(failure.in_one_line()).filter(|why| !why.is_empty());
+        let why = why.as_deref().unwrap_or(
+            "the daemon ended with the new ones: see this pod's log, and undo the update",
+        );
+        fall_back(&state_dir(), &update.launch, why);
+    }
+    outcome
+}
+
+fn update_options() -> UpdateOptions {
+    let text = |word: OsString| word.to_string_lossy().into_owned();
+    let arguments = std::env::args_os().skip(1).map(text).collect();
+    let variables = std::env::vars_os()
+        .filter(|(name, _)| name != STANDBY_VARIABLE && name != REMOVAL_VARIABLE);
+    let launch = Launch::new(
+        arguments,
+        variables.map(|(name, value)| (text(name), text(value))),
+    );
+
+    let held_back = read(HELD_BACK);
+    let is_first_attempt = held_back.is_none() && read(STANDBY_VARIABLE).is_none();
+    UpdateOptions {
+        may_fall_back: is_first_attempt && needs_fallback(&state_dir(), &run_dir(), &launch),
+        launch,
+        held_back,
+        awaits_encryption: false,
+    }
+}
+
+fn start(program: CalledAs, kube: &KubeArgs, update: UpdateOptions) -> Outcome {
     // A removal comes before the daemon's settings, because wrong ones are a reason for it.
     let removal = removal(kube)?;
     if read(STANDBY_VARIABLE).is_none() {
@@ -61,7 +104,7 @@ pub(super) fn run(program: CalledAs, kube: &KubeArgs) -> Outcome {
     {
         return Err(anyhow!("WEAVE_PASSWORD is empty: fill its Secret, or remove the variable to run without encryption").into());
     }
-    let mut kubernetes = kubernetes_options(&removal, &config);
+    let mut kubernetes = kubernetes_options(&removal, &config, update);
     kubernetes.policy = policy::settings(&args.policy, &given, &config, &kubernetes.node)?;
     kubernetes.passphrases = password.map(|password| passphrase_reader(&options, password));
     let address = &args.policy.npc_metrics_addr;
@@ -81,19 +124,28 @@ pub(super) fn run(program: CalledAs, kube: &KubeArgs) -> Outcome {
     {
         eprintln!("{warning}");
     }
+
+    config.mesh.resume = kubernetes.follows_nodes;
+    config.host.restart_grace = Some(kube::update::REPLACEMENT_GRACE);
+    config.kubernetes = Some(kubernetes.clone());
+    check_settings(&config)?;
+
     if !kubernetes.is_standby {
         if is_first_start && kubernetes.follows_nodes {
             // Weft may have been removed from this node, and then must not install anything after a reboot.
             removal.run_if_asked(true)?;
         }
         migration::take_over(&config, &kubernetes)?;
-        let [bin_dir, conf_dir] = cni_directories();
-        // The daemon reports what is wrong with the files.
-        install::install(&bin_dir, &conf_dir, is_hairpin())?;
+        install_cni_files()?;
     }
-    config.mesh.resume = kubernetes.follows_nodes;
-    config.kubernetes = Some(kubernetes);
     launch::run_daemon(&options, config)
+}
+
+/// The daemon reports what is wrong with the files.
+fn install_cni_files() -> anyhow::Result<()> {
+    let [bin_dir, conf_dir] = cni_directories();
+    reference::install(&bin_dir)?;
+    install::install(&bin_dir, &conf_dir, is_hairpin()).map(drop)
 }
 
 /// Returns the function that reads the files of the passphrases again. A `primary` without a file stays as it is.
@@ -152,10 +204,10 @@ fn daemon() -> Endpoint {
 }
 
 /// Returns the function that keeps the node's CNI files installed.
-fn cni_reconciler() -> Arc<dyn Fn() -> Vec<String> + Send + Sync> {
+fn cni_reconciler() -> CniReconciler {
     let [bin_dir, conf_dir] = cni_directories();
-    Arc::new(move || {
-        let problems = install::reconcile(&bin_dir, &conf_dir, is_hairpin());
+    Arc::new(move |limited_pods| {
+        let problems = install::reconcile(&bin_dir, &conf_dir, is_hairpin(), limited_pods);
         let problems = problems.unwrap_or_else(|error| vec![format!("{error:#}")]);
         // The operator knows the paths on the node.
         let root = root().join("").display().to_string();
@@ -193,7 +245,11 @@ fn removal(kube: &KubeArgs) -> anyhow::Result<Removal<Directories>> {
     })
 }
 
-fn kubernetes_options(pod: &Removal<Directories>, config: &Config) -> KubernetesOptions {
+fn kubernetes_options(
+    pod: &Removal<Directories>,
+    config: &Config,
+    update: UpdateOptions,
+) -> KubernetesOptions {
     let expose = read("WEAVE_EXPOSE_IP").unwrap_or_default();
     KubernetesOptions {
         node: pod.node.clone(),
@@ -210,6 +266,7 @@ fn kubernetes_options(pod: &Removal<Directories>, config: &Config) -> Kubernetes
         api_service: read("KUBERNETES_SERVICE_HOST")
             .and_then(|it| it.parse::<std::net::IpAddr>().ok())
             .and_then(|it| Cidr::new(it, if it.is_ipv4() { 32 } else { 128 })),
+        update,
         reconcile_cni: cni_reconciler(),
     }
 }

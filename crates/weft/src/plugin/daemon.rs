@@ -15,6 +15,7 @@ use wire::Cidr;
 use super::expected::is_daemon_expected;
 use crate::base::argv0::{self, CalledAs};
 use crate::base::error::Failure;
+use crate::base::variables::run_dir;
 use crate::client::{self, Client};
 
 /// How long any request waits for a daemon that has crashed and left its socket.
@@ -112,12 +113,23 @@ pub(super) fn collect_garbage(request: &GcRequest) -> Result<Collected, Error> {
     post("/v1/endpoints/gc", request, None, Wait::Briefly)
 }
 
-/// Succeeds if the daemon serves requests.
+/// Succeeds if the daemon serves requests, or Kubernetes is replacing its pod.
+///
+/// A failure makes the Node `NotReady`, which takes its pods out of their Services although their network works.
 pub(super) fn ready() -> Result<(), Error> {
-    body_of(send(Wait::Briefly, || {
+    let is_being_replaced = || daemon::runtime::kubernetes::is_being_replaced(&run_dir());
+    if is_being_replaced() {
+        return Ok(());
+    }
+
+    let response = send(Wait::Briefly, || {
         CLIENT.exchange("GET", "/v1/endpoints/ready", None, None)
-    })?)
-    .map(drop)
+    });
+    match response.and_then(body_of) {
+        // The daemon may have ended while the request was under way.
+        Err(error) if !is_being_replaced() => Err(error),
+        Ok(_) | Err(_) => Ok(()),
+    }
 }
 
 /// Returns the default subnet, or `None` if the daemon allocates no addresses.

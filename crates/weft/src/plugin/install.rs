@@ -1,20 +1,19 @@
 //! Installs the CNI plugins and their network configuration, for `weft setup-cni` and on Kubernetes nodes.
-//!
-//! Each file is written under a temporary name and renamed within its directory. A runtime therefore never sees a partial
-//! one, and containerd, which misses a file that is moved in from elsewhere, notices it.
 
 use std::fs::{self, File};
-use std::io::{self, Read, Write};
-use std::os::unix::fs::{DirBuilderExt, PermissionsExt, symlink};
+use std::io::{self, Read};
+use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 use plugins::INPUT_BYTES_MAX;
+use plugins::cni::conflist::Chained;
 use plugins::cni::{WEAVE_IPAM, WEAVE_NET, WEFT_CNI, conflist};
 use serde::Serialize;
 use wire::quote::printable;
 
-use super::delegate;
+use super::files::{copy_program, create_directory, replace, write};
+use super::{delegate, reference};
 use crate::base::error::Outcome;
 use crate::cli::args::SetupCniArgs;
 use crate::client::Client;
@@ -85,10 +84,12 @@ pub(crate) fn install(bin_dir: &Path, conf_dir: &Path, hairpin: bool) -> anyhow:
 }
 
 /// Repairs the installation on a Kubernetes node, and returns what only the operator can repair. It is cheap while nothing is missing.
+/// The `limited_pods` ask for a bandwidth limit.
 pub(crate) fn reconcile(
     bin_dir: &Path,
     conf_dir: &Path,
     hairpin: bool,
+    limited_pods: &[String],
 ) -> anyhow::Result<Vec<String>> {
     if missing_plugins(bin_dir).next().is_some() {
         install_plugins(bin_dir).with_context(|| failed(bin_dir))?;
@@ -99,6 +100,7 @@ pub(crate) fn reconcile(
     }
     let mut found = problems(bin_dir, conf_dir).unwrap_or_default();
     found.extend(portmap_problem(bin_dir, conf_dir));
+    found.extend(bandwidth_problem(bin_dir, conf_dir, limited_pods));
     found.extend((!has_plugin(bin_dir, "loopback")).then(|| {
         format!(
             "containerd starts no pod without the plugin loopback, which is not in {}: install the CNI reference plugins there",
@@ -112,18 +114,31 @@ fn failed(path: &Path) -> String {
     format!("cannot install into {}", path.display())
 }
 
-/// Writes the configuration if there is none, or if it is unedited and `portmap` has come or gone. Returns whether it did.
+/// Writes the configuration if there is none, or if it is unedited and a chained plugin has come or gone. Returns whether it did.
 fn configure(bin_dir: &Path, conf_dir: &Path, hairpin: bool) -> anyhow::Result<bool> {
     create_directory(conf_dir).with_context(|| failed(conf_dir))?;
     let path = conf_dir.join(CONFLIST);
+    let is_installed = |plugin: &Chained| has_plugin(bin_dir, plugin.name());
+    let is_current = |file: &[u8]| {
+        Chained::ALL
+            .iter()
+            .all(|plugin| plugin.is_in(file) == is_installed(plugin))
+    };
     let hairpin = match read(&path) {
-        Ok(file) if conflist::uses_portmap(&file) == has_plugin(bin_dir, "portmap") => None,
+        Ok(file) if is_current(&file) => None,
         Ok(file) => conflist::hairpin_if_unedited(&file),
         Err(_) => Some(hairpin),
     };
+
     if let Some(hairpin) = hairpin {
-        let portmap = portmap_versions(&bin_dir.join("portmap"));
-        let text = format!("{:#}\n", conflist::render(hairpin, portmap.as_deref()));
+        let installed = Chained::ALL.into_iter().filter(is_installed);
+        let reports = Vec::from_iter(installed.map(|plugin| (plugin, versions(bin_dir, plugin))));
+        let chained = Vec::from_iter(
+            reports
+                .iter()
+                .map(|(plugin, report)| (*plugin, &report[..])),
+        );
+        let text = format!("{:#}\n", conflist::render(hairpin, &chained));
         replace(&path, |path| write(path, text.as_bytes(), 0o644))
             .with_context(|| failed(conf_dir))?;
     }
@@ -151,7 +166,7 @@ fn portmap_problem(bin_dir: &Path, conf_dir: &Path) -> Option<String> {
     );
     Some(
         match (
-            conflist::uses_portmap(&file),
+            Chained::Portmap.is_in(&file),
             has_plugin(bin_dir, "portmap"),
         ) {
             (true, true) => return None,
@@ -164,29 +179,41 @@ fn portmap_problem(bin_dir: &Path, conf_dir: &Path) -> Option<String> {
     )
 }
 
-/// Returns what the plugin `portmap` reports for VERSION, if it is installed.
-fn portmap_versions(path: &Path) -> Option<Vec<u8>> {
-    /// Every release of it supports these. A container may be unable to run it, or to follow a link to it.
+/// Returns why the bandwidth of these pods is not limited, if it is not.
+fn bandwidth_problem(bin_dir: &Path, conf_dir: &Path, limited_pods: &[String]) -> Option<String> {
+    let pod = printable(limited_pods.first()?);
+    if Chained::Bandwidth.is_in(&read(&conf_dir.join(CONFLIST)).ok()?) {
+        return None;
+    }
+
+    let cause = if has_plugin(bin_dir, Chained::Bandwidth.name()) {
+        format!(
+            "{CONFLIST} was edited and does not list the plugin bandwidth: add it, or delete the file"
+        )
+    } else {
+        format!(
+            "{} has no plugin bandwidth: install it from the CNI reference plugins",
+            bin_dir.display()
+        )
+    };
+    Some(format!(
+        "the bandwidth limit of the pod {pod} has no effect, because {cause}, and then recreate the pod"
+    ))
+}
+
+/// Returns what an installed plugin reports for VERSION.
+fn versions(bin_dir: &Path, plugin: Chained) -> Vec<u8> {
+    /// Every release supports these. A container may be unable to run the plugin, or to follow a link to it.
     const ASSUMED: &[u8] = br#"{"supportedVersions": ["0.3.0", "0.3.1"]}"#;
-    fs::symlink_metadata(path).ok()?;
-    Some(
-        delegate::run(path, "VERSION", br#"{"cniVersion":"1.0.0"}"#)
-            .unwrap_or_else(|_| ASSUMED.to_vec()),
-    )
+    let program = reference::program(bin_dir, plugin.name());
+    delegate::run(&program, "VERSION", br#"{"cniVersion":"1.0.0"}"#)
+        .unwrap_or_else(|_| ASSUMED.to_vec())
 }
 
 /// Copies this program, because it may be in a container that the runtime cannot see, and links the other names to it.
 fn install_plugins(directory: &Path) -> io::Result<()> {
     create_directory(directory)?;
-    let (own, program) = (fs::read("/proc/self/exe")?, directory.join(WEFT_CNI));
-    let is_current = fs::symlink_metadata(&program).is_ok_and(|file| {
-        file.is_file()
-            && file.len() == own.len() as u64
-            && file.permissions().mode() & 0o777 == 0o755
-    });
-    if !is_current || fs::read(&program)? != own {
-        replace(&program, |path| write(path, &own, 0o755))?;
-    }
+    copy_program(Path::new("/proc/self/exe"), &directory.join(WEFT_CNI))?;
     for link in [WEAVE_NET, WEAVE_IPAM].map(|name| directory.join(name)) {
         if !fs::read_link(&link).is_ok_and(|target| target == Path::new(WEFT_CNI)) {
             replace(&link, |path| symlink(WEFT_CNI, path))?;
@@ -258,26 +285,6 @@ pub(crate) fn problems(bin_dir: &Path, conf_dir: &Path) -> Option<Vec<String>> {
     Some(damaged.into_iter().chain(hidden).chain(missing).collect())
 }
 
-/// Replaces a file by what `create` makes at a temporary path.
-fn replace(path: &Path, create: impl FnOnce(&Path) -> io::Result<()>) -> io::Result<()> {
-    let name = path.file_name().unwrap_or_default().to_string_lossy();
-    let temporary = path.with_file_name(format!(".{name}.{}.tmp", std::process::id()));
-    // A container's process has the same id in every run, and an earlier one may have been killed.
-    let _ = fs::remove_file(&temporary);
-    let replaced = create(&temporary).and_then(|()| fs::rename(&temporary, path));
-    if replaced.is_err() {
-        let _ = fs::remove_file(&temporary);
-    }
-    replaced
-}
-
-fn write(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
-    let mut file = File::create_new(path)?;
-    file.write_all(bytes)?;
-    file.set_permissions(fs::Permissions::from_mode(mode))?;
-    file.sync_all()
-}
-
 pub(super) fn read(path: &Path) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     if fs::metadata(path)?.is_file() {
@@ -286,11 +293,4 @@ pub(super) fn read(path: &Path) -> io::Result<Vec<u8>> {
             .read_to_end(&mut bytes)?;
     }
     Ok(bytes)
-}
-
-fn create_directory(path: &Path) -> io::Result<()> {
-    fs::DirBuilder::new()
-        .recursive(true)
-        .mode(0o755)
-        .create(path)
 }

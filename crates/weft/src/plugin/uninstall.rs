@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use daemon::lifecycle::kubernetes::CniFiles;
+use plugins::cni::conflist::Chained;
 use plugins::cni::{WEAVE_IPAM, WEAVE_NET, WEFT_CNI};
 use serde_json::{Value, json};
 
@@ -32,13 +33,16 @@ impl CniFiles for Directories {
         if uids.is_empty() {
             return remove(&conf_dir.join(PLACEHOLDER));
         }
-        // `portmap` finds the rules of a pod's host ports by the network's name.
-        let plugin = if has_plugin(bin_dir, "portmap") {
-            json!({"type": "portmap", "capabilities": {"portMappings": true}})
-        } else {
-            json!({"type": "loopback"})
-        };
-        let file = json!({"cniVersion": "0.3.1", "name": "weave", "plugins": [plugin], PODS: uids});
+        // They find a pod's host ports and its limiter by the network's name.
+        let installed = Chained::ALL
+            .into_iter()
+            .filter(|plugin| has_plugin(bin_dir, plugin.name()));
+        let mut plugins = Vec::from_iter(installed.map(Chained::entry));
+        if plugins.is_empty() {
+            plugins.push(json!({"type": "loopback"}));
+        }
+
+        let file = json!({"cniVersion": "0.3.1", "name": "weave", "plugins": plugins, PODS: uids});
         let text = format!("{file:#}\n");
         replace(&conf_dir.join(PLACEHOLDER), text.as_bytes(), 0o644)
     }

@@ -4,6 +4,7 @@ use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
+use lab::bundle::CNI_PLUGINS;
 use lab::program::{command, libraries, output};
 use lab::{Outcome, apt};
 
@@ -56,6 +57,8 @@ impl<'a> Image<'a> {
         for library in libraries(&root.0.join("usr/bin/weft")) {
             root.copy(&library, &library.to_string_lossy())?;
         }
+        lab::image::add_reference_plugins(&root.0, &root.0.join(CNI_PLUGINS))?;
+        root.shell(&format!("rm -r {CNI_PLUGINS}"))?;
 
         let layer = parts.place("layer.tar")?;
         root.pack(origin, &layer)?;

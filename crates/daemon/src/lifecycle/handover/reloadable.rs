@@ -159,6 +159,8 @@ fn of_host(host: &HostOptions) -> Fixed {
         mtu_bytes,
         families,
         fastdp,
+        // Only a Kubernetes pod sets it, and that cannot reload.
+        restart_grace: _,
         keeps_clients,
         enforces_policy,
         counts_flows,

@@ -61,6 +61,9 @@ pub(super) async fn consult(
             Ok(Verdict::NoNode) => {
                 deadline = None;
                 let why = node::missing(&options.node);
+                if options.update.may_fall_back {
+                    kubernetes::fall_back(&config.host.state_dir, &options.update.launch, &why);
+                }
                 PodState::wait(format!("waiting for Kubernetes: {why}"));
                 Ok(backoff.next(None, random()))
             }

@@ -31,9 +31,15 @@ const POLL_PERIOD: Duration = Duration::from_secs(2);
 /// For how many of those intervals another pod may have files on the node without running a daemon.
 const ABANDONED_POLLS: usize = 2;
 
+/// Where runtimes keep the network namespace of each pod until they have stopped it.
+const NAMESPACES_DIR: &str = "/run/netns";
+/// How long the runtime may take to stop the pods that have left the API.
+const SANDBOX_PATIENCE: Duration = Duration::from_secs(60);
+const SANDBOX_POLL_PERIOD: Duration = Duration::from_millis(250);
+
 /// Weft's CNI files on the node. The methods block.
 pub trait CniFiles {
-    /// Returns the UIDs that were last given to [`set_disconnected`](Self::set_disconnected).
+    /// Returns the UIDs of pods and the paths of their namespaces that were last given to [`set_disconnected`](Self::set_disconnected).
     fn disconnected(&self) -> BTreeSet<String>;
     /// Keeps a configuration with which the runtime can delete the pods with these UIDs, or removes it if there are none.
     fn set_disconnected(&self, uids: &BTreeSet<String>) -> anyhow::Result<()>;
@@ -188,7 +194,10 @@ impl<F: CniFiles> Removal<F> {
         let pods = self.pods(client).await?;
         let links = Netlink::open()?.links()?;
         let ports = links.iter().filter(|it| it.label.is_some()).count();
-        let uids = removal::disconnected(&pods, ports, &self.cni.disconnected());
+        let earlier = self.cni.disconnected();
+        let mut uids = removal::disconnected(&pods, ports, &earlier);
+        // A pod without a grace period leaves the API before the runtime has stopped it.
+        uids.extend(sandboxes().filter(|path| ports > 0 || earlier.contains(path)));
         self.cni.set_disconnected(&uids)?;
         self.cni.uninstall()?;
         let kept = [LOCK_NAME, STANDBY_FILE];
@@ -208,6 +217,7 @@ impl<F: CniFiles> Removal<F> {
             let pods = self.pods(client).await?;
             let uids = removal::disconnected(&pods, 0, &earlier);
             if uids.is_empty() {
+                wait_for_sandboxes(&earlier).await;
                 self.cni.set_disconnected(&uids)?;
             } else {
                 let names = removal::names(&pods, &uids);
@@ -263,6 +273,30 @@ impl<F: CniFiles> Removal<F> {
                 written => return Ok(written.map(drop)?),
             }
         }
+    }
+}
+
+/// Returns the paths of the network namespaces that containerd or CRI-O have made. Their names end in a UUID.
+fn sandboxes() -> impl Iterator<Item = String> {
+    let entries = std::fs::read_dir(NAMESPACES_DIR)
+        .into_iter()
+        .flatten()
+        .flatten();
+    let paths = entries.filter_map(|entry| entry.path().into_os_string().into_string().ok());
+    paths.filter(|path| path.matches('-').count() >= 4)
+}
+
+/// Waits until the runtime has stopped the `recorded` sandboxes, for which it needs a configuration.
+async fn wait_for_sandboxes(recorded: &BTreeSet<String>) {
+    let deadline = clock::now() + SANDBOX_PATIENCE;
+    while let Some(namespace) = sandboxes().find(|path| recorded.contains(path)) {
+        if clock::now() >= deadline {
+            log::warn_line(&format!(
+                "the runtime has not stopped the pod in {namespace}, so its host ports may remain"
+            ));
+            return;
+        }
+        sleep(SANDBOX_POLL_PERIOD).await;
     }
 }
 

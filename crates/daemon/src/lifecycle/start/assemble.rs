@@ -437,6 +437,9 @@ impl Stop {
             presence::announce_departure(peers, AbsenceCause::Removed).await;
             return Ok(());
         }
+        if next == Next::Exit {
+            kubernetes.mark_replacement();
+        }
         let cause = match next {
             Next::Remove => AbsenceCause::Removed,
             Next::Exit | Next::StandBy => AbsenceCause::Restarting,

@@ -50,6 +50,7 @@ fn host(directory: &Path) -> HostOptions {
         kernel_wireguard: false,
         arp_answers: true,
         mac_table_size: None,
+        restart_grace: None,
         keeps_clients: false,
         enforces_policy: false,
         counts_flows: false,

@@ -87,9 +87,10 @@ impl Kubernetes {
     pub(super) async fn keep_cni_files(self: Arc<Self>) {
         loop {
             let reconcile = Arc::clone(&self.options.reconcile_cni);
+            let limited_pods = locked(&self.limited_pods).clone();
             self.set_findings(
                 Kind::CniFilesWrong,
-                task::run_blocking(move || reconcile()).await,
+                task::run_blocking(move || reconcile(&limited_pods)).await,
             );
             sleep(LOCAL_PERIOD).await;
         }
@@ -106,6 +107,10 @@ impl Kubernetes {
                         Some((key.clone(), pod.lasting_address(self.families)?))
                     })
                     .collect();
+
+                let all = watch.items().into_iter().flatten();
+                let limited = all.filter(|(_, pod)| pod.has_bandwidth_limit());
+                *locked(&self.limited_pods) = limited.map(|(key, _)| key.clone()).collect();
             }
         };
         let compare = async {

@@ -10,7 +10,9 @@ use kube::reach::Reach;
 use linux::forwarding::{Family, Scope};
 use tokio::time::sleep;
 
-use super::{Kubernetes, PodState};
+use report::health::Kind;
+
+use super::{Kubernetes, PodState, fall_back, update};
 use crate::base::sync::locked;
 use crate::base::{clock, task};
 use crate::cluster::driver::Handle;
@@ -26,14 +28,19 @@ const FAULT_PATIENCE: Duration = Duration::from_secs(25);
 impl Kubernetes {
     pub(super) async fn prepare_node(self: Arc<Self>, endpoints: Endpoints, driver: Handle) {
         self.settings.save();
+        update::end_replacement(&self.run_dir);
+        if let Some(why) = &self.options.update.held_back {
+            let why = format!("this node keeps its previous settings, because {why}");
+            self.set_findings(Kind::UpdateHeldBack, [why.clone()]);
+            PodState::wait(why);
+        }
+
         loop {
             let prepared = async {
                 self.try_to_prepare(&endpoints).await?;
                 self.is_prepared.store(true, Ordering::Release);
                 self.wait_for_peers(&driver).await?;
-                PodState::Ready
-                    .write()
-                    .context("cannot record that this pod is ready")
+                self.record_readiness()
             };
             let Err(error) = prepared.await else { break };
             *locked(&self.obstacle) = Some(format!("{error:#}"));
@@ -44,15 +51,35 @@ impl Kubernetes {
         tracing::info!(node = self.options.node, "the node is ready for pods");
     }
 
-    /// Gives the node back to the previous pod if a fault keeps this one from being ready. A long list of pods is no fault.
+    /// A pod that does not run with its own settings never becomes ready, which stops the update.
+    fn record_readiness(&self) -> anyhow::Result<()> {
+        let update = &self.options.update;
+        if update.held_back.is_some() {
+            return Ok(());
+        }
+        self.settings.save_as_working(&update.launch);
+        PodState::Ready
+            .write()
+            .context("cannot record that this pod is ready")
+    }
+
+    /// Returns to the previous pod, or to its settings, if a fault keeps this one from being ready. A long list of pods is no fault.
     pub(super) async fn give_back_on_fault(self: Arc<Self>) {
-        let mut since = None;
-        while self.options.follows_daemon && !self.is_ready.load(Ordering::Acquire) {
+        let (update, mut since) = (&self.options.update, None);
+        while (self.options.follows_daemon || update.may_fall_back)
+            && !self.is_ready.load(Ordering::Acquire)
+        {
             let (fault, now) = (self.fault(), clock::now());
             since = fault.as_ref().map(|_| since.unwrap_or(now));
             if let Some(fault) =
                 fault.filter(|_| since.is_some_and(|it| now >= it + FAULT_PATIENCE))
             {
+                if update.may_fall_back {
+                    let why = format!(
+                        "the new ones did not work: {fault}; undo the update, or delete this pod to try again"
+                    );
+                    return fall_back(&self.state_dir, &update.launch, &why);
+                }
                 PodState::wait(format!(
                     "this pod gave the node back to the previous one: {fault}; undo the update, or delete this pod to try again"
                 ));

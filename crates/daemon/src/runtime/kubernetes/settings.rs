@@ -1,19 +1,25 @@
-//! The settings that an update of the DaemonSet must not lose.
+//! The settings that an update of the DaemonSet must not lose, and the way back to the last ones that worked.
 //!
 //! They are in a file of their own, because a new pod reads them while the old one has the state open.
 
-use std::path::PathBuf;
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::Command;
 
-use anyhow::ensure;
+use anyhow::{bail, ensure};
+use kube::settings::{CONFIRM_CHANGE, HELD_BACK, Launch};
+use kube::update::PodNetwork;
 use serde::{Deserialize, Serialize};
 
 use crate::base::config::Config;
+use crate::base::log;
 
 /// The name of the file in the state directory.
 pub const SETTINGS_FILE: &str = "weft.kubernetes.json";
-const FILE_BYTES_MAX: usize = 4096;
+const FILE_BYTES_MAX: usize = 1 << 20;
 
-#[derive(Serialize, Deserialize)]
+/// Older releases ignore the fields that they do not know, and drop them when they write the file.
+#[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Settings {
     #[serde(skip)]
     path: PathBuf,
@@ -23,70 +29,143 @@ pub(crate) struct Settings {
     /// The Node's name. Release 0.2.0 does not record it.
     #[serde(default)]
     node: String,
+    /// Absent after the ring was discarded, because no pod is left then.
+    #[serde(default)]
+    network: Option<PodNetwork>,
+    /// The value of [`CONFIRM_CHANGE`].
+    #[serde(default)]
+    confirmation: String,
+    /// How the last daemon that became ready was started.
+    #[serde(default)]
+    working: Option<Launch>,
 }
 
 impl Settings {
     pub(crate) fn of(config: &Config) -> Self {
+        let (ipam, kubernetes) = (config.ipam.as_ref(), config.kubernetes.as_ref());
+        let families = config.host.families;
+        let network = ipam.map(|ipam| PodNetwork {
+            ipv6_prefix: families.prefix().map(|prefix| prefix.to_string()),
+            has_ipv4: families.has_ipv4(),
+            subnet: ipam.default_subnet.to_string(),
+            mtu_bytes: config.host.mtu_bytes,
+            port: config.mesh.port,
+        });
+        let confirmation = kubernetes.map_or("", |options| options.update.launch.confirmation());
+
         Self {
             path: config.host.state_dir.join(SETTINGS_FILE),
-            range: config
-                .ipam
-                .as_ref()
-                .map(|it| it.universe.to_string())
+            range: ipam
+                .map(|ipam| ipam.universe.to_string())
                 .unwrap_or_default(),
             is_encrypted: config.mesh.password.is_some(),
-            node: config
-                .kubernetes
-                .as_ref()
-                .map(|it| it.node.clone())
+            node: kubernetes
+                .map(|options| options.node.clone())
                 .unwrap_or_default(),
+            network,
+            confirmation: confirmation.to_owned(),
+            working: None,
         }
     }
 
-    /// Records the settings of a daemon that has started. A full disk is no reason to keep the node from working.
+    /// Records the settings of a daemon that has started. After a change that was made on purpose, there is no way back.
     pub(super) fn save(&self) {
-        let (fresh, text) = (
-            self.path.with_added_extension("new"),
-            api::json::compact(self),
-        );
-        if let Err(error) =
-            std::fs::write(&fresh, text).and_then(|()| std::fs::rename(&fresh, &self.path))
-        {
-            tracing::warn!(%error, "cannot record the address range for the next pod");
+        let is_routine = |stored: &Self| {
+            stored.is_encrypted == self.is_encrypted && !self.confirms_change_of(stored)
+        };
+        let working = self
+            .stored()
+            .filter(is_routine)
+            .and_then(|stored| stored.working);
+        Self {
+            working,
+            ..self.clone()
+        }
+        .write();
+    }
+
+    /// Records the settings of a daemon that has become ready.
+    pub(super) fn save_as_working(&self, launch: &Launch) {
+        let working = Some(launch.clone());
+        Self {
+            working,
+            ..self.clone()
+        }
+        .write();
+    }
+
+    /// A full disk is no reason to keep the node from working.
+    fn write(&self) {
+        let fresh = self.path.with_added_extension("new");
+        let written = std::fs::write(&fresh, api::json::compact(self));
+        if let Err(error) = written.and_then(|()| std::fs::rename(&fresh, &self.path)) {
+            tracing::warn!(%error, "cannot record the settings for the next pod");
         }
     }
 
     /// Lets the next pod have any range, because this node has discarded its ring.
     pub(crate) fn forget_range(&self) {
-        if let Some(stored) = self.stored().filter(|it| !it.range.is_empty()) {
-            let (path, range) = (self.path.clone(), String::new());
-            Self {
-                path,
-                range,
+        if let Some(stored) = self.stored().filter(|stored| !stored.range.is_empty()) {
+            let emptied = Self {
+                range: String::new(),
+                network: None,
+                working: None,
                 ..stored
-            }
-            .save();
+            };
+            emptied.write();
         }
     }
 
     /// Says why a daemon with these settings must not take the place of a running one, if that is so.
-    pub(crate) fn refuse_takeover(&self, has_peers: bool) -> Option<String> {
+    pub(crate) fn refuse_takeover(&self) -> Option<String> {
         let stored = self.stored()?;
-        if !stored.node.is_empty() && stored.node != self.node {
-            return Some(format!(
+        (!stored.node.is_empty() && stored.node != self.node).then(|| {
+            format!(
                 "this node's daemon runs as the Node {:?}, but HOSTNAME is {:?}: undo the update",
                 stored.node, self.node
-            ));
-        }
-        // The previous pod could not get the node back, because encryption is never turned off unasked.
-        (has_peers && stored.is_encrypted != self.is_encrypted).then(|| {
-            "this pod turns encryption on or off, which would cut its node off from the others: replace all pods at once with \
-             'kubectl delete pods -A -l name=weave-net'".to_owned()
+            )
         })
     }
 
+    /// Returns whether these settings turn encryption on or off.
+    pub(crate) fn changes_encryption(&self) -> bool {
+        self.stored()
+            .is_some_and(|stored| stored.is_encrypted != self.is_encrypted)
+    }
+
     fn stored(&self) -> Option<Self> {
-        serde_json::from_slice(&linux::file::read(&self.path, FILE_BYTES_MAX).ok()?).ok()
+        Self::read(&self.path)
+    }
+
+    fn read(path: &Path) -> Option<Self> {
+        let bytes = linux::file::read(path, FILE_BYTES_MAX).ok()?;
+        let stored: Self = serde_json::from_slice(&bytes).ok()?;
+        Some(Self {
+            path: path.to_owned(),
+            ..stored
+        })
+    }
+
+    fn confirms_change_of(&self, stored: &Self) -> bool {
+        !self.confirmation.is_empty() && self.confirmation != stored.confirmation
+    }
+
+    /// Fails if these settings would cut running pods off, unless the update confirms that.
+    pub(crate) fn refuse_disruption(&self) -> anyhow::Result<()> {
+        let Some(stored) = self
+            .stored()
+            .filter(|stored| !self.confirms_change_of(stored))
+        else {
+            return Ok(());
+        };
+        let networks = stored.network.as_ref().zip(self.network.as_ref());
+        if let Some(disruption) = networks.and_then(|(before, after)| before.disruption(after)) {
+            bail!(
+                "{disruption}: undo the update, or make the change on purpose by setting {CONFIRM_CHANGE} to a new value, \
+                 such as the date, and then recreate the pods"
+            );
+        }
+        Ok(())
     }
 
     /// Fails if these settings would split the network, or turn encryption off without being asked to.
@@ -111,4 +190,31 @@ impl Settings {
         );
         Ok(())
     }
+}
+
+/// Returns how the node's last ready daemon was started, if that differs from `own`.
+pub(crate) fn other_working_launch(state_dir: &Path, own: &Launch) -> Option<Launch> {
+    let working = Settings::read(&state_dir.join(SETTINGS_FILE))?.working?;
+    (working != *own).then_some(working)
+}
+
+/// Runs this program again with the node's last working settings, as if it were killed and restarted. Returns if there are
+/// none besides `own`.
+pub fn fall_back(state_dir: &Path, own: &Launch, why: &str) {
+    let (Some(working), Ok(program)) = (
+        other_working_launch(state_dir, own),
+        std::env::current_exe(),
+    ) else {
+        return;
+    };
+
+    let mut command = Command::new(program);
+    command.arg0(std::env::args_os().next().unwrap_or_default());
+    for name in own.variables.keys() {
+        command.env_remove(name);
+    }
+    command.args(working.arguments).envs(working.variables);
+
+    let error = command.env(HELD_BACK, why).exec();
+    log::warn_line(&format!("cannot return to the previous settings: {error}"));
 }

@@ -8,7 +8,7 @@ use super::*;
 const WALL: &str = "nft 'table inet wall { chain inward { type filter hook input priority -50; iif lo accept; th dport 6783-6785 drop; th sport 6783-6785 drop; }; }'";
 
 /// Copies the log of each node's pod to where `weft log` looks, from now on.
-fn follow_logs(site: &Site) {
+pub(super) fn follow_logs(site: &Site) {
     for node in &site.cluster.nodes {
         let started = node.start(
             "run/weft",
@@ -41,6 +41,18 @@ fn wait_described(site: &Site, node: &str, text: &str) {
     described.expect("kubectl shows it");
 }
 
+/// Returns a pod that asks for a bandwidth limit, and serves files on the host port 9100.
+fn limited_pod(site: &Site, node: &str) -> Value {
+    let mut pod = site.pod_object(&format!("limited-{node}"), node);
+    pod["metadata"]["annotations"] =
+        json!({"kubernetes.io/ingress-bandwidth": "1M", "kubernetes.io/egress-bandwidth": "1M"});
+
+    let container = &mut pod["spec"]["containers"][0];
+    container["command"] = json!(["httpd", "-f", "-p", "8080", "-h", "/bin"]);
+    container["ports"] = json!([{"containerPort": 8080, "hostPort": 9100}]);
+    pod
+}
+
 /// Installs Weft on nodes with wrong CNI files and a wrong kube-proxy, sees the Events, and corrects the nodes.
 pub(super) fn with_wrong_surroundings(site: &Site) {
     let [n1, n2, n3] = &site.cluster.nodes[..] else {
@@ -51,16 +63,25 @@ pub(super) fn with_wrong_surroundings(site: &Site) {
             .step(n3, &format!("start_proxy iptables {flags}"))
             .expect("it starts")
     };
-    n1.run("mv /opt/cni/bin/portmap /opt/cni/");
+    // k3s and RKE2 leave the directory empty.
+    n1.run("mkdir /opt/cni/own; mv /opt/cni/bin/* /opt/cni/own/");
     n2.run(r#"mkdir -p /etc/cni/net.d; echo '{"cniVersion": "1.0.0", "name": "old", "type": "bridge", "ipam": {"type": "host-local", "subnet": "10.250.0.0/24"}}' >/etc/cni/net.d/05-old.conf"#);
     start_proxy("--cluster-cidr 10.244.0.0/16");
     site.install();
-    site.create(&[site.pod_object("stray", "n2")]);
+    site.create(&[
+        site.pod_object("stray", "n2"),
+        limited_pod(site, "n1"),
+        limited_pod(site, "n3"),
+    ]);
     follow_logs(site);
     wait_trouble(&site.nodes[0], "cni-files-wrong");
     wait_trouble(&site.nodes[1], "pod-bypasses-plugin");
     wait_trouble(&site.nodes[2], "kube-proxy-hides-clients");
-    wait_described(site, "n1", "CniFilesWrong.*no plugin portmap");
+    wait_described(
+        site,
+        "n1",
+        "CniFilesWrong.*default/limited-n1.*no plugin bandwidth",
+    );
     wait_described(site, "n2", "CniFilesWrong.*05-old.conf");
     wait_described(
         site,
@@ -72,13 +93,21 @@ pub(super) fn with_wrong_surroundings(site: &Site) {
         status.contains("the pod default/stray at 10.250.0.")
     });
 
-    site.run("kubectl delete pod stray");
-    n1.run("mv /opt/cni/portmap /opt/cni/bin/");
+    let _limited = ["limited-n1", "limited-n3"].map(|name| site.pod(name));
+    n1.wait(&format!(
+        "busybox wget -qO- http://{}:9100/busybox >/dev/null",
+        site.nodes[0].address(0)
+    ))
+    .expect("the host port answers");
+    assert_eq!(n3.run("tc qdisc show | grep -c 'rate 1Mbit'").trim(), "2");
+
+    site.run("kubectl delete pod stray limited-n1 limited-n3");
+    n1.run("mv /opt/cni/own/bandwidth /opt/cni/bin/");
     n2.run("rm /etc/cni/net.d/* /opt/cni/bin/weft-cni");
     start_proxy("");
     for (node, host) in site.cluster.nodes.iter().zip(&site.nodes) {
         node.wait(
-            "grep portmap /etc/cni/net.d/10-weave.conflist && test -x /opt/cni/bin/weave-net",
+            "grep bandwidth /etc/cni/net.d/10-weave.conflist && test -x /opt/cni/bin/weave-net",
         )
         .expect("the files are repaired");
         wait_summary(host, |status| !status.contains("Trouble"));
@@ -122,7 +151,7 @@ pub(super) fn a_node_that_is_cut_off_is_marked(site: &Site) {
     site.nodes.iter().for_each(|node| node.wait_established(2));
 }
 
-/// Follows the guide, and sees that the first new pod leaves its node alone until all are replaced.
+/// Follows the guide, and sees that the first new pods leave their nodes unencrypted until all are replaced.
 pub(super) fn turn_encryption_on(site: &Site) {
     let [from, _] = site.workload().pods_on_two_nodes();
     let [to] = site.start_pods([("last", "n3")]);
@@ -139,6 +168,7 @@ pub(super) fn turn_encryption_on(site: &Site) {
         .wait("kubectl -n kube-system logs -l name=weave-net | grep 'replace all pods at once'");
     logged.expect("the new pod says why it waits");
     site.nodes.iter().for_each(|node| node.wait_established(2));
+    wait_ping(&from.namespace, &to.address);
     site.run(after);
     for node in &site.nodes {
         wait_summary(node, |status| status.contains("Encryption: enabled"));

@@ -9,11 +9,13 @@ use lab::polling::{Stopwatch, wait_for};
 use lab::steady::{self, Load};
 use lab::traffic::wait_ping;
 use lab::{Lab, say};
+use serde_json::json;
 
 use super::find_process;
 use crate::kubernetes::chart::CHART;
 
 const SECTIONS: [&str; 4] = ["Install", "Upgrade", "Roll back", "Uninstall"];
+const HOST_PORT: u16 = 9100;
 const SECRET: &str = "kubectl -n net get secret weft -o json";
 
 /// Runs the commands under a heading with a packaged chart of the given version.
@@ -35,12 +37,13 @@ fn follow(cluster: &Cluster, guide: &mut Guide, heading: &str, version: &str) {
     say(&format!("{heading}: {watch}\n"));
 }
 
-/// Starts an idle pod, and returns its network namespace and its address.
+/// Starts an idle pod with a host port and no grace period, and returns its network namespace and its address.
 fn start_pod(lab: &Lab, cluster: &Cluster, node: &str) -> (Namespace, String) {
     let mark = format!("POD={}/{node}", lab.directory().display());
-    let spec = format!(r#"{{"spec":{{"nodeName":"{node}","terminationGracePeriodSeconds":0}}}}"#);
+    let container = json!({"name": node, "ports": [{"containerPort": 80, "hostPort": HOST_PORT}]});
+    let spec = json!({"spec": {"nodeName": node, "terminationGracePeriodSeconds": 0, "containers": [container]}});
     let address = cluster.control.run(&format!(
-        "kubectl run {node} --image {BUSYBOX} --image-pull-policy Never --env {mark} --overrides '{spec}' >&2
+        "kubectl run {node} --image {BUSYBOX} --image-pull-policy Never --env {mark} --override-type strategic --overrides '{spec}' >&2
         kubectl wait --for condition=Ready pod/{node} --timeout 200s >&2
         kubectl get pod {node} -o jsonpath={{.status.podIP}}"
     ));
@@ -52,9 +55,14 @@ fn start_pod(lab: &Lab, cluster: &Cluster, node: &str) -> (Namespace, String) {
 
 /// Checks that Helm refuses the changes that would stop the encryption or replace the passphrase.
 fn make_mistakes(cluster: &Cluster) {
+    cluster.control.run("weft passphrase | kubectl -n net create secret generic other --from-file=passphrase=/dev/stdin");
     for (flags, expected) in [
         ("--reset-values", "--no-encryption"),
         ("--set encryption.existingSecret=typo", "net/typo"),
+        (
+            "--set encryption.existingSecret=other",
+            "different passphrases",
+        ),
         ("--reuse-values --set namespaceOverride=b", "namespace net"),
     ] {
         let upgrade = format!("helm upgrade weft {CHART} -n net {flags}");
@@ -117,7 +125,9 @@ fn the_chart_is_installed_upgraded_rolled_back_and_uninstalled() {
         assert_eq!(control.run(SECRET), secret);
     }
 
-    drop((from, to));
+    // The runtime must find the pods running when it stops them.
+    let has_port = format!("iptables-save -t nat | grep 'dports {HOST_PORT}'");
+    cluster.nodes[0].run(&has_port);
     follow(&cluster, &mut guide, "Uninstall", "1.0.0");
     let kinds = "daemonsets,serviceaccounts,configmaps,secrets,roles,rolebindings,clusterroles,clusterrolebindings";
     let left = control.run(&format!("kubectl get {kinds} -A -o name"));
@@ -125,5 +135,8 @@ fn the_chart_is_installed_upgraded_rolled_back_and_uninstalled() {
     for node in &cluster.nodes {
         let left = node.run("ip -o link; ls /etc/cni/net.d /opt/cni/bin");
         assert!(!left.contains("weave") && !left.contains("weft"), "{left}");
+        assert!(node.try_run(&has_port).is_err());
+        assert_eq!(node.run("ls /run/netns | grep cni- || :"), "");
     }
+    drop((from, to));
 }

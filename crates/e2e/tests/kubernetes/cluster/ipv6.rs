@@ -51,6 +51,13 @@ const SCENARIOS: &[Scenario<Rc<Site>>] = &[
         };
         assert_eq!(addresses(site).len(), expected);
     }),
+    ("metrics", |site| {
+        let node = site.cluster.stack.address(&site.nodes[0]);
+        for port in [6781, 6782] {
+            let metrics = site.run(&format!("busybox wget -qO- http://[{node}]:{port}/metrics"));
+            assert!(metrics.contains("weave"), "{metrics}");
+        }
+    }),
     ("evasions", policy::no_pod_evades_the_policy_over_ipv6),
     // The kernel test in `policy/network_policy.rs` checks every state.
     ("truth_tables", |site| {
@@ -61,7 +68,14 @@ const SCENARIOS: &[Scenario<Rc<Site>>] = &[
 #[test]
 #[ignore = "needs root, Kubernetes and Helm"]
 fn a_dual_stack_cluster_passes_its_scenarios() {
-    scenarios::run(|| start(Stack::Dual, "Dual stack"), SCENARIOS);
+    let lose_prefix: Scenario<Rc<Site>> = ("lost_prefix", |site| {
+        updates::hold_back(site, "WEFT_IPV6_PREFIX-", "have IPv6 addresses");
+        updates::undo(site);
+    });
+    scenarios::run(
+        || start(Stack::Dual, "Dual stack"),
+        &[SCENARIOS, &[lose_prefix]].concat(),
+    );
 }
 
 #[test]
@@ -70,6 +84,11 @@ fn an_ipv6_only_cluster_passes_its_scenarios() {
     // The next daemon finds a pod's IPv4 number only in its IPv6 address.
     let update: Scenario<Rc<Site>> = ("rolling_update", |site| {
         let before = (addresses(site), owners(&site.nodes[0]));
+        let refused = site
+            .cluster
+            .control
+            .answer("cd; helm upgrade weft weft-1.0.0.tgz -n kube-system --reset-values");
+        assert!(refused.err.contains("would lose their IPv6"), "{refused:?}");
         site.roll();
         assert_eq!((addresses(site), owners(&site.nodes[0])), before);
     });

@@ -93,7 +93,13 @@ fn the_keys_of_runtimes_and_of_other_plugins_are_not_reported() {
     ] {
         assert_eq!(add(role, &[], &config).warnings, [""; 0], "{config}");
     }
-    assert_eq!(mistakes(&conflist::render(true, Some(b""))), [""; 0]);
+    assert_eq!(
+        mistakes(&conflist::render(
+            true,
+            &conflist::Chained::ALL.map(|plugin| (plugin, &b""[..]))
+        )),
+        [""; 0]
+    );
     assert_eq!(
         mistakes(&json!({"plugins": [{"type": "bridge", "MTU": 1}], "x": 1})),
         [""; 0]

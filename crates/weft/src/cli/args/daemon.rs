@@ -363,7 +363,7 @@ pub(crate) struct PolicyFlags {
     #[arg(long, value_name = "NAMESPACE[:KEY=VALUE]")]
     pub(crate) policy_exempt: Vec<String>,
     /// In Kubernetes, the address that serves only the metrics of network policy; empty disables it.
-    #[arg(long, value_name = "ADDRESS", default_value = "0.0.0.0:6781")]
+    #[arg(long, value_name = "ADDRESS", default_value = "[::]:6781")]
     pub(crate) npc_metrics_addr: String,
 }
 

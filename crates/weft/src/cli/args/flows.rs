@@ -15,7 +15,7 @@ Each host counts only if it was launched with --flows.";
 
 #[derive(Args)]
 pub(crate) struct FlowsArgs {
-    /// Show only the flows of this container, pod (NAMESPACE/NAME), namespace (NAMESPACE/), domain or address.
+    /// Show only the flows of this container, pod (NAMESPACE/NAME), namespace (NAMESPACE/), Node, domain or address.
     #[arg(value_name = "NAME")]
     pub(crate) name: Option<String>,
     /// Show only the flows that were active in this time, such as 10m or 2d; their counts cover whole hours [default: all].
