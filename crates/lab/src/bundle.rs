@@ -71,6 +71,13 @@ pub const NEWER_ENGINE: Bundle = Bundle {
     ]),
 };
 
+/// The newest Compose as `bin/docker-compose`, and the newest Docker CLI as `bin/docker`.
+pub const COMPOSE: Bundle = Bundle {
+    title: "the newest Compose and Docker CLI",
+    directory: "docker-clients",
+    source: Source::CondaForge(&["docker-compose>=5.5", "docker-cli>=29"]),
+};
+
 /// containerd in `usr/bin`, and the CNI reference plugins in [`CNI_PLUGINS`].
 pub const CONTAINERD: Bundle = Bundle {
     title: "containerd 2 with the CNI reference plugins",
@@ -271,7 +278,7 @@ fn write_start_script(root: &Path, program: &str) -> io::Result<()> {
 
 /// Returns whether a directory of conda-forge has a package, which may be given with a version.
 fn has_package(root: &Path, package: &str) -> bool {
-    let prefix = format!("{}-", package.split('=').next().unwrap_or(package));
+    let prefix = format!("{}-", package.split(['=', '>']).next().unwrap_or(package));
     let mut records = fs::read_dir(root.join("conda-meta"))
         .into_iter()
         .flatten()

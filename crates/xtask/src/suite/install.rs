@@ -99,7 +99,7 @@ fn packaged(need: Need) -> Vec<Program> {
 #[expect(clippy::wildcard_enum_match_arm, reason = "most needs have no bundle")]
 fn bundles(need: Need) -> Vec<Bundle> {
     match need {
-        Need::Compose => vec![bundle::NEWER_ENGINE],
+        Need::Compose => vec![bundle::NEWER_ENGINE, bundle::COMPOSE],
         Need::Containerd => vec![bundle::CONTAINERD],
         Need::Podman => vec![bundle::PODMAN],
         Need::Traefik => vec![bundle::TRAEFIK],

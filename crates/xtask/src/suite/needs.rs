@@ -20,7 +20,7 @@ pub(super) enum Need {
     EmulatedMachine,
     Docker,
     DockerSdk,
-    /// The newer Docker Engine, which comes with Compose and Buildx.
+    /// The newer Docker Engine with Buildx, and the newest Compose and Docker CLI.
     Compose,
     Containerd,
     Podman,
