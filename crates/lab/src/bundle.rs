@@ -1,6 +1,8 @@
 //! Programs of other versions than the distribution's, unpacked below `target`. Nothing is installed on the system.
 #![expect(clippy::print_stdout, reason = "the user waits for the download")]
 
+mod newest;
+
 use std::fs;
 use std::io;
 use std::os::unix::fs::PermissionsExt as _;
@@ -14,7 +16,7 @@ use crate::{Outcome, require};
 
 /// The release of Debian that the packages are taken from.
 const SUITE: &str = "forky";
-/// The file that says that a directory of conda-forge is complete. It cannot be renamed at the end, as the others are.
+/// The file that says that a directory is complete, if its programs contain its path. The others are renamed at the end.
 const COMPLETE: &str = "complete";
 
 /// A set of packages in one directory.
@@ -33,6 +35,11 @@ enum Source {
         suite: &'static str,
         package: &'static str,
         program: &'static str,
+    },
+    /// The newest packages in any suite of Debian. The programs get Debian's libraries if the system's are too old.
+    NewestDebian {
+        packages: &'static [&'static str],
+        programs: &'static [&'static str],
     },
     CondaForge(&'static [&'static str]),
 }
@@ -58,17 +65,20 @@ pub const RUST_SOURCE: Bundle = Bundle {
     source: Source::CondaForge(&[concat!("rust-src=", env!("CARGO_PKG_RUST_VERSION"))]),
 };
 
-/// Docker Engine with Compose and Buildx.
+/// Docker Engine with its containerd and Buildx. Its other clients are in [`COMPOSE`].
 pub const NEWER_ENGINE: Bundle = Bundle {
-    title: "a newer Docker Engine",
-    directory: "engine",
-    source: Source::Debian(&[
-        "docker.io",
-        "docker-cli",
-        "containerd",
-        "docker-compose",
-        "docker-buildx",
-    ]),
+    title: "the newest Docker Engine",
+    directory: "newest-engine",
+    source: Source::NewestDebian {
+        packages: &["docker.io", "containerd", "docker-buildx"],
+        programs: &[
+            "usr/sbin/dockerd",
+            "usr/sbin/docker-proxy",
+            "usr/bin/containerd",
+            "usr/bin/containerd-shim-runc-v2",
+            "usr/libexec/docker/cli-plugins/docker-buildx",
+        ],
+    },
 };
 
 /// The newest Compose as `bin/docker-compose`, and the newest Docker CLI as `bin/docker`.
@@ -87,8 +97,23 @@ pub const CONTAINERD: Bundle = Bundle {
 /// The directory of the reference plugins in [`CONTAINERD`].
 pub const CNI_PLUGINS: &str = "usr/lib/cni";
 
-/// Podman and aardvark-dns in `bin`, and netavark in `lib/podman`.
+/// Podman and conmon in `usr/bin`, and netavark and aardvark-dns in `usr/lib/podman`.
 pub const PODMAN: Bundle = Bundle {
+    title: "the newest Podman with netavark",
+    directory: "newest-podman",
+    source: Source::NewestDebian {
+        packages: &["podman", "netavark", "aardvark-dns", "conmon"],
+        programs: &[
+            "usr/bin/podman",
+            "usr/bin/conmon",
+            "usr/lib/podman/netavark",
+            "usr/lib/podman/aardvark-dns",
+        ],
+    },
+};
+
+/// Podman and aardvark-dns in `bin`, netavark in `lib/podman`, and Quadlet in `libexec/podman`.
+pub const PODMAN_5: Bundle = Bundle {
     title: "Podman 5 with netavark",
     directory: "podman",
     source: Source::CondaForge(&["podman=5", "netavark", "aardvark-dns"]),
@@ -169,6 +194,9 @@ impl Bundle {
                     program,
                 } => debian_source()
                     .map(|source| self.fetch_self_contained((&source, suite), package, program)),
+                Source::NewestDebian { packages, programs } => {
+                    debian_source().map(|source| self.fetch_newest(&source, packages, programs))
+                }
                 Source::CondaForge(names) => {
                     find("micromamba").map(|program| self.fetch_conda(names, &program))
                 }
@@ -183,7 +211,9 @@ impl Bundle {
     /// Like [`ensure`](Self::ensure), but a system without its source of packages is an error.
     pub fn get(&self) -> Outcome<PathBuf> {
         let tool = match self.source {
-            Source::Debian(_) | Source::SelfContained { .. } => "Debian's apt-get",
+            Source::Debian(_) | Source::SelfContained { .. } | Source::NewestDebian { .. } => {
+                "Debian's apt-get"
+            }
             Source::CondaForge(_) => "micromamba",
         };
         let why = || format!("cannot get {}: that needs {tool}", self.title);
@@ -209,10 +239,40 @@ impl Bundle {
     pub fn find(&self) -> Option<PathBuf> {
         Some(self.root()).filter(|root| match self.source {
             Source::Debian(_) | Source::SelfContained { .. } => root.is_dir(),
+            Source::NewestDebian { .. } => root.join(COMPLETE).exists(),
             Source::CondaForge(names) => {
-                root.join(COMPLETE).exists() && names.iter().all(|name| has_package(root, name))
+                let has_package = |name: &&str| conda_version(root, name).is_some();
+                root.join(COMPLETE).exists() && names.iter().all(has_package)
             }
         })
+    }
+
+    /// Returns `NAME VERSION` for each package that was asked for. Bundles from a fixed suite of Debian keep no such record.
+    pub fn versions(&self) -> Vec<String> {
+        let root = self.root();
+        match self.source {
+            Source::Debian(_) | Source::SelfContained { .. } => Vec::new(),
+            Source::NewestDebian { .. } => {
+                let record = fs::read_to_string(root.join(COMPLETE)).unwrap_or_default();
+                record.lines().map(|line| line.replace('=', " ")).collect()
+            }
+            Source::CondaForge(names) => {
+                let versions = names.iter().filter_map(|name| conda_version(&root, name));
+                versions.collect()
+            }
+        }
+    }
+
+    fn fetch_newest(&self, source: &str, packages: &[&str], programs: &[&str]) -> Outcome<()> {
+        let root = self.root();
+        println!("fetching {} into {}", self.title, root.display());
+        let fetch = |suites: &[&str]| newest::fetch(&root, source, suites, packages, programs);
+        let versions = fetch(&newest::SUITES).or_else(|error| {
+            println!("taking {} from {SUITE} instead: {error}", self.title);
+            fetch(&[SUITE])
+        })?;
+
+        fs::write(root.join(COMPLETE), versions.join("\n")).map_err(|error| error.to_string())
     }
 
     fn fetch_debian(&self, names: &[&str], source: &str) -> Outcome<()> {
@@ -276,14 +336,17 @@ fn write_start_script(root: &Path, program: &str) -> io::Result<()> {
     fs::set_permissions(file, fs::Permissions::from_mode(0o755))
 }
 
-/// Returns whether a directory of conda-forge has a package, which may be given with a version.
-fn has_package(root: &Path, package: &str) -> bool {
-    let prefix = format!("{}-", package.split(['=', '>']).next().unwrap_or(package));
-    let mut records = fs::read_dir(root.join("conda-meta"))
-        .into_iter()
-        .flatten()
-        .flatten();
-    records.any(|it| it.file_name().to_string_lossy().starts_with(&prefix))
+/// Returns `NAME VERSION` if a directory of conda-forge has a package, which may be given with a version.
+fn conda_version(root: &Path, package: &str) -> Option<String> {
+    let name = package.split(['=', '>']).next()?;
+    let mut records = fs::read_dir(root.join("conda-meta")).ok()?.flatten();
+    records.find_map(|record| {
+        // A record is called NAME-VERSION-BUILD.json.
+        let file = record.file_name().into_string().ok()?;
+        let (without_build, _) = file.rsplit_once('-')?;
+        let (found, version) = without_build.rsplit_once('-')?;
+        (found == name).then(|| format!("{name} {version}"))
+    })
 }
 
 /// The address from which this system gets Debian's packages.

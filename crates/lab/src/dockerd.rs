@@ -7,10 +7,24 @@ use std::process::{Child, Command};
 use crate::host::Host;
 use crate::netns;
 use crate::polling::{LONG, try_for};
-use crate::program::{command, output, signal, text};
+use crate::program::{Running, command, output, signal, text};
 
 /// The image that [`Dockerd::start_on`] imports.
 pub const BUSYBOX_IMAGE: &str = "demo/busybox";
+
+/// If this variable is set, engines keep their images in containerd's store instead of the classic one.
+pub const CONTAINERD_STORE: &str = "WEFT_TEST_CONTAINERD_STORE";
+
+/// The settings of a containerd that serves only Docker, and keeps all its files in its own directories.
+const CONTAINERD_SETTINGS: &str = r#"version = 3
+disabled_plugins = [
+    "io.containerd.cri.v1.images",
+    "io.containerd.cri.v1.runtime",
+    "io.containerd.grpc.v1.cri",
+    "io.containerd.internal.v1.opt",
+    "io.containerd.nri.v1.nri",
+]
+"#;
 
 /// What it says in all its runs, in its directory.
 const LOG: &str = "engine.log";
@@ -29,17 +43,34 @@ pub struct Dockerd {
     directory: PathBuf,
     flags: Vec<String>,
     process: Child,
+    /// It has the images, if they are in containerd's store. It outlives restarts of the engine, as under systemd.
+    _containerd: Option<Running>,
 }
 
 impl Dockerd {
     /// Starts one and waits until it answers. `flags` say how its bridge is made, and what else is its own.
     pub fn start(netns: &str, directory: &Path, flags: &[&str]) -> Result<Self, String> {
-        let flags: Vec<String> = flags.iter().map(|flag| (*flag).to_owned()).collect();
+        output(command("sh").args(["-ec", DELEGATE_CONTROLLERS]))?;
+
+        let mut flags: Vec<String> = flags.iter().map(|flag| (*flag).to_owned()).collect();
+        let mut containerd = None;
+        if std::env::var_os(CONTAINERD_STORE).is_some() {
+            let socket = directory.join("containerd.sock");
+            containerd = Some(start_containerd(netns, directory, &socket)?);
+            flags.push(format!("--containerd={}", socket.display()));
+            flags.push("--feature=containerd-snapshotter=true".to_owned());
+            // Like vfs, it copies the layers, and so works on any file system.
+            flags.push("--storage-driver=native".to_owned());
+        } else {
+            flags.push("--storage-driver=vfs".to_owned());
+        }
+
         let mut engine = Self {
             process: spawn(netns, directory, &flags)?,
             netns: netns.to_owned(),
             directory: directory.to_owned(),
             flags,
+            _containerd: containerd,
         };
         engine.wait_ready()?;
         Ok(engine)
@@ -154,9 +185,34 @@ impl Drop for Dockerd {
     }
 }
 
-fn spawn(netns: &str, directory: &Path, flags: &[String]) -> Result<Child, String> {
-    output(command("sh").args(["-ec", DELEGATE_CONTROLLERS]))?;
+/// Starts a containerd for one engine. Otherwise the engine would use the system's if that runs, and share its images.
+fn start_containerd(netns: &str, directory: &Path, socket: &Path) -> Result<Running, String> {
+    let log = directory.join("containerd.log");
+    let spawned = || {
+        fs::create_dir_all(directory)?;
+        let settings = directory.join("containerd.toml");
+        fs::write(&settings, CONTAINERD_SETTINGS)?;
+        // An earlier engine in this directory may have left it.
+        let _ = fs::remove_file(socket);
 
+        let mut containerd = netns::entered(netns, "containerd");
+        containerd.arg("--config").arg(settings);
+        containerd.arg("--address").arg(socket);
+        containerd.arg("--root").arg(directory.join("containerd"));
+        containerd.arg("--state").arg(directory.join("tasks"));
+        let log = File::create(&log)?;
+        containerd.stdout(log.try_clone()?).stderr(log).spawn()
+    };
+    let containerd = Running(spawned().map_err(|error| format!("containerd: {error}"))?);
+
+    try_for("the socket of containerd", LONG, || {
+        let said = || text(&fs::read(&log).unwrap_or_default());
+        socket.exists().then_some(()).ok_or_else(said)
+    })?;
+    Ok(containerd)
+}
+
+fn spawn(netns: &str, directory: &Path, flags: &[String]) -> Result<Child, String> {
     let spawned = || {
         fs::create_dir_all(directory)?;
         let log = directory.join(LOG);
@@ -173,7 +229,7 @@ fn spawn(netns: &str, directory: &Path, flags: &[String]) -> Result<Child, Strin
         ] {
             engine.arg(flag).arg(directory.join(part));
         }
-        engine.args(["-H", &url(directory), "--storage-driver", "vfs"]);
+        engine.args(["-H", &url(directory)]);
         engine
             .args(flags)
             .stdout(log.try_clone()?)

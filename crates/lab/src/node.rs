@@ -31,9 +31,10 @@ disable_apparmor = true
 cni.bin_dirs = ["/opt/cni/bin"]
 "#;
 
-/// Podman without systemd, and without the right to raise its limits. `PREFIX` stands for its directory.
+/// Podman without systemd, cgroup controllers or the right to raise its limits. `PREFIX` stands for its directory.
 const PODMAN: &str = r#"[containers]
 default_ulimits = ["nofile=1024:1024", "nproc=1024:1024"]
+pids_limit = 0
 [engine]
 helper_binaries_dir = ["PREFIX/lib/podman", "PREFIX/bin"]
 conmon_path = ["PREFIX/bin/conmon"]
@@ -45,6 +46,10 @@ stop_timeout = 0
 [network]
 network_backend = "netavark"
 "#;
+
+/// Podman 6 needs cgroup v2. On a machine with v1, the node gets a v2 hierarchy that lacks the controllers which v1 holds.
+const MOUNT_CGROUP_V2: &str =
+    "[ -e /sys/fs/cgroup/cgroup.controllers ] || mount -t cgroup2 cgroup2 /sys/fs/cgroup";
 
 /// A running node. Everything on it ends with this value.
 pub struct Node {
@@ -102,9 +107,6 @@ impl Node {
         enter
             .env("HOME", &self.directory)
             .env("WEFT_WIREGUARD", "userspace");
-        // conda-forge's Podman looks below its own directory.
-        enter.env("CONTAINERS_CONF", "/etc/containers/containers.conf");
-        enter.env("CONTAINERS_STORAGE_CONF", "/etc/containers/storage.conf");
         enter
     }
 
@@ -188,10 +190,13 @@ impl Node {
         self.wait("ctr --connect-timeout 1s version").map(drop)
     }
 
-    /// Installs Podman of a bundle.
+    /// Installs Podman from the directory of [`PODMAN`](crate::bundle::PODMAN).
     pub fn install_podman(&self, bundle: &Path) -> Outcome<()> {
-        self.link(&[bundle.join("bin/podman")])?;
-        podman_files(bundle)
+        self.try_run(MOUNT_CGROUP_V2)?;
+
+        let prefix = bundle.join("usr");
+        self.link(&[prefix.join("bin/podman")])?;
+        podman_files(&prefix)
             .iter()
             .try_for_each(|(path, content)| self.write(path, content))
     }
@@ -214,14 +219,14 @@ impl Drop for Node {
     }
 }
 
-/// Returns the path and content of each configuration file for the Podman of a bundle.
-pub fn podman_files(bundle: &Path) -> [(&'static str, String); 3] {
+/// Returns the path and content of each configuration file for the Podman in `PREFIX/bin`.
+pub fn podman_files(prefix: &Path) -> [(&'static str, String); 3] {
     let storage = "[storage]\ndriver = \"vfs\"\nrunroot = \"/run/containers/storage\"\ngraphroot = \"/var/lib/containers/storage\"\n";
     let policy = r#"{"default": [{"type": "insecureAcceptAnything"}]}"#;
     [
         (
             "/etc/containers/containers.conf",
-            PODMAN.replace("PREFIX", &bundle.to_string_lossy()),
+            PODMAN.replace("PREFIX", &prefix.to_string_lossy()),
         ),
         ("/etc/containers/storage.conf", storage.to_owned()),
         ("/etc/containers/policy.json", policy.to_owned()),

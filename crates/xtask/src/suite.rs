@@ -55,7 +55,7 @@ fn test(selection: &Selection) -> Outcome<bool> {
 
     if !possible.is_empty() {
         let watch = Stopwatch::start();
-        let programs = prepare(&possible, selection)?;
+        let programs = prepare(&possible, selection, &mut report)?;
         programs.check_against(&catalogue)?;
         report.took("building and installing", watch.elapsed());
 
@@ -99,14 +99,22 @@ fn skip_impossible<'a>(runs: Vec<Run<'a>>, report: &mut Report) -> Vec<Run<'a>> 
     possible
 }
 
-/// Builds the tests while their programs are downloaded.
-fn prepare(runs: &[Run<'_>], selection: &Selection) -> Outcome<build::Programs> {
+/// Builds the tests while their programs are downloaded, and notes the versions of the container runtimes.
+fn prepare(
+    runs: &[Run<'_>],
+    selection: &Selection,
+    report: &mut Report,
+) -> Outcome<build::Programs> {
     println!("== building and installing");
     let needs = runs.iter().flat_map(Run::needs).collect();
     let programs = std::thread::scope(|scope| {
         scope.spawn(|| install::ensure(&needs));
         build::build(runs)
     })?;
+
+    for line in install::runtime_versions(&needs) {
+        report.note(line);
+    }
 
     if *selection == Selection::Compatibility {
         for release in needs.iter().filter_map(|need| need.release()) {

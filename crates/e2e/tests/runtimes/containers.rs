@@ -259,14 +259,16 @@ fn a_daemon_in_a_container_serves_runtimes_that_are_killed() {
             .only(|it| it == "Create the network")
             .take("Create the network"),
     );
+    // A node with Podman may have no CPU controller.
+    let ctr_run = "ctr run --null-io --cpu-shares 0 --cni";
     node.run(&format!(
-        "ctr run -d --null-io --cni {BUSYBOX} web; podman run -d --name db --network weave busybox"
+        "{ctr_run} -d {BUSYBOX} web; podman run -d --name db --network weave busybox"
     ));
     let living = containers(&a);
     let mut chance = Chance::new(1);
     for round in 0..12 {
         let delay = chance.time(Duration::from_millis(600)).as_secs_f64();
-        let run = format!("ctr run --null-io --rm --cni {BUSYBOX} c{round} sleep 0.2");
+        let run = format!("{ctr_run} --rm {BUSYBOX} c{round} sleep 0.2");
         node.answer(&format!("timeout -s KILL {delay:.3} {run}"));
         if round % 4 == 0 {
             node.run("pkill -9 -x containerd");

@@ -60,6 +60,28 @@ pub(super) fn ensure(needs: &BTreeSet<Need>) {
     }
 }
 
+/// Returns a line for each container runtime among these needs, with the versions that are installed for it.
+pub(super) fn runtime_versions(needs: &BTreeSet<Need>) -> Vec<String> {
+    let mut lines = Vec::new();
+    if needs.contains(&Need::Docker)
+        && let Ok(version) = output(command("dockerd").arg("--version"))
+    {
+        lines.push(format!("the system's Engine: {}", version.trim()));
+    }
+
+    for (need, title) in [
+        (Need::Compose, "the newer Engine"),
+        (Need::Podman, "the newest Podman"),
+        (Need::Podman5, "the older Podman"),
+    ] {
+        let versions = Vec::from_iter(bundles(need).iter().flat_map(Bundle::versions));
+        if needs.contains(&need) && !versions.is_empty() {
+            lines.push(format!("{title}: {}", versions.join(", ")));
+        }
+    }
+    lines
+}
+
 /// The programs for a need that the distribution has.
 #[expect(clippy::wildcard_enum_match_arm, reason = "most needs have no package")]
 fn packaged(need: Need) -> Vec<Program> {
@@ -72,7 +94,7 @@ fn packaged(need: Need) -> Vec<Program> {
             let systemd = program("/lib/systemd/systemd", "systemd");
             [setup::FOR_PACKAGES, &[systemd]].concat()
         }
-        Need::Containerd | Need::Podman => vec![program("runc", "runc")],
+        Need::Containerd | Need::Podman | Need::Podman5 => vec![program("runc", "runc")],
         Need::DockerSdk => vec![program(
             "/usr/lib/python3/dist-packages/docker/client.py",
             "python3-docker",
@@ -102,6 +124,7 @@ fn bundles(need: Need) -> Vec<Bundle> {
         Need::Compose => vec![bundle::NEWER_ENGINE, bundle::COMPOSE],
         Need::Containerd => vec![bundle::CONTAINERD],
         Need::Podman => vec![bundle::PODMAN],
+        Need::Podman5 => vec![bundle::PODMAN_5],
         Need::Traefik => vec![bundle::TRAEFIK],
         Need::Nomad => vec![bundle::NOMAD],
         Need::Kubernetes => lab::kubernetes::BUNDLES.into(),

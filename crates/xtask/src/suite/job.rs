@@ -7,8 +7,9 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::LazyLock;
 use std::time::Duration;
 
-use lab::bundle::NEWER_ENGINE;
+use lab::bundle::{COMPOSE, NEWER_ENGINE};
 use lab::cargo::workspace_root;
+use lab::dockerd::CONTAINERD_STORE;
 use lab::polling::{Stopwatch, since_1970};
 use lab::program::{in_front_of, search_path, text};
 use lab::{Outcome, require};
@@ -74,7 +75,12 @@ pub(super) fn plan(
         } else if let Some(job) = Job::single(run, &program.file) {
             jobs.push(job);
         } else {
-            let reason = require::not_given(&NEWER_ENGINE.wanted());
+            let missing = if COMPOSE.find().is_none() {
+                COMPOSE
+            } else {
+                NEWER_ENGINE
+            };
+            let reason = require::not_given(&missing.wanted());
             report.add(&run.to_string(), Verdict::Skipped(reason));
         }
     }
@@ -118,6 +124,9 @@ impl Job {
         command.env("WEFT_TEST_RUN", &*RUN_ID);
         if run.engine != Engine::System {
             command.env("PATH", path_with_newer_engine()?);
+        }
+        if run.engine == Engine::Newer {
+            command.env(CONTAINERD_STORE, "1");
         }
         if run.engine == Engine::NewestApi {
             command.env("DOCKER_MIN_API_VERSION", "1.44");
@@ -274,7 +283,13 @@ fn path_with_newer_engine() -> Option<String> {
     let root = NEWER_ENGINE.find()?;
     let parts = ["usr/sbin", "usr/bin", "usr/libexec/docker/cli-plugins"];
     let parts = parts.map(|part| root.join(part).display().to_string());
-    Some(format!("{}:{}", parts.join(":"), search_path()))
+    let clients = COMPOSE.find()?.join("bin");
+    Some(format!(
+        "{}:{}:{}",
+        clients.display(),
+        parts.join(":"),
+        search_path()
+    ))
 }
 
 /// A job whose process was started.

@@ -23,7 +23,9 @@ pub(super) enum Need {
     /// The newer Docker Engine with Buildx, and the newest Compose and Docker CLI.
     Compose,
     Containerd,
+    /// The newest Podman.
     Podman,
+    Podman5,
     Nomad,
     Kubernetes,
     Helm,
@@ -48,7 +50,7 @@ pub(super) enum Need {
     PolicyTables,
 }
 
-const NAMES: [(&str, Need); 31] = [
+const NAMES: [(&str, Need); 32] = [
     ("root", Need::Root),
     ("an idle machine", Need::IdleMachine),
     ("a booted machine", Need::BootedMachine),
@@ -58,6 +60,7 @@ const NAMES: [(&str, Need); 31] = [
     ("Compose", Need::Compose),
     ("containerd", Need::Containerd),
     ("Podman", Need::Podman),
+    ("Podman 5", Need::Podman5),
     ("Nomad", Need::Nomad),
     ("Kubernetes", Need::Kubernetes),
     ("Helm", Need::Helm),

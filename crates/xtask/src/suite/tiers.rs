@@ -64,8 +64,9 @@ const API_DEPENDENT: &str = "docker::proxy::";
 pub(super) enum Engine {
     /// The distribution's, if any.
     System,
+    /// The newest one, with the newest clients and containerd's image store, as on a new host.
     Newer,
-    /// The newer one, refusing old clients as its successors do.
+    /// The same programs with the classic image store, as on an upgraded host. It refuses old clients, as Engine 29 does.
     NewestApi,
 }
 
@@ -144,7 +145,7 @@ impl Run<'_> {
 
     /// Whether it needs a container runtime.
     pub(super) fn has_runtime(&self) -> bool {
-        let runtimes = [Need::Docker, Need::Containerd, Need::Podman];
+        let runtimes = [Need::Docker, Need::Containerd, Need::Podman, Need::Podman5];
         runtimes.iter().any(|runtime| self.test.needs(*runtime))
     }
 

@@ -46,6 +46,9 @@ BLOBS = {digest(data): data for data in (config, layer, manifest)}
 
 
 class Registry(BaseHTTPRequestHandler):
+    # containerd tries TLS first, and falls back to HTTP only if the refusal has a status line.
+    default_request_version = "HTTP/1.0"
+
     def do_GET(self):
         name = self.path.rsplit("/", 1)[1]
         data = {"": b"{}", "latest": manifest}.get(name, BLOBS.get(name))

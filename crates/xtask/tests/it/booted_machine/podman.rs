@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use lab::bundle::PODMAN;
+use lab::bundle::PODMAN_5;
 use lab::guide::Guide;
 use lab::machine::Machine;
 use lab::program::{command, output};
@@ -31,9 +31,9 @@ const LATE_DAEMON: &str = r#"[Service]
 ExecStartPre=sh -c "touch /run/held; until journalctl -b --cursor-file /run/seen -t shop | grep waiting.up.to; do sleep 0.2; done""#;
 
 #[test]
-#[ignore = "needs root, a booted machine, Docker and Podman"]
+#[ignore = "needs root, a booted machine, Docker and Podman 5"]
 fn podman_containers_and_the_names_on_the_host_survive_a_boot_and_a_restart() {
-    let Some(bundle) = PODMAN.require() else {
+    let Some(bundle) = PODMAN_5.require() else {
         return;
     };
     let Some(mut machine) = Machine::new(&["systemd-resolved"]) else {
