@@ -87,6 +87,12 @@ pub fn disconnected(pods: &Pods, ports: usize, earlier: &BTreeSet<String>) -> BT
     found.map(|(uid, _)| uid.clone()).collect()
 }
 
+/// Returns the UIDs of the pods that have had a network.
+pub fn with_address(pods: &Pods) -> impl Iterator<Item = String> {
+    let found = pods.iter().filter(|(_, pod)| pod.has_address);
+    found.map(|(uid, _)| uid.clone())
+}
+
 /// Names the first of the pods with these UIDs.
 pub fn names(pods: &Pods, uids: &BTreeSet<String>) -> String {
     let all = BTreeSet::from_iter(uids.iter().filter_map(|uid| Some(&pods.get(uid)?.name)));
@@ -125,5 +131,6 @@ mod tests {
         assert_eq!(found(1, &[]), "a/running");
         assert_eq!(found(2, &[]), "a/pulling, a/running");
         assert_eq!(found(0, &["running", "deleted"]), "a/running");
+        assert_eq!(Vec::from_iter(with_address(&pods)), ["running"]);
     }
 }

@@ -64,7 +64,9 @@ pub fn check_settings(config: &Config) -> anyhow::Result<()> {
     if options.is_standby || options.update.held_back.is_some() {
         return Ok(());
     }
-    kubernetes.settings.refuse_disruption()
+    kubernetes
+        .settings
+        .refuse_disruption(&options.update.launch, &config.host.bridge)
 }
 
 /// Returns whether this pod has new settings, and the node would be without a daemon if they failed.

@@ -184,6 +184,11 @@ fn a_mistake_names_its_value_and_renders_nothing() {
             "updateStrategy: {rollingUpdate: {maxSurge: many}}",
             "maxSurge",
         ),
+        (
+            "net",
+            "updateStrategy: {rollingUpdate: {maxUnavailable: 0}}",
+            "maxSurge above 0",
+        ),
         ("net", "mtu: 575", "mtu"),
         ("net", "mtu: 65536", "mtu"),
         ("net", "ipv6: {prefix: 'fd32::/112'}", "prefix"),

@@ -104,3 +104,48 @@ fn fixed_peers_replace_the_remembered_nodes_but_not_what_was_connected_since() {
         node.wait("! pgrep -f '^weft kube'").unwrap();
     }
 }
+
+#[test]
+#[ignore = "needs root"]
+fn the_loss_of_ipv6_is_refused_unless_it_takes_back_a_failed_update() {
+    const RECORD: &str = "/var/lib/weft/weft.kubernetes.json";
+
+    let Some(lab) = Lab::plain() else { return };
+    let host = lab.host("a");
+    let node = Node::boot(&host).unwrap();
+    let kube = "env KUBERNETES_SERVICE_HOST=127.0.0.1 KUBERNETES_SERVICE_PORT=1 HOSTNAME=a HOST_ROOT=/ KUBE_PEERS=127.0.0.1:1";
+    let run_once = |variables: &str| {
+        node.start("run/weft", &format!("{kube} {variables} weft kube"))
+            .unwrap();
+        node.wait(&format!("weft status && grep -q mtu_bytes {RECORD}"))
+            .unwrap();
+        node.run("pkill -f '^weft kube'");
+        node.wait("! pgrep -f '^weft kube'").unwrap();
+    };
+    let assert_refused = || {
+        let answer = node.answer(&format!("timeout 60 {kube} weft kube"));
+        assert!(
+            answer.err.contains("the pods have IPv6 addresses"),
+            "{answer:?}"
+        );
+    };
+    node.run("ip link add weave type bridge");
+    run_once("WEFT_IPV6_PREFIX=fd32::/96");
+    assert_refused();
+    let mut record: serde_json::Value =
+        serde_json::from_str(&node.run(&format!("cat {RECORD}"))).unwrap();
+
+    // The record of an earlier release.
+    node.run(&format!(
+        r#"echo '{{"range": "10.32.0.0/12", "is_encrypted": false}}' >{RECORD}"#
+    ));
+    node.run("ip address replace fd32::a20:1/96 dev weave");
+    assert_refused();
+
+    // The daemon with IPv6 never became ready, but the one before it did.
+    let variables =
+        serde_json::json!({"HOSTNAME": "a", "HOST_ROOT": "/", "KUBE_PEERS": "127.0.0.1:1"});
+    record["working"] = serde_json::json!({"arguments": ["kube"], "variables": variables});
+    node.run(&format!("echo '{record}' >{RECORD}"));
+    run_once("");
+}

@@ -34,7 +34,10 @@ impl Chained {
             Self::Portmap => {
                 json!({"type": self.name(), "capabilities": {"portMappings": true}, "snat": true})
             }
-            Self::Bandwidth => json!({"type": self.name(), "capabilities": {"bandwidth": true}}),
+            // The runtime replaces `runtimeConfig` for a pod with a limit. Without any, CHECK crashes in release 1.1.
+            Self::Bandwidth => {
+                json!({"type": self.name(), "capabilities": {"bandwidth": true}, "runtimeConfig": {"bandwidth": {}}})
+            }
         }
     }
 

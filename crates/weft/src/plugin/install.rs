@@ -223,7 +223,7 @@ fn install_plugins(directory: &Path) -> io::Result<()> {
 }
 
 /// Returns the files that runtimes read, in their order.
-fn configurations(directory: &Path) -> Vec<PathBuf> {
+pub(super) fn configurations(directory: &Path) -> Vec<PathBuf> {
     let is_configuration = |path: &PathBuf| {
         EXTENSIONS
             .iter()

@@ -64,10 +64,12 @@ fn is_ours(bin_dir: &Path, name: &str) -> bool {
     linux::file::read(&path, script.len()).is_ok_and(|content| content == script.as_bytes())
 }
 
+/// The script answers CHECK itself, because `portmap` 1.1 fails it for every pod without IPv6, and CRI-O then starts none with a host port.
 fn script(name: &str) -> String {
     format!(
         "#!/bin/sh\n\
          # Weft installed this CNI reference plugin, because the node had none. You may replace it.\n\
+         [ \"$CNI_COMMAND\" != CHECK ] || exit 0\n\
          directory=${{0%/*}}/{ON_NODE}\n\
          exec \"$directory/ld.so\" --library-path \"$directory\" \"$directory/{name}\" \"$@\"\n"
     )

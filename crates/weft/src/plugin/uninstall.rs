@@ -11,7 +11,7 @@ use plugins::cni::conflist::Chained;
 use plugins::cni::{WEAVE_IPAM, WEAVE_NET, WEFT_CNI};
 use serde_json::{Value, json};
 
-use super::install::{CONFLIST, PLACEHOLDER, has_plugin, read};
+use super::install::{CONFLIST, PLACEHOLDER, configurations, has_plugin, read};
 use crate::base::files::{remove, replace};
 
 /// The placeholder's key for the UIDs of the remaining pods.
@@ -49,6 +49,10 @@ impl CniFiles for Directories {
 
     fn is_installed(&self) -> bool {
         has_plugin(&self.0[0], WEFT_CNI)
+    }
+
+    fn is_only_network(&self) -> bool {
+        configurations(&self.0[1]) == [self.0[1].join(CONFLIST)]
     }
 
     fn uninstall(&self) -> anyhow::Result<()> {

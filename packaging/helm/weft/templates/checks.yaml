@@ -7,6 +7,12 @@
   {{- fail "Weft's privileged pods and its passphrase do not belong in the namespace default: add -n kube-system, or name another namespace" }}
 {{- end }}
 
+{{- with (include "weft.updateStrategy" . | fromYaml).rollingUpdate }}
+  {{- if and (has (toString .maxSurge) (list "0" "0%")) (has (toString .maxUnavailable) (list "0" "0%")) }}
+    {{- fail "updateStrategy lets no pod be replaced: set maxUnavailable or maxSurge above 0" }}
+  {{- end }}
+{{- end }}
+
 {{- with .Values.ipRange }}
   {{- $parts := regexSplit "[./]" . -1 }}
   {{- $length := atoi (last $parts) }}

@@ -45,6 +45,8 @@ pub trait CniFiles {
     fn set_disconnected(&self, uids: &BTreeSet<String>) -> anyhow::Result<()>;
     /// Returns whether Weft's plugin is there.
     fn is_installed(&self) -> bool;
+    /// Returns whether Weft's configuration is there, and no other.
+    fn is_only_network(&self) -> bool;
     /// Removes Weft's configuration and plugins.
     fn uninstall(&self) -> anyhow::Result<()>;
 }
@@ -196,8 +198,14 @@ impl<F: CniFiles> Removal<F> {
         let ports = links.iter().filter(|it| it.label.is_some()).count();
         let earlier = self.cni.disconnected();
         let mut uids = removal::disconnected(&pods, ports, &earlier);
+        // A pod whose sandbox is being replaced has no port, but needs a configuration to be stopped.
+        let is_only_network = self.cni.is_only_network();
+        if is_only_network {
+            uids.extend(removal::with_address(&pods));
+        }
         // A pod without a grace period leaves the API before the runtime has stopped it.
-        uids.extend(sandboxes().filter(|path| ports > 0 || earlier.contains(path)));
+        let has_pods = ports > 0 || is_only_network;
+        uids.extend(sandboxes().filter(|path| has_pods || earlier.contains(path)));
         self.cni.set_disconnected(&uids)?;
         self.cni.uninstall()?;
         let kept = [LOCK_NAME, STANDBY_FILE];

@@ -30,7 +30,13 @@ impl Kubernetes {
         self.settings.save();
         update::end_replacement(&self.run_dir);
         if let Some(why) = &self.options.update.held_back {
-            let why = format!("this node keeps its previous settings, because {why}");
+            // The update may have been meant to turn encryption on.
+            let encryption = if self.settings.is_encrypted() {
+                ""
+            } else {
+                ", without encryption"
+            };
+            let why = format!("this node keeps its previous settings{encryption}, because {why}");
             self.set_findings(Kind::UpdateHeldBack, [why.clone()]);
             PodState::wait(why);
         }

@@ -9,7 +9,9 @@ use std::process::Command;
 use anyhow::{bail, ensure};
 use kube::settings::{CONFIRM_CHANGE, HELD_BACK, Launch};
 use kube::update::PodNetwork;
+use linux::netlink::Netlink;
 use serde::{Deserialize, Serialize};
+use wire::Cidr;
 
 use crate::base::config::Config;
 use crate::base::log;
@@ -127,6 +129,10 @@ impl Settings {
         })
     }
 
+    pub(super) const fn is_encrypted(&self) -> bool {
+        self.is_encrypted
+    }
+
     /// Returns whether these settings turn encryption on or off.
     pub(crate) fn changes_encryption(&self) -> bool {
         self.stored()
@@ -150,19 +156,27 @@ impl Settings {
         !self.confirmation.is_empty() && self.confirmation != stored.confirmation
     }
 
-    /// Fails if these settings would cut running pods off, unless the update confirms that.
-    pub(crate) fn refuse_disruption(&self) -> anyhow::Result<()> {
-        let Some(stored) = self
-            .stored()
-            .filter(|stored| !self.confirms_change_of(stored))
-        else {
+    /// Fails if these settings would cut running pods off, unless the update confirms that, or returns to the last ones that worked.
+    pub(crate) fn refuse_disruption(&self, launch: &Launch, bridge: &str) -> anyhow::Result<()> {
+        let (Some(stored), Some(network)) = (self.stored(), &self.network) else {
             return Ok(());
         };
-        let networks = stored.network.as_ref().zip(self.network.as_ref());
-        if let Some(disruption) = networks.and_then(|(before, after)| before.disruption(after)) {
+        if self.confirms_change_of(&stored) || stored.working.as_ref() == Some(launch) {
+            return Ok(());
+        }
+
+        let disruption = match &stored.network {
+            Some(before) => before.disruption(network),
+            None if stored.range.is_empty() || network.ipv6_prefix.is_some() => None,
+            // Earlier releases do not record the pods' network.
+            None => has_ipv6_address(bridge)?.then(|| {
+                "the pods have IPv6 addresses, but the new settings have no IPv6".to_owned()
+            }),
+        };
+        if let Some(disruption) = disruption {
             bail!(
-                "{disruption}: undo the update, or make the change on purpose by setting {CONFIRM_CHANGE} to a new value, \
-                 such as the date, and then recreate the pods"
+                "{disruption}: return to the settings that the pods have, or make the change on purpose by setting \
+                 {CONFIRM_CHANGE} to a new value, such as the date, and then recreate the pods"
             );
         }
         Ok(())
@@ -190,6 +204,14 @@ impl Settings {
         );
         Ok(())
     }
+}
+
+fn has_ipv6_address(bridge: &str) -> anyhow::Result<bool> {
+    let mut netlink = Netlink::open()?;
+    let Some(link) = netlink.link(bridge)? else {
+        return Ok(false);
+    };
+    Ok(netlink.addresses(&link)?.iter().any(Cidr::is_ipv6))
 }
 
 /// Returns how the node's last ready daemon was started, if that differs from `own`.

@@ -161,6 +161,8 @@ pub(super) fn turn_encryption_on(site: &Site) {
             .find("kubectl -n kube-system delete")
             .expect("the guide deletes the pods"),
     );
+    // `kubectl replace` refuses an object whose status has changed since it was read.
+    site.run("kubectl -n kube-system rollout status daemonset/weave-net");
     site.run(before);
     let logged = site
         .cluster

@@ -84,10 +84,9 @@ fn an_ipv6_only_cluster_passes_its_scenarios() {
     // The next daemon finds a pod's IPv4 number only in its IPv6 address.
     let update: Scenario<Rc<Site>> = ("rolling_update", |site| {
         let before = (addresses(site), owners(&site.nodes[0]));
-        let refused = site
-            .cluster
-            .control
-            .answer("cd; helm upgrade weft weft-1.0.0.tgz -n kube-system --reset-values");
+        let refused = site.cluster.control.answer(
+            "cd; helm upgrade weft weft-1.0.0.tgz -n kube-system --set encryption.enabled=true",
+        );
         assert!(refused.err.contains("would lose their IPv6"), "{refused:?}");
         site.roll();
         assert_eq!((addresses(site), owners(&site.nodes[0])), before);

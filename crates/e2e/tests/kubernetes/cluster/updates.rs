@@ -98,7 +98,7 @@ pub(super) fn hold_back(site: &Site, change: &str, message: &str) {
     site.run(&format!("{SET_ENV} {change}"));
     wait_logged(
         site,
-        &format!("keeps its previous settings, because.*{message}"),
+        &format!("keeps its previous settings.*because.*{message}"),
     );
 
     wait_until("two nodes to keep their settings", || {
