@@ -130,11 +130,24 @@ pub fn find_attachments(bridge: &str) -> Result<Vec<Attachment>, BridgeError> {
     Ok(found)
 }
 
+/// Reads an endpoint's interface while no daemon runs. Returns `None` unless it is in `netns`.
+pub fn find_offline(owner: &ManagedId, netns: Netns) -> Result<Option<Attachment>, LinkError> {
+    match tagged_port(&mut Netlink::open()?, owner)? {
+        Some(port) => Attachment::read(port, netns),
+        None => Ok(None),
+    }
+}
+
+fn tagged_port(host: &mut Netlink, owner: &ManagedId) -> Result<Option<Link>, LinkError> {
+    let ident = owner.to_string();
+    let is_meant = |port: &Link| port.label.as_ref().is_some_and(|tag| tag.ident() == ident);
+    Ok(host.links()?.into_iter().find(is_meant))
+}
+
 /// Deletes an endpoint's interface while no daemon runs, with its multicast filter if the namespace can be found.
 pub fn delete_offline(owner: &ManagedId) -> Result<(), LinkError> {
-    let (mut host, ident) = (Netlink::open()?, owner.to_string());
-    let is_meant = |port: &Link| port.label.as_ref().is_some_and(|tag| tag.ident() == ident);
-    let Some(port) = host.links()?.into_iter().find(is_meant) else {
+    let mut host = Netlink::open()?;
+    let Some(port) = tagged_port(&mut host, owner)? else {
         return Ok(());
     };
     for (_, netns) in namespaces() {

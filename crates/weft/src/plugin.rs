@@ -9,6 +9,7 @@ mod expected;
 mod files;
 pub(crate) mod install;
 mod netavark;
+mod offline;
 pub(crate) mod reference;
 mod stdio;
 pub(crate) mod uninstall;

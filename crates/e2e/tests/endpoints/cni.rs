@@ -280,6 +280,27 @@ fn the_options_of_an_interface_survive_a_restart_and_a_repair() {
 
 #[test]
 #[ignore = "needs root"]
+fn check_needs_no_daemon() {
+    let Some(site) = Site::new(&[]) else { return };
+    let (config, sandbox) = (config(&json!({})), site.sandbox("web"));
+    let added = site.call("ADD", &sandbox, &config);
+    site.host.weft(&["stop"]).ok();
+
+    assert_eq!(site.check(&sandbox, &config, &added), "");
+    for (change, said) in [
+        ("route del default", "the route to 0.0.0.0/0"),
+        ("address flush dev eth0", "lacks the address"),
+        ("link set eth0 down", "eth0 is down"),
+        ("link delete eth0", "eth0 is missing"),
+    ] {
+        sandbox.namespace.ip(&Vec::from_iter(change.split(' ')));
+        let message = site.check(&sandbox, &config, &added);
+        assert!(message.contains(said), "{message}");
+    }
+}
+
+#[test]
+#[ignore = "needs root"]
 fn check_says_what_differs() {
     let Some(site) = Site::new(&[]) else { return };
     let config = config(&json!({}));

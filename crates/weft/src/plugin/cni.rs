@@ -14,7 +14,7 @@ use serde_json::Value;
 
 use super::daemon::Wait;
 use super::delegate::Delegate;
-use super::{daemon, stdio};
+use super::{daemon, offline, stdio};
 
 /// The beginnings of Weave Net's messages, which users search for.
 const NOT_ALLOCATED: &str = "unable to allocate IP address";
@@ -114,11 +114,21 @@ fn delete(role: Role, id: &Id) -> Result<(), Error> {
     deleted.map_err(failed(NOT_RELEASED))
 }
 
+/// CRI-O replaces a pod whose CHECK fails, so an absent daemon is no failure.
 fn check(role: Role, check: &Check) -> Result<(), Error> {
     let netns = (role == Role::Network)
         .then(|| open(&check.netns))
         .transpose()?;
-    let checked = daemon::check(&check.id, netns.as_ref(), Wait::Briefly);
+
+    let checked = match (daemon::check(&check.id, netns.as_ref(), Wait::Never), netns) {
+        (Err(daemon::Error::NotRunning(_) | daemon::Error::Temporary(_)), Some(netns)) => {
+            offline::check(&check.id, netns)
+                .map_err(|error| daemon::Error::Other(error.to_string()))
+        }
+        // The network plugin that has called this one compares the addresses with its interface.
+        (Err(daemon::Error::NotRunning(_) | daemon::Error::Temporary(_)), None) => return Ok(()),
+        (answer, _) => answer,
+    };
     check.compare(&checked.map_err(failed("unable to check the container"))?)
 }
 

@@ -46,6 +46,8 @@ pub(super) enum Error {
 /// How long a request waits while no daemon listens.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Wait {
+    /// Not at all: the request works without a daemon, and a runtime sends one for each container in turn.
+    Never,
     /// Only after a crash, and briefly: the request works without a daemon, or the runtime repeats it.
     Briefly,
     /// Also for a daemon that is expected: a container starts, and its runtime may not try again.
@@ -169,6 +171,10 @@ fn send(wait: Wait, request: impl Fn() -> Result<Response, Failure>) -> Result<R
             Err(Failure::Absent { message, .. }) => one_line(&message),
             Err(failure) => return Err(Error::Temporary(one_line(&failure.to_string()))),
         };
+        if wait == Wait::Never {
+            return Err(Error::NotRunning(why));
+        }
+
         let now = clock::now();
         let waited = now - *absent_since.get_or_insert(now);
         let seconds = START_TIMEOUT.as_secs();
