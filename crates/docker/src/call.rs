@@ -1,5 +1,14 @@
 //! What a request asks of the engine, as far as the proxy has to do with it. Everything else passes untouched.
 
+use serde::Serialize;
+
+use crate::object::Object;
+
+/// What a rewritten description calls Weft's network among those of a container.
+pub const INSPECT_NETWORK: &str = "weave";
+/// The first API version in which a container is created for a platform.
+const CREATES_FOR_PLATFORM: Version = (1, 41);
+
 /// Longest id or name of a container, characters.
 const REFERENCE_CHARS_MAX: usize = 255;
 
@@ -9,8 +18,12 @@ pub type Version = (u32, u32);
 /// What is asked for.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Call {
-    /// A new container, with the name it is given if it is given one.
-    Create(Option<String>),
+    /// A new container.
+    Create(CreateQuery),
+    /// A container's connection to the network that has the name [`INSPECT_NETWORK`].
+    ConnectToWeave,
+    /// A container's disconnection from that network.
+    DisconnectFromWeave,
     /// The start of a container.
     Start(String),
     /// The end of a container and its start.
@@ -23,6 +36,58 @@ pub enum Call {
     InspectExec(String),
     /// Nothing of ours.
     Other,
+}
+
+/// The parameters of a request that creates a container.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct CreateQuery {
+    /// The container's name; may be empty.
+    pub name: String,
+    /// The platform of its image, if the request names one.
+    pub platform: Option<Platform>,
+}
+
+/// The operating system and processor that an image is for. It serialises as the Engine takes it when an image is inspected.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct Platform {
+    os: String,
+    architecture: String,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    variant: String,
+}
+
+impl Platform {
+    /// Parses `OS/ARCHITECTURE[/VARIANT]` or an architecture alone. The Engine normalises the parts, and reports what is malformed.
+    fn parse(text: &str) -> Option<Self> {
+        let text = text.to_ascii_lowercase();
+        let (os, architecture, variant) = match Vec::from_iter(text.split('/'))[..] {
+            // That is the host's own platform.
+            ["linux"] => return None,
+            [architecture] => ("linux", architecture, ""),
+            [os, architecture] => (os, architecture, ""),
+            [os, architecture, variant] => (os, architecture, variant),
+            _ => return None,
+        };
+
+        let is_complete = !os.is_empty() && !architecture.is_empty();
+        is_complete.then(|| Self {
+            os: os.to_owned(),
+            architecture: architecture.to_owned(),
+            variant: variant.to_owned(),
+        })
+    }
+
+    /// Returns whether it has an architecture that images call by this name.
+    pub fn has_architecture(&self, name: &str) -> bool {
+        let own = match self.architecture.as_str() {
+            "x86_64" | "x86-64" => "amd64",
+            "i386" => "386",
+            "aarch64" => "arm64",
+            "armhf" | "armel" => "arm",
+            other => other,
+        };
+        own == name
+    }
 }
 
 /// A call, and the version of the API it is written for.
@@ -52,7 +117,9 @@ pub fn asked(method: &str, target: &str) -> Asked {
     let parts: Vec<&str> = parts.take(4).collect();
     let about = |call: fn(String) -> Call, text: &str| reference(text).map(call);
     let call = match (method, parts.as_slice()) {
-        ("POST", ["containers", "create"]) => Some(Call::Create(parameter(query, "name"))),
+        ("POST", ["containers", "create"]) => Some(Call::Create(create_query(query, version))),
+        ("POST", ["networks", INSPECT_NETWORK, "connect"]) => Some(Call::ConnectToWeave),
+        ("POST", ["networks", INSPECT_NETWORK, "disconnect"]) => Some(Call::DisconnectFromWeave),
         ("POST", ["containers", id, "start"]) => about(Call::Start, id),
         ("POST", ["containers", id, "restart"]) => about(Call::Restart, id),
         ("POST", ["commit"]) => parameter(query, "container")
@@ -67,12 +134,26 @@ pub fn asked(method: &str, target: &str) -> Asked {
     }
 }
 
+fn create_query(query: &str, version: Option<Version>) -> CreateQuery {
+    let has_platform = version.is_none_or(|version| version >= CREATES_FOR_PLATFORM);
+    let platform = parameter(query, "platform").filter(|_| has_platform);
+    CreateQuery {
+        name: parameter(query, "name").unwrap_or_default(),
+        platform: platform.as_deref().and_then(Platform::parse),
+    }
+}
+
 /// `v1.41`; later parts do not matter.
 fn version(part: &str) -> Option<Version> {
     let mut numbers = part.strip_prefix('v')?.split('.');
     let major = numbers.next()?.parse().ok()?;
     let minor = numbers.next().map_or(Ok(0), str::parse).ok()?;
     Some((major, minor))
+}
+
+/// Returns the container that the body of a request connects to a network, or disconnects from it.
+pub fn connected_container(json: &[u8]) -> Option<String> {
+    reference(&Object::parse(json)?.text("Container").ok()?)
 }
 
 /// An id or a name; nothing else may go into the path of a request of ours.
@@ -131,14 +212,22 @@ mod tests {
                 "POST",
                 "/v1.41/containers/create?name=web",
                 Some((1, 41)),
-                Call::Create(Some(web())),
+                Call::Create(CreateQuery {
+                    name: web(),
+                    platform: None,
+                }),
             ),
-            ("POST", "/containers/create", None, Call::Create(None)),
+            (
+                "POST",
+                "/containers/create",
+                None,
+                Call::Create(CreateQuery::default()),
+            ),
             (
                 "POST",
                 "/v1.52/containers/create?platform=&name=",
                 Some((1, 52)),
-                Call::Create(None),
+                Call::Create(CreateQuery::default()),
             ),
             (
                 "POST",
@@ -178,6 +267,27 @@ mod tests {
             ),
         ] {
             assert_eq!(asked(method, target), Asked { version, call }, "{target}");
+        }
+    }
+
+    #[test]
+    fn a_platform_is_passed_on_in_the_form_that_an_inspection_takes() {
+        let platform = |text: &str, version| {
+            serde_json::to_string(&create_query(&format!("platform={text}"), version).platform)
+                .unwrap()
+        };
+
+        assert_eq!(
+            platform("linux%2Farm%2Fv7", None),
+            r#"{"os":"linux","architecture":"arm","variant":"v7"}"#
+        );
+        assert_eq!(
+            platform("ARM64", Some((1, 41))),
+            r#"{"os":"linux","architecture":"arm64"}"#
+        );
+        assert_eq!(platform("linux/386", Some((1, 40))), "null");
+        for without_choice in ["", "linux", "linux/", "/", "a/b/c/d"] {
+            assert_eq!(platform(without_choice, None), "null");
         }
     }
 

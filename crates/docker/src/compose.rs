@@ -30,20 +30,33 @@ pub struct Service {
     pub project: String,
     /// Its name in the project's file.
     pub name: String,
-    /// Whether the container is one of `compose run`.
+    /// Whether the container is one of `compose run`, or a hook's.
     pub is_one_off: bool,
 }
 
 impl Service {
     /// Returns the service that a container's labels name, if any.
     pub fn from_labels(labels: &BTreeMap<String, String>) -> Option<Self> {
+        Some(Self {
+            is_one_off: labels.get(ONE_OFF_LABEL)? == "True",
+            ..Self::claimed_by(labels)?
+        })
+    }
+
+    /// Returns the service of a container that may be a hook's, such as `pre_start`. Compose gives it fewer labels than any other,
+    /// and only those that an image it has built has too.
+    pub fn of_possible_hook(labels: &BTreeMap<String, String>) -> Option<Self> {
+        Self::claimed_by(labels).filter(|_| !labels.contains_key(ONE_OFF_LABEL))
+    }
+
+    fn claimed_by(labels: &BTreeMap<String, String>) -> Option<Self> {
         let project = labels.get(PROJECT_LABEL).filter(|name| is_project(name))?;
         let name = labels.get(SERVICE_LABEL).filter(|name| is_service(name))?;
 
         Some(Self {
             project: project.clone(),
             name: name.clone(),
-            is_one_off: labels.get(ONE_OFF_LABEL)? == "True",
+            is_one_off: true,
         })
     }
 

@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
-use crate::compose::{LISTED_LABEL, STORAGE_LABEL, Service, Storage};
+use crate::call::INSPECT_NETWORK;
+use crate::compose::{CONFIG_HASH_LABEL, LISTED_LABEL, STORAGE_LABEL, Service, Storage};
 use crate::membership::{self, Exclusion};
 use crate::naming::{FOLLOWS_NAME_LABEL, Naming, SHORT_ID_CHARS};
 use crate::ports::{self, Binding, HostPort};
@@ -42,6 +43,8 @@ pub struct Container {
     pub hostname_path: String,
     /// Its endpoints in Docker networks.
     pub endpoints: Vec<Endpoint>,
+    /// Whether one of those networks has the name [`INSPECT_NETWORK`].
+    pub is_on_weave_network: bool,
     /// Whether its health check passes; `None` if it has none.
     pub is_healthy: Option<bool>,
     /// Whether its user has turned IPv6 off with `--sysctl`.
@@ -62,6 +65,8 @@ pub struct Container {
     pub stop_signal: String,
     /// Its Compose service.
     pub service: Option<Service>,
+    /// Whether Compose runs a hook of that service in it.
+    pub is_hook: bool,
     /// When it was created, in the format of RFC 3339 and in UTC.
     pub created: String,
     /// The ports that it or its image declares, such as `80/tcp`.
@@ -177,6 +182,7 @@ struct HostConfig {
     links: Option<Vec<String>>,
     sysctls: Option<BTreeMap<String, String>>,
     binds: Option<Vec<String>>,
+    volumes_from: Option<Vec<String>>,
     dns: Option<Vec<String>>,
     dns_options: Option<Vec<String>>,
     port_bindings: Option<BTreeMap<String, Option<Vec<HostPort>>>>,
@@ -203,6 +209,14 @@ impl Container {
         let published = Some(exposed).filter(|_| told.host_config.publish_all_ports);
         let labels = told.config.labels.unwrap_or_default();
         let health = told.state.health.map(|health| health.status);
+        let networks = networks.unwrap_or_default();
+        let is_on_weave_network = networks.contains_key(INSPECT_NETWORK);
+        let endpoints = Vec::from_iter(networks.into_values());
+        let shares_volumes = told
+            .host_config
+            .volumes_from
+            .is_some_and(|sources| !sources.is_empty());
+        let hook_service = service_of_hook(&labels, &endpoints).filter(|_| shares_volumes);
 
         Ok(Self {
             disables_ipv6,
@@ -225,10 +239,12 @@ impl Container {
             waits,
             links: told.host_config.links.unwrap_or_default(),
             hostname_path: told.hostname_path.unwrap_or_default(),
-            endpoints: networks.unwrap_or_default().into_values().collect(),
+            endpoints,
+            is_on_weave_network,
             is_healthy: health.as_ref().map(|status| status == "healthy"),
             health,
-            service: Service::from_labels(&labels),
+            is_hook: hook_service.is_some(),
+            service: hook_service.or_else(|| Service::from_labels(&labels)),
             created: told.created,
             exposed_ports,
             dns_options: told.host_config.dns_options.unwrap_or_default(),
@@ -395,6 +411,23 @@ impl Container {
     }
 }
 
+/// Recognises a hook's container among those that share another's volumes.
+fn service_of_hook(labels: &BTreeMap<String, String>, endpoints: &[Endpoint]) -> Option<Service> {
+    // The proxy labels it as one of `compose run`, but those have a hash.
+    if let Some(service) = Service::from_labels(labels) {
+        return (service.is_one_off && !labels.contains_key(CONFIG_HASH_LABEL)).then_some(service);
+    }
+
+    // Without the proxy it keeps the service's alias, which no image can give.
+    let service = Service::of_possible_hook(labels)?;
+    let mut aliases = endpoints
+        .iter()
+        .flat_map(|endpoint| endpoint.aliases.iter().flatten());
+    aliases
+        .any(|alias| *alias == service.name)
+        .then_some(service)
+}
+
 fn is_qualified(name: &str) -> bool {
     name.trim_end_matches('.').contains('.')
 }
@@ -431,6 +464,24 @@ mod tests {
             names,
             ["h", "web", "short", "other"].map(|name| format!("{name}.weave.local"))
         );
+    }
+
+    #[test]
+    fn a_hook_is_told_from_a_container_of_an_image_that_compose_has_built() {
+        let is_hook = |alias: &str, sources: &[&str]| {
+            let json = serde_json::json!({"Id": "abc", "HostConfig": {"VolumesFrom": sources},
+                "Config": {"Labels": {"com.docker.compose.project": "shop", "com.docker.compose.service": "web"}},
+                "NetworkSettings": {"Networks": {"weave": {"Aliases": [alias]}}}});
+            let container = Container::parse(json.to_string().as_bytes()).unwrap();
+            assert_eq!(
+                container.is_hook,
+                !container.withheld_names("weave.local").is_empty()
+            );
+            container.is_hook
+        };
+
+        assert!(is_hook("web", &["def"]));
+        assert!(!is_hook("other", &["def"]) && !is_hook("web", &[]));
     }
 
     #[test]

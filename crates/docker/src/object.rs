@@ -109,6 +109,11 @@ impl Object {
         }))
     }
 
+    /// Removes the field of exactly this name, as from a map whose keys differ by their case.
+    pub fn remove(&mut self, key: &str) {
+        self.0.retain(|(name, _)| name != key);
+    }
+
     /// Gives it a field, in the place of those of that name.
     pub fn set(&mut self, field: &str, value: &impl Serialize) {
         let value = to_raw_value(value).expect("texts, numbers and objects can be written");

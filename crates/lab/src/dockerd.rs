@@ -15,6 +15,9 @@ pub const BUSYBOX_IMAGE: &str = "demo/busybox";
 /// If this variable is set, engines keep their images in containerd's store instead of the classic one.
 pub const CONTAINERD_STORE: &str = "WEFT_TEST_CONTAINERD_STORE";
 
+/// The flag with which one engine does so.
+pub const CONTAINERD_STORE_FLAG: &str = "--feature=containerd-snapshotter=true";
+
 /// The settings of a containerd that serves only Docker, and keeps all its files in its own directories.
 const CONTAINERD_SETTINGS: &str = r#"version = 3
 disabled_plugins = [
@@ -52,13 +55,16 @@ impl Dockerd {
     pub fn start(netns: &str, directory: &Path, flags: &[&str]) -> Result<Self, String> {
         output(command("sh").args(["-ec", DELEGATE_CONTROLLERS]))?;
 
+        let is_store_asked = flags.contains(&CONTAINERD_STORE_FLAG);
         let mut flags: Vec<String> = flags.iter().map(|flag| (*flag).to_owned()).collect();
         let mut containerd = None;
-        if std::env::var_os(CONTAINERD_STORE).is_some() {
+        if is_store_asked || std::env::var_os(CONTAINERD_STORE).is_some() {
             let socket = directory.join("containerd.sock");
             containerd = Some(start_containerd(netns, directory, &socket)?);
             flags.push(format!("--containerd={}", socket.display()));
-            flags.push("--feature=containerd-snapshotter=true".to_owned());
+            if !is_store_asked {
+                flags.push(CONTAINERD_STORE_FLAG.to_owned());
+            }
             // Like vfs, it copies the layers, and so works on any file system.
             flags.push("--storage-driver=native".to_owned());
         } else {

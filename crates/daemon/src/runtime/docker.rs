@@ -7,6 +7,7 @@ mod containers;
 mod hosts_file;
 pub mod libnetwork;
 mod offer;
+mod outage;
 mod policy_options;
 mod process;
 mod projects;

@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 use super::create::{Creation, Image};
 use super::injection::Names;
 use crate::compose::{
-    LISTED_LABEL, STORAGE_LABEL, Service, Storage, WORKING_DIR_LABEL, without_final_slash,
+    LISTED_LABEL, ONE_OFF_LABEL, STORAGE_LABEL, Service, Storage, WORKING_DIR_LABEL,
+    without_final_slash,
 };
 use crate::object::{Object, WrongType};
 
@@ -34,6 +35,28 @@ impl Creation {
     /// Returns the container's Compose service. An image's labels do not count.
     pub fn service(&self) -> Option<Service> {
         Service::from_labels(&self.labels().ok()?)
+    }
+
+    /// Makes a hook's container like one of `compose run`: it gets the labels with its service's `rules`, and loses the aliases.
+    pub fn confine_hook<'a>(
+        &mut self,
+        rules: impl Iterator<Item = (&'a str, &'a str)>,
+    ) -> Result<(), WrongType> {
+        self.set_label(ONE_OFF_LABEL, "True")?;
+        for (name, value) in rules {
+            self.set_label(name, value)?;
+        }
+
+        let mut networking = self.body.object("NetworkingConfig")?;
+        let mut endpoints = networking.object("EndpointsConfig")?;
+        for network in Vec::from_iter(endpoints.keys().map(str::to_owned)) {
+            let mut endpoint = endpoints.object(&network)?;
+            endpoint.remove("Aliases");
+            endpoints.set(&network, &endpoint);
+        }
+        networking.set("EndpointsConfig", &endpoints);
+        self.body.set("NetworkingConfig", &networking);
+        Ok(())
     }
 
     /// Gives the container Weft's interface beside those of its own networks.

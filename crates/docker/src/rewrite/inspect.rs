@@ -1,16 +1,19 @@
 //! Descriptions of containers with their address in the network instead of the one in the engine's.
 
+use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
 use serde::Serialize;
 
-use crate::call::Version;
+use super::create::Creation;
+use crate::call::{INSPECT_NETWORK, Version};
 use crate::object::{Object, WrongType};
 
 /// From this version of the API on, addresses stand with the networks only.
 const WITHOUT_OWN_ADDRESS: Version = (1, 52);
-/// What the network is called among those of a container.
-const NETWORK: &str = "weave";
+/// The driver option that marks the entry of the proxy's interface among a container's networks. Updaters copy those entries into
+/// the request for a new container, which must not also join the Docker network of that name.
+const MARK: &str = "weft.attached-by-proxy";
 
 /// Where a container is in the network.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -31,6 +34,7 @@ struct Endpoint<'a> {
     #[serde(rename = "IPPrefixLen")]
     ip_prefix_len: u8,
     mac_address: &'a str,
+    driver_opts: BTreeMap<&'a str, &'a str>,
 }
 
 /// Puts the address into what the engine says of a container; `None` if it says nothing we understand.
@@ -70,6 +74,7 @@ fn describe(container: &mut Object, address: &Address, version: Version) -> Resu
         ip_address: address.ip.to_string(),
         ip_prefix_len: address.prefix_len,
         mac_address: &address.mac,
+        driver_opts: BTreeMap::from([(MARK, "true")]),
     };
     if version < WITHOUT_OWN_ADDRESS {
         settings.set("MacAddress", &endpoint.mac_address);
@@ -77,9 +82,39 @@ fn describe(container: &mut Object, address: &Address, version: Version) -> Resu
         settings.set("IPPrefixLen", &endpoint.ip_prefix_len);
     } else {
         let mut networks = settings.object("Networks")?;
-        networks.set(NETWORK, &endpoint);
+        // A container on that Docker network has its true entry.
+        if !networks.has(INSPECT_NETWORK) {
+            networks.set(INSPECT_NETWORK, &endpoint);
+        }
         settings.set("Networks", &networks);
     }
     container.set("NetworkSettings", &settings);
     Ok(())
+}
+
+fn is_marked(endpoint: &Object) -> bool {
+    endpoint
+        .object("DriverOpts")
+        .is_ok_and(|options| options.has(MARK))
+}
+
+/// Returns whether a request connects a container with the entry that [`inspect`] has added to another one's description.
+pub fn connects_described_entry(json: &[u8]) -> bool {
+    let endpoint = Object::parse(json).and_then(|request| request.object("EndpointConfig").ok());
+    endpoint.as_ref().is_some_and(is_marked)
+}
+
+impl Creation {
+    /// Removes the entry that [`inspect`] has added to the description which this request copies.
+    pub fn remove_described_entry(&mut self) -> Result<(), WrongType> {
+        let mut networking = self.body.object("NetworkingConfig")?;
+        let mut endpoints = networking.object("EndpointsConfig")?;
+        if is_marked(&endpoints.object(INSPECT_NETWORK)?) {
+            endpoints.remove(INSPECT_NETWORK);
+            networking.set("EndpointsConfig", &endpoints);
+            self.body.set("NetworkingConfig", &networking);
+            self.is_changed = true;
+        }
+        Ok(())
+    }
 }

@@ -343,6 +343,17 @@ fn descriptions_show_the_address_where_their_version_has_one() {
         new["NetworkSettings"]["Networks"]["weave"]["IPAddress"],
         "10.32.0.1"
     );
+    let networks = &new["NetworkSettings"]["Networks"];
+    let copy = json!({"NetworkingConfig": {"EndpointsConfig": networks}}).to_string();
+    let mut copy = Creation::parse(copy.as_bytes(), (1, 52)).unwrap().unwrap();
+    copy.remove_described_entry().unwrap();
+    assert!(!copy.networks().unwrap().contains(&"weave".to_owned()));
+    assert!(connects_described_entry(
+        json!({"EndpointConfig": networks["weave"]})
+            .to_string()
+            .as_bytes()
+    ));
+
     let process = format!("{{\"ID\":\"y\",\"Container\":{json}}}");
     let shown = inspect_exec(process.as_bytes(), &address, (1, 18)).expect("types");
     let shown: Value = serde_json::from_slice(&shown.expect("it has one")).expect("JSON");

@@ -8,6 +8,7 @@ pub(crate) mod compose_projects;
 pub(crate) mod compose_site;
 pub(crate) mod engine;
 pub(crate) mod guides;
+pub(crate) mod newer_features;
 pub(crate) mod parity;
 pub(crate) mod plugin;
 pub(crate) mod policy;

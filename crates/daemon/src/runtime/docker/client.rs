@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use docker::call::Platform;
 use docker::compose::{CONFIG_HASH_LABEL, ONE_OFF_LABEL};
 use docker::container::{Container, NetworkSettings};
 use docker::network::Network;
@@ -30,6 +31,8 @@ pub(crate) use events::{Event, Events};
 const VERSION_MAX: Version = (1, 51);
 /// The oldest API version that this client supports.
 const VERSION_MIN: Version = (1, 24);
+/// The first API version in which an image is inspected for a platform.
+const INSPECTS_PLATFORMS: Version = (1, 49);
 /// The timeout of one call.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// The size limit of a response body, in bytes.
@@ -118,6 +121,14 @@ struct Versions {
 #[serde(rename_all = "PascalCase")]
 struct Info {
     security_options: Option<Vec<String>>,
+    driver_status: Option<Vec<Vec<String>>>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct ImagePlatform {
+    #[serde(default)]
+    architecture: String,
 }
 
 /// A container in a list.
@@ -220,12 +231,45 @@ impl Docker {
 
     /// Returns the Engine's description of an image, as JSON.
     pub(crate) async fn describe_image(&self, image: &str) -> Result<Bytes, DockerError> {
+        self.inspect_image(image, "").await
+    }
+
+    /// Like [`describe_image`](Self::describe_image), for one of the platforms that a name has in containerd's image store.
+    pub(crate) async fn describe_image_for(
+        &self,
+        image: &str,
+        platform: &Platform,
+    ) -> Result<Bytes, DockerError> {
+        if self.version().await? >= INSPECTS_PLATFORMS {
+            let query =
+                api::client::encode_form([("platform", serde_json::to_string(platform)?.as_str())]);
+            return self.inspect_image(image, &format!("?{query}")).await;
+        }
+
+        // The classic store has one platform for each name, and the Engine itself reports another one.
+        let described = self.describe_image(image).await?;
+        let architecture = serde_json::from_slice::<ImagePlatform>(&described)?.architecture;
+        if !platform.has_architecture(&architecture) && self.has_containerd_store().await? {
+            return Err(DockerError::Refused(format!(
+                "it describes only the platform {architecture} of {image}: name the other platform's image by its digest, or upgrade to Docker Engine 28.1"
+            )));
+        }
+        Ok(described)
+    }
+
+    async fn has_containerd_store(&self) -> Result<bool, DockerError> {
+        let info: Info = serde_json::from_slice(&self.call("info").await?.1)?;
+        let mut details = info.driver_status.iter().flatten().flatten();
+        Ok(details.any(|detail| detail == "io.containerd.snapshotter.v1"))
+    }
+
+    async fn inspect_image(&self, image: &str, query: &str) -> Result<Bytes, DockerError> {
         let unknown = || DockerError::NoSuchImage(image.to_owned());
         let is_name = |c: char| c.is_ascii_alphanumeric() || "_.-/:@".contains(c);
         if image.is_empty() || image.contains("..") || !image.chars().all(is_name) {
             return Err(unknown());
         }
-        let (status, body) = self.call(&format!("images/{image}/json")).await?;
+        let (status, body) = self.call(&format!("images/{image}/json{query}")).await?;
         told(status, body, unknown)
     }
 

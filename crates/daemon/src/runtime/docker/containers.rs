@@ -42,6 +42,10 @@ impl Containers {
         let mut in_project = container.project_names(endpoints, domain);
         in_project.retain(|name| !hostnames.contains(name));
         hostnames.extend(in_project);
+        // Withheld names count only on an address that has another name, so a hook keeps its random one.
+        if let Some(service) = container.service.as_ref().filter(|_| container.is_hook) {
+            hostnames = vec![service.qualify(&container.name, domain)];
+        }
 
         OwnNames {
             hostnames,

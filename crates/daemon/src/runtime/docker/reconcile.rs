@@ -23,6 +23,7 @@ use tokio::sync::{Semaphore, mpsc, oneshot};
 use super::client::{DockerError, Event, Events};
 use super::containers::Containers;
 use super::libnetwork::Plugin;
+use super::outage::{Consequence, Outage};
 use super::process;
 use super::projects::Projects;
 use super::proxy::Proxy;
@@ -70,6 +71,7 @@ enum Cause {
 /// The state of the task that follows the Engine.
 struct Following {
     running: BTreeSet<String>,
+    outage: Outage,
     backoff: Duration,
     /// The cause of the passes for the next list of containers.
     cause: Cause,
@@ -133,6 +135,7 @@ impl Reconciler {
             .is_some_and(|proxy| proxy.is_first_start);
         let mut state = Following {
             running: BTreeSet::new(),
+            outage: Outage::default(),
             backoff: BACKOFF_MIN,
             cause: if is_first_start {
                 Cause::Start
@@ -146,6 +149,7 @@ impl Reconciler {
                 tracing::debug!(%error, "cannot follow Docker's events");
                 state.backoff = state.backoff.mul_f32(1.5).min(BACKOFF_MAX);
             }
+            self.report_outage(&mut state.outage).await;
             state.starting = None;
             tokio::time::sleep(state.backoff).await;
         }
@@ -161,6 +165,7 @@ impl Reconciler {
         // The list is taken after subscribing, so that no event falls between the two.
         let running = docker.running().await?;
         state.backoff = BACKOFF_MIN;
+        state.outage.end();
         self.containers.troubles.set_engine_away(false);
         self.proxy.iter().for_each(Proxy::follow_permissions);
         self.endpoints.gc().running(DOCKER, running.clone()).await;
@@ -173,7 +178,6 @@ impl Reconciler {
         self.plugin
             .iter()
             .for_each(|plugin| plugin.set_engine_serving(false));
-        self.endpoints.gc().away(DOCKER).await;
         self.containers.troubles.set_engine_away(true);
         outcome
     }
@@ -187,7 +191,6 @@ impl Reconciler {
         let mut timer = tokio::time::interval(PERIOD);
         timer.reset_after(FIRST_PERIOD);
         let mut shutdown_check = None;
-        let mut is_away = false;
         loop {
             tokio::select! {
                 event = events.next() => {
@@ -199,10 +202,10 @@ impl Reconciler {
                 }
                 Some(()) = async { shutdown_check.as_mut()?.await; Some(()) } => {
                     shutdown_check = None;
-                    self.list_running(&mut is_away).await;
+                    self.list_running(&mut state.outage).await;
                 }
                 _ = timer.tick() => {
-                    if let Some(running) = self.list_running(&mut is_away).await {
+                    if let Some(running) = self.list_running(&mut state.outage).await {
                         self.handle_list(running, state).await;
                     }
                     timer.reset();
@@ -212,19 +215,30 @@ impl Reconciler {
     }
 
     /// Lists the running containers, and tells the garbage collector when the Engine stops answering and when it answers again.
-    async fn list_running(&self, is_away: &mut bool) -> Option<BTreeSet<String>> {
+    async fn list_running(&self, outage: &mut Outage) -> Option<BTreeSet<String>> {
         let listed = self.containers.docker.running().await;
         match &listed {
-            Ok(running) if *is_away => self.endpoints.gc().running(DOCKER, running.clone()).await,
+            Ok(running) if outage.end() => {
+                self.endpoints.gc().running(DOCKER, running.clone()).await
+            }
             Ok(_) => {}
             Err(error) => {
                 tracing::debug!(%error, "cannot list Docker's containers");
-                self.endpoints.gc().away(DOCKER).await;
+                self.report_outage(outage).await;
             }
         }
-        *is_away = listed.is_err();
-        self.containers.troubles.set_engine_away(*is_away);
+        self.containers.troubles.set_engine_away(listed.is_err());
         listed.ok()
+    }
+
+    async fn report_outage(&self, outage: &mut Outage) {
+        match outage.record_failure(clock::now()) {
+            Some(Consequence::Suspend) => self.endpoints.gc().away(DOCKER).await,
+            Some(Consequence::Release) => {
+                self.endpoints.gc().running(DOCKER, BTreeSet::new()).await
+            }
+            None => {}
+        }
     }
 
     async fn handle_list(self: &Arc<Self>, running: BTreeSet<String>, state: &mut Following) {

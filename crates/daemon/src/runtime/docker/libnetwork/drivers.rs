@@ -373,6 +373,12 @@ impl Plugin {
             text => text.parse::<Ipv4Cidr>().map_err(Complaint::refused),
         };
         let subnet = part(&request.pool, self.default_subnet()?)?;
+        if subnet.address().is_unspecified() {
+            // Hosts would have to agree on the choice, and each Engine has its own networks.
+            return Err(Complaint::Refused(format!(
+                "Weft does not choose a subnet by its size: name a subnet of its range in place of {subnet}, the same on all hosts"
+            )));
+        }
         let range = part(&request.sub_pool, subnet)?;
         if self.pools().begin(subnet, clock::now()) > OFFERS_MAX && request.pool.is_empty() {
             return Err(Complaint::Refused(format!(

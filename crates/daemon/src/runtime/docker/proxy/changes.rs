@@ -4,7 +4,7 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use docker::call::{Asked, Call};
+use docker::call::{Asked, Call, CreateQuery, Platform};
 use docker::object::Object;
 use docker::rewrite::{self, Address, Creation, Image, Injection, Names, RewriteError};
 use host::EndpointId;
@@ -93,7 +93,15 @@ impl Changes {
         body: &[u8],
     ) -> Result<Option<Vec<u8>>, Refusal> {
         match call {
-            Call::Create(name) => self.create(name.as_deref().unwrap_or_default(), body).await,
+            Call::Create(query) => self.create(query, body).await,
+            Call::ConnectToWeave if rewrite::connects_described_entry(body) => Err(Refusal {
+                status: 200,
+                words: "the proxy attaches the container when it starts".to_owned(),
+            }),
+            Call::DisconnectFromWeave if self.is_awaiting_attachment(body).await => Err(Refusal {
+                status: 200,
+                words: "the proxy attaches the container when it starts".to_owned(),
+            }),
             Call::Commit(id) if self.options.rewrite_commit => {
                 rewrite::commit(body, &self.docker.describe(id).await?).map_err(Refusal::failed)
             }
@@ -103,23 +111,60 @@ impl Changes {
                 }
                 Ok(rewrite::start(body, &self.injection().await)?)
             }
-            Call::Commit(_) | Call::Inspect(_) | Call::InspectExec(_) | Call::Other => Ok(None),
+            Call::Commit(_)
+            | Call::ConnectToWeave
+            | Call::DisconnectFromWeave
+            | Call::Inspect(_)
+            | Call::InspectExec(_)
+            | Call::Other => Ok(None),
         }
     }
 
-    async fn create(&self, name: &str, body: &[u8]) -> Result<Option<Vec<u8>>, Refusal> {
+    /// Returns whether a request disconnects a container that only the proxy puts on the network, before its start. Updaters do
+    /// that with a network that they have copied, and then connect it again.
+    async fn is_awaiting_attachment(&self, body: &[u8]) -> bool {
+        let Some(reference) = docker::call::connected_container(body) else {
+            return false;
+        };
+        let container = self.docker.inspect(&reference).await;
+        container.is_ok_and(|container| {
+            container.is_from_proxy && container.pid.is_none() && !container.is_on_weave_network
+        })
+    }
+
+    /// Returns the image that a request names, or `None` if the Engine lacks it.
+    async fn find_image(
+        &self,
+        creation: &Creation,
+        platform: Option<&Platform>,
+    ) -> Result<Option<Image>, Refusal> {
+        let name = creation.image().map_err(Refusal::failed)?;
+        let described = match platform {
+            Some(platform) => self.docker.describe_image_for(&name, platform).await,
+            None => self.docker.describe_image(&name).await,
+        };
+        match described {
+            Err(DockerError::NoSuchImage(_)) => Ok(None),
+            described => Image::parse(&described?).map(Some).map_err(Refusal::failed),
+        }
+    }
+
+    async fn create(&self, query: &CreateQuery, body: &[u8]) -> Result<Option<Vec<u8>>, Refusal> {
         let version = self.docker.version().await?;
         let Some(mut creation) = Creation::parse(body, version).map_err(Refusal::failed)? else {
             return Ok(None);
         };
-        let service = creation.service();
+        creation.remove_described_entry().map_err(Refusal::failed)?;
+        let hook = self.compose.find_hook(&creation).await?;
+        let service = hook
+            .as_ref()
+            .map(|hook| hook.service.clone())
+            .or_else(|| creation.service());
         let is_listed = self.compose.is_listed(service.as_ref())?;
 
-        let image = creation.image().map_err(Refusal::failed)?;
-        let image = match self.docker.describe_image(&image).await {
-            // The Engine reports this itself, and clients recognise its message and pull the image.
-            Err(DockerError::NoSuchImage(_)) => return Ok(None),
-            described => Image::parse(&described?).map_err(Refusal::failed)?,
+        // The Engine reports a missing image itself, and clients recognise its message and pull the image.
+        let Some(image) = self.find_image(&creation, query.platform.as_ref()).await? else {
+            return Ok(None);
         };
         let mut injection = self.injection().await;
         // Rules can take the container off the network that it has asked for.
@@ -129,9 +174,16 @@ impl Changes {
         } else {
             NetworkKind::Bridge
         };
+        if let Some(hook) = &hook
+            && (!is_alone || is_listed || network == NetworkKind::Weft)
+        {
+            hook.confine(&mut creation)?;
+        }
         self.confine(&mut creation, &image, &injection)?;
 
         match service.as_ref().filter(|_| is_listed) {
+            // Its storage is that of its service.
+            Some(_) if hook.is_some() => creation.mark_listed(&[]).map_err(Refusal::failed)?,
             Some(service) => {
                 self.compose
                     .claim_storage(&mut creation, service, &image)
@@ -154,7 +206,7 @@ impl Changes {
         {
             names.server = self.dns_server_on_link(&addresses).await.or(names.server);
         }
-        self.join(name, creation, (&image, &injection), network)
+        self.join(&query.name, creation, (&image, &injection), network)
             .await
     }
 
@@ -287,7 +339,12 @@ impl Changes {
             Call::Create(_) => {
                 self.dns_warning().is_some() || !self.compose.projects.listing.is_empty()
             }
-            Call::Commit(_) | Call::Start(_) | Call::Restart(_) | Call::Other => false,
+            Call::Commit(_)
+            | Call::ConnectToWeave
+            | Call::DisconnectFromWeave
+            | Call::Start(_)
+            | Call::Restart(_)
+            | Call::Other => false,
         }
     }
 

@@ -8,13 +8,13 @@ use api::v1::containers::Host;
 use docker::compose::{Placement, Service, Storage};
 use docker::container::Container;
 use docker::rewrite::{Creation, Image, Mount, Names};
-use policy::containers::{EGRESS, INGRESS, RULES_MAX, qualify_rules};
+use policy::containers::{EGRESS, INGRESS, KEYS, RULES_MAX, qualify_rules};
 use wire::quote::printable;
 
 use super::refusal::Refusal;
 use crate::base::task;
 use crate::diagnostics::containers;
-use crate::runtime::docker::client::Docker;
+use crate::runtime::docker::client::{Docker, DockerError};
 use crate::runtime::docker::projects::Projects;
 
 const RULE_KEYS: [&str; 2] = [INGRESS, EGRESS];
@@ -28,6 +28,23 @@ pub(super) enum NetworkKind {
     Bridge,
     /// It has none, that of the host or another container, or one from which it cannot reach Weft's DNS server.
     Other,
+}
+
+/// A container that Compose creates on behalf of a service, as for `pre_start`.
+pub(super) struct Hook {
+    pub(super) service: Service,
+    /// The service's own container.
+    parent: Container,
+}
+
+impl Hook {
+    /// Gives the request the rules that Compose leaves out. Labels are rules only on a container that the proxy has created.
+    pub(super) fn confine(&self, creation: &mut Creation) -> Result<(), Refusal> {
+        let keys = KEYS.into_iter().filter(|_| self.parent.is_from_proxy);
+        let rules = keys.filter_map(|key| Some((key, self.parent.label(key)?)));
+        let given = rules.filter(|(_, value)| !value.is_empty());
+        creation.confine_hook(given).map_err(Refusal::failed)
+    }
 }
 
 /// Prepares the requests that create Compose containers.
@@ -49,6 +66,28 @@ impl Compose {
             Some((Placement::Here, _)) => Ok(true),
             Some((Placement::Elsewhere, service)) => Err(refused(listing.refusal(service))),
         }
+    }
+
+    /// Recognises the request for a hook's container, which shares the volumes of its service's.
+    pub(super) async fn find_hook(&self, creation: &Creation) -> Result<Option<Hook>, Refusal> {
+        let Some(service) = Service::of_possible_hook(&creation.labels().map_err(Refusal::failed)?)
+        else {
+            return Ok(None);
+        };
+
+        for source in creation.volume_sources().map_err(Refusal::failed)? {
+            let parent = match self.docker.inspect(&source).await {
+                // The Engine reports this itself.
+                Err(DockerError::NoSuchContainer(_)) => continue,
+                inspected => inspected?,
+            };
+            let is_same_service =
+                |other: &Service| other.project == service.project && other.name == service.name;
+            if parent.service.as_ref().is_some_and(is_same_service) {
+                return Ok(Some(Hook { service, parent }));
+            }
+        }
+        Ok(None)
     }
 
     pub(super) async fn network_kind(&self, creation: &Creation) -> NetworkKind {

@@ -231,7 +231,9 @@ fn is_busy(error: &io::Error) -> bool {
 /// Returns whether a request may have to be rewritten.
 fn matters(call: &Call, request: &Request) -> bool {
     match call {
-        Call::Create(_) | Call::Commit(_) => true,
+        Call::Create(_) | Call::Commit(_) | Call::ConnectToWeave | Call::DisconnectFromWeave => {
+            true
+        }
         // Only old clients send a body here.
         Call::Start(_) | Call::Restart(_) => request.is_json && request.body != Body::Length(0),
         Call::Inspect(_) | Call::InspectExec(_) | Call::Other => false,

@@ -8,7 +8,7 @@ use crate::runtime::docker::client::DockerError;
 /// The first API version whose errors are JSON.
 const COMPLAINS_IN_JSON: Version = (1, 24);
 
-/// An error response that the proxy itself generates.
+/// A response that the proxy itself generates in place of passing a request on. Nearly all are errors.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Refusal {
     pub(super) status: u16,
@@ -47,6 +47,7 @@ impl Refusal {
     /// Returns the HTTP response for a request with this method and API version.
     pub(super) fn message(&self, method: &str, version: Option<Version>) -> Vec<u8> {
         let phrase = match self.status {
+            200 => "OK",
             400 => "Bad Request",
             404 => "Not Found",
             413 => "Payload Too Large",

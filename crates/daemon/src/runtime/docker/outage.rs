@@ -1,0 +1,74 @@
+//! Decides how long the stopped containers of an Engine that does not answer keep their addresses. Performs no I/O.
+
+use std::time::{Duration, Instant};
+
+/// Longer than any upgrade of the Engine.
+const PATIENCE: Duration = Duration::from_secs(3600);
+
+/// Whether the Engine answers.
+#[derive(Debug, Default)]
+pub(super) enum Outage {
+    #[default]
+    None,
+    Since(Instant),
+    /// It has outlasted [`PATIENCE`].
+    Lasting,
+}
+
+/// What becomes of the Engine's containers.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Consequence {
+    /// They keep their addresses.
+    Suspend,
+    /// They count as stopped, unless they still have an interface.
+    Release,
+}
+
+impl Outage {
+    /// Records a failure to reach the Engine.
+    pub(super) fn record_failure(&mut self, now: Instant) -> Option<Consequence> {
+        match *self {
+            Self::None => {
+                *self = Self::Since(now);
+                Some(Consequence::Suspend)
+            }
+            Self::Since(since) if now >= since + PATIENCE => {
+                *self = Self::Lasting;
+                Some(Consequence::Release)
+            }
+            Self::Since(_) | Self::Lasting => None,
+        }
+    }
+
+    /// Records that the Engine has answered. Returns whether that ends an outage.
+    pub(super) fn end(&mut self) -> bool {
+        !matches!(std::mem::take(self), Self::None)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn addresses_are_released_once_after_an_hour_without_any_answer() {
+        let (mut outage, start) = (Outage::default(), crate::base::clock::now());
+        let mut fail_at =
+            |minutes: u64| outage.record_failure(start + Duration::from_secs(60 * minutes));
+
+        assert_eq!(
+            [0, 59, 60, 61].map(&mut fail_at),
+            [
+                Some(Consequence::Suspend),
+                None,
+                Some(Consequence::Release),
+                None
+            ]
+        );
+        assert!(outage.end() && !outage.end());
+        assert_eq!(
+            outage.record_failure(start + 2 * PATIENCE),
+            Some(Consequence::Suspend)
+        );
+    }
+}
