@@ -24,6 +24,8 @@ const PREPARE_PAUSE: Duration = Duration::from_millis(500);
 const PEERING_QUIET: Duration = Duration::from_secs(5);
 /// How long a fault may keep a new daemon from being ready before it gives the node back to the previous pod.
 const FAULT_PATIENCE: Duration = Duration::from_secs(25);
+/// The interval between two looks at the other nodes' pods.
+const PODS_POLL_PERIOD: Duration = Duration::from_secs(2);
 
 impl Kubernetes {
     pub(super) async fn prepare_node(self: Arc<Self>, endpoints: Endpoints, driver: Handle) {
@@ -55,6 +57,26 @@ impl Kubernetes {
         *locked(&self.obstacle) = None;
         self.is_ready.store(true, Ordering::Release);
         tracing::info!(node = self.options.node, "the node is ready for pods");
+    }
+
+    /// Records that the daemon ends, and that the next pod is expected.
+    pub(crate) fn mark_replacement(&self) {
+        update::begin_replacement(&self.run_dir);
+    }
+
+    /// Starts again with the pod's passphrase once all other nodes have such a pod too.
+    pub(super) async fn await_encryption(self: Arc<Self>) {
+        if !self.options.update.awaits_encryption {
+            return;
+        }
+        loop {
+            sleep(PODS_POLL_PERIOD).await;
+            if update::other_pods_remain(&self.api.client, &self.options.node).await == Some(false)
+            {
+                tracing::info!("all pods are replaced, so the daemon restarts with encryption");
+                tracing::warn!("{:#}", update::restart(|_| ()));
+            }
+        }
     }
 
     /// A pod that does not run with its own settings never becomes ready, which stops the update.

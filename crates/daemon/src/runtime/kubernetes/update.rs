@@ -3,21 +3,28 @@
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::Command;
-use std::sync::Arc;
 use std::time::Duration;
 
 use kube::update::{self, REPLACEMENT_GRACE};
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
-use super::{Client, Kubernetes, complete};
+use super::client::Client;
+use super::follow::complete;
 use crate::base::clock;
 
 /// The file in the run directory that has the time at which the daemon ended in favour of another pod, in seconds since 1970.
 const REPLACEMENT_FILE: &str = "weft.replacement";
 const REPLACEMENT_BYTES_MAX: usize = 32;
-/// How long the list of Weft's pods may take, and the interval between two of them.
+/// How long the list of Weft's pods may take.
 const LIST_TIMEOUT: Duration = Duration::from_secs(20);
-const LIST_PERIOD: Duration = Duration::from_secs(2);
+
+/// Records that the daemon ends, and that the next pod is expected.
+pub(super) fn begin_replacement(run_dir: &Path) {
+    let now = clock::unix_time().as_secs().to_string();
+    if let Err(error) = std::fs::write(run_dir.join(REPLACEMENT_FILE), now) {
+        tracing::warn!(%error, "cannot tell the runtime that the next pod is expected");
+    }
+}
 
 /// Records that the expected daemon runs.
 pub(super) fn end_replacement(run_dir: &Path) {
@@ -53,25 +60,4 @@ pub(crate) fn restart(adjust: impl FnOnce(&mut Command)) -> anyhow::Error {
     });
     let (Ok(error) | Err(error)) = error;
     anyhow::Error::from(error).context("cannot run the weft binary again")
-}
-
-impl Kubernetes {
-    /// Records that the daemon ends, and that the next pod is expected.
-    pub(crate) fn mark_replacement(&self) {
-        let now = clock::unix_time().as_secs().to_string();
-        if let Err(error) = std::fs::write(self.run_dir.join(REPLACEMENT_FILE), now) {
-            tracing::warn!(%error, "cannot tell the runtime that the next pod is expected");
-        }
-    }
-
-    /// Starts again with the pod's passphrase once all other nodes have such a pod too.
-    pub(super) async fn await_encryption(self: Arc<Self>) {
-        while self.options.update.awaits_encryption {
-            sleep(LIST_PERIOD).await;
-            if other_pods_remain(&self.api.client, &self.options.node).await == Some(false) {
-                tracing::info!("all pods are replaced, so the daemon restarts with encryption");
-                tracing::warn!("{:#}", restart(|_| ()));
-            }
-        }
-    }
 }
