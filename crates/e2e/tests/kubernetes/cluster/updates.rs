@@ -141,10 +141,8 @@ pub(super) fn make_mistakes(site: &Site) {
             .ok()
             .contains("keeps its previous settings")
     };
-    wait_trouble(
-        site.nodes.iter().find(is_held).expect("two nodes are"),
-        "update-held-back",
-    );
+    let held = site.nodes.iter().find(is_held).expect("two nodes are");
+    wait_trouble(held, "update-held-back");
     site.run(&format!(
         "{SET_ENV} WEFT_KUBE_CONFIRM_CHANGE=today; {ROLLOUT}"
     ));
