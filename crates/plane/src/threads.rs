@@ -2,7 +2,7 @@
 //! does both, so that a TCP acknowledgement does not cost two context switches.
 //!
 //! A thread works in turns of about 64 KiB, and polls its descriptors after each, so that a sparse flow waits for at most
-//! one turn. It blocks in epoll when it has no work.
+//! one turn. A receive turn is up to four times as long while sparse flows are silent. A thread blocks in epoll when it has no work.
 
 mod capture;
 mod receive;
@@ -177,46 +177,79 @@ fn work(
     if let Some((_, 0)) = receives {
         poller.add_sweep(SWEEP_EVERY)?;
     }
+
     let mut capture = captures.map(|port| Capture::new(shared, port));
-    let receives = receives.zip(sockets.as_deref());
-    let receive = receives
-        .map(|((port, queue), sockets)| Receive::new(shared, port, (sockets, queue), &poller));
-    let mut receive = receive.transpose()?;
+    let mut receive = match (receives, sockets.as_deref()) {
+        (Some((port, queue)), Some(sockets)) => {
+            Some(Receive::new(shared, port, (sockets, queue), &poller)?)
+        }
+        _ => None,
+    };
     while !shared.is_stopped() {
-        if let Some(receive) = receive.as_mut().filter(|receive| receive.has_work()) {
-            receive.run_turn();
+        run_turns(shared, &poller, capture.as_mut(), receive.as_mut())?;
+    }
+
+    // A handover keeps what waits in the kernel, but not what waits here.
+    let deadline = clock::now() + FINISH_MAX;
+    if let Some(receive) = &mut receive {
+        receive.finish(deadline);
+    }
+    if let Some(capture) = &mut capture {
+        capture.finish(deadline);
+    }
+    Ok(())
+}
+
+/// Gives a turn to each direction that has work, and then polls. The poll blocks if no work is left.
+fn run_turns(
+    shared: &Shared,
+    poller: &Poller,
+    mut capture: Option<&mut Capture<'_>>,
+    mut receive: Option<&mut Receive<'_>>,
+) -> io::Result<()> {
+    let mut is_receiving = false;
+    if let Some(receive) = &mut receive
+        && receive.has_work()
+    {
+        receive.run_turn();
+        is_receiving = receive.has_work();
+        if let Some(capture) = &mut capture {
+            // A container often answers during the write to the TAP. Waiting for the poll would delay that by a turn.
+            capture.set_readable();
+        }
+    }
+
+    let mut is_sending = false;
+    if let Some(capture) = &mut capture
+        && capture.has_work()
+    {
+        capture.run_turn(is_receiving)?;
+        is_sending = capture.has_work();
+        if is_sending && receive.is_none() {
+            // The TAP is this thread's only source, and reading it costs no more than a poll.
+            capture.set_readable();
+            return Ok(());
+        }
+    }
+
+    let wait = if is_receiving || is_sending {
+        Wait::Never
+    } else {
+        Wait::UntilReady
+    };
+    poller.poll(wait, |source| match source {
+        Source::Tap => {
             if let Some(capture) = &mut capture {
-                // A container's TCP acknowledges during the write to the TAP.
                 capture.set_readable();
             }
         }
-        if let Some(capture) = capture.as_mut().filter(|capture| capture.has_work()) {
-            capture.run_turn(receive.as_ref().is_some_and(Receive::has_work))?;
+        Source::Socket(index) => {
+            if let Some(receive) = &mut receive {
+                receive.set_readable(index);
+            }
         }
-        let has_work = capture.as_ref().is_some_and(Capture::has_work)
-            || receive.as_ref().is_some_and(Receive::has_work);
-        if has_work && receive.is_none() {
-            continue;
-        }
-        let wait = if has_work {
-            Wait::Never
-        } else {
-            Wait::UntilReady
-        };
-        poller.poll(wait, |source| match source {
-            Source::Tap => capture.iter_mut().for_each(Capture::set_readable),
-            Source::Socket(index) => receive.iter_mut().for_each(|it| it.set_readable(index)),
-            Source::Sweep => sweep(shared),
-        })?;
-    }
-    // A handover keeps what waits in the kernel, but not what waits here.
-    let deadline = clock::now() + FINISH_MAX;
-    receive
-        .iter_mut()
-        .for_each(|receive| receive.finish(deadline));
-    capture
-        .iter_mut()
-        .for_each(|capture| capture.finish(deadline));
+        Source::Sweep => sweep(shared),
+    })?;
     Ok(())
 }
 

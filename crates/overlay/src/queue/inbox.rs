@@ -28,10 +28,14 @@ const DELAY_MAX: Duration = Duration::from_millis(SPARSE_AFTER_MILLIS / 4);
 /// A socket is read until it has given this many bytes or batches. That is a lane's turn.
 const TURN_BYTES: usize = 48 << 10;
 const TURN_BATCHES: usize = 64;
+/// The turn of a bulk lane while sparse flows are silent. It takes fewer system calls, and causes fewer acknowledgements.
+const LONG_TURN_BYTES: usize = 4 * TURN_BYTES;
+/// How long the sparse socket must have been silent before a long turn.
+const SPARSE_SILENCE: Duration = Duration::from_millis(20);
 /// The most that one read returns.
 const READ_BYTES: usize = 65_536;
 /// The memory for the front of one socket.
-const FRONT_BYTES: usize = TURN_BYTES + READ_BYTES;
+const FRONT_BYTES: usize = LONG_TURN_BYTES + READ_BYTES;
 
 /// The datagrams that one read returned (a GRO batch).
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -160,16 +164,23 @@ impl Inbox {
             if !front.needs_read() {
                 continue;
             }
-            let mut at = socket * FRONT_BYTES;
-            while at < socket * FRONT_BYTES + TURN_BYTES && front.batches.len() < TURN_BATCHES {
+
+            let start = socket * FRONT_BYTES;
+            let mut at = start;
+            let mut turn_bytes = TURN_BYTES;
+            while at - start < turn_bytes && front.batches.len() < TURN_BATCHES {
                 let Some(mut batch) = read(socket, &mut self.arena[at..at + READ_BYTES]) else {
                     front.is_readable = false;
                     break;
                 };
+                if socket != SPARSE && batch.arrived > self.sparse_arrived + SPARSE_SILENCE {
+                    turn_bytes = LONG_TURN_BYTES;
+                }
                 batch.range = at + batch.range.start..at + batch.range.end;
                 at = batch.range.end;
                 front.batches.push_back(batch);
             }
+
             if socket != SPARSE && !front.batches.is_empty() {
                 self.fronts[SPARSE].is_readable = true;
             }

@@ -97,7 +97,10 @@ impl<'s> Capture<'s> {
         if self.queue.is_empty() {
             self.acks_since = Some(now);
         }
-        self.read(now)?;
+        if self.is_readable {
+            self.read(now)?;
+        }
+
         let may_wait = |since: &Instant| is_receiving && now - *since < ACK_DELAY_MAX;
         self.acks_since = self.acks_since.filter(may_wait);
         if self.acks_since.is_none() {
@@ -115,7 +118,6 @@ impl<'s> Capture<'s> {
 
     fn read(&mut self, now: Instant) -> io::Result<()> {
         let (mut frames, mut bytes) = (0, 0);
-        self.is_readable = true;
         while frames < READ_FRAMES && bytes < READ_BYTES {
             match self.port.tap.read(self.queue.spare()) {
                 Ok(length) => {

@@ -66,6 +66,23 @@ fn sparse_datagrams_go_first_and_bulk_lanes_take_turns() {
 }
 
 #[test]
+fn a_lane_has_long_turns_only_while_sparse_flows_are_silent() {
+    let mut host = Host::new();
+    host.now = Duration::from_secs(1);
+    (0..12).for_each(|_| host.arrive(1, FULL));
+    assert_eq!(host.turn(), [1; 4]);
+
+    // The turn that finds the sparse datagram has read the lane before.
+    host.arrive(SPARSE, 100);
+    assert_eq!(host.turn(), [SPARSE, 1, 1, 1, 1]);
+    (0..4).for_each(|_| assert_eq!(host.turn(), [1]));
+
+    host.now += SPARSE_SILENCE;
+    (0..4).for_each(|_| host.arrive(1, FULL));
+    assert_eq!(host.turn(), [1; 4]);
+}
+
+#[test]
 fn bulk_lanes_go_on_while_the_sparse_socket_never_empties() {
     let mut host = Host::new();
     host.arrive(1, FULL);
@@ -96,16 +113,18 @@ fn a_standing_queue_is_marked_if_it_can_be_and_loses_single_datagrams_otherwise(
     for (traffic_class, drops, marks) in [(0, 2, 0), (2, 0, 2)] {
         let mut host = Host::new();
         host.traffic_class = traffic_class;
-        (0..10).for_each(|_| host.arrive(1, FULL));
+        // No sparse flow has been seen, so a turn takes four batches. As many arrive, behind a backlog of ten turns.
+        host.now = Duration::from_secs(1);
+        (0..40).for_each(|_| host.arrive(1, FULL));
         let mut batches = Vec::new();
         for _ in 0..250 {
             host.now += Duration::from_millis(1);
-            host.arrive(1, FULL);
+            (0..4).for_each(|_| host.arrive(1, FULL));
             host.poll();
             batches.extend(host.serve().into_iter().map(|(_, batch)| batch));
         }
         let bytes: usize = batches.iter().map(|batch| batch.range.len()).sum();
-        assert_eq!(bytes, 250 * FULL - drops * DATAGRAM_BYTES);
+        assert_eq!(bytes, 1000 * FULL - drops * DATAGRAM_BYTES);
         assert_eq!(
             host.counters.dropped(DropReason::ReceiveDelay),
             drops as u64
