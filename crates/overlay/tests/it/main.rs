@@ -2,6 +2,7 @@
 #![expect(clippy::unwrap_used, reason = "a test may stop at the first surprise")]
 
 mod allocator;
+mod cost;
 mod encrypted_paths;
 mod framings;
 mod loops;

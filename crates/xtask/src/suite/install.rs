@@ -110,6 +110,7 @@ fn packaged(need: Need) -> Vec<Program> {
         Need::Networkd => vec![program("/lib/systemd/systemd-networkd", "systemd")],
         Need::Clang => vec![program("clang-14", "clang-14")],
         Need::Openssl => vec![program("openssl", "openssl")],
+        Need::Valgrind => vec![program("valgrind", "valgrind")],
         Need::Groff => vec![program("groff", "groff-base")],
         Need::Zsh => vec![program("zsh", "zsh")],
         Need::Fish => vec![program("fish", "fish")],

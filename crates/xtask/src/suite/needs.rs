@@ -40,6 +40,7 @@ pub(super) enum Need {
     Clang,
     Actionlint,
     Openssl,
+    Valgrind,
     Groff,
     Zsh,
     Fish,
@@ -50,7 +51,7 @@ pub(super) enum Need {
     PolicyTables,
 }
 
-const NAMES: [(&str, Need); 32] = [
+const NAMES: [(&str, Need); 33] = [
     ("root", Need::Root),
     ("an idle machine", Need::IdleMachine),
     ("a booted machine", Need::BootedMachine),
@@ -75,6 +76,7 @@ const NAMES: [(&str, Need); 32] = [
     ("clang", Need::Clang),
     ("actionlint", Need::Actionlint),
     ("openssl", Need::Openssl),
+    ("Valgrind", Need::Valgrind),
     ("groff", Need::Groff),
     ("zsh", Need::Zsh),
     ("fish", Need::Fish),
