@@ -19,6 +19,19 @@ pub(crate) fn describe() -> String {
     )
 }
 
+/// The clock rate that the first core reports, or not a number.
+pub(crate) fn hertz() -> f64 {
+    let cpu = fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
+    let megahertz = cpu.lines().find_map(|line| {
+        line.strip_prefix("cpu MHz")?
+            .split(": ")
+            .nth(1)?
+            .parse()
+            .ok()
+    });
+    megahertz.unwrap_or(f64::NAN) * 1e6
+}
+
 /// The benchmark's CPU weight relative to other programs, unless it is the default.
 pub(crate) fn weight(weight: u64) -> String {
     match weight {

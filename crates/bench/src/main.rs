@@ -47,7 +47,7 @@ use frame::Invocation;
                   Set WEFT_PEER_WEAVER to Weave Net's `weaver` to include Weave Net."
 )]
 enum Command {
-    /// The figures of docs/performance.md, in one run of about six minutes
+    /// The figures of docs/performance.md, in one run of about ten minutes
     ///
     /// Needs an idle machine, and Weave Net's `weaver` in WEFT_PEER_WEAVER.
     Report(Invocation<report::Options>),

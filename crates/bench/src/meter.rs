@@ -123,9 +123,12 @@ impl Meter {
     /// The processes counted for `lane` at this moment.
     pub(crate) fn processes(&self, lane: &str) -> Vec<u32> {
         let groups = directories(&self.group(lane));
-        let read = |group: &PathBuf| fs::read_to_string(group.join("cgroup.procs"));
-        let text: String = groups.iter().filter_map(|group| read(group).ok()).collect();
-        text.lines().filter_map(|line| line.parse().ok()).collect()
+        groups.iter().flat_map(|group| members(group)).collect()
+    }
+
+    /// Those of them that run in the namespace `space`.
+    pub(crate) fn processes_in(&self, lane: &str, space: &str) -> Vec<u32> {
+        members(&self.group(lane).join(space))
     }
 
     /// CPU time used so far.
@@ -169,6 +172,11 @@ pub(crate) fn receive_on_core(host: &Host, core: u8) -> Outcome<()> {
     let script =
         format!("for q in /sys/class/net/eth*/queues/rx-0/rps_cpus; do echo {mask:x} > $q; done");
     host.namespace.try_run("sh", &["-c", &script]).map(drop)
+}
+
+fn members(group: &Path) -> Vec<u32> {
+    let text = fs::read_to_string(group.join("cgroup.procs")).unwrap_or_default();
+    text.lines().filter_map(|line| line.parse().ok()).collect()
 }
 
 fn directories(path: &Path) -> Vec<PathBuf> {

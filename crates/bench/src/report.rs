@@ -6,7 +6,7 @@
 mod chart;
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use clap::Args;
 use lab::Outcome;
@@ -14,11 +14,11 @@ use lab::program::output;
 use lab::setup::{self, Program};
 use lab::testbed::Testbed;
 
-use crate::frame::{self, Benchmark, between, binary};
+use crate::frame::{self, Benchmark, between};
 use crate::meter::Meter;
 use crate::table::{Comparison, Table};
 use crate::throughput::typical::{self, CPU, Measured, THROUGHPUT};
-use crate::throughput::under_load;
+use crate::throughput::{peers, under_load};
 use crate::{attach, dns, idle_cost, ipam, machine};
 
 const TEMPLATE: &str = include_str!("report/page.md.in");
@@ -46,9 +46,6 @@ pub(crate) struct Options {
     /// Rounds of the tables of throughput and latency; the other tables have at most 3
     #[arg(long, value_name = "N", default_value_t = 5, value_parser = between(1, 100))]
     rounds: u64,
-    /// The binary of the previous release, for the table of latency under load
-    #[arg(long, value_name = "PATH", value_parser = binary)]
-    before: Option<PathBuf>,
     /// Replace docs/performance.md and docs/images/throughput.svg
     #[arg(long)]
     write: bool,
@@ -56,27 +53,23 @@ pub(crate) struct Options {
 
 impl Benchmark for Options {
     const TESTBED: &str = "weft_report";
-    const PROGRAMS: &[&[Program]] = &[setup::FOR_THROUGHPUT, setup::FOR_DNS];
+    const PROGRAMS: &[&[Program]] = &[
+        setup::FOR_THROUGHPUT,
+        setup::FOR_REDIS_REQUESTS,
+        setup::FOR_DNS,
+    ];
 
     fn measure(&self, testbed: &Testbed) -> Outcome<()> {
         let weaver = frame::weaver().ok_or("the report needs Weave Net")?;
         let wireguard_go = frame::peer_program("wireguard-go", "WEFT_PEER_WIREGUARD_GO");
         let wireguard_go = wireguard_go.ok_or("the report needs wireguard-go")?;
-        let before = self
-            .before
-            .as_ref()
-            .ok_or("the report needs the previous release's binary: give it as --before PATH")?;
-        let mut values = describe_programs(testbed, &weaver, [before, &wireguard_go])?;
+        let mut values = describe_programs(testbed, &weaver, &wireguard_go)?;
         let meter = Meter::new(Self::TESTBED, 1);
         let measured = typical::measure(testbed, &meter, self.rounds, SECONDS)?;
         values.extend(describe_throughput(&measured));
         testbed.clear()?;
-        values.extend(describe_load(&under_load::for_report(
-            testbed,
-            &meter,
-            self.rounds,
-            before,
-        )?));
+        let [beside_peers, loaded] = under_load::for_report(testbed, &meter, self.rounds, SECONDS)?;
+        values.extend(describe_one_core_each(&beside_peers, &loaded));
         let rounds = self.rounds.min(SHORT_ROUNDS_MAX);
         values.extend(measure_services(testbed, &meter, rounds)?);
         let numbers = [
@@ -99,11 +92,7 @@ impl Benchmark for Options {
 }
 
 /// The machine, and the versions of the measured programs.
-fn describe_programs(
-    testbed: &Testbed,
-    weaver: &Path,
-    [previous, wireguard_go]: [&Path; 2],
-) -> Outcome<Values> {
+fn describe_programs(testbed: &Testbed, weaver: &Path, wireguard_go: &Path) -> Outcome<Values> {
     let namespace = testbed.namespace("versions")?;
     let version = |program: &Path| -> Outcome<String> {
         let mut command = namespace.command(program);
@@ -123,7 +112,6 @@ fn describe_programs(
         ("machine", machine::describe()),
         ("weft_version", version(testbed.weft())?),
         ("weaver_version", version(weaver)?),
-        ("previous_version", version(previous)?),
         ("wireguard_go_version", version(wireguard_go)?),
         ("weaver_patch", patch.to_owned()),
     ])
@@ -150,32 +138,29 @@ fn describe_throughput(measured: &Measured) -> Values {
     ]
 }
 
-fn describe_load(table: &Table) -> Values {
-    let ratio = |other, column| {
-        let comparison = Comparison {
-            words: "",
-            weft: under_load::WEFT,
-            other,
-        };
+fn describe_one_core_each(beside_peers: &Table, loaded: &Table) -> Values {
+    let comparison = Comparison {
+        words: "",
+        weft: under_load::WEFT,
+        other: under_load::WIREGUARD_GO,
+    };
+    let ratio = |table: &Table, column| {
         table
             .ratio(&comparison, column)
             .expect("both were measured")
     };
-    let (go, previous) = (under_load::WIREGUARD_GO, under_load::PREVIOUS);
+    let times = |table, column| format!("{:.1}", ratio(table, column));
+    let percent = |table, column| format!("{:.0}", ratio(table, column) * 100.0);
+
     vec![
-        ("under_load", table.render("Network", &[])),
-        (
-            "load_percent",
-            format!("{:.0}", ratio(go, &under_load::LOADED) * 100.0),
-        ),
-        (
-            "go_ratio",
-            format!("{:.1}", ratio(go, &under_load::THROUGHPUT)),
-        ),
-        (
-            "previous_percent",
-            format!("{:.0}", ratio(previous, &under_load::THROUGHPUT) * 100.0),
-        ),
+        ("beside_peers", beside_peers.render("Network", &[])),
+        ("stream_ratio", times(beside_peers, &peers::STREAM)),
+        ("stream_cpu_percent", percent(beside_peers, &peers::CPU)),
+        ("packets_ratio", times(beside_peers, &peers::SMALL_PACKETS)),
+        ("requests_ratio", times(beside_peers, &peers::REQUESTS)),
+        ("under_load", loaded.render("Network", &[])),
+        ("load_percent", percent(loaded, &under_load::LOADED)),
+        ("go_ratio", times(loaded, &under_load::THROUGHPUT)),
     ]
 }
 

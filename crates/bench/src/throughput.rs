@@ -9,12 +9,14 @@
 //! of 9000 bytes; with `free` hosts have both cores; `typical` is the set-up of the performance report;
 //! `--before PATH` measures another binary of Weft beside this one.
 
+mod cost;
 mod fastdp;
 mod firewall;
 mod measure;
 mod network;
 mod overhead;
 mod paced;
+pub(crate) mod peers;
 mod plan;
 pub(crate) mod profile;
 mod rates;
@@ -98,8 +100,10 @@ impl Benchmark for Options {
 fn measurable(options: &Options) -> Outcome<Vec<Part>> {
     let mut parts = Vec::new();
     for part in options.parts() {
-        let checked = if part == Part::Overhead {
+        let checked = if matches!(part, Part::Overhead | Part::Cost) {
             overhead::check_perf()
+        } else if part == Part::Peers {
+            frame::install(setup::FOR_REDIS_REQUESTS)
         } else if part == Part::Mixed && frame::weaver().is_none() {
             Err("it needs Weave Net".to_owned())
         } else {
@@ -120,7 +124,7 @@ fn section(part: Part, underlay: Underlay, plan: &Options, table: &str) -> Strin
     let plural = if rounds == 1 { "round" } else { "rounds" };
     let mode = underlay.title();
     format!(
-        "### {}{mode}\n\n{}\n\nMedians of {rounds} interleaved {plural} of {seconds} s (lowest–highest), {}{}.\n\n{table}",
+        "### {}{mode}\n\n{}\n\nMedians of {rounds} interleaved {plural} of {seconds} s (lowest–highest), with CUBIC, {}{}.\n\n{table}",
         part.title(),
         part.about(),
         machine::describe(),
@@ -137,6 +141,13 @@ fn measure_part(bench: &Bench<'_>, lanes: &[Lane<'_>], part: Part, rounds: u64) 
     let mut table = Table::new(part.columns(), &names);
     let mut missing = vec![0; lanes.len()];
     for round in 1..=rounds {
+        if part == Part::Cost {
+            println!("cost round {round} of {rounds}");
+            let rows = cost::round(bench, lanes)?.into_iter().enumerate();
+            rows.for_each(|(index, row)| table.add(index, row));
+            continue;
+        }
+
         let together = together(bench, lanes, part, loads.as_ref())?;
         for (at, lane) in lanes.iter().enumerate() {
             println!("{} round {round} of {rounds}: {}", part.word(), lane.name);
@@ -216,7 +227,7 @@ fn floods(bench: &Bench<'_>, lanes: &[Lane<'_>], part: Part) -> Outcome<Vec<Floo
             let rate = rates::common(bench, lanes, FLOWS)?;
             Ok(vec![at(FLOWS, rate); lanes.len()])
         }
-        Part::Packets => lanes
+        Part::Packets | Part::Peers => lanes
             .iter()
             .map(|lane| {
                 println!("packets: looking for the best rate of {}", lane.name);
@@ -228,6 +239,7 @@ fn floods(bench: &Bench<'_>, lanes: &[Lane<'_>], part: Part) -> Outcome<Vec<Floo
         | Part::Relay
         | Part::Latency
         | Part::Load
+        | Part::Cost
         | Part::Fastdp
         | Part::Wireguard
         | Part::Paths
@@ -276,6 +288,8 @@ fn sample(
             ]
         }
         Part::Load => under_load::sample(bench, lane)?,
+        Part::Peers => peers::sample(bench, lane, *flood.expect("every lane has a rate"))?,
+        Part::Cost => unreachable!("its lanes are measured together"),
         Part::Overhead => overhead::sample(bench, lane)?,
         Part::Mixed => {
             let (a, c) = lane.from.split_at(1);

@@ -41,6 +41,9 @@ use crate::polling::Stopwatch;
 pub use runtime::command;
 use runtime::{PATIENCE, percentiles};
 
+/// What the benchmarks' TCP streams use, whatever the machine's default. Most hosts have it.
+pub const CONGESTION_CONTROL: &str = "cubic";
+
 /// The words the payload is made of, so that it can be recognised on a cable.
 pub const TEXT: &[u8; 32] = b"the-quick-brown-weft-jumps-over-";
 

@@ -45,6 +45,12 @@ pub const FOR_THROUGHPUT: &[Program] = &[
     program("iptables", "iptables"),
 ];
 
+/// What the benchmark of requests to Redis drives.
+pub const FOR_REDIS_REQUESTS: &[Program] = &[
+    program("redis-server", "redis-server"),
+    program("redis-benchmark", "redis-tools"),
+];
+
 /// What `bench dns` drives.
 pub const FOR_DNS: &[Program] = &[
     program("ip", "iproute2"),

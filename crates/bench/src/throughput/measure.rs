@@ -5,7 +5,7 @@ use std::thread;
 use std::time::Duration;
 
 use lab::Outcome;
-use lab::generator::numbers;
+use lab::generator::{CONGESTION_CONTROL, numbers};
 use lab::polling::try_for;
 use lab::program::{finish, output, own_program, start};
 use lab::testbed::Testbed;
@@ -151,7 +151,16 @@ impl Bench<'_> {
         let patience = (self.seconds + 10).to_string();
         let (port, seconds) = (port.to_string(), self.seconds.to_string());
         try_for("iperf3", LIMIT, || {
-            let program = ["timeout", "-k", "5", &patience, "iperf3", "-J"];
+            let program = [
+                "timeout",
+                "-k",
+                "5",
+                &patience,
+                "iperf3",
+                "-J",
+                "-C",
+                CONGESTION_CONTROL,
+            ];
             let target = ["-c", &lane.to.address, "-p", &port];
             let words = [&program[..], &target, &["-t", &seconds], option].concat();
             // With -J iperf3 ends well even when it could not connect.

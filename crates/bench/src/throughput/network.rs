@@ -204,6 +204,8 @@ pub(super) enum Endpoints {
 /// Where a stream begins or ends.
 pub(super) struct Place<'a> {
     pub(super) namespace: &'a Namespace,
+    /// The name of its host, which is also that of the daemon's control group.
+    pub(super) host_name: &'a str,
     /// Its address on the path.
     pub(super) address: String,
     /// Cores of its host, as `taskset` takes them.
@@ -403,6 +405,7 @@ impl<'a> Network<'a> {
             };
             Place {
                 namespace,
+                host_name: self.host(host).name(),
                 address,
                 cores: self.core_list(host),
             }

@@ -20,6 +20,8 @@ pub(super) enum Part {
     Relay,
     Latency,
     Load,
+    Peers,
+    Cost,
     Wireguard,
     Paths,
     Mixed,
@@ -88,7 +90,7 @@ pub(crate) struct Options {
     /// CPU weight relative to other programs, for a machine that is not idle
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = between(1, WEIGHT_MAX))]
     pub(super) weight: u64,
-    /// Measure a second Weft binary in the same rounds (parts tcp, flows, packets, many, relay, latency, load and paths)
+    /// Measure a second Weft binary in the same rounds (parts tcp, flows, packets, many, relay, latency, load, peers, cost and paths)
     #[arg(long, value_name = "PATH", value_parser = binary)]
     pub(super) before: Option<PathBuf>,
 }
@@ -118,7 +120,7 @@ impl ValueEnum for Part {
 }
 
 impl Part {
-    pub(super) const ALL: [Self; 12] = [
+    pub(super) const ALL: [Self; 14] = [
         Self::Tcp,
         Self::Flows,
         Self::Packets,
@@ -126,6 +128,8 @@ impl Part {
         Self::Relay,
         Self::Latency,
         Self::Load,
+        Self::Peers,
+        Self::Cost,
         Self::Wireguard,
         Self::Paths,
         Self::Mixed,
@@ -143,6 +147,8 @@ impl Part {
             Self::Relay => "relay",
             Self::Latency => "latency",
             Self::Load => "load",
+            Self::Peers => "peers",
+            Self::Cost => "cost",
             Self::Wireguard => "wireguard",
             Self::Paths => "paths",
             Self::Mixed => "mixed",
@@ -160,6 +166,8 @@ impl Part {
             Self::Relay => "A relay in the middle",
             Self::Latency => "Round trips",
             Self::Load => "Round trips under load",
+            Self::Peers => "A stream, small packets and Redis, beside wireguard-go",
+            Self::Cost => "What a byte costs each daemon",
             Self::Wireguard => "WireGuard in user space",
             Self::Paths => "The encrypted paths between Weft peers",
             Self::Mixed => "To a Weft peer and a Weave Net peer at once",
@@ -175,6 +183,8 @@ impl Part {
             | Self::Packets
             | Self::Latency
             | Self::Load
+            | Self::Peers
+            | Self::Cost
             | Self::Wireguard
             | Self::Paths
             | Self::Overhead
@@ -251,7 +261,12 @@ impl Part {
                 Variant::WeftByWireguard,
                 Variant::WeaveEncrypted,
             ],
-            Self::Load => UNDER_LOAD,
+            Self::Load | Self::Peers => UNDER_LOAD,
+            Self::Cost => &[
+                Variant::BeforeByDefault,
+                Variant::WeftByDefault,
+                Variant::WeftByWireguard,
+            ],
             Self::Fastdp => &[Variant::Raw, Variant::Vxlan, Variant::WeftFastdp],
             Self::Overhead => &[
                 Variant::WeftEncrypted,
@@ -297,6 +312,8 @@ impl Part {
             Self::Relay => &[ONE_STREAM, CPU_PER_GBIT, TRIP, COUNTED],
             Self::Latency => &[TRIP, SLOW_TRIP, CPU_PER_TRIP, COUNTED],
             Self::Load => OF_LOAD,
+            Self::Peers => super::peers::COLUMNS,
+            Self::Cost => super::cost::COLUMNS,
             Self::Overhead => &[PACKET_RATE, CIPHER, REST, COUNTED],
         }
     }
@@ -337,6 +354,13 @@ impl Part {
             }
             Self::Load => {
                 "64 bytes over TCP and back, with a pause of 1 ms after each, beside four TCP streams between the same two ends."
+            }
+            Self::Peers => {
+                "One TCP stream; 64-byte datagrams at the rate at which most arrive; and `redis-benchmark` with SET on 50 connections."
+            }
+            Self::Cost => {
+                "One TCP stream on each path, in turns of 0.1 s. Cycles are a daemon's CPU time, with the kernel's work on its \
+                 behalf, at the processor's nominal clock rate. System calls and wake-ups are those of both daemons."
             }
             Self::Wireguard => {
                 "One TCP stream, then four at once, and round trips, from one host to another through WireGuard \
@@ -682,7 +706,7 @@ const IN_TURNS: Column = Column::new("1 stream in turns, Gbit/s", 2);
 const OF_ALONE: Column =
     Column::new("of `weft wg`'s in that round", 3).ratio(Ratio::Times("the throughput in turns"));
 
-/// The rows of `load`.
+/// The rows of `load` and `peers`.
 const UNDER_LOAD: &[Variant] = &[
     Variant::Vxlan,
     Variant::BeforeByDefault,

@@ -101,6 +101,14 @@ pub(super) fn fastest(bench: &Bench<'_>, lane: &Lane<'_>, flood: Flood) -> Outco
             break;
         }
     }
+
+    // The ladder's steps are so large that paths of different speeds would end on the same one.
+    let step = peak.rate;
+    for percent in [110, 120, 130, 140] {
+        let rate = step * percent / 100;
+        let delivery = trial(bench, lane, flood, rate)?;
+        peak.step(rate, delivery.offered, delivery.delivered);
+    }
     Ok(peak)
 }
 

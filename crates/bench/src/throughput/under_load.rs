@@ -1,27 +1,23 @@
-//! Round trips beside four bulk TCP streams: the part `load`, and its table in the performance report.
-
-use std::path::Path;
+//! Round trips beside four bulk TCP streams: the part `load`, and the report's tables of hosts with one core each.
 
 use lab::Outcome;
 use lab::testbed::Testbed;
 
 use super::measure::Bench;
-use super::network::{Ground, Lane, Shape, Underlay};
+use super::network::{Ground, Lane, Network, Shape, Underlay};
 use super::plan::Part;
 pub(crate) use super::plan::{LOADED_STREAMS as THROUGHPUT, LOADED_TRIP as LOADED};
-use super::variants;
+use super::{floods, peers, variants};
 use crate::meter::Meter;
 use crate::table::Table;
 
 /// The rows that the report compares.
 pub(crate) const WEFT: &str = "Weft, encrypted (default path)";
-pub(crate) const PREVIOUS: &str = "Previous release, encrypted (default path)";
 pub(crate) const WIREGUARD_GO: &str = "wireguard-go";
 
-/// The names of the part's variants in the report.
-const NAMES: [&str; Part::Load.variants().len()] = [
+/// The names of the part's variants in the report, which has no binary from before.
+const NAMES: [&str; Part::Load.variants().len() - 1] = [
     "Linux bridge and VXLAN, unencrypted",
-    PREVIOUS,
     WEFT,
     "Weft, encrypted (userspace WireGuard)",
     WIREGUARD_GO,
@@ -42,36 +38,48 @@ pub(super) fn sample(bench: &Bench<'_>, lane: &Lane<'_>) -> Outcome<Vec<f64>> {
     ])
 }
 
-/// Measures the report's table. `previous` is the binary of the previous release.
+/// Measures the report's tables: that of the part `peers`, and that of round trips under load.
 pub(crate) fn for_report(
     testbed: &Testbed,
     meter: &Meter,
     rounds: u64,
-    previous: &Path,
-) -> Outcome<Table> {
+    seconds: u64,
+) -> Outcome<[Table; 2]> {
     let ground = Ground {
         testbed,
         meter,
         shape: Shape::Pair,
         underlay: Underlay::Veth,
     };
-    let networks = variants::set_up(ground, Some(previous), Part::Load.variants())?;
+    let networks = variants::set_up(ground, None, Part::Load.variants())?;
     assert_eq!(networks.len(), NAMES.len(), "no variant is skipped");
-    let bench = Bench {
+    let lanes = Vec::from_iter(networks.iter().map(Network::lane));
+
+    let short = Bench {
         testbed,
         meter,
-        seconds: SECONDS,
+        seconds,
     };
-    let mut table = Table::new(Part::Load.columns(), &NAMES);
+    let long = Bench {
+        seconds: SECONDS,
+        ..short
+    };
+    let floods = floods(&short, &lanes, Part::Peers)?;
+    let [mut beside_peers, mut loaded] =
+        [Part::Peers, Part::Load].map(|part| Table::new(part.columns(), &NAMES));
     for round in 1..=rounds {
-        for (row, network) in networks.iter().enumerate() {
-            let sample = sample(&bench, &network.lane())?;
+        for (row, lane) in lanes.iter().enumerate() {
+            let samples = (
+                peers::sample(&short, lane, floods[row])?,
+                sample(&long, lane)?,
+            );
             println!(
-                "under load, round {round} of {rounds}: {}: {sample:.2?}",
+                "one core each, round {round} of {rounds}: {}: {samples:.2?}",
                 NAMES[row]
             );
-            table.add(row, sample);
+            beside_peers.add(row, samples.0);
+            loaded.add(row, samples.1);
         }
     }
-    Ok(table)
+    Ok([beside_peers, loaded])
 }

@@ -74,6 +74,8 @@ pub(super) fn pace(
 /// Sends to a [`sink`] as fast as it can; says how many gigabits, when all of them have been read.
 pub(super) fn pour(address: &str, patience: Duration) -> io::Result<String> {
     let mut stream = TcpStream::connect((address, PORT))?;
+    #[cfg(feature = "harness")]
+    rustix::net::sockopt::set_tcp_congestion(&stream, super::CONGESTION_CONTROL)?;
     stream.set_write_timeout(Some(patience))?;
     stream.set_read_timeout(Some(patience))?;
     let block = vec![FILLER; BLOCK_BYTES];

@@ -19,7 +19,9 @@ fn weave_nets_cipher_has_a_row_beside_the_encrypted_weft_where_streams_are_measu
             Part::Tcp | Part::Many | Part::Relay => {
                 at(Variant::WeftEncrypted).map(|encrypted| encrypted + 1)
             }
-            Part::Flows | Part::Packets | Part::Latency | Part::Load => None,
+            Part::Flows | Part::Packets | Part::Latency | Part::Load | Part::Peers | Part::Cost => {
+                None
+            }
             Part::Wireguard | Part::Paths | Part::Mixed | Part::Overhead | Part::Fastdp => {
                 continue;
             }
@@ -31,13 +33,14 @@ fn weave_nets_cipher_has_a_row_beside_the_encrypted_weft_where_streams_are_measu
 #[test]
 fn only_parts_with_the_same_rows_share_a_stage() {
     let stages: Vec<&[Part]> = Part::ALL.chunk_by(|a, b| a.shares_hosts_with(*b)).collect();
-    let expected: [&[Part]; 11] = [
+    let expected: [&[Part]; 12] = [
         &[Part::Tcp],
         &[Part::Flows, Part::Packets],
         &[Part::Many],
         &[Part::Relay],
         &[Part::Latency],
-        &[Part::Load],
+        &[Part::Load, Part::Peers],
+        &[Part::Cost],
         &[Part::Wireguard],
         &[Part::Paths],
         &[Part::Mixed],
@@ -89,6 +92,8 @@ fn a_binary_from_before_stands_right_above_the_row_it_is_compared_with() {
                 | Part::Paths
                 | Part::Mixed
                 | Part::Load
+                | Part::Peers
+                | Part::Cost
         );
         assert_eq!(at(Variant::BeforeEncrypted).is_some(), is_old, "{part:?}");
     }
