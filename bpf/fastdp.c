@@ -63,7 +63,7 @@ struct kernel_next_hop {
 	u32 local[4]; /* where it expects us */
 };
 
-/* The global counters, in the same order as in linux::fastdp. */
+/* The global counters, in the same order as in linux::datapath::fastdp. */
 enum counter {
 	FRAMES_OUT,
 	FRAMES_IN,

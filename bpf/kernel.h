@@ -50,7 +50,7 @@ struct map {
 
 enum { HASH = 1, ARRAY = 2, PER_CPU_HASH = 5, PER_CPU_ARRAY = 6, LRU_HASH = 9, RING = 27 };
 enum { NO_PREALLOC = 1 }; /* BPF_F_NO_PREALLOC */
-enum { SET_BY_LOADER = 1 }; /* entries of an LRU map, which cannot grow; see linux::fastdp::sizes */
+enum { SET_BY_LOADER = 1 }; /* entries of an LRU map, which cannot grow; see linux::datapath::fastdp::sizes */
 
 /* Defines a map: type, key size, value size, number of entries, and optional flags. */
 #define MAP(name, ...) struct map SECTION("maps") name = { .kind = __VA_ARGS__ }

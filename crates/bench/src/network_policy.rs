@@ -11,7 +11,7 @@ use lab::namespace::Namespace;
 use lab::polling::Stopwatch;
 use lab::setup::{self, Program};
 use lab::testbed::Testbed;
-use linux::policy_tables::PolicyTables;
+use linux::netfilter::policy_tables::PolicyTables;
 use policy::object::{PodObject, PolicyObject};
 use policy::{Compiler, Interface, Labels, Pod, Policy, Ruleset, Settings};
 use serde_json::{from_value, json};

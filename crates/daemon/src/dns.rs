@@ -24,7 +24,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::Context;
-use linux::datagrams::ServerSocket;
+use linux::socket::datagrams::ServerSocket;
 use names::answer::{Responder, Scope};
 use names::upstream::ServerHealth;
 use names::zone::Zone;
@@ -83,7 +83,7 @@ impl Sockets {
 }
 
 fn listener(address: SocketAddr) -> anyhow::Result<std::net::TcpListener> {
-    let streams = linux::inherited::take_tcp(address).map(|socket| Ok(socket.into()));
+    let streams = linux::socket::inherited::take_tcp(address).map(|socket| Ok(socket.into()));
     let streams = streams.unwrap_or_else(|| std::net::TcpListener::bind(address));
     let streams = streams.with_context(|| format!("TCP {address}"))?;
     streams.set_nonblocking(true).context("TCP")?;

@@ -59,7 +59,7 @@ impl Flows {
         // There may be none.
         let _ = std::fs::remove_file(&handover_file);
         if !host.counts_flows {
-            if let Err(error) = linux::flow_table::remove() {
+            if let Err(error) = linux::netfilter::flow_table::remove() {
                 tracing::warn!(%error, "cannot remove the table that counts flows");
             }
             return None;

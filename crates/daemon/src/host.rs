@@ -19,12 +19,12 @@ use std::time::{Duration, Instant};
 use host::{
     Change, Desired, EndpointId, IfaliasTag, Notice, Observed, Reconciler, Resource, differences,
 };
-use linux::bridge::BridgeError;
+use linux::container::sandbox_reconcile::Containers;
 use linux::firewall::TrafficSettings;
-use linux::forwarding::Family;
 use linux::kernel::{ApplyError, FirewallConfig, FirewallInputs, Kernel};
 use linux::netlink::{LinkError, LinkKind, PORTS_MAX};
-use linux::sandbox_reconcile::Containers;
+use linux::network::bridge::BridgeError;
+use linux::network::forwarding::Family;
 use report::health::{Condition, Kind};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, oneshot, watch as news};
@@ -90,7 +90,7 @@ fn exposed_records(exposed: &BTreeMap<Cidr, bool>) -> Vec<ExposedRecord> {
 pub enum HostError {
     /// An operation on a container's interface failed.
     #[error(transparent)]
-    Attach(#[from] linux::attach::AttachError),
+    Attach(#[from] linux::container::attach::AttachError),
     /// An operation on the bridge failed.
     #[error(transparent)]
     Bridge(#[from] BridgeError),
@@ -116,7 +116,7 @@ pub enum HostError {
         /// The prefix.
         prefix: Ipv6Prefix,
         /// The route.
-        route: linux::overlap::Overlap,
+        route: linux::network::overlap::Overlap,
     },
     /// The store failed.
     #[error(transparent)]
@@ -129,25 +129,31 @@ pub enum HostError {
 impl HostError {
     /// Whether the interface no longer exists, and therefore has no address.
     pub fn is_link_gone(&self) -> bool {
-        matches!(self, Self::Attach(linux::attach::AttachError::LinkNotFound))
+        matches!(
+            self,
+            Self::Attach(linux::container::attach::AttachError::LinkNotFound)
+        )
     }
 
     /// Whether another owner took the sandbox's interface while the request waited for an address.
     pub fn is_taken(&self) -> bool {
         matches!(
             self,
-            Self::Attach(linux::attach::AttachError::OwnedByOther(_))
+            Self::Attach(linux::container::attach::AttachError::OwnedByOther(_))
         )
     }
 
     /// Whether the container exited during the operation.
     pub fn is_death(&self) -> bool {
-        matches!(self, Self::Attach(linux::attach::AttachError::Died(_)))
+        matches!(
+            self,
+            Self::Attach(linux::container::attach::AttachError::Died(_))
+        )
     }
 
     /// Whether the request is at fault rather than this host.
     pub fn is_refusal(&self) -> bool {
-        use linux::attach::AttachError as A;
+        use linux::container::attach::AttachError as A;
         match self {
             Self::Netns(_) | Self::Bridge(BridgeError::NotAttachable(_)) => true,
             Self::Attach(error) => matches!(
@@ -250,7 +256,7 @@ impl Host {
         } = config;
         if bridge.calls_iptables {
             // Network policy and the flows report a failure.
-            linux::bridge_netfilter::load();
+            linux::netfilter::bridge_netfilter::load();
         }
 
         let containers = Containers::default();
@@ -259,8 +265,8 @@ impl Host {
             .iter()
             .filter_map(|record| Some((record.address.parse().ok()?, record.masquerade)))
             .collect();
-        if linux::bridge::bridge_state(&bridge.name)?.is_some() {
-            for cidr in linux::expose::exposed_addresses(&bridge.name)? {
+        if linux::network::bridge::bridge_state(&bridge.name)?.is_some() {
+            for cidr in linux::network::expose::exposed_addresses(&bridge.name)? {
                 // Like Weave Net, treat any other address on the bridge as exposed.
                 if cidr.address().is_ipv4() {
                     exposed.entry(cidr).or_insert(true);
@@ -296,7 +302,7 @@ impl Host {
             plugged: news::Sender::default(),
         };
         host.check_prefix()?;
-        if !linux::inherited::is_handover_pending() {
+        if !linux::socket::inherited::is_handover_pending() {
             host.set_up()?;
         }
         Ok(host)
@@ -322,7 +328,7 @@ impl Host {
         self.adopt_prefix()?;
         let bridge = &self.desired.bridge;
         if !bridge.calls_iptables
-            && let Err(error) = linux::bridge_netfilter::turn_off(&bridge.name)
+            && let Err(error) = linux::netfilter::bridge_netfilter::turn_off(&bridge.name)
         {
             tracing::warn!(%error, "bridged packets still pass the host's firewall");
         }
@@ -414,7 +420,7 @@ impl Host {
         let now = clock::now();
         let (seen_at, is_changed) = self.firewall;
         let age = seen_at.map_or(Duration::MAX, |at| now - at);
-        let period = if self.is_told && !linux::iptables::has_legacy_tables() {
+        let period = if self.is_told && !linux::netfilter::iptables::has_legacy_tables() {
             FIREWALL_PERIOD_TOLD
         } else {
             FIREWALL_PERIOD
@@ -529,7 +535,7 @@ impl Host {
         let mut exposed = self.exposed.clone();
         exposed.insert(key, masquerade);
         self.store.put(EXPOSED, &exposed_records(&exposed))?;
-        if let Err(error) = linux::expose::expose(&self.desired.bridge.name, cidr) {
+        if let Err(error) = linux::network::expose::expose(&self.desired.bridge.name, cidr) {
             self.save_exposed();
             return Err(error.into());
         }
@@ -541,7 +547,7 @@ impl Host {
 
     /// Makes another bridge part of the network.
     pub fn attach_bridge(&mut self, other: &str) -> Result<(), HostError> {
-        linux::bridge_link::attach(&self.desired.bridge.name, other)?;
+        linux::network::bridge_link::attach(&self.desired.bridge.name, other)?;
         tracing::info!(bridge = other, "attached");
         self.update_firewall();
         Ok(())
@@ -549,7 +555,7 @@ impl Host {
 
     /// Removes an exposed address from the host.
     pub fn hide(&mut self, cidr: Cidr) -> Result<(), HostError> {
-        match linux::expose::hide(&self.desired.bridge.name, cidr) {
+        match linux::network::expose::hide(&self.desired.bridge.name, cidr) {
             // Without a bridge, the address is already gone.
             Ok(_) | Err(BridgeError::NoBridge(_)) => {}
             Err(error) => return Err(error.into()),
@@ -625,7 +631,7 @@ impl Host {
 
     /// Returns the MAC address of the bridge.
     pub fn bridge_mac(&self) -> Result<Option<String>, HostError> {
-        let mac = linux::bridge::existing_mac(&self.desired.bridge.name)?;
+        let mac = linux::network::bridge::existing_mac(&self.desired.bridge.name)?;
         Ok(mac.map(|mac| mac.to_string()))
     }
 }
@@ -736,7 +742,7 @@ fn answered<T: Send + 'static>(
 
 #[cfg(test)]
 mod tests {
-    use linux::attach::AttachError;
+    use linux::container::attach::AttachError;
 
     use super::*;
 

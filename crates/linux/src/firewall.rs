@@ -13,7 +13,7 @@ mod traffic;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::iptables::IptablesError;
+use crate::netfilter::iptables::IptablesError;
 pub use nftables::interpret_rule;
 use probe::{Failure, Prober};
 use table::{Backend, Table};
@@ -151,7 +151,7 @@ pub fn drops_input(
 /// Returns whether any other program has a firewall table.
 fn exists() -> bool {
     !nftables::foreign_tables().is_empty()
-        || crate::iptables::has_legacy_tables()
+        || crate::netfilter::iptables::has_legacy_tables()
         || std::path::Path::new("/sys/module/ebtables").exists()
 }
 
@@ -168,7 +168,7 @@ fn read(mut previous: Vec<Table>) -> (Vec<Table>, Vec<FirewallError>) {
     let reader = (!names.is_empty()).then(nftables::Reader::open);
     let mut reader = reader.and_then(|it| it.map_err(|error| errors.push(error.into())).ok());
     let mut of_iptables = Vec::new();
-    for program in crate::iptables::IptablesCommand::in_use(&names, "filter") {
+    for program in crate::netfilter::iptables::IptablesCommand::in_use(&names, "filter") {
         let name = program.nftables_name("filter");
         let source = reader.as_mut().zip(name.as_ref());
         let fingerprint = source.and_then(|(reader, name)| reader.fingerprint(name).ok());

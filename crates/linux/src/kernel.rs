@@ -9,14 +9,15 @@ use host::{Change, Desired, Link, LinkKind, Observed, Property, Rules};
 use rustix::rand::GetRandomFlags;
 use wire::Ipv6Prefix;
 
-use crate::attach::{self, AttachError};
-use crate::bridge::{self, BridgeConfig, BridgeError, require_bridge};
+use crate::container::attach::{self, AttachError};
+use crate::container::sandbox_reconcile::{Containers, RepairError};
 use crate::firewall::{Firewall, RequiredTraffic, TrafficSettings};
-use crate::forwarding::{Family, Scope};
+use crate::netfilter::nft::{self, BlockedPorts, Exposed, HostRules, NftError, Transit};
 use crate::netlink::{Fingerprint, LinkError, LinkProperty, Netlink, check_name};
-use crate::nft::{self, BlockedPorts, Exposed, HostRules, NftError, Transit};
-use crate::sandbox_reconcile::{Containers, RepairError};
-use crate::{expose, sysctl};
+use crate::network::bridge::{self, BridgeConfig, BridgeError, require_bridge};
+use crate::network::expose;
+use crate::network::forwarding::{Family, Scope};
+use crate::system::sysctl;
 
 /// The fixed settings that Weft's nftables table needs besides [`Desired`].
 #[derive(Clone, Debug)]
@@ -124,7 +125,7 @@ impl Kernel {
             ipv6_prefix: None,
             ports,
             inputs: FirewallInputs::default(),
-            is_inherited: crate::inherited::is_handover_pending(),
+            is_inherited: crate::socket::inherited::is_handover_pending(),
             loaded: None,
             allocated: None,
             rules,
@@ -234,7 +235,7 @@ impl Kernel {
             preserves_client_ip: self.ports.preserves_client_ip,
             allocation_subnet: self.services.subnet,
             ipv6_prefix: self.ipv6_prefix,
-            attached_bridge_subnets: crate::bridge_link::subnets(&links, &addresses),
+            attached_bridge_subnets: crate::network::bridge_link::subnets(&links, &addresses),
             transit: transit(&links, None),
             has_container_policy: self.ports.has_container_policy,
         };

@@ -2,17 +2,17 @@
 //!
 //! `docs/protocol/cli-api.md` sections 9 and 10. It continues after errors, and is idempotent.
 
-use crate::attachments::find_attachments;
+use crate::container::attachments::find_attachments;
+use crate::container::sandbox_reconcile::remove_multicast_filter;
+use crate::datapath::ipsec::{self, IpsecError};
+use crate::datapath::wireguard::{self, WireguardError};
 use crate::firewall::{self, FirewallError};
-use crate::forwarding::{Family, Scope};
-use crate::ipsec::{self, IpsecError};
-use crate::iptables::{self, IptablesError};
+use crate::netfilter::iptables::{self, IptablesError};
+use crate::netfilter::nft::{self, NftError};
 use crate::netlink::{LinkError, Netlink};
 use crate::netns::run_in;
-use crate::nft::{self, NftError};
-use crate::sandbox_reconcile::remove_multicast_filter;
+use crate::network::forwarding::{Family, Scope};
 use crate::weave::{self, WeaveError};
-use crate::wireguard::{self, WireguardError};
 
 /// A part of the kernel state that [`reset`] could not remove.
 #[derive(Debug, thiserror::Error)]
@@ -85,8 +85,8 @@ pub fn reset(bridge: &str, own_links: &[&str]) -> Vec<ResetError> {
         Err(NftError::Missing) => {}
         Err(error) => note(error.into()),
     }
-    crate::policy_tables::remove().unwrap_or_else(|error| note(error.into()));
-    if let Err(error) = crate::flow_table::remove() {
+    crate::netfilter::policy_tables::remove().unwrap_or_else(|error| note(error.into()));
+    if let Err(error) = crate::netfilter::flow_table::remove() {
         note(NftError::Io(error).into());
     }
     firewall::remove_rules().unwrap_or_else(|error| note(error.into()));

@@ -9,14 +9,14 @@ use std::os::unix::net::UnixDatagram;
 use wire::Cidr;
 use wire::ethernet::MacAddr;
 
-use crate::attach_config::PORT_PREFIX;
-use crate::attachments::find_attachments;
-use crate::bridge::BridgeError;
+use crate::container::attach_config::PORT_PREFIX;
+use crate::container::attachments::find_attachments;
 use crate::firewall::{self, FirewallError};
-use crate::iptables::{self, IptablesError};
+use crate::netfilter::iptables::{self, IptablesError};
+use crate::netfilter::nft::{self, NftError};
 use crate::netlink::{Link, LinkError, LinkKind, LinkProperty, Netlink, openvswitch, xfrm};
 use crate::netns::run_in;
-use crate::nft::{self, NftError};
+use crate::network::bridge::BridgeError;
 
 /// The default name of Weave Net's Open vSwitch datapath.
 pub const DEFAULT_DATAPATH: &str = "datapath";

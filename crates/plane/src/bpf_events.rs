@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::thread::{Builder, JoinHandle};
 use std::time::Duration;
 
-use linux::fastdp::{BpfEvents, LearnedMac};
+use linux::datapath::fastdp::{BpfEvents, LearnedMac};
 use overlay::fastdp::FastdpEvent;
 use overlay::forward::Envelope;
 use overlay::frame::segment::VnetHeader;

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
-use linux::fastdp::{FloodRemainder, ForwardingTables, KernelNextHop};
+use linux::datapath::fastdp::{FloodRemainder, ForwardingTables, KernelNextHop};
 use wire::{Cidr, PeerName};
 
 /// How long stale routes, neighbours and short ids are kept, unless the configuration says otherwise.

@@ -5,7 +5,7 @@ use std::io::{self, ErrorKind};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use linux::ipsec::{self, Association, Ipsec, IpsecError, SecurityAssociations};
+use linux::datapath::ipsec::{self, Association, Ipsec, IpsecError, SecurityAssociations};
 use nacl::EspKey;
 use overlay::fastdp::{EspParams, FastdpEvent, FastdpParams};
 use overlay::kind::Kind;

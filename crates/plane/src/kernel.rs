@@ -7,12 +7,12 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use arc_swap::{ArcSwap, ArcSwapOption};
-use linux::fastdp::{
+use linux::datapath::fastdp::{
     BpfEvents, Fastdp, FastdpError, FloodRemainder, ForwardingTables, KernelNextHop, MacMap,
     NeighbourStats,
 };
-use linux::inherited;
-use linux::ipsec::Ipsec;
+use linux::datapath::ipsec::Ipsec;
+use linux::socket::inherited;
 use overlay::fastdp::{FastdpEvent, FastdpProbe};
 use overlay::forward::{Envelope, FrameKind};
 use overlay::frame::framing::Framing as _;

@@ -8,9 +8,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
-use linux::cmsg::UdpPeer;
-use linux::tap::Tap;
-use linux::udp::{
+use linux::datapath::tap::Tap;
+use linux::socket::cmsg::UdpPeer;
+use linux::socket::udp::{
     Fragmentation, IpFields, UdpSocketGroup, is_batch_refused, is_batching_unavailable, is_too_big,
 };
 use overlay::forward::{Framings, HandshakeHandler as _, Tunnel};

@@ -24,11 +24,11 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
-use linux::fastdp::{BpfEvents, FastdpError};
-use linux::inherited;
-use linux::tap::{Tap, TapError};
-use linux::udp::UdpError;
-use linux::wireguard::WireguardError;
+use linux::datapath::fastdp::{BpfEvents, FastdpError};
+use linux::datapath::tap::{Tap, TapError};
+use linux::datapath::wireguard::WireguardError;
+use linux::socket::inherited;
+use linux::socket::udp::UdpError;
 use overlay::fastdp::FastdpProbe;
 use overlay::forward::{Framings, MarkSettings, TableCompiler};
 use overlay::frame::compiled::Hop;
@@ -301,7 +301,7 @@ impl Plane {
             inbox,
         } = work;
         let wants_lanes = self.shared.marks.has_lanes;
-        let has_lanes = wants_lanes && linux::udp::gro_keeps_lanes_apart();
+        let has_lanes = wants_lanes && linux::socket::udp::gro_keeps_lanes_apart();
         if wants_lanes && !has_lanes {
             tracing::info!(
                 "receiving without flow lanes, because this kernel's GRO may merge them"

@@ -3,8 +3,8 @@
 
 use std::sync::Arc;
 
-use linux::cmsg::UdpPeer;
-use linux::wireguard::MTU_BYTES as KERNEL_MTU_BYTES;
+use linux::datapath::wireguard::MTU_BYTES as KERNEL_MTU_BYTES;
+use linux::socket::cmsg::UdpPeer;
 use overlay::forward::{ETHERNET_BYTES, Envelope, Framings, ThreadTable, Tunnel};
 use overlay::frame::compiled::{Hop, UdpPath};
 use overlay::frame::counters::DropReason;

@@ -10,7 +10,7 @@
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
-use linux::fastdp::ProxyReply;
+use linux::datapath::fastdp::ProxyReply;
 use wire::ethernet::MacAddr;
 
 use crate::frame_metadata::FrameAction;

@@ -3,8 +3,8 @@
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
-use linux::fd_message::{FdMessage, FdMessageReader};
-use linux::udp::{LaneScheme, UdpError, UdpSocketGroup, has_ipv6};
+use linux::socket::fd_message::{FdMessage, FdMessageReader};
+use linux::socket::udp::{LaneScheme, UdpError, UdpSocketGroup, has_ipv6};
 use overlay::frame::lanes;
 
 const LANES: LaneScheme = LaneScheme {

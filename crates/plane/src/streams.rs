@@ -70,7 +70,7 @@ impl Streams {
 
     /// Sets the non-blocking TCP connection of a link's tunnel, replacing any that it has.
     pub(crate) fn add(&self, link: LinkId, socket: TcpStream) -> io::Result<()> {
-        linux::path::configure_tcp_tunnel(&socket)?;
+        linux::diagnostics::path::configure_tcp_tunnel(&socket)?;
         let mut token = lock(&self.changes);
         *token += 1;
         let stream = Arc::new(Stream {

@@ -127,8 +127,12 @@ impl Lab {
                 }
                 let (plane, events) = Plane::start(config).unwrap();
                 for port in plane.ports() {
-                    linux::bridge::add_port("weave", port.interface, linux::bridge::GSO_MAX_BYTES)
-                        .unwrap();
+                    linux::network::bridge::add_port(
+                        "weave",
+                        port.interface,
+                        linux::network::bridge::GSO_MAX_BYTES,
+                    )
+                    .unwrap();
                 }
                 (plane, events)
             };

@@ -22,7 +22,7 @@ use daemon::base::config::{
     MeshOptions, PluginOptions, ProxyOptions, RENEWAL_INTERVAL_MAX, RENEWAL_OVERLAP, SleeveCipher,
     TunnelRange,
 };
-use linux::bridge::{DEFAULT_BRIDGE, DEFAULT_MTU_BYTES};
+use linux::network::bridge::{DEFAULT_BRIDGE, DEFAULT_MTU_BYTES};
 use mesh::Password;
 use wire::Cidr;
 
@@ -326,7 +326,7 @@ pub(crate) fn duration_of(text: &str, least: Duration) -> Result<Duration, Strin
 }
 
 fn mac_table_size(entries: u32) -> Result<u32, Failure> {
-    let sizes = linux::fastdp::MAC_TABLE_SIZES;
+    let sizes = linux::datapath::fastdp::MAC_TABLE_SIZES;
     sizes.contains(&entries).then_some(entries).ok_or_else(|| {
         let (least, most) = sizes.into_inner();
         Failure::exit(
@@ -364,13 +364,13 @@ fn max_protocol_version(lowest: u32) -> Result<u8, Failure> {
 /// Queues of an interface that our threads serve.
 pub(crate) fn queues() -> Result<usize, Failure> {
     let Some(text) = variables::QUEUES.read() else {
-        return Ok(linux::tap::queue_count(None));
+        return Ok(linux::datapath::tap::queue_count(None));
     };
     let told = text
         .parse()
         .ok()
         .filter(|count| (1..=QUEUES_MAX).contains(count));
-    let queues = told.map(|told| linux::tap::queue_count(Some(told)));
+    let queues = told.map(|told| linux::datapath::tap::queue_count(Some(told)));
     queues.ok_or_else(|| {
         let message = format!("invalid WEFT_QUEUES {text:?}: use a number from 1 to {QUEUES_MAX}");
         Failure::exit(1, message)

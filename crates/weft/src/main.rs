@@ -49,7 +49,7 @@ use lifecycle::{handover, init, joining, launch, set, stop};
 
 fn main() -> ExitCode {
     #[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
-    linux::proc::disable_nss_modules();
+    linux::system::proc::disable_nss_modules();
     let words = Vec::from_iter(std::env::args_os());
     if let Some(status) = plugin::run(&words) {
         return status;

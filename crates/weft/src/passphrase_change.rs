@@ -71,7 +71,8 @@ pub(crate) fn expel(client: &Client, args: &ExpelArgs) -> Outcome {
 }
 
 fn change(client: &Client, args: &ChangeArgs, expelled: Option<&str>) -> Outcome {
-    linux::proc::disable_core_dumps().context("keeping the passphrase out of core dumps")?;
+    linux::system::proc::disable_core_dumps()
+        .context("keeping the passphrase out of core dumps")?;
     let (new, salt) = (new_passphrase(args)?, salt()?);
     let Hosts {
         members,

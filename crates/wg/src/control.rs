@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::time::Duration;
 
-use linux::cmsg::UdpPeer;
+use linux::socket::cmsg::UdpPeer;
 use wireguard::output::{Notice, Now, Output};
 use wireguard::shared_peer::Endpoint;
 

@@ -27,10 +27,10 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 
+use linux::datapath::tap::{Layer, Tap, TapError};
 use linux::netlink::{LinkError, LinkProperty, Netlink, Watch};
-use linux::port::UdpPort;
-use linux::tap::{Layer, Tap, TapError};
-use linux::udp::UdpError;
+use linux::socket::port::UdpPort;
+use linux::socket::udp::UdpError;
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::fs::inotify;
 
@@ -64,7 +64,7 @@ pub enum Error {
 /// or SIGINT or SIGTERM arrives. Calls `ready` once it can be configured. Call this before starting other threads.
 pub fn run(name: &str, queues: usize, ready: impl FnOnce()) -> Result<(), Error> {
     let failed = |what| move |error: io::Error| Error::System(what, error);
-    let signals = linux::proc::termination_signalfd().map_err(failed("signals"))?;
+    let signals = linux::system::proc::termination_signalfd().map_err(failed("signals"))?;
     let tuns = Tap::create_queues(name, Layer::Packets, queues)?;
     let name = tuns[0].name().unwrap_or_else(|| name.to_owned());
     let mut netlink = Netlink::open()?;

@@ -7,8 +7,8 @@ use std::io::IoSlice;
 use std::ops::Range;
 use std::time::Duration;
 
-use linux::tap::Tap;
-use linux::udp::{RECEIVE_BYTES, Received, receive};
+use linux::datapath::tap::Tap;
+use linux::socket::udp::{RECEIVE_BYTES, Received, receive};
 use overlay::forward::HandshakeHandler as _;
 use overlay::frame::gro::{GroCoalescer, PARTS_MAX};
 use overlay::frame::segment::{NEEDS_CHECKSUM, VnetHeader};

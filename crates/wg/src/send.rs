@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use linux::tap::READ_BYTES;
+use linux::datapath::tap::READ_BYTES;
 use overlay::forward::HandshakeHandler as _;
 use overlay::frame::gso::RUN_DATAGRAMS_MAX;
 use overlay::frame::segment::{GsoLayout, VNET_HEADER_BYTES, VnetHeader, complete_checksum};

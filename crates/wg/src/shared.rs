@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use arc_swap::ArcSwap;
-use linux::port::UdpPort;
-use linux::tap::Tap;
+use linux::datapath::tap::Tap;
+use linux::socket::port::UdpPort;
 use rustix::event::{EventfdFlags, eventfd};
 use rustix::fd::OwnedFd;
 

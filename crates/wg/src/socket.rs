@@ -11,9 +11,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use linux::inherited;
 use linux::netlink::Netlink;
-use linux::port::UdpPort;
+use linux::socket::inherited;
+use linux::socket::port::UdpPort;
 use rustix::fs::Mode;
 use rustix::io::Errno;
 use wireguard::settings::{Settings, SettingsError};

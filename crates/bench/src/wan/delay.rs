@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use lab::chance::Chance;
 use lab::polling::Stopwatch;
-use linux::tap::{READ_BYTES, Tap};
+use linux::datapath::tap::{READ_BYTES, Tap};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
 

@@ -12,7 +12,7 @@ use lab::Outcome;
 use lab::host::Host;
 use lab::program::output;
 use lab::testbed::{Testbed, cable};
-use linux::tap::{Layer, Tap};
+use linux::datapath::tap::{Layer, Tap};
 
 use super::delay::DelayLine;
 

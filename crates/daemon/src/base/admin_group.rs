@@ -67,7 +67,7 @@ impl AdminGroup {
 /// Reads `/etc/passwd` or `/etc/group`. Their comment fields need not be UTF-8.
 fn read_database(path: &Path) -> io::Result<String> {
     const BYTES_MAX: usize = 16 << 20;
-    let bytes = linux::file::read(path, BYTES_MAX)?;
+    let bytes = linux::system::file::read(path, BYTES_MAX)?;
     Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 

@@ -33,5 +33,5 @@ pub(crate) fn certificates(path: &Path) -> anyhow::Result<Vec<CertificateDer<'st
 }
 
 pub(crate) fn read(path: &Path) -> anyhow::Result<Vec<u8>> {
-    linux::file::read(path, FILE_BYTES_MAX).with_context(|| path.display().to_string())
+    linux::system::file::read(path, FILE_BYTES_MAX).with_context(|| path.display().to_string())
 }

@@ -1,8 +1,8 @@
 //! Data plane start-up: starts what the options and the kernel allow, and gives the node the available tunnel kinds.
 
 use anyhow::Context;
-use linux::bridge::{GSO_MAX_BYTES, KERNEL_GSO_MAX_BYTES};
-use linux::fd_message::FdMessageReader;
+use linux::network::bridge::{GSO_MAX_BYTES, KERNEL_GSO_MAX_BYTES};
+use linux::socket::fd_message::FdMessageReader;
 use overlay::capabilities::{Capabilities, Capability};
 use overlay::kind::Kind;
 use plane::{Events, Plane, Successor};
@@ -89,7 +89,7 @@ pub(crate) const fn gso_max_bytes(mesh: &MeshOptions, host: &HostOptions) -> u32
 /// Returns why IPsec is unavailable, if the options call for it.
 fn probe_ipsec(mesh: &MeshOptions, host: &HostOptions) -> Option<String> {
     let why = (host.fastdp && mesh.password.is_some())
-        .then(linux::ipsec::check_support)?
+        .then(linux::datapath::ipsec::check_support)?
         .err()?;
     // Only Weave Net peers need IPsec; once one connects, its absence is reported as a health condition.
     tracing::debug!(%why, "IPsec is not available");
@@ -110,7 +110,7 @@ fn offer_fastdp(config: &mut node::Config, is_there: bool) {
 
 /// Returns the MTU of the bridge.
 fn bridge_mtu_bytes(bridge: &str) -> anyhow::Result<usize> {
-    let state = linux::bridge::bridge_state(bridge)?;
+    let state = linux::network::bridge::bridge_state(bridge)?;
     let mtu_bytes = state.and_then(|state| usize::try_from(state.link.mtu_bytes).ok());
     Ok(mtu_bytes.unwrap_or(usize::MAX))
 }

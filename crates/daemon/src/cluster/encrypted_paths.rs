@@ -27,7 +27,7 @@ pub(crate) fn wireguard(mesh: &MeshOptions, host: &HostOptions) -> Option<Wiregu
     };
     Some(WireguardConfig {
         range: mesh.tunnel_range,
-        prefers_kernel: may_be_kernels && linux::wireguard::is_supported(),
+        prefers_kernel: may_be_kernels && linux::datapath::wireguard::is_supported(),
         socket: Some(socket),
     })
 }

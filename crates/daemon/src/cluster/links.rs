@@ -23,8 +23,8 @@ use std::task::Poll;
 use std::time::Duration;
 use wire::LinkId;
 
-use linux::inherited;
-use linux::path::TcpPath;
+use linux::diagnostics::path::TcpPath;
+use linux::socket::inherited;
 use mesh::TokenBucket;
 use mesh::failure::INSIDE_OVERLAY;
 use mesh::status::no_answer_error;

@@ -611,5 +611,5 @@ pub(crate) async fn probe_ports(peers: &Responder, address: SocketAddr) -> Optio
 /// Returns a token whose ports are above the kernel's usual ephemeral ones.
 fn token() -> u16 {
     let bits = u16::from_be_bytes(random::bytes().unwrap_or_default());
-    (bits | 0xf000) & linux::trace::TOKEN_MASK
+    (bits | 0xf000) & linux::diagnostics::trace::TOKEN_MASK
 }

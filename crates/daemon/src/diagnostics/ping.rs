@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use api::ping::{Container, Link, Ping, Test, Tunnel};
+use linux::diagnostics::path::FrameSockets;
 use linux::netlink::Netlink;
-use linux::path::FrameSockets;
 use mesh::status::{ConnectionStatus, MeshStatus, Response};
 use names::NamesSnapshot;
 use node::{NodeStatus, TestTunnel};

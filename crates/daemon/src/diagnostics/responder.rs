@@ -7,7 +7,7 @@ use std::time::Duration;
 use api::v1::flows::{Page, PageRequest};
 use api::v1::query::{AbsenceNotice, Hop, Located, Message, Profile, Query, Recorded, Summary};
 use futures_util::StreamExt as _;
-use linux::trace::UdpProbeListener;
+use linux::diagnostics::trace::UdpProbeListener;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::sync::Notify;

@@ -10,10 +10,10 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use api::v1::query::{Flow, Interface, Packet, Place, Probed, Recorded, Route, Sighting};
-use linux::attachments::find_attachments;
+use linux::container::attachments::find_attachments;
+use linux::diagnostics::trace::{ProbeType, Prober, Recorder, Replies};
 use linux::netlink::{LinkKind, Netlink, RouteQuery, cached_links};
 use linux::netns::{Netns, run_in};
-use linux::trace::{ProbeType, Prober, Recorder, Replies};
 use wire::Cidr;
 
 use crate::base::clock;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use api::verification::{Connection, Leak, Verification};
 use host::LinkKind;
-use linux::capture::{Capture, FrameSender};
+use linux::diagnostics::capture::{Capture, FrameSender};
 use linux::netlink::Netlink;
 use mesh::status::ConnectionStatus;
 use node::NodeStatus;

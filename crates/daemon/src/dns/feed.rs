@@ -7,7 +7,7 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
 
-use linux::datagrams::ServerSocket;
+use linux::socket::datagrams::ServerSocket;
 use names::ZoneChange;
 use names::answer::Scope;
 use names::upstream::ExchangeId;

@@ -195,7 +195,7 @@ impl AddressWatcher {
         let Some(prefix) = self.ipv6_prefix else {
             return Vec::new();
         };
-        let all = linux::expose::ipv6_addresses(&self.bridges[1])
+        let all = linux::network::expose::ipv6_addresses(&self.bridges[1])
             .unwrap_or_default()
             .into_iter();
         let derived = all
@@ -288,7 +288,7 @@ impl AddressWatcher {
                 return Ok(None);
             }
             let mut text = Vec::new();
-            linux::file::read_into(&file, LIST_BYTES_MAX, &mut text)?;
+            linux::system::file::read_into(&file, LIST_BYTES_MAX, &mut text)?;
             Ok(Some((state, String::from_utf8_lossy(&text).into_owned())))
         };
         let trouble = match read() {

@@ -12,8 +12,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use linux::cmsg::UdpPeer;
-use linux::datagrams::{RecvBatch, SendBatch, ServerSocket};
+use linux::socket::cmsg::UdpPeer;
+use linux::socket::datagrams::{RecvBatch, SendBatch, ServerSocket};
 use names::answer::{QueryAction, Responder};
 use names::screen::{no_such_name, server_failure};
 use names::upstream::{DnsClient, DnsForwarder, ForwarderOutput, ServerHealth, UpstreamSocketId};

@@ -5,7 +5,7 @@ use std::future::pending;
 use host::{EndpointId, Placement};
 use ipam::address::Subnet;
 use ipam::{Order, Refusal, WaitPolicy};
-use linux::forwarding::{Family, Scope};
+use linux::network::forwarding::{Family, Scope};
 use tokio::sync::Mutex;
 use wire::{Cidr, IpFamilies, Ipv4Cidr};
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use host::{EndpointId, Liveness, LivenessEvent, TableEvent};
 use ipam::ContainerEvent;
-use linux::attachments::remove_orphaned;
+use linux::container::attachments::remove_orphaned;
 use node::{Container, Running};
 use tokio::sync::{mpsc, watch};
 

@@ -5,8 +5,8 @@ use std::net::IpAddr;
 
 use futures_util::{StreamExt as _, stream};
 use host::{CNI, EndpointId, IfaliasTag, ManagedId, Placement, Pod};
-use linux::attachments::Attachment;
-use linux::namespace_watch::WatchedNetns;
+use linux::container::attachments::Attachment;
+use linux::container::namespace_watch::WatchedNetns;
 use linux::netlink::Route;
 use wire::{Cidr, IpFamilies, Ipv4Cidr};
 

@@ -293,7 +293,7 @@ impl Names {
 
 /// Returns the host name that a process sees, if it is fully qualified.
 pub(crate) async fn hostname_of(pid: u32) -> Option<String> {
-    let name = task::run_blocking(move || linux::uts::name_of(pid))
+    let name = task::run_blocking(move || linux::system::uts::name_of(pid))
         .await
         .ok()?;
     name.trim_end_matches('.').contains('.').then_some(name)

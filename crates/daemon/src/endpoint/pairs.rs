@@ -9,8 +9,8 @@ use std::sync::Arc;
 
 use api::v1::endpoint::PublishedPort;
 use host::{EndpointId, IfaliasTag, PairUser, Placement, TableEvent};
-use linux::attach::AttachError;
-use linux::libnetwork_veth::LibnetworkVeth;
+use linux::container::attach::AttachError;
+use linux::container::libnetwork_veth::LibnetworkVeth;
 use policy::containers::Options;
 use wire::ethernet::MacAddr;
 use wire::{Cidr, Ipv4Cidr};

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use host::{CNI, EndpointId, Entry};
-use linux::port_monitor::Reading;
+use linux::container::port_monitor::Reading;
 use policy::{Interface, PodName};
 
 use super::addresses::AddressError;

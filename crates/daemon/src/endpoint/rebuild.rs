@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 
 use host::{Allocation, TableEvent};
-use linux::attach_config::PORT_PREFIX;
+use linux::container::attach_config::PORT_PREFIX;
 use wire::{Cidr, IpFamilies};
 
 use super::gc::RUNTIME_TIMEOUT;

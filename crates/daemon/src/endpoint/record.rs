@@ -4,7 +4,7 @@ use std::net::Ipv4Addr;
 
 use api::v1::endpoint::{Pod, Route};
 use host::NamespaceId;
-use linux::namespace_watch::WatchedNetns;
+use linux::container::namespace_watch::WatchedNetns;
 use policy::Direction;
 use policy::containers::Options;
 use serde::{Deserialize, Serialize};

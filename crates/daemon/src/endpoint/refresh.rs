@@ -3,7 +3,7 @@
 use std::net::Ipv4Addr;
 
 use host::{DEFAULT_INTERFACE, EndpointId};
-use linux::attach::{AttachError, Sandbox};
+use linux::container::attach::{AttachError, Sandbox};
 use linux::netns::Netns;
 
 use super::names::{Adding, Names};

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use host::{DEFAULT_INTERFACE, Entry, IfaliasTag, Pod, Port};
 use ipam::{Order, WaitPolicy};
-use linux::attachments::Attachment;
+use linux::container::attachments::Attachment;
 use wire::ethernet::MacAddr;
 use wire::{Cidr, Ipv4Cidr};
 

@@ -8,7 +8,7 @@ use std::net::Ipv4Addr;
 
 use host::EndpointId;
 use ipam::{Allocate, Claim, Free, Refusal, WaitPolicy};
-use linux::attach::AttachError;
+use linux::container::attach::AttachError;
 use wire::Ipv4Cidr;
 
 use super::addresses::{AddressError, Holding, Wanted};

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use host::{Claims, DEFAULT_INTERFACE, EndpointId, IfaliasTag, InUse, believable};
 use ipam::Keep;
-use linux::attach_config::PORT_PREFIX;
-use linux::attachments::Attachment;
+use linux::container::attach_config::PORT_PREFIX;
+use linux::container::attachments::Attachment;
 use linux::netlink::Netlink;
 use linux::netns::Netns;
 use serde::{Deserialize, Serialize};

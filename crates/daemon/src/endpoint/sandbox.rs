@@ -5,7 +5,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use host::{DEFAULT_INTERFACE, EndpointId, IfaliasTag, InvalidId};
-use linux::attach::AttachError;
+use linux::container::attach::AttachError;
 use linux::netns::{Netns, NetnsError};
 
 use super::request::{CallersNetns, Sandbox, Target};
@@ -75,7 +75,7 @@ pub(super) struct OpenSandbox {
     pub(super) names: Option<OwnNames>,
     /// Whether IPv6 is to be turned on for the interface.
     pub(super) enables_ipv6: bool,
-    namespace: Mutex<linux::attach::Sandbox>,
+    namespace: Mutex<linux::container::attach::Sandbox>,
 }
 
 impl OpenSandbox {
@@ -94,7 +94,7 @@ impl OpenSandbox {
             .map(|it| it.endpoint_id(&interface))
             .transpose()?;
         let mut namespace =
-            linux::attach::Sandbox::enter(open(&sandbox)?).map_err(HostError::from)?;
+            linux::container::attach::Sandbox::enter(open(&sandbox)?).map_err(HostError::from)?;
         namespace
             .restore(&veths.containers, &interface)
             .map_err(HostError::from)?;
@@ -147,7 +147,7 @@ impl OpenSandbox {
     }
 
     /// Locks the namespace for a change.
-    pub(super) fn lock(&self) -> MutexGuard<'_, linux::attach::Sandbox> {
+    pub(super) fn lock(&self) -> MutexGuard<'_, linux::container::attach::Sandbox> {
         self.namespace
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
@@ -184,7 +184,7 @@ mod tests {
         let veths = Veths {
             bridge: "no-such-bridge".to_owned(),
             pins_macs: false,
-            containers: linux::sandbox_reconcile::Containers::default(),
+            containers: linux::container::sandbox_reconcile::Containers::default(),
         };
         let own = Target::bare(Sandbox::Process(std::process::id()));
         let error = OpenSandbox::enter(own, &veths).expect_err("it is the host");

@@ -5,8 +5,8 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use host::{EndpointId, EndpointTable, Entry, EntryChange, Placement, TableEvent};
-use linux::bridge::BridgeError;
-use linux::port_monitor::{PortMonitor, Reading};
+use linux::container::port_monitor::{PortMonitor, Reading};
+use linux::network::bridge::BridgeError;
 use tokio::sync::broadcast::{self, error::RecvError};
 use tokio::sync::watch;
 use wire::{Cidr, Ipv4Cidr};

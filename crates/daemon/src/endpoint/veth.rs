@@ -5,12 +5,12 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
 use host::{DEFAULT_INTERFACE, EndpointId, IfaliasTag, ManagedId};
-use linux::attach::Placeholder;
-use linux::attach_config::{AttachConfig, PORT_PREFIX};
-use linux::attachments::{Attachment, find_attachments};
+use linux::container::attach::Placeholder;
+use linux::container::attach_config::{AttachConfig, PORT_PREFIX};
+use linux::container::attachments::{Attachment, find_attachments};
+use linux::container::sandbox_reconcile::Containers;
 use linux::netlink::{Link, LinkProperty, Netlink};
 use linux::netns::Netns;
-use linux::sandbox_reconcile::Containers;
 use rustix::fs::fstat;
 use wire::Cidr;
 
@@ -109,7 +109,7 @@ impl Veths {
     pub(super) fn overlaps(&self, addresses: &[Cidr]) -> Result<Vec<String>, HostError> {
         let mut warnings = Vec::new();
         for cidr in addresses.iter().filter(|it| !it.is_ipv6()) {
-            for route in linux::overlap::routes_overlapping(*cidr, &self.bridge)? {
+            for route in linux::network::overlap::routes_overlapping(*cidr, &self.bridge)? {
                 warnings.push(format!(
                     "address {cidr} overlaps with existing route {route} on host"
                 ));
@@ -149,10 +149,9 @@ impl Veths {
         // A detach also removes the rules in the namespace, if that can still be entered.
         if let Ok(Some(attachment)) = self.attachment_at(&port, None) {
             addresses = attachment.addresses;
-            let detached =
-                linux::attach::Sandbox::enter(attachment.netns).and_then(|mut sandbox| {
-                    sandbox.detach(&self.containers, interface, None, &addresses)
-                });
+            let detached = linux::container::attach::Sandbox::enter(attachment.netns).and_then(
+                |mut sandbox| sandbox.detach(&self.containers, interface, None, &addresses),
+            );
             if let Err(error) = detached {
                 tracing::debug!(%id, %error, "cannot detach inside the namespace");
             }

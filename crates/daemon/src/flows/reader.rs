@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use ::flows::{Change, Directory, Increment, Increments, Ledger};
 use api::v1::flows::{Page, PageRequest, Tuple};
-use linux::{bridge_netfilter, flow_table};
+use linux::netfilter::{bridge_netfilter, flow_table};
 use policy::counters::{Counter, ELEMENT_LIFETIME, ELEMENTS_MAX};
 use serde::{Deserialize, Serialize};
 
@@ -46,7 +46,7 @@ pub(super) struct Reader {
 
 /// Reads the file of the previous daemon, unless that is left from an earlier handover that failed.
 pub(super) fn restore(path: &Path) -> Option<(State, Directory)> {
-    let bytes = linux::file::read(path, FILE_BYTES_MAX).ok()?;
+    let bytes = linux::system::file::read(path, FILE_BYTES_MAX).ok()?;
     let file: File<State, Directory> = serde_json::from_slice(&bytes).ok()?;
     let is_recent = clock::since_boot().saturating_sub(file.written) < ELEMENT_LIFETIME / 2;
     (file.version == VERSION && is_recent).then_some((file.state, file.directory))

@@ -4,9 +4,9 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
 
-use linux::attachments::find_attachments;
+use linux::container::attachments::find_attachments;
 use linux::netlink::{Egress, LinkError, Netlink, Route, RouteQuery};
-use linux::sysctl;
+use linux::system::sysctl;
 use report::health::{Condition, Kind};
 use wire::Cidr;
 use wire::quote::printable;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};
 
-use linux::overlap::route_overlapping_prefix;
+use linux::network::overlap::route_overlapping_prefix;
 use report::health::{Condition, Kind};
 use wire::{Cidr, Ipv6Prefix};
 
@@ -64,12 +64,12 @@ impl Host {
         let (Some(prefix), bridge) = (prefix, &self.desired.bridge.name) else {
             return Ok(());
         };
-        for cidr in linux::expose::ipv6_addresses(bridge)? {
+        for cidr in linux::network::expose::ipv6_addresses(bridge)? {
             let is_link_local = matches!(cidr.address(), IpAddr::V6(it) if Ipv6Prefix::of(it) == Ipv6Prefix::of(LINK_LOCAL));
             if (is_link_local || prefix.ipv4_cidr(cidr).is_some())
                 && !self.desired.exposed.contains_key(&cidr)
             {
-                linux::expose::hide(bridge, cidr)?;
+                linux::network::expose::hide(bridge, cidr)?;
             }
         }
         Ok(())
@@ -80,9 +80,9 @@ impl Host {
         if self.families.configured.prefix().is_some() {
             let bridge = &self.desired.bridge.name;
             // A bridge that is about to be created gets the default.
-            let is_on = linux::sysctl::has_ipv6(bridge)
-                || matches!(linux::bridge::existing_mac(bridge), Ok(None))
-                    && linux::sysctl::has_ipv6("default");
+            let is_on = linux::system::sysctl::has_ipv6(bridge)
+                || matches!(linux::network::bridge::existing_mac(bridge), Ok(None))
+                    && linux::system::sysctl::has_ipv6("default");
             self.families.set_ipv6_off(!is_on);
         }
         self.kernel.ipv6_prefix = self.families.bridge_prefix();
@@ -95,7 +95,7 @@ impl Host {
         self.derive_addresses();
         let is_new = |cidr: &&Cidr| !before.contains_key(cidr) && !self.exposed.contains_key(cidr);
         for cidr in self.desired.exposed.keys().filter(is_new) {
-            if let Err(error) = linux::expose::expose(&self.desired.bridge.name, *cidr) {
+            if let Err(error) = linux::network::expose::expose(&self.desired.bridge.name, *cidr) {
                 tracing::debug!(%cidr, %error, "cannot add the derived address yet");
             }
         }

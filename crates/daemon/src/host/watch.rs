@@ -4,8 +4,8 @@ use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use linux::container::sandbox_reconcile::Containers;
 use linux::netlink::{Notifications, Watch};
-use linux::sandbox_reconcile::Containers;
 use plane::Plane;
 
 use super::{Host, HostError, HostHandle};

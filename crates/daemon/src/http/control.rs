@@ -8,7 +8,7 @@ use axum::extract::{MatchedPath, Request};
 use axum::http::{Method, StatusCode};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
-use linux::socket_owner::{self, Connection};
+use linux::socket::socket_owner::{self, Connection};
 use report::health::Kind;
 use tokio::sync::Semaphore;
 

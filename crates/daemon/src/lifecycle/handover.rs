@@ -24,8 +24,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
-use linux::fd_message::FdMessage;
-use linux::inherited;
+use linux::socket::fd_message::FdMessage;
+use linux::socket::inherited;
 use mesh::Password;
 use overlay::offer::PathOffer;
 use plane::Plane;

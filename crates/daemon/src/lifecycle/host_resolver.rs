@@ -49,7 +49,7 @@ fn record_or_revert(store: &Store, bridge: &str, is_wanted: bool) {
     if was_wanted == is_wanted {
         return;
     }
-    if was_wanted && let Err(error) = linux::resolved::revert(bridge) {
+    if was_wanted && let Err(error) = linux::system::resolved::revert(bridge) {
         tracing::warn!(%error, "cannot remove the bridge's settings from systemd-resolved");
     }
     store.put_eventually(RECORD, &is_wanted);
@@ -100,7 +100,10 @@ async fn route_domain(dns: &Dns, bridge: &str) -> anyhow::Result<()> {
     let server = server_address(dns).context("the DNS server has no address in the network")?;
     let domain = dns.domain().folded().trim_end_matches('.').to_owned();
     let bridge = bridge.to_owned();
-    Ok(task::run_blocking(move || linux::resolved::route_domain(&bridge, &domain, server)).await?)
+    Ok(
+        task::run_blocking(move || linux::system::resolved::route_domain(&bridge, &domain, server))
+            .await?,
+    )
 }
 
 fn server_address(dns: &Dns) -> Option<SocketAddr> {

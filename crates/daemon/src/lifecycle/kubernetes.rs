@@ -83,7 +83,7 @@ async fn hold_encryption_change(config: &mut Config) -> anyhow::Result<()> {
 
     // After a boot no pod runs that could be cut off.
     let is_change = Settings::of(config).changes_encryption()
-        && linux::bridge::existing_mac(&config.host.bridge)?.is_some();
+        && linux::network::bridge::existing_mac(&config.host.bridge)?.is_some();
     let Some(options) = config
         .kubernetes
         .as_mut()

@@ -1,6 +1,6 @@
 //! The peer name: reads its possible sources, and stores it with the state that belongs to it.
 //!
-//! [`linux::peer_name`] decides which source wins. State that came from another machine (a copied disk) is moved aside,
+//! [`linux::system::peer_name`] decides which source wins. State that came from another machine (a copied disk) is moved aside,
 //! and is used again as soon as this peer takes its name.
 
 use std::fs::File;
@@ -10,10 +10,10 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use api::client::{Endpoint, encode_form};
-use linux::bridge::existing_mac;
 use linux::netlink::{LinkKind, Netlink};
 use linux::netns::Netns;
-use linux::peer_name::{
+use linux::network::bridge::existing_mac;
+use linux::system::peer_name::{
     ChosenName, MachineIdentity, PeerNameSources, StoredName, node_fingerprint,
 };
 use wire::PeerName;
@@ -91,7 +91,7 @@ pub fn renew(state_dir: &Path) -> anyhow::Result<()> {
 /// Returns the salt of the peer name, or zeros if there is none. A file that a crash left incomplete counts as none.
 fn salt(state_dir: &Path) -> anyhow::Result<[u8; 6]> {
     let path = state_dir.join(SALT_FILE);
-    match linux::file::read(&path, 6) {
+    match linux::system::file::read(&path, 6) {
         Ok(bytes) => Ok(bytes.try_into().unwrap_or_default()),
         Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
             Ok([0; 6])

@@ -63,7 +63,7 @@ pub fn remembered_bridge(state_dir: &Path) -> String {
         }
         Store::open(state_dir).ok()?.get(BRIDGE).ok()?
     };
-    read().unwrap_or_else(|| linux::bridge::DEFAULT_BRIDGE.to_owned())
+    read().unwrap_or_else(|| linux::network::bridge::DEFAULT_BRIDGE.to_owned())
 }
 
 /// Removes our files except the `kept` ones and the salt of the peer name, and each directory that is then empty. Returns the errors.

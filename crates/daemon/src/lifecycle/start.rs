@@ -16,7 +16,7 @@ mod signals;
 use std::time::Duration;
 
 use anyhow::Context;
-use linux::inherited;
+use linux::socket::inherited;
 use rustix::process::{Resource, getrlimit, setrlimit};
 
 use super::handover::{self, RestartOnlySettings};

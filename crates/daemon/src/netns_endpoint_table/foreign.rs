@@ -2,8 +2,8 @@
 
 use host::{Port, TableEvent};
 use ipam::{Allocate, Order, WaitPolicy};
-use linux::port_monitor::{PortMonitor, Reading};
-use linux::sandbox_reconcile::Containers;
+use linux::container::port_monitor::{PortMonitor, Reading};
+use linux::container::sandbox_reconcile::Containers;
 
 use super::entries;
 use super::site::{self, Guest, Kind};

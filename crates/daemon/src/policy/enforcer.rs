@@ -9,9 +9,9 @@ use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use linux::netfilter::nft::NftError;
+use linux::netfilter::policy_tables::PolicyTables;
 use linux::netlink::conntrack::{Connection, delete_entries_between, delete_entries_where};
-use linux::nft::NftError;
-use linux::policy_tables::PolicyTables;
 use policy::Ruleset;
 use wire::Ipv6Prefix;
 
@@ -123,7 +123,7 @@ impl<S: RuleSource> Enforcer<S> {
         let is_intact = tables.is_intact();
         let is_lost = !is_intact && self.status.error.is_none();
         let is_retry_due = self.status.error.is_some() && self.retry_at <= clock::now();
-        let has_netfilter = linux::bridge_netfilter::is_loaded();
+        let has_netfilter = linux::netfilter::bridge_netfilter::is_loaded();
         let has_netfilter_changed = self.status.lacks_bridge_netfilter == has_netfilter;
         self.status.lacks_bridge_netfilter = !has_netfilter;
         self.must_recheck |= !is_intact;

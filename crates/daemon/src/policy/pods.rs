@@ -209,5 +209,5 @@ pub(crate) fn enforce_once(
 /// Removes the rules that a daemon with network policy has left. Blocks.
 pub(crate) fn turn_off(run_dir: &Path) -> anyhow::Result<()> {
     Saved::of(run_dir).remove();
-    linux::policy_tables::remove().context("cannot remove the rules of network policy")
+    linux::netfilter::policy_tables::remove().context("cannot remove the rules of network policy")
 }

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::{Duration, Instant};
 
-use linux::arp::{self, ArpEntry};
 use linux::netlink::{LinkError, Netlink, RouteQuery};
+use linux::network::arp::{self, ArpEntry};
 use mesh::failure::FailureCause;
 use mesh::status::{Response, TargetState};
 use node::NodeStatus;

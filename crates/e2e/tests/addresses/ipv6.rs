@@ -12,7 +12,7 @@ use lab::traffic::{assert_no_pings, ping, transfer, wait_ping};
 use lab::troubles::{wait_over, wait_trouble};
 use lab::weave::{WeavePeer, find_weaver};
 use lab::{Lab, names};
-use linux::capture::FrameSender;
+use linux::diagnostics::capture::FrameSender;
 use wire::ethernet::MacAddr;
 
 use crate::policy::network_policy::frames::{IPV6, frame, ipv6_packet};

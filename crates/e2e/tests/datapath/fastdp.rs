@@ -562,7 +562,10 @@ fn programs_that_would_carry_nothing_are_not_missed() {
     let Some(lab) = Lab::encrypted() else { return };
     let host = lab.host("a");
     // With IPsec the programs would carry traffic to Weave Net peers, so their port is missed.
-    let has_ipsec = host.namespace.within(linux::ipsec::check_support).is_ok();
+    let has_ipsec = host
+        .namespace
+        .within(linux::datapath::ipsec::check_support)
+        .is_ok();
     host.set_environment("WEFT_WIREGUARD", "userspace");
     let taken = || std::net::UdpSocket::bind("0.0.0.0:6784").expect("free");
     let _taken = host.namespace.within(taken);

@@ -4,7 +4,7 @@ use host::firewall::{Action, Chain, Chains, Hook, Rule};
 
 use super::table::{Backend, OwnRule, Table};
 use super::traffic::{Flow, Opening};
-use crate::iptables::{IptablesCommand, IptablesError, split_words};
+use crate::netfilter::iptables::{IptablesCommand, IptablesError, split_words};
 
 /// How each of Weft's rules ends. Release 0.1.0 uses the same mark.
 const TAIL: &str = " -m comment --comment weft -j ACCEPT";

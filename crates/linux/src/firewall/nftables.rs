@@ -10,9 +10,11 @@ use wire::Cidr;
 
 use super::table::{Backend, OwnRule, Table, is_plain};
 use super::traffic::{Flow, Opening, Transport, Version};
+use crate::datapath::{ipsec, wireguard};
+use crate::netfilter::{nft, policy_tables};
+use crate::netlink;
 use crate::netlink::expression::{self, Expression, Match, SetElement, Verdict};
 use crate::netlink::nftables::{BaseChain, ListedRule, Nftables, Transaction};
-use crate::{ipsec, netlink, nft, policy_tables, wireguard};
 
 /// How the comment of Weft's rules begins. The rule's matches follow, so that rules compare without being parsed.
 const MARK: &str = "weft: ";
@@ -34,7 +36,7 @@ pub(super) fn foreign_tables() -> Vec<String> {
         nft::ECHO_TABLE,
         ipsec::GUARD_TABLE,
         wireguard::GUARD_TABLE,
-        &crate::flow_table::name(),
+        &crate::netfilter::flow_table::name(),
     ];
     let mut tables = netlink::tables().unwrap_or_default();
     tables.retain(|name| !own.contains(&name.as_str()) && !policy_tables::is_policy_table(name));

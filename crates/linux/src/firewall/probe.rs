@@ -14,9 +14,10 @@ use wire::Cidr;
 
 use super::packet::{SOURCE_PORT, is_same, packet};
 use super::traffic::{DnsPath, RequiredTraffic, Transport, Version};
+use crate::datapath::tap::{Layer, Tap};
 use crate::netlink::Netlink;
-use crate::tap::{Layer, Tap};
-use crate::{bridge, sysctl};
+use crate::network::bridge;
+use crate::system::sysctl;
 
 /// The name of the TAP.
 const PORT: &str = "weft-probe";

@@ -6,7 +6,7 @@ use std::fmt;
 use host::firewall::{Chains, Ending, Hook};
 
 use super::traffic::{Opening, Version};
-use crate::iptables::IptablesCommand;
+use crate::netfilter::iptables::IptablesCommand;
 use crate::netlink::Fingerprint;
 
 /// How a table is read and changed.

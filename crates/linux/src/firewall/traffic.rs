@@ -7,7 +7,7 @@ use host::firewall::Hook;
 use host::{Desired, Observed};
 use wire::{Cidr, Ipv6Prefix};
 
-use crate::wireguard::NAME as WIREGUARD;
+use crate::datapath::wireguard::NAME as WIREGUARD;
 
 /// The ICMPv6 types of neighbour solicitations and advertisements.
 const SOLICITATION: u8 = 135;

@@ -7,11 +7,11 @@
 //! ```
 
 use crate::support::{Space, attach, attachment, attachment_state, cidr, detach, links, weave};
-use linux::attach::{AttachError, Sandbox};
-use linux::bridge::{bridge_state, ensure_bridge};
+use linux::container::attach::{AttachError, Sandbox};
+use linux::container::sandbox_reconcile::Containers;
 use linux::netlink::Netlink;
 use linux::netns::{Netns, NetnsError};
-use linux::sandbox_reconcile::Containers;
+use linux::network::bridge::{bridge_state, ensure_bridge};
 use wire::ethernet::MacAddr;
 
 fn host() -> Space {
@@ -186,7 +186,7 @@ fn hairpin_mode_follows_the_configuration() {
     }
     let (host, container) = (host(), Space::new("c"));
     for hairpin in [true, false] {
-        let config = linux::attach::AttachConfig {
+        let config = linux::container::attach::AttachConfig {
             hairpin,
             ..attachment("1", &["10.2.1.1/24"])
         };
@@ -407,14 +407,14 @@ fn a_label_says_whose_an_interface_is_whatever_it_is_called() {
     let (host, container) = (host(), Space::new("c"));
     let label =
         |called| host::IfaliasTag::new(&host::EndpointId::Container("0123abcd".to_owned()), called);
-    let config = linux::attach::AttachConfig {
+    let config = linux::container::attach::AttachConfig {
         tag: Some(label("web")),
         ..attachment("1", &["10.2.1.1/24"])
     };
     host.run(|| attach(&container.netns, &config)).unwrap();
     host.sh("ip link set vethwepl1 down; ip link set vethwepl1 name other; ip link set other up");
     container.sh("ip link set ethwe down; ip link set ethwe name net1; ip link set net1 up");
-    let again = linux::attach::AttachConfig {
+    let again = linux::container::attach::AttachConfig {
         tag: Some(label("other")),
         ..attachment("2", &["10.2.1.2/24"])
     };
@@ -454,7 +454,7 @@ fn a_namespace_whose_interface_was_moved_away_gets_no_second_one() {
             .unwrap()
             .id()
     });
-    let config = linux::attach::AttachConfig {
+    let config = linux::container::attach::AttachConfig {
         tag: Some(host::IfaliasTag::new(
             &host::EndpointId::Namespace(id),
             "first",
@@ -486,7 +486,7 @@ fn each_interface_of_a_container_is_found_by_the_name_it_was_made_with() {
             .id()
     });
     let first = attachment("1", &["10.2.1.1/24"]);
-    let second = linux::attach::AttachConfig {
+    let second = linux::container::attach::AttachConfig {
         tag: Some(host::IfaliasTag::new(
             &host::EndpointId::Interface(id, "eth1".to_owned()),
             "c",

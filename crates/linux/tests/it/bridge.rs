@@ -1,10 +1,10 @@
 //! The bridge in a real namespace: made, repaired, refused.
 
 use crate::support::{Space, links, weave};
-use linux::bridge::{
+use linux::netlink::{Netlink, Watch};
+use linux::network::bridge::{
     BridgeConfig, BridgeError, GSO_MAX_BYTES, add_port, bridge_state, ensure_bridge, existing_mac,
 };
-use linux::netlink::{Netlink, Watch};
 use wire::ethernet::MacAddr;
 
 #[test]

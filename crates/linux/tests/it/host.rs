@@ -2,11 +2,11 @@
 
 use crate::support;
 use crate::support::{Space, attach, attachment, cidr, links, weave};
-use linux::attachments::find_attachments;
-use linux::bridge::ensure_bridge;
-use linux::expose::{expose, exposed_addresses, hide};
-use linux::nft::{self, BlockedPorts, Exposed, HostRules};
-use linux::overlap::routes_overlapping;
+use linux::container::attachments::find_attachments;
+use linux::netfilter::nft::{self, BlockedPorts, Exposed, HostRules};
+use linux::network::bridge::ensure_bridge;
+use linux::network::expose::{expose, exposed_addresses, hide};
+use linux::network::overlap::routes_overlapping;
 use linux::reset::reset;
 
 fn host() -> Space {

@@ -4,7 +4,7 @@
 use std::net::SocketAddr;
 
 use crate::support::{Space, sh};
-use linux::udp::{Fragmentation, RECEIVE_BYTES, UdpSocketGroup, has_ipv6, receive};
+use linux::socket::udp::{Fragmentation, RECEIVE_BYTES, UdpSocketGroup, has_ipv6, receive};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 /// A wrong choice of socket by the kernel's hash passes unseen with probability 3^-24 at most.

@@ -11,8 +11,8 @@ use std::process::Command;
 
 use aya::programs::{SchedClassifier, TcAttachType};
 use lab::program::{command, output};
-use linux::fastdp::{Fastdp, FastdpSetup, FloodRemainder, KernelNextHop};
-use linux::tap::{Layer, Tap};
+use linux::datapath::fastdp::{Fastdp, FastdpSetup, FloodRemainder, KernelNextHop};
+use linux::datapath::tap::{Layer, Tap};
 use rig::{HERE, OUTER_BYTES, Rig, SETUP, crowd, frame, packet, tables};
 use serde_json::Value as Json;
 use wire::PeerName;

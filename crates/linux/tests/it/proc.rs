@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use linux::proc::{scrub_argument, spawn_session};
+use linux::system::proc::{scrub_argument, spawn_session};
 
 /// Run again as the child of the test below, with the secret on its command line.
 #[test]

@@ -9,10 +9,12 @@
 use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use linux::attach::{AttachConfig, AttachError, Attached, AttachmentState, Detached, Sandbox};
-use linux::bridge::BridgeConfig;
+use linux::container::attach::{
+    AttachConfig, AttachError, Attached, AttachmentState, Detached, Sandbox,
+};
+use linux::container::sandbox_reconcile::Containers;
 use linux::netns::{Netns, run_in};
-use linux::sandbox_reconcile::Containers;
+use linux::network::bridge::BridgeConfig;
 use wire::Cidr;
 use wire::ethernet::MacAddr;
 

@@ -3,9 +3,11 @@
 use std::io;
 use std::sync::Arc;
 
-use linux::fastdp::{BpfEvents, Fastdp, FastdpError, FastdpSetup, prepare_tap, remove_leftover};
-use linux::ipsec::{self, Ipsec};
-use linux::tap::{Layer, Tap, TapError};
+use linux::datapath::fastdp::{
+    BpfEvents, Fastdp, FastdpError, FastdpSetup, prepare_tap, remove_leftover,
+};
+use linux::datapath::ipsec::{self, Ipsec};
+use linux::datapath::tap::{Layer, Tap, TapError};
 use overlay::kind::Kind;
 use wg::engine::InputReceiver;
 use wire::Cidr;
@@ -23,13 +25,13 @@ pub fn remove_leftovers() -> Result<(), StartError> {
         .try_for_each(remove_leftover)
         .map_err(FastdpError::from)?;
     ipsec::remove_all().map_err(FastdpError::from)?;
-    Ok(linux::wireguard::remove_all()?)
+    Ok(linux::datapath::wireguard::remove_all()?)
 }
 
 /// Adopts a killed daemon's kernel WireGuard if it matches our settings. Otherwise, if either daemon has a passphrase,
 /// all its forwarding is removed.
 pub(super) fn adopt_wireguard(config: &Config) -> Result<Option<AdoptedInterface>, StartError> {
-    if config.wireguard.is_none() && !linux::wireguard::exists() {
+    if config.wireguard.is_none() && !linux::datapath::wireguard::exists() {
         return Ok(None);
     }
     let wanted = config.wireguard.as_ref();

@@ -10,10 +10,10 @@
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
-use linux::fastdp::{Fastdp, FastdpError};
-use linux::fd_message::{FdMessage, FdMessageReader};
-use linux::ipsec::Ipsec;
-use linux::tap::Tap;
+use linux::datapath::fastdp::{Fastdp, FastdpError};
+use linux::datapath::ipsec::Ipsec;
+use linux::datapath::tap::Tap;
+use linux::socket::fd_message::{FdMessage, FdMessageReader};
 use overlay::forward::TableCompiler;
 use overlay::table::ForwardingTable;
 use wire::PeerName;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
 
-use linux::udp::Received;
+use linux::socket::udp::Received;
 use overlay::forward::{Framings, SleeveDecoder, WireguardDecoder};
 use overlay::frame::counters::Counters;
 use overlay::frame::gro_monitor::{GroMonitor, ReceiveBuffer};
@@ -202,7 +202,7 @@ fn count_received(ctx: ReceiveContext<'_, Framings>, watch: &mut GroMonitor, got
 /// away: none is a reason to stop.
 fn receive_from(socket: BorrowedFd<'_>, buffer: &mut [u8]) -> Option<Received> {
     for _ in 0..8 {
-        match linux::udp::receive(socket, buffer) {
+        match linux::socket::udp::receive(socket, buffer) {
             Ok(got) => return Some(got),
             Err(error) if error.kind() == ErrorKind::WouldBlock => return None,
             Err(error) => tracing::trace!(%error, "receiving"),

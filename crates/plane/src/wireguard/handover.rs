@@ -7,7 +7,7 @@ use ::wireguard::device::PeerSnapshot;
 use ::wireguard::keys::{PrivateKey, PublicKey};
 use ::wireguard::session::{Session, SessionSnapshot};
 use ::wireguard::shared_peer::Endpoint;
-use linux::fd_message::{FdMessage, FdMessageReader};
+use linux::socket::fd_message::{FdMessage, FdMessageReader};
 use overlay::kind::Kind;
 use wg::clock;
 use wg::engine::{InputReceiver, with_stack_wiped};

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, anyhow, ensure};
-use linux::systemd::is_running;
+use linux::system::systemd::is_running;
 
 use crate::base::files;
 use crate::base::variables::{has_usual_directories, read};

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use anyhow::{Context, anyhow};
 use api::v1::AttachBridge;
-use linux::bridge::{DEFAULT_BRIDGE, bridge_state};
 use linux::netlink::{LinkKind, Netlink};
+use linux::network::bridge::{DEFAULT_BRIDGE, bridge_state};
 use serde_json::json;
 use wire::Cidr;
 

@@ -61,10 +61,10 @@ fn start(interface: &str) -> Outcome {
 }
 
 fn announce() -> std::io::Result<()> {
-    linux::proc::detach_from_terminal()?;
+    linux::system::proc::detach_from_terminal()?;
     let mut output = std::io::stdout().lock();
     writeln!(output, "{READY}")?;
     output.flush()?;
     drop(output);
-    linux::proc::redirect_output_to_syslog()
+    linux::system::proc::redirect_output_to_syslog()
 }

@@ -7,7 +7,7 @@ use anyhow::Context;
 use daemon::base::config::IpamOptions;
 use ipam::Init;
 use ipam::address::Subnet;
-use linux::overlap;
+use linux::network::overlap;
 use wire::{IPV6_MTU_MIN_BYTES, IpFamilies, PeerName};
 
 use crate::base::error::Failure;

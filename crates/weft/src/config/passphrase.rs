@@ -200,7 +200,7 @@ pub(super) fn read_secondary_file(
 /// Reads into the memory that the passphrase stays in, so that no copy is left behind.
 fn read_whole(file: &File) -> anyhow::Result<String> {
     let mut bytes = Zeroizing::new(Vec::with_capacity(FILE_BYTES_MAX + 1));
-    linux::file::read_into(file, FILE_BYTES_MAX, &mut bytes)?;
+    linux::system::file::read_into(file, FILE_BYTES_MAX, &mut bytes)?;
     Ok(take_text(&mut bytes)?)
 }
 

@@ -187,7 +187,12 @@ fn read(path: &Path) -> anyhow::Result<Vec<Setting>> {
 }
 
 fn text_of(path: &Path) -> anyhow::Result<String> {
-    let read = || anyhow::Ok(take_text(&mut linux::file::read(path, FILE_BYTES_MAX)?)?);
+    let read = || {
+        anyhow::Ok(take_text(&mut linux::system::file::read(
+            path,
+            FILE_BYTES_MAX,
+        )?)?)
+    };
     read().with_context(|| format!("reading the settings from {}", path.display()))
 }
 

@@ -114,7 +114,7 @@ fn read_input(is_needed: bool) -> anyhow::Result<Option<Live>> {
         return Ok(None);
     }
     let mut bytes = Vec::new();
-    linux::file::read_into(&input, INPUT_BYTES_MAX, &mut bytes)
+    linux::system::file::read_into(&input, INPUT_BYTES_MAX, &mut bytes)
         .context("reading standard input")?;
     let text = take_text(&mut bytes).context("reading standard input")?;
     let is_given = is_needed || !text.trim().is_empty();

@@ -15,9 +15,9 @@ use daemon::lifecycle::reset::has_state;
 use daemon::lifecycle::weave as state;
 use daemon::runtime::kubernetes::SETTINGS_FILE;
 use host::{CNI, EndpointId, IfaliasTag, ManagedId};
-use linux::attachments::find_attachments;
-use linux::bridge::DEFAULT_BRIDGE;
+use linux::container::attachments::find_attachments;
 use linux::netlink::{Link, LinkKind, LinkProperty, Netlink};
+use linux::network::bridge::DEFAULT_BRIDGE;
 use linux::weave::{self, DEFAULT_DATAPATH, Switch};
 use policy::Interface;
 use wire::ipam::stored::{Database, Owned};
@@ -211,9 +211,9 @@ pub(super) fn restore_weave(keeps_policy: bool) -> anyhow::Result<()> {
     }
     daemon::lifecycle::start::end_forwarding()?;
     weave::remove_our_rules()?;
-    linux::flow_table::remove()?;
+    linux::netfilter::flow_table::remove()?;
     if !keeps_policy {
-        linux::policy_tables::remove()?;
+        linux::netfilter::policy_tables::remove()?;
     }
     if let Some(bridge) = Switch::find(DEFAULT_BRIDGE, "")? {
         let has_datapath = read("WEAVE_NO_FASTDP").is_none() && weave::supports_openvswitch();
@@ -236,11 +236,11 @@ pub(super) fn restore_weave(keeps_policy: bool) -> anyhow::Result<()> {
 /// Removes Weft's policy rules once Weave Net's are in place. It then idles, because a DaemonSet restarts what ends.
 pub(super) fn release_policy() -> anyhow::Result<()> {
     eprintln!("waiting for the rules of weave-npc");
-    while !linux::iptables::has_weave_policy_rules() {
+    while !linux::netfilter::iptables::has_weave_policy_rules() {
         std::thread::sleep(END_POLL_PERIOD);
     }
     std::thread::sleep(NPC_START_TIME);
-    linux::policy_tables::remove()?;
+    linux::netfilter::policy_tables::remove()?;
     eprintln!("weave-npc alone enforces the NetworkPolicies now");
     daemon::lifecycle::kubernetes::wait_for_signal()
 }

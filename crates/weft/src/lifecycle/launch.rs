@@ -370,11 +370,12 @@ pub(crate) fn take_password(
 ) -> Result<Option<Password>, Failure> {
     let password = options.password()?;
     if password.is_some() {
-        linux::proc::disable_core_dumps().context("keeping the passphrase out of core dumps")?;
+        linux::system::proc::disable_core_dumps()
+            .context("keeping the passphrase out of core dumps")?;
     }
     if let Some(password) = &password
         && options.is_password_given()
-        && let Err(error) = linux::proc::scrub_argument(password.expose())
+        && let Err(error) = linux::system::proc::scrub_argument(password.expose())
     {
         eprintln!("WARNING: the passphrase is visible in the process list: {error}");
     }
@@ -447,10 +448,11 @@ pub(crate) fn run_daemon(options: &Options<'_>, config: Config) -> Outcome {
 /// Keeps a daemon running; started by `launch` only.
 pub(crate) fn supervise(args: &LaunchArgs, given: &Given) -> Outcome {
     let password = Password::new(read_input().context("reading the passphrase")?);
-    linux::proc::detach_from_terminal().context("detaching from the terminal")?;
+    linux::system::proc::detach_from_terminal().context("detaching from the terminal")?;
     let mut arguments = vec!["daemon".to_owned()];
     if password.is_some() {
-        linux::proc::disable_core_dumps().context("keeping the passphrase out of core dumps")?;
+        linux::system::proc::disable_core_dumps()
+            .context("keeping the passphrase out of core dumps")?;
         arguments.push(PASSWORD_BY_PIPE.to_owned());
     }
     arguments.extend(given.without(NOT_PASSED_ON, &args.daemon.peers));

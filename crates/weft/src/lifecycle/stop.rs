@@ -117,7 +117,7 @@ pub(crate) fn reset(client: &Client, args: &ResetArgs) -> Outcome {
     }
     end_daemon()?;
     remains.retire()?;
-    let in_use = linux::libnetwork_veth::LibnetworkVeth::count_in_use().unwrap_or(0);
+    let in_use = linux::container::libnetwork_veth::LibnetworkVeth::count_in_use().unwrap_or(0);
     hints::warn((in_use > 0).then(|| hints::slow_removal(client.program)));
     let mut failures = daemon::lifecycle::reset::reset(&state_dir(), &run_dir());
     if let Err(error) = stay_away_at_boot(client.program) {

@@ -2,7 +2,7 @@
 
 use anyhow::anyhow;
 use host::service_unit::Starter;
-use linux::bridge::DEFAULT_BRIDGE;
+use linux::network::bridge::DEFAULT_BRIDGE;
 use linux::weave::{DEFAULT_DATAPATH, Switch};
 
 use crate::base::argv0::CalledAs;

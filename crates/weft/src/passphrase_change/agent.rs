@@ -67,7 +67,8 @@ struct Agent<'a> {
 }
 
 pub(crate) fn serve(client: &Client) -> Outcome {
-    linux::proc::disable_core_dumps().context("keeping the passphrase out of core dumps")?;
+    linux::system::proc::disable_core_dumps()
+        .context("keeping the passphrase out of core dumps")?;
     let input = std::io::stdin().as_fd().try_clone_to_owned();
     let mut lines = Lines::new(input.context("reading standard input")?);
     let mut agent: Option<Agent<'_>> = None;

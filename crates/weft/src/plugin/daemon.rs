@@ -94,7 +94,8 @@ pub(super) fn delete_with_interface(id: &Id) -> Result<(), Error> {
     }
     let owner = host::ManagedId::new(&id.runtime, &id.network, &id.container, &id.interface);
     let owner = owner.map_err(|error| Error::Refused(error.to_string()))?;
-    linux::attachments::delete_offline(&owner).map_err(|error| Error::Other(error.to_string()))?;
+    linux::container::attachments::delete_offline(&owner)
+        .map_err(|error| Error::Other(error.to_string()))?;
     eprintln!(
         "weft: the daemon is not running; it will release the container's addresses when it starts"
     );

@@ -37,7 +37,7 @@ pub(super) fn is_daemon_expected() -> bool {
 }
 
 fn service() -> Service {
-    if !linux::systemd::is_running() || !has_usual_directories() {
+    if !linux::system::systemd::is_running() || !has_usual_directories() {
         return Service::Unused;
     }
     let properties = "--property=Job,ActiveState,InactiveEnterTimestampMonotonic";

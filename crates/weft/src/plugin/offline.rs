@@ -1,7 +1,7 @@
 //! What the plugin can say of an endpoint while no daemon answers.
 
 use api::v1::endpoint::{Checked, Endpoint, Id, Interface, Route};
-use linux::attachments::{Attachment, find_offline};
+use linux::container::attachments::{Attachment, find_offline};
 use linux::netns::Netns;
 
 /// Describes an endpoint from the kernel alone, as the daemon would for CHECK.

@@ -61,7 +61,7 @@ pub(super) fn program(bin_dir: &Path, name: &str) -> PathBuf {
 
 fn is_ours(bin_dir: &Path, name: &str) -> bool {
     let (path, script) = (bin_dir.join(name), script(name));
-    linux::file::read(&path, script.len()).is_ok_and(|content| content == script.as_bytes())
+    linux::system::file::read(&path, script.len()).is_ok_and(|content| content == script.as_bytes())
 }
 
 /// The script answers CHECK itself, because `portmap` 1.1 fails it for every pod without IPv6, and CRI-O then starts none with a host port.

@@ -9,7 +9,7 @@ use anyhow::Context;
 use api::client::Endpoint;
 use api::report::Dns;
 use daemon::lifecycle::weave::{AddedName, EXTERN, RouterState};
-use linux::attachments::find_attachments;
+use linux::container::attachments::find_attachments;
 use linux::netns::Netns;
 use linux::weave::Switch;
 use serde::Deserialize;
@@ -43,7 +43,7 @@ impl Knowledge {
         if switch.exposed.is_empty() {
             return;
         }
-        let Some(masqueraded) = linux::iptables::weave_masqueraded_subnets() else {
+        let Some(masqueraded) = linux::netfilter::iptables::weave_masqueraded_subnets() else {
             self.changed.push(
                 "Weave Net's NAT rules cannot be read, so every exposed subnet is masqueraded: 'weft expose --without-masquerade' turns that off."
                     .to_owned(),

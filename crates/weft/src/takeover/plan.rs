@@ -119,7 +119,7 @@ impl Journal {
 
     pub(super) fn read() -> anyhow::Result<Option<Self>> {
         let path = state_dir().join(JOURNAL_NAME);
-        let read = match linux::file::read(&path, JOURNAL_BYTES_MAX) {
+        let read = match linux::system::file::read(&path, JOURNAL_BYTES_MAX) {
             Err(error)
                 if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) =>
             {

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, anyhow, bail, ensure};
 use daemon::base::store::{FILE_NAME, Lock};
 use ipam::address::Subnet;
-use linux::bridge::DEFAULT_BRIDGE;
+use linux::network::bridge::DEFAULT_BRIDGE;
 use linux::weave::{DEFAULT_DATAPATH, Switch};
 use mesh::Password;
 use wire::PeerName;
@@ -237,7 +237,7 @@ fn refuse_files(
 
 fn refuse_to_overwrite(path: &Path, text: &str) -> anyhow::Result<()> {
     let is_same = |there: &[u8]| there.trim_ascii_end() == text.as_bytes().trim_ascii_end();
-    let may_be_written = match linux::file::read(path, settings::FILE_BYTES_MAX) {
+    let may_be_written = match linux::system::file::read(path, settings::FILE_BYTES_MAX) {
         Ok(there) => is_same(&Zeroizing::new(there)),
         Err(error) => error.kind() != std::io::ErrorKind::FileTooLarge,
     };

@@ -7,9 +7,9 @@ use std::path::{Path, PathBuf};
 
 use daemon::base::config::DEFAULT_DOCKER_ADDRESS;
 use daemon::lifecycle::weave::sha256;
-use linux::bridge::DEFAULT_BRIDGE;
 use linux::netlink::Netlink;
 use linux::netns::Netns;
+use linux::network::bridge::DEFAULT_BRIDGE;
 
 use super::router::Router;
 use crate::base::files::{remove, replace};
@@ -122,7 +122,7 @@ fn in_containers(engine: &str, search: &Search<'_>) -> Option<Vec<PathBuf>> {
 
 /// Returns the path that the database would have in each of Docker's volumes.
 fn in_volumes() -> impl Iterator<Item = PathBuf> {
-    let settings = linux::file::read(Path::new(DOCKER_SETTINGS), DOCKER_SETTINGS_BYTES_MAX)
+    let settings = linux::system::file::read(Path::new(DOCKER_SETTINGS), DOCKER_SETTINGS_BYTES_MAX)
         .unwrap_or_default();
     let settings: serde_json::Value = serde_json::from_slice(&settings).unwrap_or_default();
     let root = Path::new(settings["data-root"].as_str().unwrap_or(DOCKER_DATA_ROOT));
@@ -139,12 +139,12 @@ fn marker(database: &Path) -> PathBuf {
 }
 
 fn digest(database: &Path) -> std::io::Result<String> {
-    Ok(sha256(&linux::file::read(database, BYTES_MAX)?))
+    Ok(sha256(&linux::system::file::read(database, BYTES_MAX)?))
 }
 
 /// Returns whether Weft has run or reset this host since Weave Net last wrote its database.
 pub(crate) fn is_superseded(database: &Path) -> bool {
-    let Ok(marked) = linux::file::read(&marker(database), BYTES_MAX) else {
+    let Ok(marked) = linux::system::file::read(&marker(database), BYTES_MAX) else {
         return false;
     };
     digest(database).is_ok_and(|digest| digest.as_bytes() == marked)

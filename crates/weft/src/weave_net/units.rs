@@ -136,7 +136,7 @@ fn read_text(path: &Path) -> String {
     let is_small = path
         .metadata()
         .is_ok_and(|file| file.is_file() && file.len() <= FILE_BYTES_MAX as u64);
-    let bytes = is_small.then(|| linux::file::read(path, FILE_BYTES_MAX).ok());
+    let bytes = is_small.then(|| linux::system::file::read(path, FILE_BYTES_MAX).ok());
     String::from_utf8_lossy(&bytes.flatten().unwrap_or_default()).into_owned()
 }
 
@@ -180,7 +180,7 @@ pub(crate) fn find(container: &str) -> anyhow::Result<Vec<Unit>> {
 
 /// Returns the service that runs this command, if one does.
 pub(crate) fn own() -> Option<Unit> {
-    variables::read("INVOCATION_ID").filter(|_| linux::systemd::is_running())?;
+    variables::read("INVOCATION_ID").filter(|_| linux::system::systemd::is_running())?;
     let groups = std::fs::read_to_string("/proc/self/cgroup").ok()?;
     let mut names = groups.lines().filter_map(|line| line.rsplit('/').next());
     let name = names.find(|name| name.ends_with(".service"))?;

@@ -66,7 +66,7 @@ pub(super) fn open(path: &Path) -> Result<(Database, Records), redb::Error> {
 /// recovers a copy in memory.
 pub(super) fn read_copy(path: &Path) -> Result<Records, redb::Error> {
     let (bytes, copy) = (
-        linux::file::read(path, COPY_BYTES_MAX)?,
+        linux::system::file::read(path, COPY_BYTES_MAX)?,
         InMemoryBackend::new(),
     );
     copy.set_len(bytes.len() as u64)?;

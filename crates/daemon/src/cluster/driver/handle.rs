@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use api::v1::query::{Message, Query};
 use ipam::Refusal;
-use linux::path::TcpPath;
+use linux::diagnostics::path::TcpPath;
 use node::{Addresses, Ask, Command, NodeCounts, NodeSnapshot, Reply, RequestId, SendQuery};
 use serde_json::Value;
 use tokio::net::TcpStream;

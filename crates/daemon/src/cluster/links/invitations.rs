@@ -5,7 +5,7 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 
 use invitation::channel::MARKER;
-use linux::fd_message::FdMessage;
+use linux::socket::fd_message::FdMessage;
 use socket2::{Domain, SockAddr, SockRef, Socket, Type};
 use tokio::net::TcpStream;
 

@@ -253,7 +253,7 @@ fn look_up(netlink: &mut Netlink, bridge: &str, path: Path) -> Result<Route, Lin
             Route::Inside
         });
     }
-    if link.name == linux::wireguard::NAME {
+    if link.name == linux::datapath::wireguard::NAME {
         return Ok(Route::Inside);
     }
     if !may_encapsulate(&link.kind) {

@@ -8,7 +8,7 @@
 
 use std::time::{Duration, Instant};
 
-use linux::path::TcpAckState;
+use linux::diagnostics::path::TcpAckState;
 use tokio::net::TcpStream;
 use tokio::sync::Notify;
 

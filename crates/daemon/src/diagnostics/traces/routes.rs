@@ -50,7 +50,7 @@ fn forwarding_here(Forward { gateway, from, to }: Forward) -> Option<Forwarding>
         return Some(Forwarding::Local);
     }
     let arrival = netlink.link_by_index(*index).ok()??;
-    if let Some(name) = linux::sysctl::forwarding_obstacle(&arrival.name) {
+    if let Some(name) = linux::system::sysctl::forwarding_obstacle(&arrival.name) {
         return Some(Forwarding::Off(printable(&name)));
     }
     let query = RouteQuery {

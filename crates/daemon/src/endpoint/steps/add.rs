@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use host::{EndpointId, Outcome, Placement, TableEvent};
-use linux::attach::Placeholder;
+use linux::container::attach::Placeholder;
 use tokio::sync::Notify;
 use wire::{Cidr, Ipv4Cidr};
 

@@ -2,8 +2,8 @@
 //! handover message.
 
 use anyhow::{Context, ensure};
-use linux::fd_message::{FdMessage, FdMessageReader};
-use linux::inherited;
+use linux::socket::fd_message::{FdMessage, FdMessageReader};
+use linux::socket::inherited;
 use overlay::offer::PathOffer;
 use socket2::Socket;
 use wire::PeerName;

@@ -10,7 +10,7 @@ use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
 
 use anyhow::{Context, anyhow};
-use linux::fd_message::{FdMessage, ReceivedFdMessage};
+use linux::socket::fd_message::{FdMessage, ReceivedFdMessage};
 
 use crate::base::task;
 use crate::lifecycle::supervise;

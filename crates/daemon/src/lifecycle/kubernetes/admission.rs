@@ -48,7 +48,7 @@ pub(super) async fn consult(
     store: &Store,
 ) -> anyhow::Result<Option<Cluster>> {
     let knows_peers = !options.follows_nodes || store.get::<Vec<String>>(DIRECT_PEERS)?.is_some();
-    let patience = match linux::bridge::existing_mac(&config.host.bridge)? {
+    let patience = match linux::network::bridge::existing_mac(&config.host.bridge)? {
         Some(_) => PATIENCE_WITH_PODS,
         None => PATIENCE_AFTER_BOOT,
     };
@@ -192,9 +192,9 @@ async fn discard_ring(
 }
 
 fn forget_addresses(bridge: &str, store: &Store) -> anyhow::Result<()> {
-    if linux::bridge::existing_mac(bridge)?.is_some() {
-        for cidr in linux::expose::exposed_addresses(bridge)? {
-            linux::expose::hide(bridge, cidr)?;
+    if linux::network::bridge::existing_mac(bridge)?.is_some() {
+        for cidr in linux::network::expose::exposed_addresses(bridge)? {
+            linux::network::expose::hide(bridge, cidr)?;
         }
     }
     let mut batch = store.batch();

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use api::v1::query::AbsenceCause;
-use linux::inherited;
+use linux::socket::inherited;
 use names::ZoneChange;
 use plane::Plane;
 use tokio::sync::{mpsc, watch};

@@ -25,9 +25,9 @@ impl LeftoverGuard {
     pub(super) fn new(config: &Config) -> anyhow::Result<Self> {
         let is_encrypted = config.mesh.password.is_some();
         let may_continue = if is_encrypted {
-            linux::wireguard::exists()
+            linux::datapath::wireguard::exists()
         } else {
-            !linux::ipsec::is_installed() && !linux::wireguard::exists()
+            !linux::datapath::ipsec::is_installed() && !linux::datapath::wireguard::exists()
         };
         if !config.host.fastdp || !may_continue {
             end_forwarding()?;

@@ -10,8 +10,8 @@ use std::os::unix::net::UnixStream;
 use std::sync::Arc;
 
 use anyhow::Context;
-use linux::fd_message::{FdMessage, FdMessageReader, ReceivedFdMessage};
-use linux::inherited;
+use linux::socket::fd_message::{FdMessage, FdMessageReader, ReceivedFdMessage};
+use linux::socket::inherited;
 use node::{Node, Resumed};
 use overlay::table::ForwardingTable;
 use plane::{Events, Plane, Successor};
@@ -236,7 +236,8 @@ fn take_place(
     let _ = (&*channel).read(&mut [0]);
     inherited::complete_handover();
     let nowhere = File::options().write(true).open("/dev/null")?;
-    linux::proc::set_output(&nowhere, &log.context(UNREADABLE)?).context("taking over the log")?;
+    linux::system::proc::set_output(&nowhere, &log.context(UNREADABLE)?)
+        .context("taking over the log")?;
     went_on.context(UNREADABLE)??;
     let plane = successor.replace_programs(table)?;
     tracing::info!("took over from the previous daemon");

@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use host::{EndpointId, Entry, Placement, Port, display_name};
-use linux::host_ports::Reservation;
+use linux::socket::host_ports::Reservation;
 use policy::Direction;
 use policy::containers::{EGRESS, INGRESS, Member, Options, isolation_chain};
 use wire::{Cidr, Ipv4Cidr};
@@ -117,7 +117,10 @@ impl Interface {
         let addresses = Vec::from_iter(addresses.map(|it| it.to_string()));
         let directions = [(INGRESS, Direction::Ingress), (EGRESS, Direction::Egress)].into_iter();
         let closed = directions.filter(|(_, direction)| {
-            is_first && linux::policy_tables::has_chain(&isolation_chain(&port.name, *direction))
+            is_first
+                && linux::netfilter::policy_tables::has_chain(&isolation_chain(
+                    &port.name, *direction,
+                ))
         });
         let keys = BTreeMap::from_iter(closed.map(|(key, _)| (key.to_owned(), "none".to_owned())));
         if !keys.is_empty() {

@@ -4,7 +4,7 @@ use std::io;
 
 use api::v1::endpoint::PublishedPort as Requested;
 use host::EndpointId;
-use linux::host_ports::{Reservation, reserve};
+use linux::socket::host_ports::{Reservation, reserve};
 use policy::Protocol;
 use policy::containers::{PublishedPort, check_published};
 

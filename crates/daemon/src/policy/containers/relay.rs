@@ -9,9 +9,9 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use linux::cmsg::UdpPeer;
-use linux::datagrams::SendBatch;
-use linux::host_ports::Reservation;
+use linux::socket::cmsg::UdpPeer;
+use linux::socket::datagrams::SendBatch;
+use linux::socket::host_ports::Reservation;
 use policy::Protocol;
 use policy::containers::Member;
 use tokio::io::{Interest, copy_bidirectional};
@@ -151,7 +151,7 @@ impl PortRelay {
         loop {
             outer.readable().await?;
             let mut datagram = vec![0; DATAGRAM_BYTES_MAX];
-            let receive = || linux::udp::receive(outer.as_fd(), &mut datagram);
+            let receive = || linux::socket::udp::receive(outer.as_fd(), &mut datagram);
             let Ok(received) = outer.try_io(Interest::READABLE, receive) else {
                 continue;
             };

@@ -13,8 +13,8 @@ use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use linux::nft::NftError;
-use linux::policy_tables::{self, PolicyTables};
+use linux::netfilter::nft::NftError;
+use linux::netfilter::policy_tables::{self, PolicyTables};
 use names::ZoneChange;
 use policy::Ruleset;
 use policy::containers::{Compiler, Learned, Member, Options, Settings};
@@ -303,7 +303,7 @@ impl ContainerRules {
 
     fn set_route_localnet(&mut self, is_on: bool) {
         if is_on || self.routes_localnet {
-            linux::sysctl::set_route_localnet(&self.compiler.settings().bridge, is_on);
+            linux::system::sysctl::set_route_localnet(&self.compiler.settings().bridge, is_on);
         }
         self.routes_localnet = is_on;
     }

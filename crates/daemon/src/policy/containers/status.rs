@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use api::v1::policy::{Container, Explanation, RulesQuestion, RulesReply, Status};
 use futures_util::future::BoxFuture;
-use linux::bridge_netfilter::MISSING;
+use linux::netfilter::bridge_netfilter::MISSING;
 use policy::Direction;
 use policy::blocked::Blocked;
 use policy::containers::{EGRESS, INGRESS, Rule};

@@ -51,7 +51,7 @@ impl Saved {
     }
 
     pub(super) fn read(&self) -> Option<BTreeMap<String, LocalPod>> {
-        let bytes = linux::file::read(&self.path, FILE_BYTES_MAX).ok()?;
+        let bytes = linux::system::file::read(&self.path, FILE_BYTES_MAX).ok()?;
         let file = serde_json::from_slice::<File>(&bytes).ok();
         let pods = file
             .filter(|file| file.version == VERSION)?

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use linux::systemd;
+use linux::system::systemd;
 use tokio::net::UnixStream;
 
 use crate::base::{clock, task};

@@ -168,7 +168,8 @@ async fn uses_other_resolver(container: &Container, dns: Option<&Dns>) -> bool {
     }
     // Docker Engine may have a default of its own, which versions from 26 on name in a comment. Earlier ones do not say.
     let path = std::path::PathBuf::from(&container.resolv_conf_path);
-    let text = task::run_blocking(move || linux::file::read(&path, RESOLV_CONF_BYTES_MAX)).await;
+    let text =
+        task::run_blocking(move || linux::system::file::read(&path, RESOLV_CONF_BYTES_MAX)).await;
     let text = String::from_utf8_lossy(&text.unwrap_or_default()).into_owned();
     let servers = text
         .lines()

@@ -409,7 +409,10 @@ impl Reconciler {
         let families = self.endpoints.families().configured;
         if has_new_pair
             && let Err(error) = task::run_blocking(move || {
-                linux::libnetwork_veth::announce_addresses(&Netns::of_process(pid)?, families)
+                linux::container::libnetwork_veth::announce_addresses(
+                    &Netns::of_process(pid)?,
+                    families,
+                )
             })
             .await
         {
@@ -437,7 +440,8 @@ impl Reconciler {
         let Some(pid) = process::visible_pid(container).await else {
             return;
         };
-        let disable = move || linux::libnetwork_veth::disable_ipv6(&Netns::of_process(pid)?);
+        let disable =
+            move || linux::container::libnetwork_veth::disable_ipv6(&Netns::of_process(pid)?);
         if let Err(error) = task::run_blocking(disable).await {
             tracing::debug!(id = container.id, %error, "cannot turn IPv6 off in the container");
         }

@@ -261,7 +261,7 @@ impl Client {
 
     fn message(&self, request: &Request) -> anyhow::Result<hyper::Request<Full<Bytes>>> {
         let path = self.account_dir.join("token");
-        let token = linux::file::read(&path, TOKEN_BYTES_MAX)
+        let token = linux::system::file::read(&path, TOKEN_BYTES_MAX)
             .with_context(|| path.display().to_string())?;
         let token = HeaderValue::from_bytes(&[b"Bearer ", token.trim_ascii()].concat());
         let mut message = hyper::Request::builder()

@@ -26,7 +26,7 @@ pub enum PodState {
 impl PodState {
     /// Reads the state.
     pub fn read() -> Self {
-        match linux::file::read(FILE.as_ref(), BYTES_MAX) {
+        match linux::system::file::read(FILE.as_ref(), BYTES_MAX) {
             Err(_) => Self::Starting,
             Ok(bytes) if bytes.is_empty() => Self::Ready,
             Ok(bytes) if bytes == STANDBY.as_bytes() => Self::Standby,

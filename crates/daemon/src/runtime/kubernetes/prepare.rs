@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use ipam::WaitPolicy;
 use kube::reach::Reach;
-use linux::forwarding::{Family, Scope};
+use linux::network::forwarding::{Family, Scope};
 use tokio::time::sleep;
 
 use report::health::Kind;
@@ -145,7 +145,7 @@ impl Kubernetes {
             let enabled = task::run_blocking(|| Family::Ipv6.set_scope(Scope::Everybody)).await;
             enabled.context("cannot set net.ipv6.conf.all.forwarding=1")?;
         }
-        let is_loaded = task::run_blocking(linux::bridge_netfilter::load).await;
+        let is_loaded = task::run_blocking(linux::netfilter::bridge_netfilter::load).await;
         anyhow::ensure!(
             is_loaded,
             "Services and NetworkPolicies need the kernel module br_netfilter, which cannot be loaded"

@@ -144,7 +144,7 @@ impl Settings {
     }
 
     fn read(path: &Path) -> Option<Self> {
-        let bytes = linux::file::read(path, FILE_BYTES_MAX).ok()?;
+        let bytes = linux::system::file::read(path, FILE_BYTES_MAX).ok()?;
         let stored: Self = serde_json::from_slice(&bytes).ok()?;
         Some(Self {
             path: path.to_owned(),

@@ -34,7 +34,7 @@ pub(super) fn end_replacement(run_dir: &Path) {
 
 /// Returns whether this node is between two of Weft's pods, and its kernel still forwards.
 pub fn is_being_replaced(run_dir: &Path) -> bool {
-    let bytes = linux::file::read(&run_dir.join(REPLACEMENT_FILE), REPLACEMENT_BYTES_MAX);
+    let bytes = linux::system::file::read(&run_dir.join(REPLACEMENT_FILE), REPLACEMENT_BYTES_MAX);
     let ended_at = bytes
         .ok()
         .and_then(|bytes| String::from_utf8(bytes).ok()?.parse().ok());

@@ -3,7 +3,7 @@
 use std::io::IoSlice;
 use std::net::{Ipv6Addr, UdpSocket};
 
-use linux::tap::{Layer, READ_BYTES, Tap};
+use linux::datapath::tap::{Layer, READ_BYTES, Tap};
 
 use super::{counter, pair, short_id, switch_off, traffic, wait_by};
 use lab::Lab;

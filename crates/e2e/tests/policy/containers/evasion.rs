@@ -6,7 +6,7 @@ use lab::host::Container;
 use lab::namespace::Namespace;
 use lab::polling::wait_until;
 use lab::traffic::wait_ping;
-use linux::capture::FrameSender;
+use linux::diagnostics::capture::FrameSender;
 use wire::ethernet::MacAddr;
 
 use super::site::{Guest, Server, Site, ip, sender_for};

@@ -1,6 +1,6 @@
 //! What stays in the kernel on a path whose MTU is below the bridge's.
 
-use linux::fastdp::KernelNextHop;
+use linux::datapath::fastdp::KernelNextHop;
 use wire::ethernet::{checksum, fold, sum};
 
 use super::rig::{OUTER_BYTES, Rig, crowd, frame, packet, tables};

@@ -3,7 +3,7 @@
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
-use linux::fastdp::ForwardingTables;
+use linux::datapath::fastdp::ForwardingTables;
 use wire::PeerName;
 
 use super::rig::{Rig, crowd, frame, packet, tables};

@@ -7,10 +7,10 @@
 use std::io::IoSlice;
 use std::net::{IpAddr, Ipv4Addr};
 
-use linux::fastdp::{
+use linux::datapath::fastdp::{
     BpfEvents, Fastdp, FastdpSetup, FloodRemainder, ForwardingTables, KernelNextHop,
 };
-use linux::tap::{Layer, Tap};
+use linux::datapath::tap::{Layer, Tap};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use wire::PeerName;
 use wire::ethernet::checksum;

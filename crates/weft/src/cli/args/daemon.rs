@@ -2,7 +2,7 @@
 
 use clap::Args;
 use daemon::base::config::DEFAULT_PORT;
-use linux::bridge::DEFAULT_BRIDGE;
+use linux::network::bridge::DEFAULT_BRIDGE;
 
 use super::absent::AbsentFlags;
 use crate::base::variables;

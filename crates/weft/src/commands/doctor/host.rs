@@ -10,7 +10,7 @@ use api::doctor::Check;
 use api::v1::status::Trouble;
 use daemon::base::store::{FILE_NAME, Store};
 use linux::netlink::{Link, LinkKind, Netlink, PORTS_MAX};
-use linux::overlap::Overlap;
+use linux::network::overlap::Overlap;
 use report::doctor::finding;
 use report::health::{Kind, Severity};
 use wire::Cidr;
@@ -29,7 +29,7 @@ pub(super) fn links() -> Vec<Link> {
 pub(super) fn kernel(setup: &Setup) -> Check {
     // A daemon that runs reports on its own fast datapath.
     let with_fastdp = setup.config.host.fastdp && !setup.is_running;
-    let missing = match linux::trial::run(with_fastdp) {
+    let missing = match linux::diagnostics::trial::run(with_fastdp) {
         Ok(missing) => missing,
         Err(error) => {
             let evidence = format!("cannot create a network namespace: {error}");
@@ -200,7 +200,7 @@ pub(super) fn routes(setup: &Setup) -> Check {
     let Some(range) = range else {
         return skipped("routes", "address allocation is off");
     };
-    let routes = match linux::overlap::routes_overlapping(range, setup.bridge()) {
+    let routes = match linux::network::overlap::routes_overlapping(range, setup.bridge()) {
         Ok(routes) => routes,
         Err(error) => return skipped("routes", error.to_string()),
     };
@@ -220,7 +220,7 @@ pub(super) fn routes(setup: &Setup) -> Check {
     };
     if let Some(range) = ipv6_range {
         summary += &format!(" or {range}");
-        let route = linux::overlap::route_overlapping_prefix(range, setup.bridge());
+        let route = linux::network::overlap::route_overlapping_prefix(range, setup.bridge());
         findings.extend(route.ok().flatten().map(|route| Trouble {
             severity: Some(Severity::Warning.name().to_owned()),
             remedy: "remove the route, or give all hosts another --ipv6-prefix".to_owned(),

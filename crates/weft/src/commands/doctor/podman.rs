@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use api::doctor::Check;
 use api::v1::status::{Dns, Trouble};
-use linux::attachments::{Attachment, find_attachments};
+use linux::container::attachments::{Attachment, find_attachments};
 use linux::netlink::{LinkError, Netlink};
 use linux::netns::run_in;
 use names::{Hostname, Lookup};

@@ -61,10 +61,10 @@ fn in_kernel() -> Vec<String> {
         .into_iter()
         .filter(|link| INTERFACES.contains(&link.name.as_str()));
     let mut found = Vec::from_iter(links.map(|link| format!("the interface {}", link.name)));
-    if linux::iptables::has_weave_policy_rules() {
+    if linux::netfilter::iptables::has_weave_policy_rules() {
         found.push("the iptables chain WEAVE-NPC".to_owned());
     }
-    if linux::iptables::weave_masqueraded_subnets().is_some() {
+    if linux::netfilter::iptables::weave_masqueraded_subnets().is_some() {
         found.push("the iptables chain WEAVE".to_owned());
     }
     found

@@ -3,8 +3,8 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
 use api::v1::Status;
-use linux::bridge::DEFAULT_BRIDGE;
 use linux::netlink::Netlink;
+use linux::network::bridge::DEFAULT_BRIDGE;
 use report::shared_settings::SharedSetting;
 
 use crate::base::argv0::CalledAs;

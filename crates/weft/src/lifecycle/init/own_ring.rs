@@ -6,7 +6,7 @@ use anyhow::{Context, anyhow, ensure};
 use api::v1::hosts::{self, Host};
 use api::v1::{Attachment, Status};
 use daemon::lifecycle::reset::{remembered_bridge, reset_except};
-use linux::attachments::find_attachments;
+use linux::container::attachments::find_attachments;
 use wire::quote::printable;
 
 use super::passphrase;

@@ -21,7 +21,7 @@ use daemon::cluster::resolve::split;
 use invitation::channel::Key;
 use invitation::messages::{Claim, Grant, JoinResult, Network};
 use invitation::{ADDRESSES_MAX, Invitation};
-use linux::fd_message::ReceivedFdMessage;
+use linux::socket::fd_message::ReceivedFdMessage;
 use mesh::Password;
 use report::shared_settings::SharedSetting;
 use serde_json::{Value, json};
@@ -67,7 +67,8 @@ struct Reception {
 pub(crate) fn invite(client: &Client, args: &InviteArgs) -> Outcome {
     let program = client.program;
     need_root(program)?;
-    linux::proc::disable_core_dumps().context("keeping the passphrase out of core dumps")?;
+    linux::system::proc::disable_core_dumps()
+        .context("keeping the passphrase out of core dumps")?;
     let status: Status = client.get_json("/v1/status")?;
     let running = Running::find(program)?.context("the daemon uses another state directory")?;
     refuse_unready_daemon(client, &status)?;

@@ -60,7 +60,8 @@ pub(crate) fn join(client: &Client, args: &JoinArgs, given: &Given) -> Outcome {
     }
     let invitation = read_invitation(program, args, given)?;
     init::check_arguments(program, "join", &args.daemon, given)?;
-    linux::proc::disable_core_dumps().context("keeping the passphrase out of core dumps")?;
+    linux::system::proc::disable_core_dumps()
+        .context("keeping the passphrase out of core dumps")?;
 
     let mut set_up = SetUp::begin(client, &args.daemon)?;
     let mut inviter = find_inviter(program, &invitation)?;

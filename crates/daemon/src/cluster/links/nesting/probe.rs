@@ -5,7 +5,7 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
 use std::time::Duration;
 
-use linux::capture::Capture;
+use linux::diagnostics::capture::Capture;
 use linux::netlink::Netlink;
 
 use super::Path;

@@ -3,7 +3,7 @@
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
-use linux::host_ports::Reservation;
+use linux::socket::host_ports::Reservation;
 use policy::containers::Options;
 use wire::{Cidr, Ipv4Cidr};
 
@@ -70,10 +70,10 @@ impl Enforcer<ContainerRules> {
 
         let options =
             Options::parse(&record.keys, rules.domain.as_deref()).map_err(Refusal::ForGood)?;
-        if options.has_rules() && !linux::bridge_netfilter::is_loaded() {
+        if options.has_rules() && !linux::netfilter::bridge_netfilter::is_loaded() {
             return Err(Refusal::ForGood(format!(
                 "cannot enforce the container's rules, because {}",
-                linux::bridge_netfilter::MISSING
+                linux::netfilter::bridge_netfilter::MISSING
             )));
         }
 

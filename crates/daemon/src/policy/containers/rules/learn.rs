@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
+use linux::netfilter::policy_tables::addresses_in;
 use linux::netlink::conntrack::for_each_connection;
-use linux::policy_tables::addresses_in;
 use names::screen::Resolved;
 use policy::TimedElement;
 use policy::containers::LearnedSet;

@@ -2,8 +2,8 @@
 
 use api::v1::endpoint::PublishedPort as Requested;
 use host::EndpointId;
-use linux::host_ports::Reservation;
 use linux::netlink::conntrack::delete_udp_entries_to;
+use linux::socket::host_ports::Reservation;
 use policy::Protocol;
 use policy::containers::PublishedPort;
 

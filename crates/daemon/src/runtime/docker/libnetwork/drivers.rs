@@ -7,7 +7,7 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use ipam::address::Subnet;
-use linux::libnetwork_veth::{INSIDE_PREFIX, LibnetworkVeth};
+use linux::container::libnetwork_veth::{INSIDE_PREFIX, LibnetworkVeth};
 use policy::containers::select_network_keys;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};

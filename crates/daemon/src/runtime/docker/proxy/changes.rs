@@ -355,7 +355,8 @@ impl Changes {
         let directory = |name: &str| self.state_dir.join(name).to_string_lossy().into_owned();
         let path = self.resolv_conf.clone();
         let resolv_conf =
-            task::run_blocking(move || linux::file::read(&path, RESOLV_CONF_BYTES_MAX)).await;
+            task::run_blocking(move || linux::system::file::read(&path, RESOLV_CONF_BYTES_MAX))
+                .await;
         let host_search = names::resolv::search_domains(&String::from_utf8_lossy(
             &resolv_conf.unwrap_or_default(),
         ));

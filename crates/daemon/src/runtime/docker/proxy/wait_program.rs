@@ -90,7 +90,7 @@ impl WaitPrograms {
                 fs::set_permissions(entry.path(), Permissions::from_mode(0o600))?;
             }
         }
-        linux::acl::allow_search(&self.state_dir, uid)
+        linux::system::acl::allow_search(&self.state_dir, uid)
     }
 
     /// Returns a health condition if containers cannot execute the program.

@@ -191,7 +191,7 @@ fn read_as(pid: u32, path: &Path) -> std::io::Result<(Vec<u8>, Duration)> {
         ResolveFlags::IN_ROOT,
     )?;
     let (file, mut bytes) = (File::from(file), Vec::new());
-    linux::file::read_into(&file, CONFIG_BYTES_MAX, &mut bytes)?;
+    linux::system::file::read_into(&file, CONFIG_BYTES_MAX, &mut bytes)?;
     let changed_at = file.metadata()?.modified()?.duration_since(UNIX_EPOCH);
     Ok((bytes, changed_at.unwrap_or_default()))
 }

@@ -2,7 +2,7 @@
 
 use std::net::{Ipv4Addr, SocketAddrV4};
 
-use linux::capture::FrameSender;
+use linux::diagnostics::capture::FrameSender;
 use wire::ethernet::MacAddr;
 
 use super::*;

@@ -1,0 +1,10 @@
+//! The network of a container: its veth pair, the configuration inside its namespace, and how both are found and watched.
+
+pub mod attach;
+pub mod attach_config;
+pub mod attachments;
+pub mod libnetwork_veth;
+pub(crate) mod namespace_id;
+pub mod namespace_watch;
+pub mod port_monitor;
+pub mod sandbox_reconcile;

@@ -1,0 +1,137 @@
+//! The bypass check: whether anything filters, NATs, shapes or captures bridged frames. If in doubt, it assumes so.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::path::Path;
+
+use aya::programs::{SchedClassifier, TcAttachType};
+use wire::ethernet::MacAddr;
+
+use crate::datapath::{ipsec, wireguard};
+use crate::netfilter::nft;
+use crate::netlink::{self, Link, LinkError, LinkKind, Netlink};
+
+/// Why the bridge cannot be bypassed.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum BypassBlocker {
+    /// Firewall rules may apply to bridged frames.
+    #[error("the firewall's {0} must see bridged traffic")]
+    Firewall(String),
+    /// An interface has configuration that Weft did not set.
+    #[error("{0} has a packet capture, or settings or filters from another program")]
+    Interface(String),
+    /// The kernel lacks TCX, which the bypass needs.
+    #[error("it requires Linux 6.6 or later")]
+    OldKernel,
+    /// The link state could not be read.
+    #[error(transparent)]
+    Link(#[from] LinkError),
+    /// The firewall state could not be read.
+    #[error("reading the firewall: {0}")]
+    Unread(#[from] io::Error),
+}
+
+/// A snapshot of a bridge that only forwards.
+pub(super) struct BypassCheck {
+    /// The bridge's MAC address.
+    pub(super) bridge: MacAddr,
+    netlink: Netlink,
+    /// The VXLAN device.
+    port: Link,
+    /// Interfaces with a queueing discipline.
+    shaped: BTreeSet<u32>,
+}
+
+impl BypassCheck {
+    /// Checks the bridge that the VXLAN device with this index is a port of.
+    pub(super) fn run(port: u32) -> Result<Self, BypassBlocker> {
+        check_firewall()?;
+        let mut netlink = Netlink::open()?;
+        let odd = |what: &str| BypassBlocker::Interface(what.to_owned());
+        let port = netlink
+            .link_if_unfiltered(port)?
+            .ok_or_else(|| odd("the VXLAN device"))?;
+        let bridge = port.master.map(|bridge| netlink.link_if_unfiltered(bridge));
+        let bridge = bridge
+            .transpose()?
+            .flatten()
+            .and_then(|bridge| bridge.mac)
+            .ok_or_else(|| odd("the bridge"))?;
+        let shaped = netlink.links_with_qdisc()?;
+        if has_programs_of_others(&port).ok_or(BypassBlocker::OldKernel)?
+            || shaped.contains(&port.index)
+        {
+            return Err(odd(&port.name));
+        }
+        Ok(Self {
+            bridge,
+            netlink,
+            port,
+            shaped,
+        })
+    }
+
+    /// Returns whether an interface is a plain container port of that bridge, and so can be bypassed.
+    pub(super) fn can_bypass(&mut self, index: u32) -> bool {
+        let link = self.netlink.link_if_unfiltered(index).ok().flatten();
+        link.is_some_and(|link| {
+            link.kind == LinkKind::Veth
+                && link.peer_netns_id.is_some()
+                && (link.master, link.mtu_bytes) == (self.port.master, self.port.mtu_bytes)
+                && !self.shaped.contains(&index)
+                && has_programs_of_others(&link) == Some(false)
+        })
+    }
+}
+
+/// Returns whether the link has eBPF programs other than Weft's, or `None` if the kernel lacks TCX.
+fn has_programs_of_others(link: &Link) -> Option<bool> {
+    let programs = |direction| Some(SchedClassifier::query_tcx(&link.name, direction).ok()?.1);
+    let both = [
+        programs(TcAttachType::Ingress)?,
+        programs(TcAttachType::Egress)?,
+    ];
+    Some(
+        both.iter()
+            .flatten()
+            .any(|program| !program.name().starts_with(b"weft_")),
+    )
+}
+
+fn check_firewall() -> Result<(), BypassBlocker> {
+    let read = |path: String| std::fs::read_to_string(path).unwrap_or_default();
+    let passes = |what: &str| Err(BypassBlocker::Firewall(what.to_owned()));
+    // With `br_netfilter`, bridged packets traverse the rules for routed ones.
+    let is_called =
+        |ip: &&str| read(format!("/proc/sys/net/bridge/bridge-nf-call-{ip}tables")).trim() == "1";
+    let meets_ip_rules = ["ip", "ip6"].iter().any(is_called);
+    for table in netlink::tables()? {
+        // It drops only flooded frames, which take no shortcut.
+        if table == nft::ECHO_TABLE {
+            continue;
+        }
+        let is_of_frames = table.starts_with("bridge ") || table.starts_with("netdev ");
+        let is_ours = [
+            nft::HOST_TABLE,
+            nft::SCRATCH_TABLE,
+            ipsec::GUARD_TABLE,
+            wireguard::GUARD_TABLE,
+        ]
+        .contains(&table.as_str());
+        if is_of_frames || meets_ip_rules && !is_ours {
+            return passes(&format!("table {table}"));
+        }
+    }
+    let has_legacy =
+        |ip: &&str| !read(format!("/proc/thread-self/net/{ip}_tables_names")).is_empty();
+    if meets_ip_rules && ["ip", "ip6"].iter().any(has_legacy) {
+        return passes("iptables-legacy");
+    }
+    if meets_ip_rules && netlink::rule_count(nft::HOST_TABLE, "postrouting")? > 0 {
+        return passes("masquerading of exposed subnets");
+    }
+    if Path::new("/sys/module/ebtables").exists() {
+        return passes("ebtables-legacy");
+    }
+    Ok(())
+}

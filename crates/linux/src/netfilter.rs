@@ -1,0 +1,7 @@
+//! Weft's own nftables tables, and the programs that load rules. `firewall` deals with the rules of other programs.
+
+pub mod bridge_netfilter;
+pub mod flow_table;
+pub mod iptables;
+pub mod nft;
+pub mod policy_tables;

@@ -1,0 +1,127 @@
+//! The multicast filter inside a container. It accepts multicast only from the container's own subnets, so that subnets
+//! stay isolated on the shared switch.
+
+use std::collections::BTreeSet;
+use std::fmt::Write as _;
+use std::io;
+
+use wire::Cidr;
+
+use super::{NftError, close_chain, open_chain, removing};
+use crate::netlink::nftables::Transaction;
+use crate::netlink::rule_count;
+
+/// Returns the `nft` script for the filter: one table for IPv4, and with `has_ipv6` another.
+///
+/// The rules match the interface by index, because a container could rename it to text that `nft` would interpret.
+pub(crate) fn render_multicast_filter(
+    interface: &str,
+    index: u32,
+    subnets: &BTreeSet<Cidr>,
+    has_ipv6: bool,
+) -> String {
+    let mut text = String::new();
+    for family in families(has_ipv6) {
+        let table = guard_table(family, interface);
+        text += &format!("table {table} {{\n");
+        open_chain(
+            &mut text,
+            "input",
+            "type filter hook input priority 0; policy accept;",
+        );
+        close_chain(&mut text);
+        // Deleting the table, as for the host's, would make the kernel wait until no packet is in any chain.
+        text += &format!("}}\nflush chain {table} input\n");
+        let mut add = |rule: &str| text += &format!("add rule {table} input {rule}\n");
+        // Every packet of the container comes here: most leave after one comparison, however many subnets there are.
+        if family == IPV4 {
+            add("ip daddr != 224.0.0.0/4 accept");
+        } else {
+            add("ip6 daddr != ff00::/8 accept");
+            // Groups of link scope have link-local senders, and neighbour discovery needs them.
+            add("ip6 daddr & ff0f:: == ff02:: accept");
+        }
+        for subnet in subnets.iter().filter(|it| it.is_ipv6() != (family == IPV4)) {
+            add(&format!("iif {index} {family} saddr {subnet} accept"));
+        }
+        add(&format!("iif {index} drop"));
+    }
+    text
+}
+
+/// Returns whether the calling thread's namespace has the rules of [`render_multicast_filter`] for this interface.
+pub(crate) fn has_multicast_filter(interface: &str, has_ipv6: bool) -> io::Result<bool> {
+    for family in families(has_ipv6) {
+        if rule_count(&guard_table(family, interface), "input")? == 0 {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+/// Returns the `nft` script that removes the multicast filter of [`render_multicast_filter`].
+pub(crate) fn render_filter_removal(interface: &str, has_ipv6: bool) -> String {
+    families(has_ipv6)
+        .map(|family| removing(&guard_table(family, interface)))
+        .collect()
+}
+
+/// Removes an interface's multicast filter from the calling thread's namespace, if it has one. It uses netlink, because
+/// starting `nft` costs more than all the rest of a detach.
+pub(crate) fn delete_multicast_filter(interface: &str) -> Result<(), NftError> {
+    // A transaction that fails takes far longer than this question.
+    let has_ipv6 = rule_count(&guard_table(IPV6, interface), "input").is_ok_and(|count| count > 0);
+    for family in families(has_ipv6) {
+        let deleted =
+            Transaction::new(&guard_table(family, interface)).and_then(|mut transaction| {
+                transaction.delete_table();
+                transaction.commit()
+            });
+        match deleted {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => {
+                return Err(NftError::Io(error));
+            }
+            Ok(()) | Err(_) => {}
+        }
+    }
+    Ok(())
+}
+
+fn families(has_ipv6: bool) -> impl Iterator<Item = &'static str> {
+    [IPV4].into_iter().chain(has_ipv6.then_some(IPV6))
+}
+
+/// Table names are identifiers; an interface name may hold any byte, so others are written in hex.
+fn guard_table(family: &str, interface: &str) -> String {
+    let mut name = format!("{family} weft_");
+    for byte in interface.bytes() {
+        if byte.is_ascii_alphanumeric() {
+            name.push(char::from(byte));
+        } else {
+            write!(name, "_{byte:02x}").expect("writing to a string cannot fail");
+        }
+    }
+    name
+}
+
+/// The families of nftables.
+const IPV4: &str = "ip";
+const IPV6: &str = "ip6";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_multicast_guard_renders_to_the_golden_text() {
+        let subnets = ["10.2.2.0/24", "10.2.1.0/24", "fd00::/64"].map(|s| s.parse().unwrap());
+        let text = render_multicast_filter("ethwe", 7, &BTreeSet::from(subnets), false);
+        assert_eq!(text, include_str!("../../../testdata/multicast_guard.nft"));
+    }
+
+    #[test]
+    fn odd_interface_names_make_valid_table_names() {
+        assert_eq!(guard_table(IPV4, "ethwe0"), "ip weft_ethwe0");
+        assert_eq!(guard_table(IPV4, "a-b.c"), "ip weft_a_2db_2ec");
+    }
+}

@@ -1,0 +1,10 @@
+//! Sockets: batched UDP, reserved ports, and descriptors that pass between processes.
+
+pub mod cmsg;
+pub mod datagrams;
+pub mod fd_message;
+pub mod host_ports;
+pub mod inherited;
+pub mod port;
+pub mod socket_owner;
+pub mod udp;

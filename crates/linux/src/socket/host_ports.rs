@@ -1,0 +1,84 @@
+//! Checks and reserves the ports of the host that are published for containers.
+
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::os::fd::OwnedFd;
+
+use policy::Protocol;
+use rustix::io::Errno;
+use rustix::net::{
+    AddressFamily, SocketFlags, SocketType, bind, getsockname, listen, socket_with, sockopt,
+};
+use socket2::Socket;
+
+use crate::socket::udp::set_option;
+
+const BACKLOG: i32 = 1024;
+
+/// A socket that keeps other programs from binding a port. A TCP socket for IPv6 listens, for the clients that no address
+/// translation leads to the container.
+#[derive(Debug)]
+pub struct Reservation {
+    socket: OwnedFd,
+    /// Its protocol.
+    pub protocol: Protocol,
+    /// The address and the port that it is bound to.
+    pub address: SocketAddr,
+}
+
+/// Binds a port, or any free one if `port` is 0. Without an address, it binds all addresses of both families. An SCTP port is
+/// only chosen, as the TCP port with its number, because the kernel may lack that protocol.
+pub fn reserve(protocol: Protocol, address: Option<IpAddr>, port: u16) -> io::Result<Reservation> {
+    let kind = match protocol {
+        Protocol::Tcp | Protocol::Sctp => SocketType::STREAM,
+        Protocol::Udp => SocketType::DGRAM,
+    };
+    let open = |ip: IpAddr| {
+        let family = if ip.is_ipv6() {
+            AddressFamily::INET6
+        } else {
+            AddressFamily::INET
+        };
+        let socket = socket_with(
+            family,
+            kind,
+            SocketFlags::CLOEXEC | SocketFlags::NONBLOCK,
+            None,
+        )?;
+        if ip.is_ipv6() {
+            sockopt::set_ipv6_v6only(&socket, address.is_some())?;
+        }
+        // Connections of an earlier server that are in TIME-WAIT are no conflict. Later binds must be.
+        sockopt::set_socket_reuseaddr(&socket, kind == SocketType::STREAM)?;
+        bind(&socket, &SocketAddr::new(ip, port))?;
+        if ip.is_ipv6() && protocol == Protocol::Tcp {
+            listen(&socket, BACKLOG)?;
+        } else {
+            sockopt::set_socket_reuseaddr(&socket, false)?;
+        }
+        Ok::<_, Errno>(socket)
+    };
+    let socket = match open(address.unwrap_or_else(|| Ipv6Addr::UNSPECIFIED.into())) {
+        Err(Errno::AFNOSUPPORT) if address.is_none() => open(Ipv4Addr::UNSPECIFIED.into()),
+        opened => opened,
+    }?;
+    let socket = Socket::from(socket);
+    let address = SocketAddr::try_from(getsockname(&socket)?)?;
+    if address.is_ipv6() && protocol == Protocol::Udp {
+        set_option(&socket, libc::IPPROTO_IPV6, libc::IPV6_RECVPKTINFO, 1)?;
+    }
+    Ok(Reservation {
+        socket: socket.into(),
+        protocol,
+        address,
+    })
+}
+
+impl Reservation {
+    /// Returns another descriptor of the socket, which does not block, if IPv6 clients can reach it.
+    pub fn ipv6_socket(&self) -> Option<OwnedFd> {
+        self.address
+            .is_ipv6()
+            .then(|| self.socket.try_clone().ok())?
+    }
+}

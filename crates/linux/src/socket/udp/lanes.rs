@@ -1,0 +1,124 @@
+//! The sockets of a port's bulk lanes (docs/internals/queueing.md).
+//!
+//! The distributor returns a socket's index in the kernel's array of the group. A new socket is appended there, and a
+//! closed one is replaced by the last. Every process therefore keeps this order, in which the lanes never move:
+//!
+//! ```text
+//!  sparse sockets | three senders | unwatched sender | bulk sockets | unwatched sender of a successor
+//! ```
+
+use std::io;
+use std::os::fd::{AsFd, BorrowedFd};
+
+use rustix::process::{Resource, getrlimit};
+use socket2::Socket;
+
+use super::{
+    LaneScheme, UdpSocketGroup, bind_udp, distributor, prepare_receiver, set_option, unwatched,
+};
+use crate::socket::fd_message::{FdMessage, FdMessageReader};
+
+/// The number of sockets between the sparse and the bulk ones.
+const SENDERS: usize = 4;
+/// A process that may open fewer files needs them for its connections.
+const DESCRIPTORS_MIN: u64 = 1024;
+
+impl UdpSocketGroup {
+    /// Opens the bulk sockets of a group that this process has just bound. They get nothing before [`Self::steer`].
+    pub fn open_lanes(&mut self, scheme: LaneScheme) -> io::Result<()> {
+        if self.unwatched.is_some() {
+            self.lanes = self.bind_lanes(scheme)?;
+        }
+        Ok(())
+    }
+
+    fn bind_lanes(&self, scheme: LaneScheme) -> io::Result<Vec<Socket>> {
+        if getrlimit(Resource::Nofile)
+            .current
+            .is_some_and(|limit| limit < DESCRIPTORS_MIN)
+        {
+            return Ok(Vec::new());
+        }
+        let open = |_| {
+            let socket = bind_udp(self.local, true)?;
+            // A lack of GRO has already been logged.
+            let _ = set_option(&socket, libc::SOL_UDP, super::UDP_GRO, 1);
+            prepare_receiver(&socket, self.local.is_ipv4())?;
+            Ok(socket)
+        };
+        (0..self.df.len() * scheme.sockets_per_thread(self.df.len()))
+            .map(open)
+            .collect()
+    }
+
+    /// Adds the bulk sockets to the end of a handover message, where a release without lanes does not look.
+    pub fn save_lanes<'d>(&'d self, message: &mut FdMessage<'d>) {
+        let unwatched = self.unwatched.as_ref().filter(|_| !self.lanes.is_empty());
+        message.record.put(&self.lanes.len());
+        for socket in unwatched.into_iter().chain(&self.lanes) {
+            message.push_fd(socket);
+        }
+    }
+
+    /// Takes the bulk sockets from a handover message, or opens them if it has none. The previous daemon must still run.
+    pub fn resume_lanes(
+        &mut self,
+        scheme: LaneScheme,
+        reader: &mut FdMessageReader<'_>,
+    ) -> io::Result<()> {
+        let count = reader.record.take::<usize>().unwrap_or_default();
+        if count > 0 {
+            let mut next = || {
+                reader
+                    .pop_fd()
+                    .ok_or_else(|| io::Error::from(io::ErrorKind::InvalidData))
+            };
+            self.unwatched = Some(next()?);
+            self.lanes = (0..count).map(|_| next()).collect::<io::Result<_>>()?;
+            return Ok(());
+        }
+        for socket in &self.df {
+            prepare_receiver(socket, self.local.is_ipv4())?;
+        }
+        // A daemon that is bound to one address lacks its unwatched sender if the address was missing at its start.
+        if self.unwatched.is_none() || !self.local.ip().is_unspecified() {
+            return Ok(());
+        }
+        // Ours must be the last socket, so that it takes the place of the previous daemon's.
+        self.unwatched = None;
+        self.lanes = self.bind_lanes(scheme)?;
+        self.unwatched = unwatched(&self.df[0], self.local);
+        if self.unwatched.is_none() {
+            self.lanes.clear();
+        }
+        Ok(())
+    }
+
+    /// Steers the datagrams that arrive from now on by their lane, or with `None` only by their sender.
+    ///
+    /// With lanes the sockets also report when each datagram arrived. A release without lanes has no room for that.
+    pub fn steer(&self, scheme: Option<LaneScheme>) -> io::Result<()> {
+        let threads = self.df.len();
+        let lanes = scheme.filter(|_| !self.lanes.is_empty());
+        let lanes = lanes.map(|scheme| (scheme, threads + SENDERS));
+        if scheme.is_some() && lanes.is_none() {
+            tracing::info!(address = %self.local, "receiving without flow lanes; they need a restart, and a limit of at least {DESCRIPTORS_MIN} open files");
+        }
+        for socket in self.df.iter().chain(&self.lanes) {
+            set_option(
+                socket,
+                libc::SOL_SOCKET,
+                libc::SO_TIMESTAMPNS,
+                lanes.is_some().into(),
+            )?;
+        }
+        distributor::attach(&self.df[0], self.local.is_ipv4(), threads, lanes)
+    }
+
+    /// Returns the sockets that the thread with this index reads: its sparse one, and then its bulk ones.
+    pub fn receivers(&self, thread: usize) -> impl Iterator<Item = BorrowedFd<'_>> {
+        let each = self.lanes.len() / self.df.len();
+        let bulk = self.lanes.iter().skip(thread * each).take(each);
+        self.df.get(thread).into_iter().chain(bulk).map(AsFd::as_fd)
+    }
+}
