@@ -1,4 +1,4 @@
-//! Tests of the units. `crates/xtask/tests/it/booted_machine/weave_net.rs` gives the drop-ins to a real systemd.
+//! Tests of the units. `dev/xtask/tests/it/booted_machine/weave_net.rs` gives the drop-ins to a real systemd.
 
 use super::*;
 use crate::dice::Dice;

@@ -1,5 +1,5 @@
 //! Whatever is given away, used and lost: who comes back agrees with the others, and no address has two users
-//! (docs/internals/ipam.md, "Generations" and "Ranges that are held"; which property is for which rule: crates/xtask/src/tidy/claims/ipam-rules.tsv).
+//! (docs/internals/ipam.md, "Generations" and "Ranges that are held"; which property is for which rule: dev/xtask/src/tidy/claims/ipam-rules.tsv).
 
 mod cuts;
 mod newcomers;

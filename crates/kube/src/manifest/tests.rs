@@ -1,4 +1,4 @@
-//! Tests of the manifest. `crates/e2e/tests/kubernetes/cluster.rs` gives it to a real API server.
+//! Tests of the manifest. `dev/e2e/tests/kubernetes/cluster.rs` gives it to a real API server.
 
 use serde_json::json;
 

@@ -1,0 +1,46 @@
+//! The original as users have it: in containers of Docker. Without its program there is a stand-in, with a database that it wrote.
+
+use std::path::Path;
+
+use crate::PASSWORD;
+use crate::docker::IMAGE;
+
+/// The range of the stand-in's ring, and the address that its host has.
+pub const RANGE: &str = "10.40.0.0/16";
+/// See [`RANGE`].
+pub const EXPOSED: &str = "10.40.0.1/16";
+/// What a real one wrote as the first of two peers.
+pub const DATABASE: &[u8] = include_bytes!("../../../crates/wire/testdata/weavedata.db");
+
+/// What runs in the container `weave`.
+#[derive(Debug, Clone, Copy)]
+pub enum Router<'a> {
+    /// Its router and its wait program.
+    Real(&'a Path, &'a Path),
+    /// A process that only has its name, beside a bridge and this database.
+    StandIn(&'a Path),
+}
+
+/// Lines of the shell that launch it on a host with an engine, with the lab's passphrase and these flags. The directory is theirs.
+pub fn launch(router: Router<'_>, directory: &Path, flags: &str) -> String {
+    let own = match router {
+        Router::Real(program, wait) => format!("ROUTER={program:?} WAIT={wait:?}"),
+        Router::StandIn(database) => format!("DATABASE={database:?} EXPOSED={EXPOSED}"),
+    };
+    let script = include_str!("contained.sh");
+    format!(
+        "{own} HERE={directory:?} IMAGE={IMAGE}\nexport WEAVE_PASSWORD={PASSWORD}\nset -- {flags}\n{script}"
+    )
+}
+
+/// Lines that start a container as its proxy does, plug it in with this address, and print its id.
+pub fn start_beside_stand_in(name: &str, address: &str) -> String {
+    format!(
+        r#"w=$(docker inspect -f '{{{{range .Mounts}}}}{{{{if eq .Destination "/w"}}}}{{{{.Source}}}}{{{{end}}}}{{{{end}}}}' weave)
+        docker run -d --name {name} -h {name}.weave.local --stop-timeout 0 -v "$w:/w:ro" --entrypoint /w/w {IMAGE} sleep 100000
+        pid=$(docker inspect -f '{{{{.State.Pid}}}}' {name})
+        ip link add vethwepl$pid up master weave mtu 1376 type veth peer name ethwe mtu 1376 netns $pid
+        nsenter -t $pid -n sh -c 'ip address add {address} dev ethwe && ip link set ethwe up'
+        "#
+    )
+}
