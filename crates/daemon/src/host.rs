@@ -6,9 +6,9 @@
 //! a dedicated thread.
 
 mod checks;
+mod environment;
 mod families;
 mod ipv6;
-mod surroundings;
 mod watch;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -34,8 +34,8 @@ use crate::base::clock;
 use crate::base::store::{Store, StoreError};
 use crate::base::task::Tasks;
 
+pub(crate) use environment::{BridgeSource, HostBridges, follow};
 pub(crate) use families::Families;
-pub(crate) use surroundings::{BridgeSource, HostBridges, follow};
 use watch::Heard;
 pub use watch::watch;
 

@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex};
 use futures_util::FutureExt as _;
 use host::{DOCKER, EndpointId, Entry, LivenessEvent};
 use ipam::WaitPolicy;
-use lab::chance::Chance;
+use lab::seeded_random::Chance;
 
 use crate::endpoint::{Admission, Admitted, Candidate, Endpoints, Request, Wanted};
 use site::{Guest, KINDS, Kind, Service, Site, request};

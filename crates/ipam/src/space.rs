@@ -5,12 +5,12 @@
 //! step costs the logarithm of the number of intervals, however large the subnet.
 
 mod intervals;
-mod resting;
+mod recently_released;
 
 use std::fmt;
 
 use intervals::{Intervals, all_but};
-pub(crate) use resting::Resting;
+pub(crate) use recently_released::Resting;
 use wire::Range;
 
 /// The addresses of one peer.

@@ -21,7 +21,7 @@ pub mod removal;
 pub mod request;
 pub mod ring;
 pub mod settings;
-pub mod strays;
+pub mod unmanaged_pods;
 pub mod update;
 pub mod watch;
 

@@ -34,7 +34,7 @@ mod secretbox;
 #[cfg(test)]
 mod testing;
 #[cfg(test)]
-mod wiped;
+mod wipe_tests;
 
 pub use esp::EspKey;
 pub use gcm::GcmKey;

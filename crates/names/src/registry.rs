@@ -7,11 +7,11 @@
 //! Every public call that changes entries ends in [`Registry::finish`], which broadcasts our own changes.
 
 mod compare;
+mod completeness;
 mod gossip;
 mod handover;
 mod held;
 mod markers;
-mod outlook;
 mod restarts;
 mod suspend;
 
@@ -32,7 +32,7 @@ use crate::{
     ZoneChange,
 };
 use compare::AntiEntropy;
-use outlook::Doubts;
+use completeness::Doubts;
 
 pub use compare::encode_for_weft;
 

@@ -5,9 +5,9 @@
 
 mod allocation;
 mod attributes;
-mod gist;
 mod names;
 mod network;
+mod settings_summary;
 pub mod tables;
 
 use std::fmt::Write;
@@ -15,9 +15,9 @@ use std::fmt::Write;
 pub use allocation::ipam;
 use api::report::{Connection, Report, Router, Trouble};
 use attributes::attributes;
-pub use gist::gist;
 pub use names::dns;
 pub use network::network;
+pub use settings_summary::gist;
 
 use crate::ping::duration;
 use crate::relays::{self, ON_DEMAND};

@@ -9,9 +9,9 @@
 
 mod by_launch;
 mod installation;
-mod knowledge;
 mod notes;
 pub(crate) mod plan;
+mod runtime_state;
 mod steps;
 mod survey;
 

@@ -19,11 +19,11 @@ use std::time::Duration;
 
 use clap::Args;
 use lab::Outcome;
-use lab::chance::Chance;
 use lab::generator::probe::{self, Heard};
 use lab::host::count_established;
 use lab::polling::{Stopwatch, try_for};
 use lab::program::{Reporter, Running};
+use lab::seeded_random::Chance;
 use lab::setup::{self, Program};
 use lab::testbed::Testbed;
 use lab::traffic::try_ping;

@@ -17,10 +17,10 @@ use std::time::Duration;
 
 use clap::Args;
 use lab::Outcome;
-use lab::chance::Chance;
 use lab::copies::{Copies, Pattern};
 use lab::host::count_established;
 use lab::polling::{Stopwatch, since_1970};
+use lab::seeded_random::Chance;
 use lab::setup::{self, Program};
 use lab::testbed::{self, Testbed};
 

@@ -8,7 +8,7 @@ use std::process::Stdio;
 
 use clap::Args;
 use lab::Outcome;
-use lab::chance::{Chance, SEEDS_APART};
+use lab::seeded_random::{Chance, SEEDS_APART};
 
 const MILLION: u64 = 1_000_000;
 

@@ -21,12 +21,12 @@ use std::time::Duration;
 
 use clap::Args;
 use lab::Outcome;
-use lab::chance::Chance;
 use lab::copies::{Copies, Pattern};
 use lab::generator::agent::{self, Counts, PEERS};
 use lab::namespace::Namespace;
 use lab::polling::{Stopwatch, try_for};
 use lab::program::Reporter;
+use lab::seeded_random::Chance;
 use lab::setup::{self, Program};
 use lab::testbed::{Cable, Testbed};
 

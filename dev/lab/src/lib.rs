@@ -24,7 +24,6 @@
 pub mod apt;
 pub mod bundle;
 pub mod cargo;
-pub mod chance;
 pub mod cni;
 pub mod control;
 pub mod dockerd;
@@ -42,6 +41,7 @@ pub mod privileges;
 pub mod program;
 pub mod releases;
 pub mod require;
+pub mod seeded_random;
 pub mod setup;
 pub mod testbed;
 pub mod weaver;
@@ -49,17 +49,17 @@ pub mod weaver;
 #[cfg(feature = "harness")]
 pub mod capture;
 #[cfg(feature = "harness")]
-pub mod contained;
-#[cfg(feature = "harness")]
 pub mod copies;
 #[cfg(feature = "harness")]
 pub mod docker;
 #[cfg(feature = "harness")]
 pub mod guide;
 #[cfg(feature = "harness")]
+pub mod health_conditions;
+#[cfg(feature = "harness")]
 pub mod machine;
 #[cfg(feature = "harness")]
-pub mod mix;
+pub mod mixed_network;
 #[cfg(feature = "harness")]
 pub mod names;
 #[cfg(feature = "harness")]
@@ -74,11 +74,11 @@ mod site;
 pub mod steady;
 #[cfg(feature = "harness")]
 pub mod traffic;
-#[cfg(feature = "harness")]
-pub mod troubles;
 pub mod vm;
 #[cfg(feature = "harness")]
 pub mod weave;
+#[cfg(feature = "harness")]
+pub mod weave_in_docker;
 
 pub use program::Outcome;
 pub use require::say;

@@ -9,7 +9,7 @@
 //! and all who wait be served, if there is anything left to serve them with.
 //!
 //! What no protocol can hold, because every copy of a fact is lost or away, is left out of the rules in one
-//! place (`world::beyond`).
+//! place (`world::unrecoverable_losses`).
 
 pub mod allocator;
 pub mod check;

@@ -18,7 +18,7 @@ use crate::addresses::ledger::Promises;
 use crate::addresses::peer::is_short;
 use crate::forwarder::Forwarder;
 use crate::plan::{PORT, Site};
-use crate::registries::book::Book;
+use crate::registries::expected_names::Book;
 use crate::registries::plan::Named;
 use crate::registries::world::{DOMAIN, NOON};
 

@@ -7,9 +7,9 @@
 //! hosts it reaches (`check`). Originals (`original`) do as docs/protocol/dns.md says: they tell all they know every
 //! half minute, and end a link when a message is dated wrongly.
 
-pub mod book;
 pub mod check;
 pub mod cost;
+pub mod expected_names;
 pub mod plan;
 pub mod weave;
 pub mod world;

@@ -136,7 +136,7 @@ pub struct World {
     universe: Option<Subnet>,
     traffic: Traffic,
     streams: Streams,
-    reach: crate::crossings::Crossings,
+    reach: crate::nat_traversal::Crossings,
     sites_by_ip: BTreeMap<IpAddr, usize>,
     /// The first site of each name.
     sites_by_name: BTreeMap<PeerName, usize>,
@@ -168,7 +168,7 @@ impl World {
             sites_by_name: by_name(plan),
             traffic: Traffic::new(setting.seed),
             streams: Streams::default(),
-            reach: crate::crossings::Crossings::default(),
+            reach: crate::nat_traversal::Crossings::default(),
             queue: Queue::new(),
             rng: StdRng::seed_from_u64(setting.seed ^ 0x5eed_0f0f_5eed_0f0f),
             base: clock::base(),

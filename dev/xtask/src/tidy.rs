@@ -3,9 +3,9 @@
 //! Each rule is a plain function from text to findings; a finding names file, line and rule. The rules run by
 //! `cargo xtask tidy`, as part of `cargo xtask check`, and as a test of this crate.
 
-mod circles;
 mod claims;
 mod finding;
+mod import_cycles;
 pub(crate) mod links;
 mod manifest;
 mod paths;
@@ -181,7 +181,7 @@ fn check_crates(sources: &[(PathBuf, Source)]) -> Vec<Finding> {
             source,
         })
         .collect();
-    circles::check(&files)
+    import_cycles::check(&files)
 }
 
 /// Whether a file is one of some modules or of their children.

@@ -4,10 +4,11 @@ mod activation;
 mod bridges;
 mod client;
 mod containers;
+mod health_conditions;
 mod hosts_file;
 pub mod libnetwork;
-mod offer;
 mod outage;
+mod plugin_config;
 mod policy_options;
 mod process;
 mod projects;
@@ -15,7 +16,6 @@ pub mod proxy;
 mod proxy_access;
 mod reconcile;
 mod signals;
-mod troubles;
 
 use std::sync::Arc;
 
@@ -35,7 +35,7 @@ use crate::status::model::{RuntimeSource, RuntimeStatus};
 use client::{Docker, DockerError};
 use containers::Containers;
 use libnetwork::DefaultNetwork;
-use offer::Offer;
+use plugin_config::Offer;
 use projects::Projects;
 use proxy_access::TcpPorts;
 pub use proxy_access::local_engine_tls;
@@ -191,7 +191,7 @@ async fn remove_network(network: Option<Arc<DefaultNetwork>>) -> Answer<Guests> 
 #[derive(Default)]
 struct Services {
     findings: Arc<policy_options::Findings>,
-    troubles: Arc<troubles::Troubles>,
+    troubles: Arc<health_conditions::Troubles>,
     proxy_addresses: Option<Vec<String>>,
     proxy_ports: Option<TcpPorts>,
     offer: Option<Arc<Offer>>,

@@ -11,7 +11,7 @@
 //! What no vote can know is what containers of a victim that is cut off, not dead, go on using.
 
 mod message;
-mod victims;
+mod unreachable_owners;
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -23,8 +23,8 @@ use super::Ipam;
 use super::ranges::Said;
 use crate::IpamOutput;
 use message::{Ballot, Body, Message};
-pub(super) use victims::Victims;
-use victims::{Absence, Campaign, Vote};
+pub(super) use unreachable_owners::Victims;
+use unreachable_owners::{Absence, Campaign, Vote};
 
 /// Most victims at a time.
 const VICTIMS_MAX: usize = 1024;

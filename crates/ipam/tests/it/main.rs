@@ -4,8 +4,8 @@
 mod cluster;
 mod histories_reclaim;
 mod losses;
+mod ring_conflicts;
 mod ring_histories;
-mod ring_quarrels;
 mod stories;
 mod stories_claims;
 mod stories_departures;

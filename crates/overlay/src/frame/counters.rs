@@ -2,8 +2,8 @@
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
+use crate::frame::decryption_failures::FailureStreak;
 use crate::frame::lanes::LaneUsage;
-use crate::frame::streak::FailureStreak;
 
 /// Why a frame or datagram was not passed on. Each has a counter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -12,8 +12,8 @@ use ipam::address::Subnet;
 use linux::weave::{DEFAULT_DATAPATH, Switch};
 
 use super::installation::Installation;
-use super::knowledge::Knowledge;
 use super::plan::{Journal, OldUnit, Plan, read_database};
+use super::runtime_state::Knowledge;
 use super::steps::Step;
 use super::{Direction, survey, take_lock, walk};
 use crate::base::argv0::CalledAs;

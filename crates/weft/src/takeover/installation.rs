@@ -6,9 +6,9 @@ use linux::weave::{DEFAULT_DATAPATH, Switch};
 use wire::PeerName;
 use wire::ipam::stored::Database;
 
-use super::knowledge::Knowledge;
 use super::notes;
 use super::plan::{OldUnit, Plan};
+use super::runtime_state::Knowledge;
 use crate::base::variables::settings_file;
 use crate::cli::args::parse::Given;
 use crate::weave_net::database;

@@ -13,9 +13,9 @@ use wire::ipam::stored::Database;
 use zeroize::Zeroizing;
 
 use super::installation::Installation;
-use super::knowledge::Knowledge;
 use super::notes;
 use super::plan::{Plan, read_database};
+use super::runtime_state::Knowledge;
 use crate::base::argv0::CalledAs;
 use crate::base::error::Failure;
 use crate::base::systemd;

@@ -11,12 +11,12 @@ pub mod definitions;
 mod encode;
 mod error;
 pub mod id;
+mod known_definitions;
 mod limits;
 mod primitive;
 mod reader;
 mod rows;
 mod types;
-mod usual;
 mod value;
 
 pub use decode::Stream;
@@ -24,11 +24,11 @@ pub use encode::{
     Encoder, RecordEncoder, put_bytes_message, put_record, put_string_message, put_uint_message,
 };
 pub use error::GobError;
+pub(crate) use known_definitions::Usual;
 pub use limits::{
     DEFINITION_BYTES_MAX, DEFINITIONS_MAX, DEPTH_MAX, FIELDS_MAX, MESSAGE_BYTES_MAX, VALUES_MAX,
 };
 pub use primitive::{Reader, put_bytes, put_int, put_string, put_uint};
 pub use reader::StreamReader;
 pub use rows::Row;
-pub(crate) use usual::Usual;
 pub use value::{Record, Value};

@@ -7,11 +7,11 @@ use std::thread;
 use std::time::Duration;
 
 use lab::Outcome;
-use lab::chance::Chance;
 use lab::generator::probe::uptime_secs;
 use lab::namespace::Namespace;
 use lab::polling::try_for;
 use lab::program::{finish, start};
+use lab::seeded_random::Chance;
 
 use super::host::{Member, kill};
 use super::{GUEST, LIMIT, TALKERS, Talk, ping};

@@ -7,10 +7,10 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use lab::Outcome;
-use lab::chance::Chance;
 use lab::generator::probe::{self, Heard, uptime_secs};
 use lab::polling::{LONG, Stopwatch, try_for};
 use lab::program::{Reporter, Running};
+use lab::seeded_random::Chance;
 
 use super::member::Member;
 

@@ -8,8 +8,8 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use lab::chance::Chance;
 use lab::polling::Stopwatch;
+use lab::seeded_random::Chance;
 use linux::datapath::tap::{READ_BYTES, Tap};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;

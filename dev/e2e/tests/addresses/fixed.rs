@@ -2,7 +2,7 @@
 
 use lab::Lab;
 use lab::control::request;
-use lab::troubles::{wait_over, wait_trouble};
+use lab::health_conditions::{wait_over, wait_trouble};
 
 const USED: &str = "10.32.128.4/12";
 

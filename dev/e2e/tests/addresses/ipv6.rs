@@ -5,11 +5,11 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use lab::cni::{self, Attachment, Plugins};
+use lab::health_conditions::{wait_over, wait_trouble};
 use lab::host::{Container, Host};
 use lab::namespace::Namespace;
 use lab::polling::{wait_for, wait_until};
 use lab::traffic::{assert_no_pings, ping, transfer, wait_ping};
-use lab::troubles::{wait_over, wait_trouble};
 use lab::weave::{WeavePeer, find_weaver};
 use lab::{Lab, names};
 use linux::diagnostics::capture::FrameSender;

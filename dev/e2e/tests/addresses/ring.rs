@@ -12,10 +12,10 @@ use std::time::Duration;
 
 use lab::Lab;
 use lab::control::request;
+use lab::health_conditions::wait_trouble;
 use lab::host::{Container, Host};
 use lab::polling::{Stopwatch, holds_for, wait_for, wait_until};
 use lab::traffic::wait_ping;
-use lab::troubles::wait_trouble;
 
 const RANGE: [&str; 2] = ["--ipalloc-range", "10.2.0.0/16"];
 /// Longest wait that users of the original were promised.

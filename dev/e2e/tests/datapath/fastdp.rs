@@ -3,7 +3,7 @@
 mod answers;
 mod frames;
 mod inherited;
-mod meddling;
+mod outside_changes;
 mod shortcuts;
 mod underlay;
 
@@ -546,10 +546,10 @@ fn vxlan_in_the_name_and_from_the_address_of_a_neighbour_that_encrypts_is_not_le
     let id = short_id(&hosts[0]) << 12 | short_id(&hosts[1]);
     let forge = || hosts[1].namespace.within(|| send_strange_frames(id, 100));
     forge();
-    let guard = meddling::shell(&hosts[0], "nft list chain inet weft_esp_guard input");
+    let guard = outside_changes::shell(&hosts[0], "nft list chain inet weft_esp_guard input");
     assert!(guard.contains("counter packets 100 "), "{guard}");
     wait_until("without the guard the programs drop them", || {
-        meddling::shell(&hosts[0], "nft delete table inet weft_esp_guard || true");
+        outside_changes::shell(&hosts[0], "nft delete table inet weft_esp_guard || true");
         let before = counter(&hosts[0], "dropped_unknown_sender");
         forge();
         counter(&hosts[0], "dropped_unknown_sender") >= before + 100
@@ -572,7 +572,7 @@ fn programs_that_would_carry_nothing_are_not_missed() {
     host.launch(&[]);
     let status = host.weft(&["status"]).ok();
     assert_eq!(status.contains("6784"), has_ipsec, "{status}");
-    assert!(has_ipsec || !meddling::shell(&host, "nft list tables").contains("guard"));
+    assert!(has_ipsec || !outside_changes::shell(&host, "nft list tables").contains("guard"));
 }
 
 #[test]

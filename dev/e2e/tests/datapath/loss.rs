@@ -8,10 +8,10 @@ use api::v1::Status;
 use api::v1::status::Connection;
 use lab::Lab;
 use lab::control::request;
+use lab::health_conditions::wait_trouble;
 use lab::host::{Container, Host};
 use lab::polling::wait_for;
 use lab::traffic::{ping, wait_ping};
-use lab::troubles::wait_trouble;
 
 const TO: &str = "10.32.0.2";
 

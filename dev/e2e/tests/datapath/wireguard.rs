@@ -1,8 +1,8 @@
 //! `weft wg` as others use it: by `wg`, `ip` and `wg-quick`, in real namespaces.
 
+mod environment;
 mod ifupdown_and_networkd;
 mod nesting;
-mod surroundings;
 
 use std::cell::Cell;
 use std::io::Write;

@@ -8,9 +8,9 @@ use api::doctor::Diagnosis;
 use api::v1::Status;
 use api::v1::hosts::HostState;
 use lab::Lab;
+use lab::health_conditions::{wait_over, wait_trouble};
 use lab::host::Host;
 use lab::polling::{holds_for, try_for, wait_until};
-use lab::troubles::{wait_over, wait_trouble};
 
 fn three(lab: &Lab) -> [Rc<Host>; 3] {
     let hosts = lab.hosts(["a", "b", "c"]);

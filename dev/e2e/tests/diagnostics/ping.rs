@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use lab::Lab;
 use lab::host::Host;
-use lab::mix::{self, Mix, Recipe, Shape};
+use lab::mixed_network::{self, Mix, Recipe, Shape};
 use lab::polling::{Stopwatch, wait_for};
 use lab::traffic::wait_ping;
 use serde_json::Value;
@@ -112,7 +112,7 @@ fn an_original_answers_and_relays_and_has_no_complaint() {
     };
     let [near, original, far] = [0, 1, 2].map(|index| mix.peers[index].host());
     for (index, behind) in [(1, original), (2, far)] {
-        let ping = measured(near, &mix::address(index), |ping| {
+        let ping = measured(near, &mixed_network::address(index), |ping| {
             ping["container"]["mtu_confirmed"] == true && ping["tunnel"]["rtt_us"].is_u64()
         });
         assert_eq!(ping["peer"]["nickname"], behind.name());

@@ -12,11 +12,11 @@ use std::process::Command;
 use std::rc::Rc;
 
 use lab::Lab;
+use lab::health_conditions::wait_trouble;
 use lab::host::{Container, Host};
 use lab::names::{Resolver, dig, expose, name, resolving, short, status, write_list};
 use lab::namespace::{Namespace, run, text};
 use lab::polling::{LONG, wait_for, wait_until};
-use lab::troubles::wait_trouble;
 
 /// Lookups of each C library.
 const LOOKUPS: usize = 10_000;

@@ -4,10 +4,10 @@ use std::rc::Rc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use lab::Lab;
+use lab::health_conditions::wait_trouble;
 use lab::host::Host;
 use lab::names::{dig, expose};
 use lab::polling::wait_for;
-use lab::troubles::wait_trouble;
 
 /// Returns three hosts, each of which has registered `web` for 10.32.1.N. The last has `db`.
 fn three_replicas(lab: &Lab) -> [Rc<Host>; 3] {

@@ -1,8 +1,8 @@
 //! Compose projects on two hosts: their names, their storage, their rules, and what diagnosis says of them.
 
+use lab::health_conditions::{wait_over, wait_trouble};
 use lab::host::Answer;
 use lab::polling::{wait_for, wait_until};
-use lab::troubles::{wait_over, wait_trouble};
 
 use super::compose_site::Site;
 

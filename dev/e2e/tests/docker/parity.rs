@@ -82,7 +82,7 @@ fn a_noexec_state_directory_is_reported() {
     let script = "mount -t tmpfs -o noexec,mode=700 none $WEFT_STATE_DIR; weft launch --docker-api /nonexistent";
     let launched = host.shell(&format!("unshare --mount sh -ec '{script}'"));
     assert!(launched.err.contains("mounted noexec"), "{launched:?}");
-    lab::troubles::wait_trouble(&host, "wait-program-unusable");
+    lab::health_conditions::wait_trouble(&host, "wait-program-unusable");
 }
 
 #[test]

@@ -8,10 +8,10 @@ use std::rc::Rc;
 
 use lab::Lab;
 use lab::docker::{Engine, IMAGE};
+use lab::health_conditions::{wait_over, wait_trouble};
 use lab::host::{Answer, Host};
 use lab::namespace::{Namespace, next_id};
 use lab::polling::{wait_for, wait_until};
-use lab::troubles::{wait_over, wait_trouble};
 
 use crate::policy::containers::site::{LAN, Outside, PUBLIC, Server, size};
 

@@ -7,9 +7,9 @@ use std::process::Stdio;
 
 use lab::Lab;
 use lab::docker::{Engine, IMAGE, Place};
+use lab::health_conditions::{wait_over, wait_trouble};
 use lab::namespace::{run, text};
 use lab::polling::wait_until;
-use lab::troubles::{wait_over, wait_trouble};
 
 /// T655, and streams in both directions with an end in one of them.
 #[test]

@@ -10,10 +10,10 @@ use std::process::Stdio;
 use std::rc::Rc;
 use std::time::Duration;
 
-use lab::contained::{self, DATABASE, EXPOSED, RANGE, Router};
 use lab::docker::Engine;
 use lab::host::{Answer, Host};
 use lab::polling::{wait_for, wait_until};
+use lab::weave_in_docker::{self, DATABASE, EXPOSED, RANGE, Router};
 use lab::{Lab, PASSWORD, names};
 use wire::ipam::stored::{Database, Owned};
 
@@ -38,14 +38,14 @@ impl Place {
         let flags = format!(
             "--nickname old --ipalloc-range {RANGE} --proxy --dns-listen-address 172.21.{number}.1:53"
         );
-        host.shell(&contained::launch(
+        host.shell(&weave_in_docker::launch(
             Router::StandIn(&recorded),
             &host.path("original"),
             &flags,
         ))
         .ok();
         let id = host
-            .shell(&contained::start_beside_stand_in(
+            .shell(&weave_in_docker::start_beside_stand_in(
                 "web",
                 &format!("{WEB}/16"),
             ))

@@ -4,10 +4,10 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use lab::Lab;
+use lab::health_conditions::{wait_over, wait_trouble};
 use lab::host::{Container, Host};
 use lab::namespace::Namespace;
 use lab::polling::{holds_for, wait_until};
-use lab::troubles::{wait_over, wait_trouble};
 use rustix::net::{AddressFamily, SendFlags, SocketType, netlink, send, socket};
 
 /// A host whose firewall sees bridged traffic. Its scripts have the namespaces `$A` and `$B` in the network, and `$D` on

@@ -4,4 +4,4 @@ pub(crate) mod firewall;
 mod forwarding;
 pub(crate) mod lab;
 pub(crate) mod repair;
-pub(crate) mod unusual;
+pub(crate) mod unusual_hosts;

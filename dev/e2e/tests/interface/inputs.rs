@@ -1,8 +1,8 @@
 //! Files and values as people save and type them: each gives the clean result, or a message that names the cause.
 
 use lab::Lab;
+use lab::health_conditions::{wait_over, wait_trouble};
 use lab::polling::wait_until;
-use lab::troubles::{wait_over, wait_trouble};
 
 #[test]
 #[ignore = "needs root"]

@@ -1,7 +1,7 @@
 //! The mistakes of a first hour, as `launch`, `status` and `attach` explain them, and the status on a terminal.
 
 use lab::Lab;
-use lab::troubles::{wait_over, wait_trouble};
+use lab::health_conditions::{wait_over, wait_trouble};
 
 #[test]
 #[ignore = "needs root"]

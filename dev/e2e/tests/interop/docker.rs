@@ -3,7 +3,7 @@
 
 use api::client::Endpoint;
 use lab::docker::Engine;
-use lab::mix::{Mix, Peer, Recipe, Shape, address};
+use lab::mixed_network::{Mix, Peer, Recipe, Shape, address};
 use lab::namespace::{run, text};
 use lab::polling::wait_for;
 use lab::traffic::wait_ping;

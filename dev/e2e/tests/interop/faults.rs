@@ -1,7 +1,7 @@
 //! Live interop with the original router where the network misbehaves: addresses that move, narrow
 //! underlays, firewalls that let datagrams through one way only.
 
-use lab::mix::{Mix, Recipe, Shape, address};
+use lab::mixed_network::{Mix, Recipe, Shape, address};
 use lab::traffic::{assert_pings, wait_ping};
 
 /// An original refuses frames of its own containers whose MAC it knows elsewhere, so it can lose one

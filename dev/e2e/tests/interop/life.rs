@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use lab::mix::{Mix, Peer, Recipe, Shape};
+use lab::mixed_network::{Mix, Peer, Recipe, Shape};
 use lab::polling::{holds_for, wait_until};
 
 /// What an original says when any peer goes away and comes back.

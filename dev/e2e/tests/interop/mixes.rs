@@ -10,7 +10,7 @@
 //! large transfers: `WEFT_INTEROP_MEGABYTES`.
 
 use lab::capture::Capture;
-use lab::mix::{Mix, Peer, Recipe, Shape, address};
+use lab::mixed_network::{Mix, Peer, Recipe, Shape, address};
 use lab::traffic::stream;
 
 /// What an original says in a line, whoever its neighbours are: it hears of peers beyond them.

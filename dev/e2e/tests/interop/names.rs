@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use api::client::Endpoint;
-use lab::mix::{Mix, Peer, Recipe, Shape};
+use lab::mixed_network::{Mix, Peer, Recipe, Shape};
 use lab::polling::wait_for;
 
 /// The control interface of either kind, inside its host.

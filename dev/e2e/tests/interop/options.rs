@@ -2,7 +2,7 @@
 //! differ.
 
 use lab::PASSWORD;
-use lab::mix::{Mix, Peer, Recipe, Shape};
+use lab::mixed_network::{Mix, Peer, Recipe, Shape};
 use lab::polling::wait_for;
 
 const FLAT: Shape = Shape::Flat;

@@ -6,7 +6,6 @@ use std::path::Path;
 use std::rc::Rc;
 use std::time::Duration;
 
-use lab::contained::{self, Router};
 use lab::docker::{Engine, IMAGE};
 use lab::guide::Guide;
 use lab::host::Host;
@@ -15,6 +14,7 @@ use lab::polling::{Stopwatch, wait_for, wait_until};
 use lab::steady::{self, Load, Seen};
 use lab::traffic::wait_ping;
 use lab::weave::find_weaver;
+use lab::weave_in_docker::{self, Router};
 use lab::{Lab, names};
 
 const PROXY: &str = "tcp://127.0.0.1:12375";
@@ -49,7 +49,7 @@ impl Place {
             host.peer_name(),
             host.name()
         );
-        host.shell(&contained::launch(
+        host.shell(&weave_in_docker::launch(
             Router::Real(programs.0, programs.1),
             &host.path("original"),
             &flags,

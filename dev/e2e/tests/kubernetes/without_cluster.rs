@@ -1,8 +1,8 @@
 //! `weft kube` without a cluster.
 
 use lab::Lab;
+use lab::health_conditions::{wait_over, wait_trouble};
 use lab::node::Node;
-use lab::troubles::{wait_over, wait_trouble};
 
 #[test]
 #[ignore = "needs root"]

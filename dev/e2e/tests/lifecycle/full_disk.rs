@@ -6,10 +6,10 @@ use std::rc::Rc;
 
 use lab::Lab;
 use lab::control::{Said, request};
+use lab::health_conditions::{wait_over, wait_trouble};
 use lab::host::{Container, Host};
 use lab::polling::{wait_for, wait_until};
 use lab::traffic::{assert_pings, wait_ping};
-use lab::troubles::{wait_over, wait_trouble};
 
 /// Two hosts with a container each. The first has its state on a small file system, and owns most addresses.
 struct Site {

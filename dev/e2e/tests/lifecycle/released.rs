@@ -17,7 +17,10 @@ use crate::endpoints::api::{id, post};
 use crate::policy::containers::site::{Server, Site, ip};
 use crate::policy::flows::with_verdict;
 
-const RECORDINGS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../crates/weft/testdata/released");
+const RECORDINGS: &str = concat!(
+    env!("CARGO_MANIFEST_DIR"),
+    "/../../crates/weft/testdata/released"
+);
 const OPTIONAL_FEATURES: [&str; 3] = ["--policy", "--flows", "--ipv6-prefix=fd32::/96"];
 /// Commands whose JSON is recorded.
 const COMMANDS: [&str; 13] = [

@@ -237,7 +237,7 @@ fn the_reset_of_a_copy_that_was_accepted_first_does_not_give_the_addresses_away(
     copy.weft(&launch).ok();
     copy.weft(&["expose"]).ok();
     original.weft(&launch).ok();
-    lab::troubles::wait_trouble(&original, "name-clash");
+    lab::health_conditions::wait_trouble(&original, "name-clash");
     let reset = copy.weft(&["reset"]);
     assert!(reset.err.contains("takes a new peer name"), "{reset:?}");
     assert!(peer.status("ipam").contains(launch[2]));

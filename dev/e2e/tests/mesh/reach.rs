@@ -9,11 +9,11 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use lab::Lab;
+use lab::health_conditions::{wait_over, wait_trouble};
 use lab::host::{Container, Host};
 use lab::polling::{holds_for, wait_for, wait_until};
 use lab::steady::{self, Load};
 use lab::traffic::{assert_no_pings, assert_pings, ping, transfer, wait_ping};
-use lab::troubles::{wait_over, wait_trouble};
 
 const HUB: &str = "198.51.100.1";
 const A: &str = "10.32.0.1";

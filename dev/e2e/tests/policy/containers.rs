@@ -12,9 +12,9 @@ use std::net::UdpSocket;
 
 use lab::Lab;
 use lab::cni::{self, Attachment, Plugins};
+use lab::health_conditions::{wait_over, wait_trouble};
 use lab::host::Answer;
 use lab::namespace::Namespace;
-use lab::troubles::{wait_over, wait_trouble};
 use serde_json::json;
 
 use crate::addresses::ipv6::reload_with;

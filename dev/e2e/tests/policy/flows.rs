@@ -463,11 +463,11 @@ fn a_table_that_cannot_be_loaded_is_reported_and_stops_no_traffic() {
         tables.contains("weft_flows")
     });
     host.launch(&[PREFIX, "--flows"]);
-    let said = lab::troubles::wait_trouble(&host, "flows-unavailable");
+    let said = lab::health_conditions::wait_trouble(&host, "flows-unavailable");
     assert!(said.contains("cannot load the table"), "{said}");
     let [web, db] = ["web", "db"].map(|name| Guest::new(&lab, &host, name, &[]));
     wait_ping(&web, &db.addresses[0].to_string());
     owner.kill().expect("it runs");
     owner.wait().expect("it ends");
-    lab::troubles::wait_over(&host, "flows-unavailable");
+    lab::health_conditions::wait_over(&host, "flows-unavailable");
 }

@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use lab::bundle::{CONTAINERD, PODMAN};
-use lab::chance::Chance;
 use lab::docker::Engine;
 use lab::guide::Guide;
 use lab::host::Host;
 use lab::image::{self, BUSYBOX};
 use lab::node::Node;
 use lab::polling::{wait_for, wait_until};
+use lab::seeded_random::Chance;
 use lab::traffic::wait_ping;
 use lab::{Lab, names};
 

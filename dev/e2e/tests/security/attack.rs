@@ -4,10 +4,10 @@
 //! told ([`impostor`]), and crowds of strangers. What a daemon uses meanwhile is counted ([`vitals`]).
 
 mod impostor;
-mod middle;
-mod vitals;
+mod man_in_the_middle;
+mod resource_usage;
 
-mod crowds;
+mod connection_floods;
 mod datagrams;
 mod liar;
 mod links;

@@ -2,8 +2,8 @@
 
 use std::os::unix::fs::PermissionsExt;
 
+use lab::health_conditions::wait_trouble;
 use lab::host::Host;
-use lab::troubles::wait_trouble;
 use lab::{Lab, PASSWORD};
 
 const STRONG: &str = "Xq7vLm2Rk9TzPb4WnHc8JdYs3FgA";

@@ -5,12 +5,12 @@ use std::rc::Rc;
 
 use lab::capture::Capture;
 use lab::guide::Guide;
+use lab::health_conditions::{wait_over, wait_trouble};
 use lab::host::{Container, Host};
 use lab::namespace::{Namespace, signal};
 use lab::polling::{wait_for, wait_until};
 use lab::steady::{self, Load, Seen};
 use lab::traffic::{assert_pings, ping, wait_ping};
-use lab::troubles::{wait_over, wait_trouble};
 use lab::{Lab, PASSWORD, say};
 use rustix::process::Signal;
 

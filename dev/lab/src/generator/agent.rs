@@ -14,10 +14,10 @@ use std::time::Duration;
 
 use super::runtime::{command, end_of_input};
 use crate::Outcome;
-use crate::chance::Chance;
 use crate::namespace::Namespace;
 use crate::payload::{checksum, words};
 use crate::program::Reporter;
+use crate::seeded_random::Chance;
 
 /// How many agents take part. Agent N, counted from 1, has the address `10.32.N.1`.
 pub const PEERS: usize = 6;

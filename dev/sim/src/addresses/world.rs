@@ -1,12 +1,12 @@
 //! The event loop of a history of addresses: virtual time, what happens, and what peers do about it.
 
-mod asking;
-mod beyond;
+mod allocation_requests;
 mod disk;
-mod living;
+mod false_claims;
+mod foreign_peer;
 mod network;
-mod rumour;
-mod stranger;
+mod surviving_containers;
+mod unrecoverable_losses;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

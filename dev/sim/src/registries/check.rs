@@ -2,7 +2,7 @@
 
 use names::{AddName, AddressRecord};
 
-use super::book::Book;
+use super::expected_names::Book;
 use super::plan::Named;
 use super::world::{Peer, Table, World, add};
 use crate::violation::Violation;

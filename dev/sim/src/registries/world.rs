@@ -16,7 +16,7 @@ use wire::PeerName;
 use wire::message::Delivery;
 use wire::nameserver::{self, Entry};
 
-use super::book::Book;
+use super::expected_names::Book;
 use super::plan::{Event, Named, Plan, Setting, Site, Weather};
 use super::weave::WeavePeer;
 use crate::clock::{self, Trace};

@@ -8,8 +8,8 @@ use node::Command;
 
 use super::{Component, World};
 use crate::host::Power;
-use crate::registries::book::Book;
 use crate::registries::check::live;
+use crate::registries::expected_names::Book;
 use crate::registries::plan::Named;
 use crate::registries::world::{add, remove};
 use crate::violation::Violation;

@@ -9,7 +9,7 @@ use overlay::tunnel::StreamRequest;
 use wire::LinkId;
 
 use super::{Event, World};
-use crate::crossings::{Place, Punch};
+use crate::nat_traversal::{Place, Punch};
 
 /// How long the shell tries a simultaneous open.
 const PUNCH_TIMEOUT: Duration = Duration::from_secs(4);

@@ -9,9 +9,9 @@ use docker::naming::Naming;
 use host::DOCKER;
 
 use super::client::{Docker, DockerError};
+use super::health_conditions::Troubles;
 use super::policy_options::{Findings, confinement};
 use super::signals::Signals;
-use super::troubles::Troubles;
 use super::{hosts_file, process};
 use crate::base::clock;
 use crate::endpoint::{Answer, Container, Inspected, OwnNames, Runtime, RuntimeError};

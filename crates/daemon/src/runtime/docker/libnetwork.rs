@@ -30,7 +30,7 @@ use crate::base::store::StoreError;
 use crate::base::task::Task;
 use crate::http::listen::{self, Listener};
 use crate::runtime::context as runtime;
-use crate::runtime::docker::offer::Offer;
+use crate::runtime::docker::plugin_config::Offer;
 pub(super) use default_network::DefaultNetwork;
 pub(super) use drivers::Plugin;
 use drivers::{Complaint, NETWORKS};

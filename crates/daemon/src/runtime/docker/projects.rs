@@ -18,8 +18,8 @@ use wire::Cidr;
 use wire::quote::printable;
 
 use super::client::{Docker, DockerError};
+use super::health_conditions::Troubles;
 use super::process;
-use super::troubles::Troubles;
 use crate::base::clock::{self, Calendar};
 use crate::base::store::Store;
 use crate::base::sync::locked;

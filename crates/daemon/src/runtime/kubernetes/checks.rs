@@ -8,7 +8,7 @@ use std::time::Duration;
 use host::ManagedId;
 use kube::ranges::{self, PROXY_PORT, ProxySettings};
 use kube::request::part_of;
-use kube::strays::{Source, Strays};
+use kube::unmanaged_pods::{Source, Strays};
 use kube::watch::Watch;
 use policy::object::PodObject;
 use report::health::Kind;

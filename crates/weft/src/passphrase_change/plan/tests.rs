@@ -1,6 +1,6 @@
 //! Tests of the plan, and of the rounds on a model of the hosts.
 
-use lab::chance::Chance;
+use lab::seeded_random::Chance;
 
 use super::*;
 

@@ -3,7 +3,7 @@
 use std::net::Ipv4Addr;
 use std::rc::Rc;
 
-use super::meddling::table;
+use super::outside_changes::table;
 use super::{counter, pair, pair_with, wait_by};
 use aya::maps::{HashMap, Map};
 use lab::Lab;

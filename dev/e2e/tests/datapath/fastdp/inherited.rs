@@ -1,6 +1,6 @@
 //! What Weave Net's own tests asserted of its data path (dev/xtask/src/tidy/claims/weave-tests.tsv), as far as the kind of tunnel matters.
 
-use super::meddling::shell;
+use super::outside_changes::shell;
 use super::{MEGABYTE, pair, switch_off, wait_by};
 use lab::Lab;
 use lab::polling::wait_until;

@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use super::meddling::shell;
+use super::outside_changes::shell;
 use super::{MEGABYTE, counter, pair, sealed_pair};
 use lab::Lab;
 use lab::host::{Container, Host};

@@ -1,6 +1,6 @@
 //! The fast datapath over other networks than a veth with IPv4.
 
-use super::meddling::shell;
+use super::outside_changes::shell;
 use super::{MEGABYTE, counter, pair, pair_with, traffic, wait_by};
 use lab::Lab;
 use lab::polling::wait_until;

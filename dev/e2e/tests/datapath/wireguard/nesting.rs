@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use lab::Lab;
+use lab::health_conditions::wait_trouble;
 use lab::host::{Host, count_established};
 use lab::polling::{holds_for, wait_until};
 use lab::traffic::{assert_pings, wait_ping};
-use lab::troubles::wait_trouble;
 
 use super::{Interface, wg};
 

@@ -4,9 +4,9 @@ use std::net::UdpSocket;
 
 use lab::Lab;
 use lab::docker::{Engine, IMAGE};
+use lab::health_conditions::{wait_over, wait_trouble};
 use lab::host::Answer;
 use lab::polling::{wait_for, wait_until};
-use lab::troubles::{wait_over, wait_trouble};
 
 use super::{HTTPD, Place, serves};
 use crate::policy::containers::site::{LAN, Outside, PUBLIC, PUBLIC_IPV6, Server, ip};

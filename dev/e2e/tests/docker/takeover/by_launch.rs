@@ -1,9 +1,9 @@
 //! The binary replaces the `weave` command on a host of Weave Net, and the operator's commands stay the same.
 
 use lab::PASSWORD;
-use lab::contained::RANGE;
 use lab::host::Answer;
 use lab::polling::wait_until;
+use lab::weave_in_docker::RANGE;
 
 use super::Place;
 

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use lab::chance::Chance;
 use lab::cni;
 use lab::polling::{try_for, wait_for};
+use lab::seeded_random::Chance;
 use serde_json::{Value, json};
 
 use super::{Sandbox, Site, address, config};

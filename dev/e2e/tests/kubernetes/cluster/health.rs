@@ -1,6 +1,6 @@
 //! What `kubectl` shows and repairs.
 
-use lab::troubles::wait_trouble;
+use lab::health_conditions::wait_trouble;
 
 use super::*;
 

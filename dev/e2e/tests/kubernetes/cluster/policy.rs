@@ -10,8 +10,8 @@ pub(super) mod replay;
 use std::net::UdpSocket;
 
 use lab::control::request;
+use lab::health_conditions::{wait_over, wait_trouble};
 use lab::traffic::transfer;
-use lab::troubles::{wait_over, wait_trouble};
 
 use super::*;
 use probe::Listener;

@@ -1,6 +1,6 @@
 //! Updates of the DaemonSet that must leave the workload alone: on a full node, without an image, and with wrong settings.
 
-use lab::troubles::wait_trouble;
+use lab::health_conditions::wait_trouble;
 
 use super::*;
 

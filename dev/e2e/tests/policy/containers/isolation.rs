@@ -2,9 +2,9 @@
 
 use std::net::{IpAddr, SocketAddr, SocketAddrV6, UdpSocket};
 
+use lab::health_conditions::{wait_over, wait_trouble};
 use lab::polling::{wait_for, wait_until};
 use lab::traffic::wait_ping;
-use lab::troubles::{wait_over, wait_trouble};
 use wire::ethernet::MacAddr;
 
 use super::BOTH;

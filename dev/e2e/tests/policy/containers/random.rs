@@ -5,8 +5,8 @@ use std::net::{SocketAddr, UdpSocket};
 use std::os::fd::OwnedFd;
 use std::time::Duration;
 
-use lab::chance::Chance;
 use lab::polling::wait_until;
+use lab::seeded_random::Chance;
 use rustix::net::{AddressFamily, SocketFlags, SocketType, connect, getpeername, socket_with};
 
 use super::site::{Guest, Server, Site, is_allowed, sender_for, size};

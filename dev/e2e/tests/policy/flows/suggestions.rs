@@ -4,8 +4,8 @@ use std::net::{IpAddr, TcpStream};
 use std::time::Duration;
 
 use api::v1::flows::Verdict;
-use lab::chance::Chance;
 use lab::names::{server, short};
+use lab::seeded_random::Chance;
 
 use super::{apply, serve, site, with_verdict};
 use crate::policy::containers::site::{Guest, LAN, is_allowed, size};

@@ -9,7 +9,7 @@ use std::time::Duration;
 use wire::sleeve::{COUNTER_DF_BIT, parse_datagram, parse_sealed_body};
 
 use super::log_of;
-use super::middle::{Middle, Way, lock};
+use super::man_in_the_middle::{Middle, Way, lock};
 use lab::Lab;
 use lab::capture::MARKER;
 use lab::host::{Container, Host};

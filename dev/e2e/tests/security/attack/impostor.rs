@@ -12,7 +12,7 @@ use wire::handshake::{
 use wire::message::{FrameReader, Message, encode_frame};
 use wire::sleeve::nonce;
 
-use super::middle::is_timeout;
+use super::man_in_the_middle::is_timeout;
 use lab::namespace::Namespace;
 
 /// How long it waits for a peer's next word.

@@ -9,7 +9,7 @@ use wire::message::Message;
 use wire::topology::{ConnectionSummary, PeerSummary};
 
 use super::impostor::{Impostor, dial, features};
-use super::vitals::Vitals;
+use super::resource_usage::Vitals;
 use lab::host::{Container, Host};
 use lab::polling::wait_until;
 use lab::traffic::wait_ping;

@@ -12,7 +12,7 @@ use wire::gob::{Stream, StreamReader, Value};
 use wire::handshake::{FLAG_ENCRYPTED, HEADER_BYTES, PUBLIC_KEY_BYTES, encode_header};
 
 use super::impostor::{Impostor, dial, features};
-use super::middle::{Middle, Way};
+use super::man_in_the_middle::{Middle, Way};
 use lab::polling::{LONG, holds_for, wait_for};
 use lab::{Lab, PASSWORD};
 

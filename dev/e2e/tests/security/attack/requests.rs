@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use rustix::process::{Resource, getrlimit, setrlimit};
 
-use super::vitals::{Vitals, forget_peak, peak_kib};
+use super::resource_usage::{Vitals, forget_peak, peak_kib};
 use lab::Lab;
 use lab::host::Host;
 use lab::polling::{LONG, wait_for};

@@ -9,7 +9,7 @@ use lab::host::Host;
 use lab::polling::{LONG, wait_until};
 use rustix::process::{Resource, getrlimit, setrlimit};
 
-use super::vitals::{Vitals, forget_peak, peak_kib};
+use super::resource_usage::{Vitals, forget_peak, peak_kib};
 
 const CONTROL: u16 = 6784;
 const STATUS: u16 = 6782;

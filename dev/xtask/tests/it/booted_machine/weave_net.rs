@@ -3,9 +3,9 @@
 use std::fs;
 use std::path::Path;
 
-use lab::contained::{self, DATABASE, RANGE, Router};
 use lab::guide::Guide;
 use lab::machine::Machine;
+use lab::weave_in_docker::{self, DATABASE, RANGE, Router};
 
 use super::{bring_packages, start_docker};
 
@@ -104,7 +104,7 @@ fn install_weave_net(machine: &Machine) {
     }
 
     let router = Router::StandIn(Path::new("recorded.db"));
-    machine.run(&contained::launch(
+    machine.run(&weave_in_docker::launch(
         router,
         Path::new("/root/original"),
         &flags,

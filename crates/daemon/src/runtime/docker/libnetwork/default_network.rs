@@ -12,7 +12,7 @@ use wire::{Cidr, Ipv4Cidr};
 
 use crate::base::clock;
 use crate::runtime::docker::client::{DockerError, Listed};
-use crate::runtime::docker::offer::{MULTICAST, Offer};
+use crate::runtime::docker::plugin_config::{MULTICAST, Offer};
 
 const NAME: &str = "weave";
 /// How long an operator has after `docker network rm weave` to create a different network of that name.

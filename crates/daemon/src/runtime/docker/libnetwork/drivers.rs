@@ -27,7 +27,7 @@ use crate::base::store::Store;
 use crate::base::sync::locked;
 use crate::base::task::Tasks;
 use crate::endpoint::{Confinement, Endpoints, Wanted, WayOut};
-use crate::runtime::docker::offer::Offer;
+use crate::runtime::docker::plugin_config::Offer;
 
 /// How often the default subnet is offered for one network. Docker Engine asks again for as long as it rejects the answer.
 const OFFERS_MAX: u32 = 32;

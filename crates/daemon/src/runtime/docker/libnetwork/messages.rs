@@ -10,7 +10,7 @@ use serde::Deserialize;
 use serde_json::{Map, Value};
 use wire::Ipv4Cidr;
 
-use crate::runtime::docker::offer::MULTICAST;
+use crate::runtime::docker::plugin_config::MULTICAST;
 use crate::runtime::docker::policy_options::published;
 
 /// The key of the driver options that the user gave.

@@ -12,7 +12,7 @@ use rustix::net;
 use wire::PeerName;
 use wire::handshake::{FLAG_ENCRYPTED, encode_header};
 
-use super::vitals::{Vitals, has_all_descriptors};
+use super::resource_usage::{Vitals, has_all_descriptors};
 use super::{log_of, told};
 use lab::Lab;
 use lab::host::Host;

@@ -8,11 +8,11 @@ use std::process::Command;
 use std::rc::Rc;
 
 use lab::Lab;
+use lab::health_conditions::{wait_over, wait_trouble};
 use lab::host::{Answer, Host};
 use lab::namespace::{run, signal};
 use lab::polling::wait_for;
 use lab::traffic::wait_ping;
-use lab::troubles::{wait_over, wait_trouble};
 use report::health::Kind;
 use rustix::process::Signal;
 

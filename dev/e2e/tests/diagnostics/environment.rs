@@ -5,10 +5,10 @@ use std::net::UdpSocket;
 use api::doctor::Diagnosis;
 use api::v1::Status;
 use lab::Lab;
+use lab::health_conditions::{wait_over, wait_trouble};
 use lab::host::Host;
 use lab::names::{Resolver, dig, write_list};
 use lab::polling::wait_until;
-use lab::troubles::{wait_over, wait_trouble};
 
 /// Returns each condition as `[id] evidence`.
 fn troubles(host: &Host) -> Vec<String> {

@@ -6,10 +6,10 @@ use std::time::Duration;
 use super::{pair, under_load, wait_by};
 use aya::maps::{Map, MapData, MapError, MapInfo, PerCpuHashMap, PerCpuValues};
 use lab::Lab;
+use lab::health_conditions::{wait_over, wait_trouble};
 use lab::host::Host;
 use lab::polling::wait_until;
 use lab::traffic::{assert_no_pings, wait_ping};
-use lab::troubles::{wait_over, wait_trouble};
 
 /// The documented time for which frames may still bypass a new filter (docs/internals/datapath.md, "Shortcuts").
 const SHORTCUT_LEASE: Duration = Duration::from_secs(2);

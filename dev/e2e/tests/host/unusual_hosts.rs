@@ -1,10 +1,10 @@
 //! Hosts with a full bridge, unusual links, a local resolver, or limited privileges.
 
 use lab::Lab;
+use lab::health_conditions::{wait_over, wait_trouble};
 use lab::host::built_weft;
 use lab::polling::wait_until;
 use lab::traffic::wait_ping;
-use lab::troubles::{wait_over, wait_trouble};
 
 #[test]
 #[ignore = "needs root"]
