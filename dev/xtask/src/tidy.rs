@@ -322,11 +322,14 @@ fn check_shape(place: &Place<'_>, source: &Source) -> Vec<(usize, String)> {
     if !is_generated && !first.is_some_and(|line| line.starts_with("//!")) {
         rules.push((1, "the module does not open with `//!`".to_owned()));
     }
-    let lines = source.raw.lines().count();
+
+    // Comments and blank lines do not count, so that nobody saves on them.
+    let code_lines = source.code.lines().filter(|line| !line.trim().is_empty());
+    let lines = code_lines.count();
     if lines > FILE_LINES_MAX {
         rules.push((
             lines,
-            format!("the file has {lines} lines, at most {FILE_LINES_MAX}"),
+            format!("the file has {lines} lines of code, at most {FILE_LINES_MAX}"),
         ));
     }
     rules
@@ -440,7 +443,9 @@ mod tests {
     #[test]
     fn sizes_and_module_documentation_are_checked() {
         assert_eq!(rust("dev/sim/src/a.rs", "fn f() {}\n").len(), 1);
-        let huge = format!("//! x\n{}", "// y\n".repeat(FILE_LINES_MAX));
+        let commented = format!("//! x\n{}", "// y\n\nfn f() {}\n".repeat(FILE_LINES_MAX));
+        assert!(rust("dev/sim/src/a.rs", &commented).is_empty());
+        let huge = commented + "fn g() {}\n";
         assert_eq!(rust("dev/sim/src/a.rs", &huge).len(), 1);
     }
 
