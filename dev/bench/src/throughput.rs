@@ -41,22 +41,6 @@ pub(crate) use plan::Options;
 use plan::{COMPARISONS, Part, Variant};
 use turns::Together;
 
-/// What `flows` offers; the rate is found before the first round.
-const FLOWS: Flood = Flood {
-    flows: 1000,
-    bytes: 200,
-    per_second: 0,
-    millis: 0,
-};
-
-/// What `packets` offers; the rate is found before the first round.
-const PACKETS: Flood = Flood {
-    flows: 1,
-    bytes: 64,
-    per_second: 0,
-    millis: 0,
-};
-
 impl Benchmark for Options {
     const TESTBED: &str = TESTBED;
     const PROGRAMS: &[&[Program]] = &[setup::FOR_THROUGHPUT];
@@ -134,7 +118,7 @@ fn section(part: Part, underlay: Underlay, plan: &Options, table: &str) -> Strin
 
 /// Runs all rounds of a part and returns its table with the ratios.
 fn measure_part(bench: &Bench<'_>, lanes: &[Lane<'_>], part: Part, rounds: u64) -> Outcome<String> {
-    let floods = floods(bench, lanes, part)?;
+    let floods = rates::floods(bench, lanes, part)?;
     let loads = (part == Part::Fastdp).then(|| Loads::find(bench, &lanes[0]));
     let loads = loads.transpose()?;
     let names: Vec<&'static str> = lanes.iter().map(|lane| lane.name).collect();
@@ -212,40 +196,6 @@ fn together(
         println!("    NOT COUNTED: {error}");
         in_turns()
     })
-}
-
-/// What to offer on each lane, where a part sends datagrams.
-fn floods(bench: &Bench<'_>, lanes: &[Lane<'_>], part: Part) -> Outcome<Vec<Flood>> {
-    let at = |flood: Flood, per_second| Flood {
-        per_second,
-        millis: bench.seconds * 1000,
-        ..flood
-    };
-    match part {
-        Part::Flows => {
-            println!("flows: looking for the rate to offer");
-            let rate = rates::common(bench, lanes, FLOWS)?;
-            Ok(vec![at(FLOWS, rate); lanes.len()])
-        }
-        Part::Packets | Part::Peers => lanes
-            .iter()
-            .map(|lane| {
-                println!("packets: looking for the best rate of {}", lane.name);
-                Ok(at(PACKETS, rates::fastest(bench, lane, PACKETS)?.rate))
-            })
-            .collect(),
-        Part::Tcp
-        | Part::Many
-        | Part::Relay
-        | Part::Latency
-        | Part::Load
-        | Part::Cost
-        | Part::Fastdp
-        | Part::Wireguard
-        | Part::Paths
-        | Part::Mixed
-        | Part::Overhead => Ok(Vec::new()),
-    }
 }
 
 /// One round of one lane, a value for each column of the part.

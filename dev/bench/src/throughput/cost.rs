@@ -15,17 +15,6 @@ use super::network::{Lane, Place};
 use super::turns::{self, Player, Stream, TURN_MILLIS};
 use crate::figures::TICKS_PER_SECOND;
 use crate::machine;
-use crate::table::{Column, Ratio};
-
-pub(super) const COLUMNS: &[Column] = &[
-    Column::new("1 stream in turns, Gbit/s", 3).ratio(Ratio::Times("the throughput")),
-    Column::new("sender, cycles per byte", 3).ratio(Ratio::Of("the sender's cycles")),
-    Column::new("receiver, cycles per byte", 3).ratio(Ratio::Of("the receiver's cycles")),
-    Column::new("system calls per MB", 0).ratio(Ratio::Of("the system calls")),
-    Column::new("wake-ups per MB", 1),
-    Column::new("sender's core idle, %", 0),
-    Column::new("receiver's core idle, %", 0),
-];
 
 const BYTES_PER_GBIT: f64 = 1e9 / 8.0;
 const COUNTING_MILLIS: u64 = 500;

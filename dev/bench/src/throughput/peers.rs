@@ -8,17 +8,10 @@ use lab::program::{Running, output};
 
 use super::measure::{Bench, Flood};
 use super::network::Lane;
-use crate::table::{Column, Ratio};
-
-pub(crate) const STREAM: Column =
-    Column::new("One stream, Gbit/s", 2).ratio(Ratio::Times("the throughput"));
-pub(crate) const CPU: Column =
-    Column::new("CPU seconds per gigabit", 2).ratio(Ratio::Of("the CPU time per gigabit"));
-pub(crate) const SMALL_PACKETS: Column =
-    Column::new("64-byte packets per second", 0).ratio(Ratio::Times("the rate of small packets"));
-pub(crate) const REQUESTS: Column =
-    Column::new("Redis requests per second", 0).ratio(Ratio::Times("the requests"));
-pub(super) const COLUMNS: &[Column] = &[STREAM, CPU, SMALL_PACKETS, REQUESTS];
+pub(crate) use super::plan::{
+    PEERS_CPU as CPU, PEERS_REQUESTS as REQUESTS, PEERS_SMALL_PACKETS as SMALL_PACKETS,
+    PEERS_STREAM as STREAM,
+};
 
 const REDIS_REQUESTS: &str = "40000";
 const REDIS_PATIENCE: Duration = Duration::from_secs(30);

@@ -262,11 +262,7 @@ impl Part {
                 Variant::WeaveEncrypted,
             ],
             Self::Load | Self::Peers => UNDER_LOAD,
-            Self::Cost => &[
-                Variant::BeforeByDefault,
-                Variant::WeftByDefault,
-                Variant::WeftByWireguard,
-            ],
+            Self::Cost => BYTE_COST,
             Self::Fastdp => &[Variant::Raw, Variant::Vxlan, Variant::WeftFastdp],
             Self::Overhead => &[
                 Variant::WeftEncrypted,
@@ -312,8 +308,8 @@ impl Part {
             Self::Relay => &[ONE_STREAM, CPU_PER_GBIT, TRIP, COUNTED],
             Self::Latency => &[TRIP, SLOW_TRIP, CPU_PER_TRIP, COUNTED],
             Self::Load => OF_LOAD,
-            Self::Peers => super::peers::COLUMNS,
-            Self::Cost => super::cost::COLUMNS,
+            Self::Peers => OF_PEERS,
+            Self::Cost => OF_COST,
             Self::Overhead => &[PACKET_RATE, CIPHER, REST, COUNTED],
         }
     }
@@ -358,10 +354,7 @@ impl Part {
             Self::Peers => {
                 "One TCP stream; 64-byte datagrams at the rate at which most arrive; and `redis-benchmark` with SET on 50 connections."
             }
-            Self::Cost => {
-                "One TCP stream on each path, in turns of 0.1 s. Cycles are a daemon's CPU time, with the kernel's work on its \
-                 behalf, at the processor's nominal clock rate. System calls and wake-ups are those of both daemons."
-            }
+            Self::Cost => ABOUT_COST,
             Self::Wireguard => {
                 "One TCP stream, then four at once, and round trips, from one host to another through WireGuard \
                  interfaces that are served by programs, each as it is started by `wg-quick`. Nebula has a protocol of its \
@@ -705,6 +698,36 @@ pub(super) const REST: Column = Column::new("all else, CPU ns per packet", 0)
 const IN_TURNS: Column = Column::new("1 stream in turns, Gbit/s", 2);
 const OF_ALONE: Column =
     Column::new("of `weft wg`'s in that round", 3).ratio(Ratio::Times("the throughput in turns"));
+
+pub(crate) const PEERS_STREAM: Column =
+    Column::new("One stream, Gbit/s", 2).ratio(Ratio::Times("the throughput"));
+pub(crate) const PEERS_CPU: Column =
+    Column::new("CPU seconds per gigabit", 2).ratio(Ratio::Of("the CPU time per gigabit"));
+pub(crate) const PEERS_SMALL_PACKETS: Column =
+    Column::new("64-byte packets per second", 0).ratio(Ratio::Times("the rate of small packets"));
+pub(crate) const PEERS_REQUESTS: Column =
+    Column::new("Redis requests per second", 0).ratio(Ratio::Times("the requests"));
+const OF_PEERS: &[Column] = &[PEERS_STREAM, PEERS_CPU, PEERS_SMALL_PACKETS, PEERS_REQUESTS];
+
+const ABOUT_COST: &str = "One TCP stream on each path, in turns of 0.1 s. Cycles are a daemon's CPU time, with the kernel's \
+    work on its behalf, at the processor's nominal clock rate. System calls and wake-ups are those of both daemons.";
+
+const OF_COST: &[Column] = &[
+    Column::new("1 stream in turns, Gbit/s", 3).ratio(Ratio::Times("the throughput")),
+    Column::new("sender, cycles per byte", 3).ratio(Ratio::Of("the sender's cycles")),
+    Column::new("receiver, cycles per byte", 3).ratio(Ratio::Of("the receiver's cycles")),
+    Column::new("system calls per MB", 0).ratio(Ratio::Of("the system calls")),
+    Column::new("wake-ups per MB", 1),
+    Column::new("sender's core idle, %", 0),
+    Column::new("receiver's core idle, %", 0),
+];
+
+/// The rows of `cost`.
+const BYTE_COST: &[Variant] = &[
+    Variant::BeforeByDefault,
+    Variant::WeftByDefault,
+    Variant::WeftByWireguard,
+];
 
 /// The rows of `load` and `peers`.
 const UNDER_LOAD: &[Variant] = &[

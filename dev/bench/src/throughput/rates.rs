@@ -4,7 +4,7 @@ use lab::Outcome;
 
 use super::measure::{Bench, Delivery, Flood};
 use super::network::Lane;
-use super::plan::Variant;
+use super::plan::{Part, Variant};
 
 const FIRST_PER_SECOND: u64 = 20_000;
 
@@ -19,6 +19,56 @@ const SATURATED: f64 = 0.25;
 
 /// A path that loses less carries the load.
 const CARRIED: f64 = 0.01;
+
+/// What `flows` offers; the rate is found before the first round.
+pub(super) const FLOWS: Flood = Flood {
+    flows: 1000,
+    bytes: 200,
+    per_second: 0,
+    millis: 0,
+};
+
+/// What `packets` offers; the rate is found before the first round.
+pub(super) const PACKETS: Flood = Flood {
+    flows: 1,
+    bytes: 64,
+    per_second: 0,
+    millis: 0,
+};
+
+/// What to offer on each lane, where a part sends datagrams.
+pub(super) fn floods(bench: &Bench<'_>, lanes: &[Lane<'_>], part: Part) -> Outcome<Vec<Flood>> {
+    let at = |flood: Flood, per_second| Flood {
+        per_second,
+        millis: bench.seconds * 1000,
+        ..flood
+    };
+    match part {
+        Part::Flows => {
+            println!("flows: looking for the rate to offer");
+            let rate = common(bench, lanes, FLOWS)?;
+            Ok(vec![at(FLOWS, rate); lanes.len()])
+        }
+        Part::Packets | Part::Peers => lanes
+            .iter()
+            .map(|lane| {
+                println!("packets: looking for the best rate of {}", lane.name);
+                Ok(at(PACKETS, fastest(bench, lane, PACKETS)?.rate))
+            })
+            .collect(),
+        Part::Tcp
+        | Part::Many
+        | Part::Relay
+        | Part::Latency
+        | Part::Load
+        | Part::Cost
+        | Part::Fastdp
+        | Part::Wireguard
+        | Part::Paths
+        | Part::Mixed
+        | Part::Overhead => Ok(Vec::new()),
+    }
+}
 
 /// Rates to try, each half as much again as the one before.
 fn ladder() -> impl Iterator<Item = u64> {

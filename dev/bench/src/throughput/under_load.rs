@@ -7,7 +7,7 @@ use super::measure::Bench;
 use super::network::{Ground, Lane, Network, Shape, Underlay};
 use super::plan::Part;
 pub(crate) use super::plan::{LOADED_STREAMS as THROUGHPUT, LOADED_TRIP as LOADED};
-use super::{floods, peers, variants};
+use super::{peers, rates, variants};
 use crate::meter::Meter;
 use crate::table::Table;
 
@@ -64,7 +64,7 @@ pub(crate) fn for_report(
         seconds: SECONDS,
         ..short
     };
-    let floods = floods(&short, &lanes, Part::Peers)?;
+    let floods = rates::floods(&short, &lanes, Part::Peers)?;
     let [mut beside_peers, mut loaded] =
         [Part::Peers, Part::Load].map(|part| Table::new(part.columns(), &NAMES));
     for round in 1..=rounds {
