@@ -55,6 +55,7 @@ impl Firewall {
             let is_thorough = self.blocked_traffic().next().is_some();
             self.open(is_thorough);
         }
+
         let mut failures = self.probe();
         if failures
             .iter()
@@ -64,6 +65,8 @@ impl Firewall {
             self.open(true);
             failures = self.probe();
         }
+
+        // While firewalld reloads it blocks new connections, so probes that are lost then prove nothing.
         if failures.is_empty()
             || !nftables::foreign_tables()
                 .iter()
@@ -84,12 +87,14 @@ impl Firewall {
         if is_thorough {
             self.tables.clear();
         }
+
         let (mut tables, errors) = read(std::mem::take(&mut self.tables));
         let mut errors = BTreeMap::from_iter(
             errors
                 .into_iter()
                 .map(|error| ("a table".to_owned(), error)),
         );
+
         for table in &mut tables {
             let updated = update(table, &self.traffic.openings());
             table.has_refused = updated.is_err();
@@ -101,13 +106,15 @@ impl Firewall {
                 }
             }
         }
+
         for (table, error) in errors
             .iter()
             .filter(|(table, _)| !self.failed.contains(*table))
         {
             tracing::warn!(%error, "cannot update Weft's firewall rules in {table}");
         }
-        (self.tables, self.failed) = (tables, errors.into_keys().collect());
+        self.tables = tables;
+        self.failed = errors.into_keys().collect();
     }
 
     fn probe(&mut self) -> Vec<Failure> {
@@ -158,20 +165,30 @@ fn exists() -> bool {
 /// Reads every table that filters input or forwarded packets. Those of the `previous` tables that still show where
 /// Weft's rules belong are returned as they are.
 fn read(mut previous: Vec<Table>) -> (Vec<Table>, Vec<FirewallError>) {
-    let (mut tables, mut errors) = (Vec::new(), Vec::new());
+    let mut tables = Vec::new();
+    let mut errors = Vec::new();
     let is_first = previous.is_empty();
     let mut take_previous = |backend: Backend| {
-        let at = previous.iter().position(|it| it.backend == backend)?;
-        Some(previous.swap_remove(at))
+        let index = previous.iter().position(|table| table.backend == backend)?;
+        Some(previous.swap_remove(index))
     };
+
     let names = nftables::foreign_tables();
-    let reader = (!names.is_empty()).then(nftables::Reader::open);
-    let mut reader = reader.and_then(|it| it.map_err(|error| errors.push(error.into())).ok());
-    let mut of_iptables = Vec::new();
+    let mut reader = None;
+    if !names.is_empty() {
+        match nftables::Reader::open() {
+            Ok(opened) => reader = Some(opened),
+            Err(error) => errors.push(error.into()),
+        }
+    }
+
+    let mut read_by_iptables = Vec::new();
     for program in crate::netfilter::iptables::IptablesCommand::in_use(&names, "filter") {
         let name = program.nftables_name("filter");
-        let source = reader.as_mut().zip(name.as_ref());
-        let fingerprint = source.and_then(|(reader, name)| reader.fingerprint(name).ok());
+        let fingerprint = match (&mut reader, &name) {
+            (Some(reader), Some(name)) => reader.fingerprint(name).ok(),
+            _ => None,
+        };
         let unchanged = take_previous(Backend::Iptables(program))
             .filter(|table| fingerprint.is_some() && table.fingerprint == fingerprint);
         match unchanged.map_or_else(|| iptables::read(program), |table| Ok(Some(table))) {
@@ -182,21 +199,23 @@ fn read(mut previous: Vec<Table>) -> (Vec<Table>, Vec<FirewallError>) {
             }),
             Err(error) => errors.push(error.into()),
         }
-        of_iptables.extend(name);
+        read_by_iptables.extend(name);
     }
+
     let Some(mut reader) = reader else {
         return (tables, errors);
     };
     for name in names {
         let previous = take_previous(Backend::Nftables(name.clone()));
-        let is_of_iptables = of_iptables.contains(&name);
-        let may_have_leftovers = is_of_iptables && (is_first || previous.is_some());
-        let table = reader
-            .read(&name, is_of_iptables, previous)
-            .and_then(|table| match table {
-                None if may_have_leftovers => reader.read_leftovers(&name),
-                found => Ok(found),
-            });
+        let is_read_by_iptables = read_by_iptables.contains(&name);
+        let may_have_leftovers = is_read_by_iptables && (is_first || previous.is_some());
+        let table =
+            reader
+                .read(&name, is_read_by_iptables, previous)
+                .and_then(|table| match table {
+                    None if may_have_leftovers => reader.read_leftovers(&name),
+                    found => Ok(found),
+                });
         match table {
             Ok(table) => tables.extend(table),
             Err(error) => errors.push(error.into()),

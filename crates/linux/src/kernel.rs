@@ -61,21 +61,21 @@ pub struct Kernel {
     pub gateway_only_addresses: BTreeSet<IpAddr>,
     /// The prefix of the containers' IPv6 addresses, if they get any.
     pub ipv6_prefix: Option<Ipv6Prefix>,
-    ports: FirewallConfig,
+    config: FirewallConfig,
     inputs: FirewallInputs,
     /// Whether the previous daemon's firewall is still in place. It is kept until the [`FirewallInputs`] are known.
     is_inherited: bool,
     /// The table as it was loaded, and its fingerprint.
     loaded: Option<(HostRules, Fingerprint)>,
-    /// The table that [`Change::LoadTable`] loads, as of the last look.
+    /// The table that [`Change::LoadTable`] loads, as of the last call of [`Self::observe`].
     rules: HostRules,
     /// The addresses that are allocated on this host. Until they are known, the table keeps those of the previous
     /// daemon.
     allocated: Option<BTreeSet<Ipv4Addr>>,
-    /// What the last look at the firewall found.
+    /// The state of Weft's table when it was last checked.
     table: Rules,
-    services: TrafficSettings,
-    /// What other programs' firewalls must pass, as of the last look.
+    traffic_settings: TrafficSettings,
+    /// What other programs' firewalls must pass, as of the last call of [`Self::observe`].
     traffic: RequiredTraffic,
     firewall: Firewall,
     is_echo_filter_refused: bool,
@@ -106,30 +106,34 @@ pub enum ApplyError {
 
 impl Kernel {
     /// Creates the state for a host with these containers. The firewall is first read by [`Self::observe`].
-    pub fn new(ports: FirewallConfig, services: TrafficSettings, containers: Containers) -> Self {
+    pub fn new(
+        config: FirewallConfig,
+        traffic_settings: TrafficSettings,
+        containers: Containers,
+    ) -> Self {
         let rules = HostRules {
             bridge: String::new(),
-            control_port: ports.control_port,
+            control_port: config.control_port,
             docker_bridge: None,
             blocked_ports: BlockedPorts::default(),
             exposed: Vec::new(),
             attached_bridge_subnets: BTreeSet::new(),
-            preserves_client_ip: ports.preserves_client_ip,
-            allocation_subnet: services.subnet,
+            preserves_client_ip: config.preserves_client_ip,
+            allocation_subnet: traffic_settings.subnet,
             ipv6_prefix: None,
             transit: Transit::default(),
-            has_container_policy: ports.has_container_policy,
+            has_container_policy: config.has_container_policy,
         };
         Self {
             gateway_only_addresses: BTreeSet::new(),
             ipv6_prefix: None,
-            ports,
+            config,
             inputs: FirewallInputs::default(),
             is_inherited: crate::socket::inherited::is_handover_pending(),
             loaded: None,
             allocated: None,
             rules,
-            services,
+            traffic_settings,
             traffic: RequiredTraffic::default(),
             firewall: Firewall::default(),
             is_echo_filter_refused: false,
@@ -142,50 +146,53 @@ impl Kernel {
     /// Sets the run-time inputs of Weft's nftables table. Returns whether the table must be checked again: the inputs
     /// have changed, or the previous daemon's table was being kept until they were known.
     pub fn set_firewall_inputs(&mut self, inputs: FirewallInputs) -> bool {
-        let is_news = std::mem::take(&mut self.is_inherited) || self.inputs != inputs;
+        let has_changed = std::mem::take(&mut self.is_inherited) || self.inputs != inputs;
         self.inputs = inputs;
-        is_news
+        has_changed
     }
 
-    /// Returns what containers must not reach, and from which bridges. A bridge of the engine is left open if a peer or
-    /// a default route is behind it, because peers may connect through it.
-    fn guarded(&self, netlink: &mut Netlink, own: &str, links: &[Link]) -> BlockedPorts {
+    /// Returns what containers must not reach, and from which bridges. A bridge of Docker Engine is left open if a peer
+    /// or a default route is behind it, because peers may connect through it.
+    fn blocked_ports(&self, netlink: &mut Netlink, own: &str, links: &[Link]) -> BlockedPorts {
         let FirewallInputs {
             peers,
-            confirmed_peers: sure,
-            docker_bridges: engine_bridges,
+            confirmed_peers,
+            docker_bridges,
             examined_bridges,
         } = &self.inputs;
-        let ways: BTreeSet<u32> = sure
+        let peer_interfaces: BTreeSet<u32> = confirmed_peers
             .iter()
             .filter_map(|peer| netlink.egress_to(*peer).ok().flatten())
             .collect();
-        let (mut from, mut others) = (BTreeSet::from([own.to_owned()]), BTreeSet::new());
+
+        let mut blocked = BTreeSet::from([own.to_owned()]);
+        let mut exempt = BTreeSet::new();
         for Link { name, index, .. } in links
             .iter()
             .filter(|link| link.kind == LinkKind::Bridge && link.name != own)
         {
-            let is_engines = engine_bridges.contains(name)
-                || self.ports.docker_bridge.as_ref() == Some(name)
-                || is_engine_name(name);
+            let is_docker = docker_bridges.contains(name)
+                || self.config.docker_bridge.as_ref() == Some(name)
+                || is_docker_bridge_name(name);
             let is_examined = examined_bridges
                 .as_ref()
                 .is_none_or(|all| all.contains(name));
-            if !is_engines && is_examined
-                || ways.contains(index)
+            if !is_docker && is_examined
+                || peer_interfaces.contains(index)
                 || netlink.has_default_route(*index)
             {
-                others.insert(name.clone());
-            } else if is_engines && check_name(name).is_ok() {
-                from.insert(name.clone());
+                exempt.insert(name.clone());
+            } else if is_docker && check_name(name).is_ok() {
+                blocked.insert(name.clone());
             }
         }
+
         BlockedPorts {
-            source_interfaces: from,
-            exempt_bridges: Some(others)
+            source_interfaces: blocked,
+            exempt_bridges: Some(exempt)
                 .filter(|all| all.iter().all(|name| check_name(name).is_ok())),
-            tcp: self.ports.blocked_tcp.clone(),
-            udp: self.ports.blocked_udp.clone(),
+            tcp: self.config.blocked_tcp.clone(),
+            udp: self.config.blocked_udp.clone(),
             peers: peers.clone(),
         }
     }
@@ -193,7 +200,7 @@ impl Kernel {
     /// Pins the MAC address of Docker's bridge whenever that bridge is new or has been recreated, so that it does not
     /// change with the bridge's ports.
     pub fn pin_docker_mac(&mut self, observed: &Observed) {
-        let Some(name) = &self.ports.docker_bridge else {
+        let Some(name) = &self.config.docker_bridge else {
             return;
         };
         let docker = observed.links.iter().find(|link| link.name == *name);
@@ -201,6 +208,7 @@ impl Kernel {
         if std::mem::replace(&mut self.docker_index, index) == index || index.is_none() {
             return;
         }
+
         let mut random = [0; 6];
         let is_pinned = rustix::rand::getrandom(&mut random, GetRandomFlags::empty())
             .map_err(|error| LinkError::Socket(error.into()))
@@ -218,32 +226,36 @@ impl Kernel {
     /// `firewall` says that it may have changed, or if it now needs other rules.
     pub fn observe(&mut self, desired: &Desired, firewall: bool) -> Result<Observed, LinkError> {
         let mut netlink = Netlink::open()?;
+        // Read this both before and after the links, to include a change that begins or ends in between.
         let mut changing = self.containers.ports_being_changed();
         let links = crate::netlink::cached_links()?;
         changing.extend(self.containers.ports_being_changed());
+
         let bridge = &desired.bridge.name;
         let mut addresses = Vec::new();
         for link in links.iter().filter(|link| link.kind == LinkKind::Bridge) {
             addresses.extend(netlink.addresses_at(link.index)?);
         }
+
         let rules = HostRules {
             bridge: bridge.clone(),
-            control_port: self.ports.control_port,
-            docker_bridge: self.ports.docker_bridge.clone(),
-            blocked_ports: self.guarded(&mut netlink, bridge, &links),
+            control_port: self.config.control_port,
+            docker_bridge: self.config.docker_bridge.clone(),
+            blocked_ports: self.blocked_ports(&mut netlink, bridge, &links),
             exposed: exposed(desired, &self.gateway_only_addresses),
-            preserves_client_ip: self.ports.preserves_client_ip,
-            allocation_subnet: self.services.subnet,
+            preserves_client_ip: self.config.preserves_client_ip,
+            allocation_subnet: self.traffic_settings.subnet,
             ipv6_prefix: self.ipv6_prefix,
             attached_bridge_subnets: crate::network::bridge_link::subnets(&links, &addresses),
             transit: transit(&links, None),
-            has_container_policy: self.ports.has_container_policy,
+            has_container_policy: self.config.has_container_policy,
         };
-        let is_news = self.rules != rules;
+        let has_changed = self.rules != rules;
         self.rules = rules;
-        if (firewall || is_news) && !self.is_inherited {
+        if (firewall || has_changed) && !self.is_inherited {
             self.table = self.observe_table();
         }
+
         let link = links.iter().find(|link| link.name == *bridge);
         let own = addresses
             .iter()
@@ -254,6 +266,7 @@ impl Kernel {
         let is_self_addressed = addresses
             .iter()
             .any(|(index, cidr)| Some((*index, cidr.address())) == generated);
+
         let (containers, lost) = self.containers.observe(&mut netlink, &links);
         let observed = Observed {
             exposed,
@@ -264,13 +277,14 @@ impl Kernel {
             changing,
             table: self.table,
         };
+
         let bridges = (
-            self.ports.docker_bridge.as_deref(),
+            self.config.docker_bridge.as_deref(),
             &self.rules.blocked_ports.source_interfaces,
         );
         self.traffic = RequiredTraffic::new(
             (desired, &observed),
-            (self.services, self.ipv6_prefix),
+            (self.traffic_settings, self.ipv6_prefix),
             bridges,
             &addresses,
         );
@@ -373,7 +387,7 @@ impl Kernel {
             Change::SetLink { link, properties } => match set_link(link, properties) {
                 // The link is gone, and its name may now be another link's.
                 Err(LinkError::NotFound(_)) => {}
-                done => done?,
+                result => result?,
             },
             Change::RestoreLink(index) => attach::restore(&self.containers, *index)?,
             Change::MendInside {
@@ -418,6 +432,7 @@ fn make_bridge(desired: &Desired) -> Result<(), BridgeError> {
         mac: *mac,
         mtu_bytes: *mtu_bytes,
     })?;
+
     let mut netlink = Netlink::open()?;
     let bridge = require_bridge(&mut netlink, name)?;
     if *calls_iptables {
@@ -447,10 +462,12 @@ fn set_link(link: &Link, properties: &[Property]) -> Result<(), LinkError> {
             | Property::NoOwnAddress => return None,
         })
     });
+
     let changes: Vec<LinkProperty<'_>> = at_once.collect();
     if !changes.is_empty() {
         netlink.change(link, &changes)?;
     }
+
     if properties.contains(&Property::Hairpin) {
         netlink.set_hairpin(link, true)?;
     }
@@ -466,19 +483,24 @@ fn set_link(link: &Link, properties: &[Property]) -> Result<(), LinkError> {
     if properties.contains(&Property::NoSnooping) {
         netlink.set_multicast_snooping(link, false)?;
     }
+
     // A link keeps this sysctl for life, and finding its file takes the kernel longer than all the rest.
     if link.kind != LinkKind::Bridge && properties.contains(&Property::Up) {
-        // The file goes by the name that it has now.
-        let now = netlink.link_by_index(link.index)?;
-        now.inspect(|now| sysctl::ignore_router_advertisements(&now.name));
+        // The sysctl's path contains the link's current name.
+        if let Some(current) = netlink.link_by_index(link.index)? {
+            sysctl::ignore_router_advertisements(&current.name);
+        }
     }
     Ok(())
 }
 
 /// Returns whether a name has Docker's form for bridges: `br-` and the start of a network's id.
-fn is_engine_name(name: &str) -> bool {
+fn is_docker_bridge_name(name: &str) -> bool {
     let id = name.strip_prefix("br-").unwrap_or_default();
-    id.len() == 12 && id.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'))
+    id.len() == 12
+        && id
+            .bytes()
+            .all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
 }
 
 fn exposed(desired: &Desired, gateways: &BTreeSet<IpAddr>) -> Vec<Exposed> {
@@ -490,7 +512,7 @@ fn exposed(desired: &Desired, gateways: &BTreeSet<IpAddr>) -> Vec<Exposed> {
         .map(|(&cidr, &masquerade)| Exposed {
             cidr,
             masquerade,
-            is_gateway_only: gateways.iter().any(|it| cidr.stands_for(*it)),
+            is_gateway_only: gateways.iter().any(|gateway| cidr.stands_for(*gateway)),
         })
         .collect()
 }

@@ -63,7 +63,7 @@ impl NetnsLocator {
             (None, name) => std::fs::symlink_metadata(Path::new(NETNS_DIR).join(name)),
         };
         let NetnsInode { device, inode } = self.identity;
-        file.is_ok_and(|file| (file.dev(), file.ino()) == (device, inode))
+        file.is_ok_and(|file| file.dev() == device && file.ino() == inode)
     }
 
     /// Returns the device and inode that the namespace had when it was opened.
@@ -191,14 +191,16 @@ impl Netns {
         {
             Ok(process) => Some(process),
             Err(rustix::io::Errno::SRCH) => return Err(NetnsError::NoProcess(pid)),
-            // Kernels before 5.3 lack the call; the number alone has to do there.
+            // Kernels before 5.3 lack the call, so only the process id is used there.
             Err(_) => None,
         };
+
         let path = proc_path.join(pid.to_string()).join("ns/net");
         let mut netns = match Self::at_known(&path, format!("of process {pid}")) {
             Err(NetnsError::NotFound(_)) => return Err(NetnsError::NoProcess(pid)),
             other => other?,
         };
+
         netns.process = process;
         netns.pid = Some(pid);
         if netns.process_has_ended() {
@@ -208,9 +210,9 @@ impl Netns {
         }
     }
 
-    /// A path in `/proc`, which is a namespace whatever happens.
+    /// Opens a trusted path in `/proc`, which always leads to a namespace.
     fn at_known(path: &Path, label: String) -> Result<Self, NetnsError> {
-        let file = File::open(path).map_err(|e| NetnsError::unusable(&label, e))?;
+        let file = File::open(path).map_err(|error| NetnsError::unusable(&label, error))?;
         Self::of_file(file, label)
     }
 
@@ -218,7 +220,7 @@ impl Netns {
     /// messages and for opening it again.
     pub(crate) fn of_file(file: File, label: String) -> Result<Self, NetnsError> {
         let metadata = file.metadata();
-        let metadata = metadata.map_err(|e| NetnsError::unusable(&label, e))?;
+        let metadata = metadata.map_err(|error| NetnsError::unusable(&label, error))?;
         if !is_netns(&file) {
             return Err(NetnsError::NotNetns(label));
         }
@@ -264,7 +266,7 @@ impl Netns {
             tv_sec: 0,
             tv_nsec: 0,
         };
-        matches!(poll(&mut fds, Some(&now)), Ok(n) if n > 0)
+        matches!(poll(&mut fds, Some(&now)), Ok(ready) if ready > 0)
     }
 
     /// Reads the resolver configuration of the process through which the namespace was opened. Returns `None` if there is no such
@@ -274,7 +276,8 @@ impl Netns {
             return Ok(None);
         };
         // All containers share one key, so that those whose file system hangs cannot use up the abandoned threads.
-        let (key, timeout) = (Path::new("resolver files"), Duration::from_secs(1));
+        let key = Path::new("resolver files");
+        let timeout = Duration::from_secs(1);
         match safe_open::in_time(key, timeout, move |_| resolver_files::of_process(pid)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             files => Ok(files?.filter(|_| !self.process_has_ended())),
@@ -284,8 +287,8 @@ impl Netns {
     /// Fails if this is the host's namespace: the caller's own, or that of process 1.
     pub fn ensure_not_host(&self) -> Result<(), NetnsError> {
         let is_own = Self::current()?.identity == self.identity;
-        // The first process may be out of sight; then only our own namespace is the host's.
-        let is_first = Self::of_process(1).is_ok_and(|n| n.identity == self.identity);
+        // Process 1 may not be visible; then only our own namespace counts as the host's.
+        let is_first = Self::of_process(1).is_ok_and(|netns| netns.identity == self.identity);
         if is_own || is_first {
             Err(NetnsError::Host)
         } else {
@@ -315,7 +318,7 @@ pub fn run_in<T: Send>(netns: &Netns, work: impl FnOnce() -> T + Send) -> Result
             move_into_link_name_space(netns.file.as_fd(), kind).map(|()| work())
         });
         match inside.map_err(unusable)?.join() {
-            Ok(result) => result.map_err(|e| unusable(e.into())),
+            Ok(result) => result.map_err(|error| unusable(error.into())),
             Err(panic) => std::panic::resume_unwind(panic),
         }
     })

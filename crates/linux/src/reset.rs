@@ -50,7 +50,7 @@ pub enum ResetError {
 pub fn reset(bridge: &str, own_links: &[&str]) -> Vec<ResetError> {
     let mut errors = Vec::new();
     let mut note = |error: ResetError| errors.push(error);
-    // Interfaces inside containers go with their host ends; the rules beside them do not.
+    // Interfaces inside containers are deleted with their host ends, but their multicast filters are not.
     for attachment in find_attachments(bridge).unwrap_or_default() {
         let inside = run_in(&attachment.netns, || {
             remove_multicast_filter(&attachment.interface)
@@ -59,18 +59,21 @@ pub fn reset(bridge: &str, own_links: &[&str]) -> Vec<ResetError> {
             tracing::debug!(%error, "container gone before its rules were removed");
         }
     }
+
     match remove_links(bridge, own_links) {
         // Encryption stays as long as any link may still forward.
         Ok(failed) if failed.is_empty() => {
             ipsec::remove_all().unwrap_or_else(|error| note(error.into()));
             wireguard::remove_all().unwrap_or_else(|error| note(error.into()));
         }
-        Ok(failed) => failed
-            .into_iter()
-            .map(ResetError::Weave)
-            .for_each(&mut note),
+        Ok(failed) => {
+            for error in failed {
+                note(ResetError::Weave(error));
+            }
+        }
         Err(error) => note(error.into()),
     }
+
     // Without Weft's table, the host would route for everybody.
     for family in Family::ALL {
         if family.scope() == Scope::Containers
@@ -79,6 +82,7 @@ pub fn reset(bridge: &str, own_links: &[&str]) -> Vec<ResetError> {
             note(ResetError::Forwarding(family.sysctl(), error));
         }
     }
+
     match nft::remove() {
         Ok(()) => {}
         // Without `nft`, Weft cannot have loaded a table.
@@ -112,7 +116,7 @@ fn remove_links(bridge: &str, own_links: &[&str]) -> Result<Vec<WeaveError>, Lin
 fn is_weave_link_name(name: &str) -> bool {
     const EXACT: [&str; 2] = ["datapath", "vxlan-6784"];
     const PREFIXES: [&str; 3] = ["vethwe", "vethwl", "vethwg"];
-    EXACT.contains(&name) || PREFIXES.iter().any(|p| name.starts_with(p))
+    EXACT.contains(&name) || PREFIXES.iter().any(|prefix| name.starts_with(prefix))
 }
 
 #[cfg(test)]

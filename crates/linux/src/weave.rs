@@ -83,7 +83,8 @@ impl Switch {
         else {
             return Ok(None);
         };
-        let is_its =
+
+        let is_own_datapath =
             |link: &&Link| is_datapath(link) && [name, datapath].contains(&link.name.as_str());
         let is_port = |link: &&Link| {
             link.master == Some(own.index) && link.kind == LinkKind::Veth && link.name != PORT
@@ -94,7 +95,10 @@ impl Switch {
             name: name.to_owned(),
             mac,
             mtu_bytes: own.mtu_bytes,
-            datapath: links.iter().find(is_its).map(|link| link.name.clone()),
+            datapath: links
+                .iter()
+                .find(is_own_datapath)
+                .map(|link| link.name.clone()),
             ports: links
                 .iter()
                 .filter(is_port)
@@ -117,29 +121,32 @@ impl Switch {
         let datapath = links
             .iter()
             .find(|link| is_datapath(link) && Some(&link.name) == self.datapath.as_ref());
+
         let is_tunnel = |link: &&Link| {
-            link.kind == LinkKind::Vxlan && datapath.is_some_and(|of| link.master == Some(of.index))
+            link.kind == LinkKind::Vxlan
+                && datapath.is_some_and(|datapath| link.master == Some(datapath.index))
         };
-        links
-            .iter()
-            .filter(is_tunnel)
-            .try_for_each(|link| netlink.change(link, &[LinkProperty::Up(is_up)]))
+        for tunnel in links.iter().filter(is_tunnel) {
+            netlink.change(tunnel, &[LinkProperty::Up(is_up)])?;
+        }
+        Ok(())
     }
 
     /// Removes Weave Net's datapath and its router's bridge port, leaving only a bridge with the containers on it.
     pub fn reduce_to_bridge(&self) -> Result<(), WeaveError> {
         let mut netlink = Netlink::open()?;
         for link in netlink.links()? {
-            let is_its = is_datapath(&link) && Some(&link.name) == self.datapath.as_ref();
-            if is_its || link.name == PORT && link.kind == LinkKind::Veth {
+            let is_own_datapath = is_datapath(&link) && Some(&link.name) == self.datapath.as_ref();
+            if is_own_datapath || link.name == PORT && link.kind == LinkKind::Veth {
                 remove_link(&mut netlink, &link)?;
             }
         }
+
         if self.is_datapath() {
             if netlink.link(&self.name)?.is_none() {
                 netlink.create_bridge(&self.name, self.mac)?;
             }
-            let bridge = self.dress(&mut netlink)?;
+            let bridge = self.apply_settings(&mut netlink)?;
             for port in self.free_ports(&mut netlink)? {
                 netlink.change(&port, &[LinkProperty::Master(Some(bridge.index))])?;
             }
@@ -151,7 +158,7 @@ impl Switch {
     /// offload in the containers. Weave Net sets up the rest itself.
     pub fn restore(&self) -> Result<(), WeaveError> {
         match &self.datapath {
-            None => self.end_offload(),
+            None => self.disable_offload(),
             Some(name) if Netlink::open()?.link(name)?.is_some() => Ok(()),
             Some(name) => {
                 openvswitch::create(name).map_err(|error| WeaveError::Datapath(name.clone(), error))
@@ -161,13 +168,13 @@ impl Switch {
 
     /// Disables checksum offload in all containers. Without a datapath Weave Net captures frames and forwards them
     /// unchanged, so they must be segmented and checksummed already.
-    fn end_offload(&self) -> Result<(), WeaveError> {
+    fn disable_offload(&self) -> Result<(), WeaveError> {
         for container in find_attachments(&self.name)? {
             // A namespace that cannot be entered has ended.
-            let ended = run_in(&container.netns, || {
-                end_checksum_offload(&container.interface)
+            let disabled = run_in(&container.netns, || {
+                disable_checksum_offload(&container.interface)
             });
-            ended
+            disabled
                 .unwrap_or(Ok(()))
                 .map_err(|error| WeaveError::Offload(container.port.name, error))?;
         }
@@ -175,7 +182,7 @@ impl Switch {
     }
 
     /// Applies the saved MAC address, MTU and addresses to the switch's interface and sets it up.
-    fn dress(&self, netlink: &mut Netlink) -> Result<Link, LinkError> {
+    fn apply_settings(&self, netlink: &mut Netlink) -> Result<Link, LinkError> {
         let link = netlink.require_link(&self.name)?;
         for change in [
             LinkProperty::Mac(self.mac),
@@ -247,7 +254,7 @@ fn is_datapath(link: &Link) -> bool {
 }
 
 /// Does the equivalent of `ethtool -K INTERFACE tx off`, which also disables segmentation offload.
-fn end_checksum_offload(interface: &str) -> io::Result<()> {
+fn disable_checksum_offload(interface: &str) -> io::Result<()> {
     const ETHTOOL_STXCSUM: u32 = 0x17;
     /// `struct ifreq`, with a `struct ethtool_value`.
     #[repr(C)]
@@ -261,11 +268,10 @@ fn end_checksum_offload(interface: &str) -> io::Result<()> {
         value: &mut [ETHTOOL_STXCSUM, 0],
         rest: [0; 20],
     };
-    request
-        .name
-        .iter_mut()
-        .zip(interface.bytes())
-        .for_each(|(place, byte)| *place = byte);
+    for (slot, byte) in request.name.iter_mut().zip(interface.bytes()) {
+        *slot = byte;
+    }
+
     let socket = UnixDatagram::unbound()?;
     // SAFETY: the request is at least as long as `struct ifreq`, has its layout, and outlives the call with what it points to.
     match unsafe { libc::ioctl(socket.as_raw_fd(), libc::SIOCETHTOOL as _, &raw mut request) } {

@@ -145,10 +145,10 @@ impl Sandbox {
     /// Opens a netlink socket inside a container's namespace. Rejects the host's own namespace.
     pub fn enter(netns: Netns) -> Result<Self, AttachError> {
         netns.ensure_not_host()?;
-        let (cookie, is_first, inner) = run_in(&netns, || {
+        let (cookie, is_initial, inner) = run_in(&netns, || {
             (netns_cookie(), is_initial_netns(), Netlink::open())
         })?;
-        if is_first {
+        if is_initial {
             return Err(NetnsError::Host.into());
         }
         Ok(Self {
@@ -202,11 +202,13 @@ impl Sandbox {
         let mut host = Netlink::open()?;
         let bridge = require_bridge(&mut host, &config.bridge)?;
         let (pair, created) = self.find_or_create(&mut host, &bridge, config)?;
-        let known = containers.get_or_register(&pair.port, &self.netns, self.id, config);
-        let mut desired = known.lock();
+
+        let container = containers.get_or_register(&pair.port, &self.netns, self.id, config);
+        let mut desired = container.lock();
         desired.want_multicast_route(config.multicast_route);
-        let done = self.complete(&mut host, &bridge, &pair, config, created);
-        match &done {
+
+        let result = self.complete(&mut host, &bridge, &pair, config, created);
+        match &result {
             Ok(attached) => {
                 desired.add_addresses(&attached.addresses);
                 desired.update_options(config);
@@ -223,7 +225,7 @@ impl Sandbox {
             }
             Err(_) => {}
         }
-        done
+        result
     }
 
     /// Recreates an interface that was deleted externally, with its full configuration.
@@ -243,6 +245,7 @@ impl Sandbox {
                 }
                 None => continue,
             }
+
             let desired = lost.lock();
             // Another thread may have restored it while we waited for the lock.
             let is_lost = containers.by_port_index(index).is_some();
@@ -270,6 +273,7 @@ impl Sandbox {
             mac: pair.inner.mac.ok_or(AttachError::LinkNotFound)?,
             is_bare: created,
         };
+
         if !created {
             return Ok(placeholder);
         }
@@ -308,22 +312,23 @@ impl Sandbox {
             let is_bare = self.is_bare(&pair)?;
             return Ok((pair, is_bare));
         }
+
         let links = crate::netlink::cached_links()?;
         refuse_moved(&links, config.tag.as_ref())?;
         let is_taken = links.iter().any(|link| link.name == names.host);
-        let spare = config
+        let fallback = config
             .fallback_id
             .as_deref()
             .map(VethNames::of)
             .transpose()?;
-        let pair = match spare {
-            Some(spare) if is_taken => self.create(host, &spare, config, bridge),
-            Some(spare) => match self.create(host, &names, config, bridge) {
+        let pair = match fallback {
+            Some(fallback) if is_taken => self.create(host, &fallback, config, bridge),
+            Some(fallback) => match self.create(host, &names, config, bridge) {
                 // Another container took the name just now.
                 Err(AttachError::Create {
                     source: LinkError::Exists(_),
                     ..
-                }) => self.create(host, &spare, config, bridge),
+                }) => self.create(host, &fallback, config, bridge),
                 created => created,
             },
             None => self.create(host, &names, config, bridge),
@@ -351,12 +356,12 @@ impl Sandbox {
                 guest: names.guest.clone(),
                 source,
             })?;
+
         let port = host.require_link(&names.host)?;
-        let inner = port
-            .peer_index
-            .map(|index| self.inner.link_by_index(index))
-            .transpose()?
-            .flatten();
+        let inner = match port.peer_index {
+            Some(index) => self.inner.link_by_index(index)?,
+            None => None,
+        };
         let inner = inner.ok_or(AttachError::LinkNotFound)?;
         Ok(VethPair { inner, port })
     }
@@ -377,23 +382,24 @@ impl Sandbox {
             port: &pair.port,
             bridge_is_up: bridge.up,
         };
+
         let attached = run_in(&self.netns, || ends.configure(config, created))??;
         if self.netns.process_has_ended() {
-            let called = config.tag.as_ref().map(IfaliasTag::called);
-            return Err(AttachError::Died(called.unwrap_or(&config.id).to_owned()));
+            let name = config.tag.as_ref().map(IfaliasTag::called);
+            return Err(AttachError::Died(name.unwrap_or(&config.id).to_owned()));
         }
         Ok(attached)
     }
 
     /// Returns why there is no interface to detach. A deleted interface is forgotten rather than restored, so its
     /// addresses are no longer in use.
-    fn absence(
+    fn explain_missing(
         &self,
         containers: &Containers,
         interface: &str,
         own: Option<&IfaliasTag>,
     ) -> AttachError {
-        let look = || -> Result<(), AttachError> {
+        let forget_deleted = || -> Result<(), AttachError> {
             let links = Netlink::open()?.links()?;
             refuse_moved(&links, own)?;
             for index in containers.ports_of(self.id, interface) {
@@ -403,7 +409,7 @@ impl Sandbox {
             }
             Ok(())
         };
-        look().err().unwrap_or(AttachError::LinkNotFound)
+        forget_deleted().err().unwrap_or(AttachError::LinkNotFound)
     }
 
     /// Removes addresses and those derived from them. The interface goes once it has no IPv4 address and none of Weft's.
@@ -419,38 +425,48 @@ impl Sandbox {
             run_in(&self.netns, || {
                 sandbox_reconcile::remove_multicast_filter(interface)
             })?;
-            return Err(self.absence(containers, interface, label));
+            return Err(self.explain_missing(containers, interface, label));
         };
         let VethPair { inner: link, port } = pair;
+
         // Update the desired state first, so that the reconciler does not restore the addresses.
-        let known = containers.by_port_index(port.index);
-        let mut desired = known.as_ref().map(Container::lock);
-        let given = Vec::from_iter(desired.iter().flat_map(|it| it.addresses()).copied());
+        let container = containers.by_port_index(port.index);
+        let mut desired = container.as_ref().map(Container::lock);
+        let assigned = Vec::from_iter(
+            desired
+                .iter()
+                .flat_map(|desired| desired.addresses())
+                .copied(),
+        );
         if let Some(desired) = &mut desired {
             desired.remove_addresses(addresses);
         }
+
         let mut present = self.inner.addresses(&link)?;
-        let is_meant = |cidr: &&Cidr| {
-            let mut meant = addresses.iter();
+        let is_requested = |cidr: &&Cidr| {
             // A container may have added an IPv6 address of the same form itself.
-            meant.any(|meant| {
-                cidr.address() == meant.address()
-                    || given.contains(cidr) && cidr.stands_for(meant.address())
+            addresses.iter().any(|requested| {
+                cidr.address() == requested.address()
+                    || assigned.contains(cidr) && cidr.stands_for(requested.address())
             })
         };
         let mut removed = Vec::new();
-        for cidr in present.iter().filter(is_meant) {
+        for cidr in present.iter().filter(is_requested) {
             if self.inner.delete_address(&link, *cidr)? {
                 removed.push(*cidr);
             }
         }
+
         present.retain(|cidr| !removed.contains(cidr));
-        let remaining = desired.as_ref().map_or(&[][..], |it| it.addresses());
+        let remaining = desired
+            .as_ref()
+            .map_or(&[][..], |desired| desired.addresses());
         let deleted = present
             .iter()
-            .all(|it| it.is_ipv6() && !remaining.contains(it));
+            .all(|cidr| cidr.is_ipv6() && !remaining.contains(cidr));
+
         if deleted {
-            let unguard = || {
+            let remove_filters = || {
                 sandbox_reconcile::remove_multicast_filter(&link.name);
                 if link.name != interface {
                     // The interface had this name when it was created.
@@ -460,11 +476,11 @@ impl Sandbox {
             // Each step waits for an RCU grace period, so they run together. If a crash leaves the rules behind, they
             // match only the index of the deleted interface.
             std::thread::scope(|scope| {
-                let rules = scope.spawn(|| run_in(&self.netns, unguard));
+                let filter_thread = scope.spawn(|| run_in(&self.netns, remove_filters));
                 self.inner.delete_link(&link)?;
-                let removed = rules.join();
+                let joined = filter_thread.join();
                 Ok::<_, AttachError>(
-                    removed.unwrap_or_else(|panic| std::panic::resume_unwind(panic))?,
+                    joined.unwrap_or_else(|panic| std::panic::resume_unwind(panic))?,
                 )
             })?;
         } else if !removed.is_empty() {
@@ -513,7 +529,7 @@ impl VethNames {
         if short.is_empty()
             || !short
                 .bytes()
-                .all(|b| b.is_ascii_alphanumeric() || b == b'-')
+                .all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
         {
             return Err(AttachError::Id(id.to_owned()));
         }
@@ -548,6 +564,7 @@ fn refuse_moved(links: &[Link], own: Option<&IfaliasTag>) -> Result<(), AttachEr
     }
 }
 
+/// Tags the host end, adds it to the bridge, brings it up and sets its hairpin mode, where that is not done yet.
 fn plug_port(
     host: &mut Netlink,
     bridge: &Link,
@@ -555,6 +572,7 @@ fn plug_port(
     config: &AttachConfig,
 ) -> Result<(), LinkError> {
     sysctl::ignore_router_advertisements(&port.name);
+
     let mut changes = Vec::new();
     // Keep an existing tag: the allocator identifies the owner by it.
     let label = config.tag.as_ref().filter(|_| port.label.is_none());
@@ -566,6 +584,7 @@ fn plug_port(
     if !changes.is_empty() {
         host.change(port, &changes)?;
     }
+
     if port.hairpin.unwrap_or(false) != config.hairpin {
         host.set_hairpin(port, config.hairpin)?;
     }

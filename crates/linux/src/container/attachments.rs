@@ -49,12 +49,18 @@ impl Attachment {
             return Ok(None);
         };
         let mut netlink = netlink?;
-        let far = port.peer_index.map(|index| netlink.link_by_index(index));
-        let far = far.transpose()?.flatten();
-        let far = far.filter(|link| link.is_paired_with(&port));
-        let Some((mac, link)) = far.and_then(|link| Some((link.mac?, link))) else {
+
+        let peer = match port.peer_index {
+            Some(index) => netlink.link_by_index(index)?,
+            None => None,
+        };
+        let Some(link) = peer.filter(|link| link.is_paired_with(&port)) else {
             return Ok(None);
         };
+        let Some(mac) = link.mac else {
+            return Ok(None);
+        };
+
         Ok(Some(Self {
             port,
             id: namespace_id(&netns, cookie),
@@ -72,11 +78,11 @@ impl Attachment {
     /// Returns the port's ifalias tag, or one that names the namespace if the port was never tagged.
     pub fn tag(&self) -> IfaliasTag {
         self.port.label.clone().unwrap_or_else(|| {
-            let called = match self.pid {
+            let name = match self.pid {
                 Some(pid) => format!("pid:{pid}"),
                 None => self.netns.label().to_owned(),
             };
-            IfaliasTag::new(&EndpointId::Namespace(self.id), &called)
+            IfaliasTag::new(&EndpointId::Namespace(self.id), &name)
         })
     }
 
@@ -102,17 +108,22 @@ pub fn find_attachments(bridge: &str) -> Result<Vec<Attachment>, BridgeError> {
         Some(state) => state.ports,
         None => return Err(BridgeError::NoBridge(bridge.to_owned())),
     };
+
     // Ports by the id of their peer's namespace, where the peers are then checked.
-    let mut leading: BTreeMap<i32, Vec<Link>> = BTreeMap::new();
+    let mut ports_by_nsid: BTreeMap<i32, Vec<Link>> = BTreeMap::new();
     for port in ports.into_iter().filter(is_container_port) {
         if let Some(id) = port.peer_netns_id {
-            leading.entry(id).or_default().push(port);
+            ports_by_nsid.entry(id).or_default().push(port);
         }
     }
+
     let mut found = Vec::new();
     for (pid, netns) in namespaces() {
         let id = host.netns_id(netns.as_fd())?;
-        for port in id.and_then(|id| leading.remove(&id)).unwrap_or_default() {
+        for port in id
+            .and_then(|id| ports_by_nsid.remove(&id))
+            .unwrap_or_default()
+        {
             // Several ports may lead to one namespace; each attachment gets a handle.
             let Some(netns) = netns.locator().reopen() else {
                 continue;
@@ -126,6 +137,7 @@ pub fn find_attachments(bridge: &str) -> Result<Vec<Attachment>, BridgeError> {
             }
         }
     }
+
     found.sort_by(|a, b| a.port.name.cmp(&b.port.name));
     Ok(found)
 }
@@ -140,8 +152,8 @@ pub fn find_offline(owner: &ManagedId, netns: Netns) -> Result<Option<Attachment
 
 fn tagged_port(host: &mut Netlink, owner: &ManagedId) -> Result<Option<Link>, LinkError> {
     let ident = owner.to_string();
-    let is_meant = |port: &Link| port.label.as_ref().is_some_and(|tag| tag.ident() == ident);
-    Ok(host.links()?.into_iter().find(is_meant))
+    let is_owned = |port: &Link| port.label.as_ref().is_some_and(|tag| tag.ident() == ident);
+    Ok(host.links()?.into_iter().find(is_owned))
 }
 
 /// Deletes an endpoint's interface while no daemon runs, with its multicast filter if the namespace can be found.
@@ -150,6 +162,7 @@ pub fn delete_offline(owner: &ManagedId) -> Result<(), LinkError> {
     let Some(port) = tagged_port(&mut host, owner)? else {
         return Ok(());
     };
+
     for (_, netns) in namespaces() {
         if port.peer_netns_id.is_some() && host.netns_id(netns.as_fd())? == port.peer_netns_id {
             // The rules name the interface by its index, so they do no harm if they stay.
@@ -176,6 +189,7 @@ pub fn remove_orphaned(
     if ports.is_empty() {
         return Ok(owners);
     }
+
     let mut in_use = BTreeSet::new();
     for (_, netns) in namespaces() {
         in_use.extend(host.netns_id(netns.as_fd())?);

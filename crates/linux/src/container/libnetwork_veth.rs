@@ -84,12 +84,14 @@ impl LibnetworkVeth {
             mtu_bytes: bridge.mtu_bytes,
             gso_max_bytes: bridge.gso_max_bytes,
         };
+
         let created = netlink.create_veth(&veth);
         created.map_err(|source| AttachError::Create {
             host: self.port.clone(),
             guest: self.guest.clone(),
             source,
         })?;
+
         let plugged = self.plug(&mut netlink, &bridge, mac, label);
         if plugged.is_err() {
             self.remove()?;
@@ -113,6 +115,7 @@ impl LibnetworkVeth {
         ];
         netlink.change(&port, &changes)?;
         netlink.set_hairpin(&port, true)?;
+
         let guest = netlink.require_link(&self.guest)?;
         if let Some(mac) = mac {
             netlink.change(&guest, &[LinkProperty::Mac(mac)])?;
@@ -147,11 +150,11 @@ impl LibnetworkVeth {
 /// Turns IPv6 off on the interfaces that Docker Engine attached to a container, which removes their IPv6 addresses.
 pub fn disable_ipv6(netns: &Netns) -> Result<(), AttachError> {
     run_in(netns, || {
-        let links = Netlink::open()?.links()?;
-        let attached = links
-            .iter()
-            .filter(|link| link.name.starts_with(INSIDE_PREFIX));
-        attached.for_each(|link| sysctl::disable_ipv6(&link.name));
+        for link in Netlink::open()?.links()? {
+            if link.name.starts_with(INSIDE_PREFIX) {
+                sysctl::disable_ipv6(&link.name);
+            }
+        }
         Ok(())
     })?
 }

@@ -15,11 +15,11 @@ pub(crate) fn namespace_id(netns: &Netns, cookie: Option<u64>) -> NamespaceId {
     if let Some(cookie) = cookie {
         return NamespaceId::Cookie { boot, cookie };
     }
-    let handle = fstat(netns.as_fd()).expect("an open handle has a state");
+    let status = fstat(netns.as_fd()).expect("an open handle has a state");
     NamespaceId::Inode {
         boot,
-        device: handle.st_dev,
-        inode: handle.st_ino,
+        device: status.st_dev,
+        inode: status.st_ino,
     }
 }
 

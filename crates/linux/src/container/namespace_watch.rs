@@ -41,18 +41,21 @@ impl WatchedNetns {
         if self.id.boot() != boot_id() || !host.has_netns(self.nsid)? {
             return Ok(true);
         }
-        let mut has_number = |netns: &Netns| {
-            let number = host.netns_id(netns.as_fd());
-            number.is_ok_and(|number| number == Some(self.nsid))
+
+        // The nsid exists, but may have been reused. Find its namespace and compare the unique ids.
+        let mut has_nsid = |netns: &Netns| {
+            let nsid = host.netns_id(netns.as_fd());
+            nsid.is_ok_and(|nsid| nsid == Some(self.nsid))
         };
-        let at_path = Netns::open(&self.path).ok().filter(&mut has_number);
+        let at_path = Netns::open(&self.path).ok().filter(&mut has_nsid);
         let found = at_path.or_else(|| {
             let mut all = namespaces().into_iter().map(|(_, netns)| netns);
-            all.find(has_number)
+            all.find(has_nsid)
         });
         let Some(found) = found else {
             return Ok(false);
         };
+
         let id = Sandbox::enter(found)?.id();
         // Reading the cookie can fail, and an id of the other kind proves nothing.
         Ok(std::mem::discriminant(&id) == std::mem::discriminant(&self.id) && id != self.id)

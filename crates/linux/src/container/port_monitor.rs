@@ -24,12 +24,13 @@ pub struct PortMonitor {
     containers: Containers,
     /// Absent without `CAP_NET_BROADCAST`. Every peer then counts as changed.
     watch: Option<Watch>,
-    ports: BTreeMap<u32, Seen>,
+    ports: BTreeMap<u32, PortState>,
     has_bridge: bool,
 }
 
+/// What the last poll found out about one port.
 #[derive(Debug)]
-struct Seen {
+struct PortState {
     link: Link,
     /// Absent while the port has no tag and its namespace cannot be found.
     port: Option<Port>,
@@ -70,19 +71,25 @@ impl PortMonitor {
     /// Returns what has changed since the last poll.
     pub fn poll(&mut self, reading: Reading) -> Result<Vec<TableEvent>, LinkError> {
         self.mark_stale(reading);
-        let (mut netlink, links) = (Netlink::open()?, cached_links()?);
+        let mut netlink = Netlink::open()?;
+        let links = cached_links()?;
         let is_bridge = |link: &&Link| link.name == self.bridge && link.kind == LinkKind::Bridge;
         let bridge = links.iter().find(is_bridge).map(|link| link.index);
         self.has_bridge = bridge.is_some();
-        let (mut events, mut present) = (Vec::new(), BTreeSet::new());
+
+        let mut events = Vec::new();
+        let mut present = BTreeSet::new();
         for link in links.into_iter().filter(is_container_port) {
             present.insert(link.index);
-            let seen = self.ports.get(&link.index);
-            if seen.is_none_or(|seen| seen.link != link || seen.is_due(reading)) {
+            let state = self.ports.get(&link.index);
+            if state.is_none_or(|state| state.link != link || state.is_due(reading)) {
                 events.extend(self.read(&mut netlink, link, bridge, reading));
             }
         }
-        let gone = self.ports.extract_if(.., |it, _| !present.contains(it));
+
+        let gone = self
+            .ports
+            .extract_if(.., |index, _| !present.contains(index));
         events.extend(gone.map(|(index, _)| TableEvent::PortRemoved(index)));
         Ok(events)
     }
@@ -93,9 +100,9 @@ impl PortMonitor {
             None if reading == Reading::Cheap => return,
             None => None,
         };
-        for seen in self.ports.values_mut() {
-            let netns_id = seen.link.peer_netns_id;
-            seen.is_stale |= match &changed {
+        for state in self.ports.values_mut() {
+            let netns_id = state.link.peer_netns_id;
+            state.is_stale |= match &changed {
                 Some(changed) => netns_id.is_some_and(|id| changed.contains(&id)),
                 None => true,
             };
@@ -113,27 +120,42 @@ impl PortMonitor {
         let index = link.index;
         // The host end has no notification when its peer moves, so the list of links can name the former namespace.
         let link = netlink.link_by_index(index).ok().flatten().unwrap_or(link);
+
         let old = self.ports.remove(&index);
         let before = old.as_ref().and_then(|old| old.port.clone());
         let was_crowded = old.as_ref().is_some_and(|old| old.is_crowded);
         // What was learned about one namespace says nothing about the next.
         let old = old.filter(|old| old.link.peer_netns_id == link.peer_netns_id);
-        let (known, holder) = old.map_or((None, None), |old| (old.port, old.holder));
-        let (known_tag, known_peer) = known.map(|port| (port.tag, port.peer)).unzip();
-        let (peer, is_stale) = if was_crowded && reading == Reading::Cheap {
-            (known_peer.flatten(), true)
-        } else {
-            // After an error the namespace is ending, or the next poll succeeds.
-            read_peer(netlink, &link).map_or((None, true), |peer| (peer, false))
+        let (known, holder) = match old {
+            Some(old) => (old.port, old.holder),
+            None => (None, None),
         };
+        let (known_tag, known_peer) = match known {
+            Some(port) => (Some(port.tag), port.peer),
+            None => (None, None),
+        };
+
+        let (peer, is_stale) = if was_crowded && reading == Reading::Cheap {
+            (known_peer, true)
+        } else {
+            match read_peer(netlink, &link) {
+                Ok(peer) => (peer, false),
+                // After an error the namespace is ending, or the next poll succeeds.
+                Err(_) => (None, true),
+            }
+        };
+
         let is_on_bridge = bridge.is_some() && link.master == bridge;
         let needs_tag = link.label.is_none() && is_on_bridge && peer.is_some();
         let may_guess = needs_tag && reading == Reading::Exact;
-        let tag = link.label.clone().or(known_tag);
-        let tag = tag.or_else(|| may_guess.then(|| guess_tag(netlink, &link))?);
+        let mut tag = link.label.clone().or(known_tag);
+        if tag.is_none() && may_guess {
+            tag = guess_tag(netlink, &link);
+        }
+
         let is_crowded = peer
             .as_ref()
-            .map_or(was_crowded, |it| it.addresses.len() > MANY_ADDRESSES);
+            .map_or(was_crowded, |peer| peer.addresses.len() > MANY_ADDRESSES);
         let port = tag.map(|tag| Port {
             index,
             name: link.name.clone(),
@@ -146,14 +168,15 @@ impl PortMonitor {
             port.clone()
                 .map_or(TableEvent::PortRemoved(index), TableEvent::Port)
         });
-        let seen = Seen {
+
+        let state = PortState {
             is_stale: is_stale || (needs_tag && port.is_none()),
             is_crowded,
             link,
             port,
             holder,
         };
-        self.ports.insert(index, seen);
+        self.ports.insert(index, state);
         event
     }
 
@@ -163,23 +186,28 @@ impl PortMonitor {
     /// A namespace must have a process or a name under `/run/netns`. That of a runtime's endpoint only has to exist,
     /// because a daemon in a container sees neither.
     pub fn living(&mut self, mut ports: BTreeSet<u32>) -> Result<BTreeSet<u32>, LinkError> {
-        let (mut netlink, mut holders) = (Netlink::open()?, None);
-        for (index, seen) in &mut self.ports {
-            let (Some(port), true) = (&seen.port, ports.contains(index)) else {
+        let mut netlink = Netlink::open()?;
+        let mut holders = None;
+        for (index, state) in &mut self.ports {
+            let Some(port) = &state.port else {
                 continue;
             };
-            let known = seen.holder.take().filter(NetnsLocator::is_valid);
+            if !ports.contains(index) {
+                continue;
+            }
+
+            let known = state.holder.take().filter(NetnsLocator::is_valid);
             let attached_by = || self.containers.locator_of(*index);
-            seen.holder = known.or_else(|| attached_by().filter(NetnsLocator::is_valid));
+            state.holder = known.or_else(|| attached_by().filter(NetnsLocator::is_valid));
             let is_alive = match &port.peer {
                 None => false,
-                Some(_) if seen.holder.is_some() => true,
+                Some(_) if state.holder.is_some() => true,
                 // The kernel answers this by searching all namespaces, so it comes second.
                 Some(peer) if port.tag.is_managed() => netlink.has_netns(peer.netns_id)?,
                 Some(peer) => {
                     let all = holders.get_or_insert_with(|| find_holders(&mut netlink));
-                    seen.holder = all.get(&peer.netns_id).cloned();
-                    seen.holder.is_some()
+                    state.holder = all.get(&peer.netns_id).cloned();
+                    state.holder.is_some()
                 }
             };
             if !is_alive {
@@ -190,7 +218,7 @@ impl PortMonitor {
     }
 }
 
-impl Seen {
+impl PortState {
     fn is_due(&self, reading: Reading) -> bool {
         self.is_stale && (reading == Reading::Exact || !self.is_crowded)
     }
@@ -198,7 +226,8 @@ impl Seen {
 
 /// Returns the ids of the namespaces in which a link or an address has changed, or `None` if that may be any.
 fn changed_namespaces(watch: &Watch) -> Option<BTreeSet<i32>> {
-    let (mut changed, mut is_complete) = (BTreeSet::new(), true);
+    let mut changed = BTreeSet::new();
+    let mut is_complete = true;
     for _ in 0..BATCHES_MAX {
         let notifications = watch.drain().ok()?;
         if notifications.is_empty() {

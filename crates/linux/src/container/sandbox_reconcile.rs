@@ -44,8 +44,8 @@ impl Drop for ChangeGuard {
     fn drop(&mut self) {
         let mut all = self.all.lock().unwrap_or_else(PoisonError::into_inner);
         for name in &self.names {
-            if let Some(at) = all.iter().position(|known| known == name) {
-                all.swap_remove(at);
+            if let Some(index) = all.iter().position(|known| known == name) {
+                all.swap_remove(index);
             }
         }
     }
@@ -93,8 +93,12 @@ impl DesiredSandbox {
 
     /// Removes these addresses, whatever their prefix length, and those derived from them.
     pub(crate) fn remove_addresses(&mut self, addresses: &[Cidr]) {
-        let is_meant = |cidr: &Cidr| addresses.iter().any(|a| cidr.stands_for(a.address()));
-        self.config.addresses.retain(|cidr| !is_meant(cidr));
+        let is_removed = |cidr: &Cidr| {
+            addresses
+                .iter()
+                .any(|removed| cidr.stands_for(removed.address()))
+        };
+        self.config.addresses.retain(|cidr| !is_removed(cidr));
     }
 
     /// Records that the interface should have the multicast route, if `has_route` is set. It never clears that.
@@ -113,7 +117,8 @@ impl DesiredSandbox {
     /// Network policy rules identify it by them.
     pub(crate) fn pin_port_and_mac(&mut self, port: &str, mac: MacAddr) {
         self.config.id = port.strip_prefix(PORT_PREFIX).unwrap_or(port).to_owned();
-        (self.config.fallback_id, self.config.mac) = (None, Some(mac));
+        self.config.fallback_id = None;
+        self.config.mac = Some(mac);
     }
 
     /// Returns the addresses that the interface should have.
@@ -150,7 +155,7 @@ impl Container {
 
     /// Opens the container's namespace. Fails if it has ended, or cannot be verified to be this container's.
     pub(crate) fn netns(&self, desired: &mut DesiredSandbox) -> Result<Netns, MissingReason> {
-        let netns = follow(&mut desired.locator).ok_or(MissingReason::Ended)?;
+        let netns = open_or_relocate(&mut desired.locator).ok_or(MissingReason::Ended)?;
         match self.is_in_netns(&netns) {
             Some(true) => Ok(netns),
             Some(false) => Err(MissingReason::Ended),
@@ -162,7 +167,7 @@ impl Container {
     /// inode is no proof, because inodes are reused as soon as a namespace ends.
     pub(crate) fn is_in_netns(&self, netns: &Netns) -> Option<bool> {
         let (id, interface) = &self.place;
-        let look = || match (id, netns_cookie()) {
+        let check = || match (id, netns_cookie()) {
             (NamespaceId::Cookie { .. }, None) => None,
             // The multicast rules outlive the interface, so they identify the namespace.
             (NamespaceId::Inode { .. }, None) if namespace_id(netns, None) == *id => {
@@ -170,11 +175,11 @@ impl Container {
             }
             (_, cookie) => Some(namespace_id(netns, cookie) == *id),
         };
-        run_in(netns, look).ok().flatten()
+        run_in(netns, check).ok().flatten()
     }
 
     /// Returns why the host end is missing.
-    fn absence(&self, host: &mut Netlink, index: u32) -> Result<MissingReason, LinkError> {
+    fn missing_reason(&self, host: &mut Netlink, index: u32) -> Result<MissingReason, LinkError> {
         if host.link_by_index(index)?.is_some() {
             // The link was created after the scan.
             return Ok(MissingReason::Unknown);
@@ -182,16 +187,21 @@ impl Container {
         let Ok(mut desired) = self.desired.try_lock() else {
             return Ok(MissingReason::Unknown);
         };
+
         let is_kept = self.is_managed_by_weft() && !desired.addresses().is_empty();
-        let netns_id = self.netns_id.filter(|_| is_kept);
-        let lives = netns_id.map(|id| host.has_netns(id)).transpose()?;
-        if lives != Some(true) {
+        let has_netns = match self.netns_id {
+            Some(id) if is_kept => host.has_netns(id)?,
+            _ => false,
+        };
+        if !has_netns {
             return Ok(MissingReason::Ended);
         }
+
         // The nsid may have been reused.
-        Ok(self
-            .netns(&mut desired)
-            .map_or_else(|why| why, |_| MissingReason::Deleted))
+        Ok(match self.netns(&mut desired) {
+            Ok(_) => MissingReason::Deleted,
+            Err(reason) => reason,
+        })
     }
 }
 
@@ -269,12 +279,12 @@ impl Containers {
     /// ones.
     pub(crate) fn ports_of(&self, namespace: NamespaceId, interface: &str) -> Vec<u32> {
         let known = self.lock();
-        let is_meant = |container: &Container| {
+        let is_match = |container: &Container| {
             let (id, name) = &container.place;
             *id == namespace && name == interface
         };
-        let meant = known.iter().filter(|(_, container)| is_meant(container));
-        meant.map(|(index, _)| *index).collect()
+        let matching = known.iter().filter(|(_, container)| is_match(container));
+        matching.map(|(index, _)| *index).collect()
     }
 
     /// Adopts a container that was attached before this process started. `config` describes its interface and lists the
@@ -290,11 +300,11 @@ impl Containers {
     /// Removes one address, or with `None` all, from the desired state of the containers whose ifalias tag names the
     /// owner `ident`. Their interfaces are not changed.
     pub fn release(&self, ident: &str, address: Option<IpAddr>) {
-        let is_meant = |container: &&Container| {
+        let is_owned = |container: &&Container| {
             let label = container.label.as_ref();
             label.is_some_and(|label| label.ident() == ident)
         };
-        let known = Vec::from_iter(self.lock().values().filter(is_meant).cloned());
+        let known = Vec::from_iter(self.lock().values().filter(is_owned).cloned());
         for container in known {
             let addresses = &mut container.lock().config.addresses;
             addresses.retain(|cidr| address.is_some_and(|address| !cidr.stands_for(address)));
@@ -304,20 +314,15 @@ impl Containers {
     /// Opens the namespace of the container whose veth pair has the host end `port`, if the container is known and its
     /// namespace can be found.
     pub fn netns_behind(&self, port: &Link) -> Option<Netns> {
-        follow(&mut self.by_port_index(port.index)?.lock().locator)
+        open_or_relocate(&mut self.by_port_index(port.index)?.lock().locator)
     }
 
     /// Returns the process id or path for opening the namespace of the container whose host end has this interface
     /// index. Returns `None` if the container is unknown or is being changed.
     pub(crate) fn locator_of(&self, index: u32) -> Option<NetnsLocator> {
-        Some(
-            self.by_port_index(index)?
-                .desired
-                .try_lock()
-                .ok()?
-                .locator
-                .clone(),
-        )
+        let container = self.by_port_index(index)?;
+        let desired = container.desired.try_lock().ok()?;
+        Some(desired.locator.clone())
     }
 
     /// Returns the endpoint ids in the ifalias tags of all known containers.
@@ -341,13 +346,13 @@ impl Containers {
         // A container that is being changed is left for a later scan.
         let desired = desired.filter_map(|(index, container)| {
             let desired = container.desired.try_lock().ok()?;
-            let kept = DesiredInterface {
+            let interface = DesiredInterface {
                 label: container.label.clone(),
                 addresses: desired.config.addresses.clone(),
                 is_without_hairpin: !desired.config.hairpin
                     && container.label.as_ref().is_some_and(IfaliasTag::is_managed),
             };
-            Some((index, kept))
+            Some((index, interface))
         });
         desired.collect()
     }
@@ -378,15 +383,21 @@ impl Containers {
         host: &mut Netlink,
         links: &[Link],
     ) -> (BTreeMap<u32, Inside>, BTreeMap<u32, String>) {
+        // Inspect a copy, so that the map is not locked while namespaces are entered.
         let mut known = self.lock().clone();
         let mut lost = BTreeMap::new();
         let mut ended = BTreeSet::new();
         let ports: BTreeMap<u32, &Link> = links.iter().map(|link| (link.index, link)).collect();
+
         for (index, container) in &mut known {
             let Some(port) = ports.get(index) else {
-                match container.absence(host, *index) {
-                    Ok(MissingReason::Deleted) => drop(lost.insert(*index, container.port.clone())),
-                    Ok(MissingReason::Ended) => drop(ended.insert(*index)),
+                match container.missing_reason(host, *index) {
+                    Ok(MissingReason::Deleted) => {
+                        lost.insert(*index, container.port.clone());
+                    }
+                    Ok(MissingReason::Ended) => {
+                        ended.insert(*index);
+                    }
                     // Leave it for a later scan.
                     Ok(MissingReason::Unknown) | Err(_) => {}
                 }
@@ -396,23 +407,27 @@ impl Containers {
                 && let Ok(mut desired) = container.desired.try_lock()
                 && let Some((inside, is_crowded)) = observe_inside(&mut desired, port)
             {
-                (container.seen, container.is_crowded) = (Some(inside), is_crowded);
+                container.seen = Some(inside);
+                container.is_crowded = is_crowded;
             }
         }
-        let mut now = self.lock();
-        now.retain(|index, container| {
-            let Some(looked_at) = known.get(index) else {
+
+        // Write the results back. A result is cached only if its namespace has not changed meanwhile.
+        let mut current = self.lock();
+        current.retain(|index, container| {
+            let Some(inspected) = known.get(index) else {
                 return true;
             };
             if ended.contains(index) {
                 return false;
             }
-            if looked_at.changes == container.changes {
-                container.seen.clone_from(&looked_at.seen);
+            if inspected.changes == container.changes {
+                container.seen.clone_from(&inspected.seen);
             }
-            container.is_crowded = looked_at.is_crowded;
+            container.is_crowded = inspected.is_crowded;
             true
         });
+
         let seen = known
             .into_iter()
             .filter(|(index, _)| ports.contains_key(index));
@@ -434,10 +449,11 @@ impl Containers {
         let mut desired = container.lock();
         let port = Netlink::open()?.link_by_index(index)?;
         // A container that is gone needs no repair.
-        let Some((netns, port)) = follow(&mut desired.locator).zip(port) else {
+        let (Some(netns), Some(port)) = (open_or_relocate(&mut desired.locator), port) else {
             return Ok(());
         };
-        let work = || -> Result<(), RepairError> {
+
+        let restore = || -> Result<(), RepairError> {
             let mut inner = Netlink::open()?;
             let Some(link) = far_end(&mut inner, &port)? else {
                 return Ok(());
@@ -454,16 +470,17 @@ impl Containers {
                 inner.add_static_routes(&link, &present, &desired.config.routes)?;
             }
             if is_unguarded {
-                load_guard(&link, &desired.config.addresses, &[])?;
+                load_multicast_filter(&link, &desired.config.addresses, &[])?;
             }
             Ok(())
         };
-        let done = run_in(&netns, work).unwrap_or(Ok(()));
+
+        let result = run_in(&netns, restore).unwrap_or(Ok(()));
         drop(desired);
         if let Some(container) = self.lock().get_mut(&index) {
             container.note_change();
         }
-        done
+        result
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<u32, Container>> {
@@ -483,11 +500,11 @@ pub enum RepairError {
 }
 
 /// Opens the namespace. If the process or name that led to it is gone, finds another and updates the locator.
-fn follow(locator: &mut NetnsLocator) -> Option<Netns> {
-    let is_meant = |netns: &Netns| netns.identity() == locator.identity();
+fn open_or_relocate(locator: &mut NetnsLocator) -> Option<Netns> {
+    let is_same = |netns: &Netns| netns.identity() == locator.identity();
     let found = locator.reopen().or_else(|| {
         let mut all = namespaces().into_iter().map(|(_, netns)| netns);
-        all.find(is_meant)
+        all.find(is_same)
     })?;
     *locator = found.locator();
     Some(found)
@@ -495,16 +512,19 @@ fn follow(locator: &mut NetnsLocator) -> Option<Netns> {
 
 /// Returns the container's end of a veth pair, if it is in this socket's namespace.
 fn far_end(inner: &mut Netlink, port: &Link) -> Result<Option<Link>, LinkError> {
-    let far = port.peer_index.map(|index| inner.link_by_index(index));
-    let far = far.transpose()?.flatten();
-    Ok(far.filter(|link| link.is_paired_with(port)))
+    let Some(index) = port.peer_index else {
+        return Ok(None);
+    };
+    let peer = inner.link_by_index(index)?;
+    Ok(peer.filter(|link| link.is_paired_with(port)))
 }
 
 /// Returns the state inside a container, and whether it has too many addresses to be inspected often.
 fn observe_inside(desired: &mut DesiredSandbox, port: &Link) -> Option<(Inside, bool)> {
-    let (is_routed, is_adopted) = (desired.config.multicast_route, desired.is_adopted);
+    let wants_route = desired.config.multicast_route;
+    let is_adopted = desired.is_adopted;
     let has_ipv6 = desired.addresses().iter().any(Cidr::is_ipv6);
-    let look = || {
+    let inspect = || {
         let mut inner = Netlink::open().ok()?;
         let link = far_end(&mut inner, port).ok()??;
         let guard = match nft::has_multicast_filter(&link.name, has_ipv6) {
@@ -515,18 +535,20 @@ fn observe_inside(desired: &mut DesiredSandbox, port: &Link) -> Option<(Inside, 
                 Rules::Unseen
             }
         };
+
         let all = inner.all_addresses().ok()?;
         let is_crowded = all.len() > MANY_ADDRESSES;
         let own = all.into_iter().filter(|(index, _)| *index == link.index);
         let addresses = own.map(|(_, cidr)| cidr).collect();
         // The route cannot exist while the interface is down, and another of Weft's interfaces may have it.
-        let is_up = is_routed && link.up;
-        let lacks_route = is_up
+        let expects_route = wants_route && link.up;
+        let lacks_route = expects_route
             && inner
                 .routes()
                 .ok()?
                 .iter()
                 .all(|route| route.destination != Cidr::MULTICAST_V4);
+
         let inside = Inside {
             addresses,
             guard,
@@ -536,19 +558,20 @@ fn observe_inside(desired: &mut DesiredSandbox, port: &Link) -> Option<(Inside, 
         };
         Some((inside, is_crowded))
     };
-    let seen = run_in(&follow(&mut desired.locator)?, look).ok()??;
-    desired.is_adopted &= seen.0.guard != Rules::InPlace;
-    Some(seen)
+
+    let (inside, is_crowded) = run_in(&open_or_relocate(&mut desired.locator)?, inspect).ok()??;
+    desired.is_adopted &= inside.guard != Rules::InPlace;
+    Some((inside, is_crowded))
 }
 
 /// Loads the nftables rules that restrict a container's interface to multicast from its own subnets: those of the
 /// `desired` addresses, then of the `present` ones. A failure is only logged: subnets then receive each other's
 /// multicast, which is no reason to reject a container.
 pub(crate) fn filter_multicast(link: &Link, desired: &[Cidr], present: &[Cidr]) {
-    warn_unless(load_guard(link, desired, present), &link.name);
+    warn_on_error(load_multicast_filter(link, desired, present), &link.name);
 }
 
-fn load_guard(link: &Link, desired: &[Cidr], present: &[Cidr]) -> Result<(), NftError> {
+fn load_multicast_filter(link: &Link, desired: &[Cidr], present: &[Cidr]) -> Result<(), NftError> {
     let mut subnets = BTreeSet::new();
     for cidr in desired.iter().chain(present) {
         if subnets.len() >= SUBNETS_MAX {
@@ -556,6 +579,7 @@ fn load_guard(link: &Link, desired: &[Cidr], present: &[Cidr]) -> Result<(), Nft
         }
         subnets.insert(cidr.network());
     }
+
     let has_ipv6 = desired.iter().any(Cidr::is_ipv6);
     let rules = nft::render_multicast_filter(&link.name, link.index, &subnets, has_ipv6);
     // External changes to the table may block the load, so retry after deleting it.
@@ -565,11 +589,11 @@ fn load_guard(link: &Link, desired: &[Cidr], present: &[Cidr]) -> Result<(), Nft
 
 /// Removes an interface's multicast filter from the calling thread's namespace. A failure is only logged.
 pub(crate) fn remove_multicast_filter(interface: &str) {
-    warn_unless(nft::delete_multicast_filter(interface), interface);
+    warn_on_error(nft::delete_multicast_filter(interface), interface);
 }
 
-fn warn_unless(done: Result<(), NftError>, interface: &str) {
-    if let Err(error) = done {
+fn warn_on_error(result: Result<(), NftError>, interface: &str) {
+    if let Err(error) = result {
         tracing::warn!(interface, %error, "cannot set multicast rules in container");
     }
 }

@@ -101,7 +101,7 @@ pub struct Fastdp {
     short_ids: Array<MapData, u64>,
     mac_map: MacMap,
     counters: PerCpuArray<MapData, u64>,
-    our: Array<MapData, Settings>,
+    settings_map: Array<MapData, Settings>,
     settings: Settings,
     /// Owns the programs and the remaining maps.
     programs: Ebpf,
@@ -115,11 +115,11 @@ impl Fastdp {
     /// and to the TAP. Nothing is forwarded before [`Self::write_tables`], unless a killed daemon with our peer name
     /// left its device behind: that is taken over, and forwarding continues with its tables ([`Self::tables`]).
     pub fn start(setup: &FastdpSetup<'_>) -> Result<(Self, BpfEvents), FastdpError> {
-        let is_there = Netlink::open()?.link(setup.port)?.is_some();
+        let existed = Netlink::open()?.link(setup.port)?.is_some();
         let started = Self::start_on(setup);
-        // What a killed daemon left may be incomplete. The failed attempt has removed it.
+        // A device that a killed daemon left may be incomplete. The failed attempt has removed it.
         match started {
-            Err(error) if is_there => {
+            Err(error) if existed => {
                 tracing::warn!(%error, "cannot reuse the existing fast datapath; recreating it");
                 Self::start_on(setup)
             }
@@ -131,6 +131,7 @@ impl Fastdp {
         let (mut fastdp, events, is_taken_over) = Self::load(setup, take_port)?;
         let port = fastdp.port.index;
         fastdp.attach(|interface| is_taken_over && interface.index == port)?;
+
         // Setting the device up binds the UDP port.
         match Netlink::open()?.change(&fastdp.port, &[LinkProperty::Up(true)]) {
             Ok(()) => Ok((fastdp, events)),
@@ -145,8 +146,9 @@ impl Fastdp {
     /// own programs keep forwarding until [`Self::replace_programs`].
     pub fn load_successor(setup: &FastdpSetup<'_>) -> Result<(Self, BpfEvents), FastdpError> {
         let find = |netlink: &mut _, setup: &FastdpSetup<'_>, ours| {
-            let (left, link) = find_port(netlink, setup, ours)?.ok_or(FastdpError::Incompatible)?;
-            Ok((Some(left), link))
+            let (leftover, link) =
+                find_port(netlink, setup, ours)?.ok_or(FastdpError::Incompatible)?;
+            Ok((Some(leftover), link))
         };
         Self::load(setup, find).map(|(fastdp, events, _)| (fastdp, events))
     }
@@ -162,28 +164,32 @@ impl Fastdp {
         setup: &FastdpSetup<'_>,
         get_port: GetPort,
     ) -> Result<(Self, BpfEvents, bool), FastdpError> {
-        // Before Linux 5.11 tables count as locked memory.
-        let all = Rlimit {
+        // Before Linux 5.11, BPF maps count as locked memory.
+        let unlimited = Rlimit {
             current: None,
             maximum: None,
         };
-        let _ = setrlimit(Resource::Memlock, all);
+        let _ = setrlimit(Resource::Memlock, unlimited);
         let mut ebpf = sizes::loader(setup.mac_table_size)
             .load(OBJECT)
             .map_err(Box::new)?;
+
         let mut netlink = Netlink::open()?;
         let tap = netlink.require_link(setup.tap)?;
         let mut settings = settings(setup, &tap);
-        let (left, link) = get_port(&mut netlink, setup, settings)?;
+        let (leftover, link) = get_port(&mut netlink, setup, settings)?;
         settings.port = link.index;
-        let undo = Undo(&link);
-        let table = |error| failed("settings", error);
-        let mut our = Array::try_from(take(&mut ebpf, "settings")).map_err(table)?;
-        our.set(0, settings, 0).map_err(table)?;
+        let delete_on_error = DeleteOnDrop(&link);
+
+        let settings_error = |error| failed("settings", error);
+        let mut settings_map =
+            Array::try_from(take(&mut ebpf, "settings")).map_err(settings_error)?;
+        settings_map.set(0, settings, 0).map_err(settings_error)?;
         let events = BpfEvents::of(&mut ebpf)?;
         let array = |ebpf: &mut Ebpf, name| {
             Array::try_from(take(ebpf, name)).map_err(|error| failed(name, error))
         };
+
         let mut fastdp = Self {
             port: link.clone(),
             tap,
@@ -199,24 +205,27 @@ impl Fastdp {
             mac_map: MacMap::of(&mut ebpf)?,
             counters: PerCpuArray::try_from(take(&mut ebpf, "counters"))
                 .map_err(|error| failed("counters", error))?,
-            our,
+            settings_map,
             settings,
             programs: ebpf,
             written: ForwardingTables::default(),
             is_shaped: false,
         };
-        std::mem::forget(undo);
-        let is_taken_over = left.is_some();
-        if let Some(mut left) = left {
+        // From here on, dropping `fastdp` deletes the device.
+        std::mem::forget(delete_on_error);
+
+        let is_taken_over = leftover.is_some();
+        if let Some(mut leftover) = leftover {
             if let Some(range) = setup.keep_only_range {
-                left.confine_to(range);
+                leftover.confine_to(range);
             }
             tracing::info!(
                 port = setup.port,
                 "reusing the fast datapath of the previous daemon"
             );
-            fastdp.take_over(left)?;
+            fastdp.take_over(leftover)?;
         }
+
         for (name, ..) in fastdp.attach_points() {
             with_program(&mut fastdp.programs, name, |program| program.load())?;
         }
@@ -256,9 +265,11 @@ impl Fastdp {
         if port.is_none_or(|port| port.index != self.port.index) {
             return Ok(false);
         }
+
         if !netlink.require_link(&self.tap.name)?.up {
             netlink.change(&self.tap, &[LinkProperty::Up(true)])?;
         }
+
         for hook in &self.hooks {
             if with_program(&mut self.programs, hook.program, |program| {
                 hook.attach(program)
@@ -269,13 +280,14 @@ impl Fastdp {
                 );
             }
         }
+
         self.is_shaped = netlink.has_qdisc(&self.port)?;
         Ok(true)
     }
 
     /// Describes a problem that only the operator can fix, as of the last [`Self::reconcile`].
     pub fn health_problem(&self) -> Option<String> {
-        // A processor has one tunnel key for all frames, and the next frame writes over it.
+        // Each CPU has one tunnel key for all frames, which the next frame overwrites while this one is queued.
         let port = &self.port.name;
         self.is_shaped.then(|| {
             format!(
@@ -286,9 +298,9 @@ impl Fastdp {
     }
 
     /// Copies the tables and learned MAC addresses of the previous daemon.
-    fn take_over(&mut self, left: Leftover) -> Result<(), FastdpError> {
-        self.write_tables(left.tables)?;
-        self.mac_map.add(left.macs);
+    fn take_over(&mut self, leftover: Leftover) -> Result<(), FastdpError> {
+        self.write_tables(leftover.tables)?;
+        self.mac_map.add(leftover.macs);
         Ok(())
     }
 
@@ -304,27 +316,31 @@ impl Fastdp {
         let hops = self
             .next_hops
             .write(tables.next_hops.iter().map(by_number).collect());
+
         let reverse_paths = tables.next_hops.keys().map(|origin| {
             let parent = tables.parents.get(origin);
             let parent = parent.map_or(0, |parent| number(parent.to_bytes()));
             (number(origin.to_bytes()), [parent, 0, 0])
         });
         let reverse_paths = self.reverse_paths.write(reverse_paths.collect());
-        let own = tables
+
+        let own_short_id = tables
             .next_hops
             .get(&tables.local_peer)
             .map(|hop| hop.short_id);
-        let short_id = own.unwrap_or(NO_SHORT_ID);
+        let short_id = own_short_id.unwrap_or(NO_SHORT_ID);
         if self.settings.short_id != short_id {
             self.settings.short_id = short_id;
-            let done = self.our.set(0, self.settings, 0);
-            done.map_err(|error| failed("settings", error))?;
+            let result = self.settings_map.set(0, self.settings, 0);
+            result.map_err(|error| failed("settings", error))?;
         }
+
         self.write_short_ids(&tables.short_ids)?;
         let neighbours = tables.neighbours.iter();
         let neighbours = neighbours.map(|(&ip, peer)| (key_of(ip).1, number(peer.to_bytes())));
-        let done = self.neighbours.write(neighbours.collect());
-        let neighbours = done.map_err(|error| failed("neighbours", error));
+        let result = self.neighbours.write(neighbours.collect());
+        let neighbours = result.map_err(|error| failed("neighbours", error));
+
         let floods = self.floods.write(&tables.floods);
         hops.and(reverse_paths).and(neighbours).and(floods)?;
         self.written = tables;
@@ -340,8 +356,8 @@ impl Fastdp {
             .collect();
         for id in changed {
             let owner = next.get(&id).map_or(0, |peer| number(peer.to_bytes()));
-            let done = self.short_ids.set(id.into(), owner, 0);
-            done.map_err(|error| failed("short_ids", error))?;
+            let result = self.short_ids.set(id.into(), owner, 0);
+            result.map_err(|error| failed("short_ids", error))?;
             match next.get(&id) {
                 Some(peer) => written.insert(id, *peer),
                 None => written.remove(&id),
@@ -390,14 +406,14 @@ impl Fastdp {
 
 impl Drop for Fastdp {
     fn drop(&mut self) {
-        drop(Undo(&self.port));
+        drop(DeleteOnDrop(&self.port));
     }
 }
 
 /// Deletes a device when dropped. It goes by index, so a later device of the same name is safe.
-struct Undo<'a>(&'a Link);
+struct DeleteOnDrop<'a>(&'a Link);
 
-impl Drop for Undo<'_> {
+impl Drop for DeleteOnDrop<'_> {
     fn drop(&mut self) {
         if inherited::is_handover_pending() {
             return;
@@ -427,14 +443,14 @@ fn settings(setup: &FastdpSetup<'_>, tap: &Link) -> Settings {
     }
 }
 
-/// Makes the port, or takes over that of a killed daemon with our name, with what it had.
+/// Creates the VXLAN device, or takes over that of a killed daemon with our peer name, with its state.
 fn take_port(
     netlink: &mut Netlink,
     setup: &FastdpSetup<'_>,
     ours: Settings,
 ) -> Result<(Option<Leftover>, Link), FastdpError> {
-    if let Some((left, link)) = find_port(netlink, setup, ours)? {
-        return Ok((Some(left), link));
+    if let Some((leftover, link)) = find_port(netlink, setup, ours)? {
+        return Ok((Some(leftover), link));
     }
     remove_leftover(setup.port)?;
     netlink.create_vxlan(setup.port, setup.udp_port)?;
@@ -450,13 +466,16 @@ fn find_port(
     let old = netlink
         .link(setup.port)?
         .filter(|link| link.kind == LinkKind::Vxlan);
-    Ok(old.and_then(|link| {
-        let port = link.index;
-        Some((
-            Leftover::find(&Settings { port, ..ours }, setup.local_peer)?,
-            link,
-        ))
-    }))
+    let Some(link) = old else {
+        return Ok(None);
+    };
+
+    let expected = Settings {
+        port: link.index,
+        ..ours
+    };
+    let leftover = Leftover::find(&expected, setup.local_peer);
+    Ok(leftover.map(|leftover| (leftover, link)))
 }
 
 /// Removes the VXLAN device that a killed daemon left behind.

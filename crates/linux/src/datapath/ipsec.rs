@@ -20,8 +20,9 @@ use crate::netlink::xfrm::{self, Direction, XfrmHandle};
 /// The nftables table that drops unencrypted VXLAN packets. Its family is `inet`, because the VXLAN port listens for
 /// IPv6 too.
 pub(crate) const GUARD_TABLE: &str = "inet weft_esp_guard";
-/// Its chains, with where each finds the interface and the other host's address, and what it drops. Other datagrams
-/// than of VXLAN may go to a port of that number elsewhere.
+/// Its chains. Each has its name, the matches for the interface and for the other host's address, and the match for
+/// the plaintext that it drops. Output also checks the VXLAN header, because other datagrams may go to the same port
+/// number on another host.
 const CHAINS: [(&str, &str, &str, &str); 2] = [
     ("input", "iifname", "saddr", "meta ipsec missing"),
     (
@@ -47,7 +48,7 @@ pub enum IpsecError {
 #[derive(Debug)]
 pub struct Ipsec {
     udp_port: u16,
-    /// The transaction that makes the table.
+    /// The `nft` script that creates the table.
     guard: String,
 }
 
@@ -58,10 +59,10 @@ pub struct SecurityAssociations(Vec<XfrmHandle>);
 /// Checks that the kernel supports ESP with AES-GCM, by adding and removing a security association that matches no
 /// packet.
 pub fn check_support() -> Result<(), IpsecError> {
-    let here = Ipv4Addr::LOCALHOST;
+    let localhost = Ipv4Addr::LOCALHOST;
     let trial = Association {
-        from: here,
-        to: here,
+        from: localhost,
+        to: localhost,
         spi: u32::MAX,
         key: &[0; 36],
     };
@@ -73,7 +74,7 @@ impl Ipsec {
     /// stays until [`remove_all`].
     pub fn block_plaintext(udp_port: u16, trusted: &[Cidr]) -> Result<Self, IpsecError> {
         let mut guard = nft::begin_replacement(GUARD_TABLE);
-        for (chain, interface, other, is_clear) in CHAINS {
+        for (chain, interface, remote, is_plaintext) in CHAINS {
             let _ = writeln!(
                 guard,
                 "chain {chain} {{ type filter hook {chain} priority 0; {interface} \"{WIREGUARD}\" accept;"
@@ -84,11 +85,15 @@ impl Ipsec {
                 } else {
                     "ip6"
                 };
-                let _ = writeln!(guard, "{family} {other} {} accept", subnet.network());
+                let _ = writeln!(guard, "{family} {remote} {} accept", subnet.network());
             }
-            let _ = writeln!(guard, "udp dport {udp_port} {is_clear} counter drop; }}");
+            let _ = writeln!(
+                guard,
+                "udp dport {udp_port} {is_plaintext} counter drop; }}"
+            );
         }
         guard.push_str("}\n");
+
         nft::load(&guard)?;
         Ok(Self { udp_port, guard })
     }
@@ -125,30 +130,39 @@ impl Ipsec {
         inward: &Association<'_>,
         outward: &Association<'_>,
     ) -> Option<SecurityAssociations> {
-        let [a, b] = inward.handles(Direction::In, self.udp_port);
-        let [c, d] = outward.handles(Direction::Out, self.udp_port);
-        let wanted = vec![a, c, b, d];
-        wanted.iter().all(|object| all.0.contains(object)).then(|| {
-            all.0.retain(|object| !wanted.contains(object));
-            SecurityAssociations(wanted)
-        })
+        let [inward_association, inward_policy] = inward.handles(Direction::In, self.udp_port);
+        let [outward_association, outward_policy] = outward.handles(Direction::Out, self.udp_port);
+        // The policies come last, because a drop removes the handles in this order.
+        let wanted = vec![
+            inward_association,
+            outward_association,
+            inward_policy,
+            outward_policy,
+        ];
+        if !wanted.iter().all(|object| all.0.contains(object)) {
+            return None;
+        }
+
+        all.0.retain(|object| !wanted.contains(object));
+        Some(SecurityAssociations(wanted))
     }
 
     /// Restores the nftables table that blocks plaintext, if it is gone. Returns whether the kernel still has all the
     /// given security associations and policies.
     pub fn reconcile<'s>(
         &self,
-        seals: impl Iterator<Item = &'s SecurityAssociations>,
+        expected: impl Iterator<Item = &'s SecurityAssociations>,
     ) -> Result<bool, IpsecError> {
         for (chain, ..) in CHAINS {
             if rule_count(GUARD_TABLE, chain)? == 0 {
                 nft::load(&self.guard)?;
             }
         }
-        let there = BTreeSet::from_iter(xfrm::weft_handles()?);
-        Ok(seals
+
+        let installed = BTreeSet::from_iter(xfrm::weft_handles()?);
+        Ok(expected
             .flat_map(|associations| &associations.0)
-            .all(|object| there.contains(object)))
+            .all(|object| installed.contains(object)))
     }
 }
 

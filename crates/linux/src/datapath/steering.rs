@@ -12,7 +12,7 @@ use libc::{c_int, c_long};
 
 /// `BPF_PROG_LOAD`, from <linux/bpf.h>.
 const LOAD: c_int = 5;
-/// `BPF_PROG_TYPE_SOCKET_FILTER`: what a TUN takes.
+/// `BPF_PROG_TYPE_SOCKET_FILTER`, the program type that a TUN accepts.
 const SOCKET_FILTER: u32 = 1;
 
 /// One instruction (RFC 9669, 3).
@@ -20,13 +20,13 @@ const SOCKET_FILTER: u32 = 1;
 #[derive(Clone, Copy)]
 struct Instruction {
     code: u8,
-    /// The destination, and the source above it.
+    /// The destination register in the low four bits, and the source register in the high four.
     registers: u8,
     jump: i16,
     value: i32,
 }
 
-// Classes, sources and operations of RFC 9669, as far as they are used here.
+// The opcodes of RFC 9669 that are used here.
 const LOAD_WORD: u8 = 0x20;
 const LOAD_HALF: u8 = 0x28;
 const LOAD_BYTE: u8 = 0x30;
@@ -43,22 +43,22 @@ const JUMP: u8 = 0x05;
 const JUMP_UNLESS: u8 = 0x55;
 const EXIT: u8 = 0x95;
 
-/// What is loaded, and what the program returns.
+/// The register that receives each load, and holds the return value.
 const RESULT: u8 = 0;
 const ARGUMENT: u8 = 1;
-/// Where loads find the packet.
+/// The register in which load instructions expect the packet.
 const PACKET: u8 = 6;
 const SUM: u8 = 7;
 const HEADER_BYTES: u8 = 8;
 
 const ETHERNET_BYTES: i32 = 14;
 const TCP: i32 = 6;
-/// More fragments follow, or others came before (RFC 791, 3.1).
+/// The "more fragments" flag and the fragment offset (RFC 791, 3.1).
 const FRAGMENT: i32 = 0x3fff;
 /// Spreads the sum over all bits: 2^32 divided by the golden ratio.
 const SPREAD: i32 = 0x9e37_79b1_u32.cast_signed();
 
-const fn act(code: u8, to: u8, value: i32) -> Instruction {
+const fn with_value(code: u8, to: u8, value: i32) -> Instruction {
     Instruction {
         code,
         registers: to,
@@ -67,76 +67,105 @@ const fn act(code: u8, to: u8, value: i32) -> Instruction {
     }
 }
 
-const fn with(code: u8, to: u8, from: u8) -> Instruction {
-    act(code, to | from << 4, 0)
+const fn with_register(code: u8, to: u8, from: u8) -> Instruction {
+    with_value(code, to | from << 4, 0)
 }
 
-/// Jumps over so many instructions, if what was loaded is (or is not) this.
+/// Jumps over the instructions `over`: always with [`JUMP`], or with [`JUMP_UNLESS`] unless `value` was loaded.
 fn skip(code: u8, value: i32, over: &[Instruction]) -> Instruction {
     Instruction {
         jump: i16::try_from(over.len()).unwrap_or_default(),
-        ..act(code, RESULT, value)
+        ..with_value(code, RESULT, value)
     }
 }
 
-/// Adds what was loaded to the sum, so that two words that differ alike do not cancel each other.
-const ADD: [Instruction; 2] = [with(XOR, SUM, RESULT), act(MULTIPLY, SUM, SPREAD)];
+/// Mixes the loaded word into the sum. The multiplication keeps equal differences in two words from cancelling out.
+const ADD: [Instruction; 2] = [
+    with_register(XOR, SUM, RESULT),
+    with_value(MULTIPLY, SUM, SPREAD),
+];
 
-/// Adds the words at these places of the packet.
-fn add_words(places: impl Iterator<Item = i32>) -> Vec<Instruction> {
-    let add = |at| [act(LOAD_WORD, RESULT, at), ADD[0], ADD[1]];
-    places.flat_map(add).collect()
+/// Mixes the words at these offsets of the packet into the sum.
+fn add_words(offsets: impl Iterator<Item = i32>) -> Vec<Instruction> {
+    let add = |at| [with_value(LOAD_WORD, RESULT, at), ADD[0], ADD[1]];
+    offsets.flat_map(add).collect()
 }
 
+/// Builds the program. Each branch is built before the jump that skips it, which needs its length.
 fn program(frame_at: Option<u8>) -> Vec<Instruction> {
-    let (front, mut whole, is_v4, is_v6) = if let Some(at) = frame_at {
-        let front = i32::from(at) + ETHERNET_BYTES;
-        let kind = vec![act(LOAD_HALF, RESULT, front - 2)];
-        (front, kind, 0x0800, 0x86dd)
+    // The IP version comes from the EtherType, or without an Ethernet header, from the first four bits.
+    let (ip_at, mut code, v4_value, v6_value) = if let Some(at) = frame_at {
+        let ip_at = i32::from(at) + ETHERNET_BYTES;
+        let kind = vec![with_value(LOAD_HALF, RESULT, ip_at - 2)];
+        (ip_at, kind, 0x0800, 0x86dd)
     } else {
-        let version = vec![act(LOAD_BYTE, RESULT, 0), act(SHIFT_RIGHT, RESULT, 4)];
+        let version = vec![
+            with_value(LOAD_BYTE, RESULT, 0),
+            with_value(SHIFT_RIGHT, RESULT, 4),
+        ];
         (0, version, 4, 6)
     };
-    let mut v6 = add_words((8..40).step_by(4).map(|at| front + at));
+
+    // IPv6: hash both addresses, and load the next header.
+    let mut v6 = add_words((8..40).step_by(4).map(|at| ip_at + at));
     v6.extend([
-        act(SET, HEADER_BYTES, 40),
-        act(LOAD_BYTE, RESULT, front + 6),
+        with_value(SET, HEADER_BYTES, 40),
+        with_value(LOAD_BYTE, RESULT, ip_at + 6),
     ]);
-    let load_ports = act(LOAD_WORD_FROM, HEADER_BYTES << 4, front);
+
+    // Both versions end here, with the protocol loaded. For TCP, hash the two ports.
+    let load_ports = with_value(LOAD_WORD_FROM, HEADER_BYTES << 4, ip_at);
     let add_ports = [load_ports, ADD[0], ADD[1]];
     let mut ports = vec![skip(JUMP_UNLESS, TCP, &add_ports)];
     ports.extend(add_ports);
-    let mut rest = vec![skip(JUMP_UNLESS, is_v6, &[&v6[..], &ports].concat())];
-    rest.extend(v6);
-    let mut v4 = add_words([12, 16].into_iter().map(|at| front + at));
+
+    let mut v6_branch = vec![skip(JUMP_UNLESS, v6_value, &[&v6[..], &ports].concat())];
+    v6_branch.extend(v6);
+
+    // IPv4: hash both addresses, and compute the header's length. Load the protocol unless this is a fragment.
+    let mut v4 = add_words([12, 16].into_iter().map(|at| ip_at + at));
     v4.extend([
-        act(LOAD_BYTE, RESULT, front),
-        act(AND, RESULT, 15),
-        act(SHIFT_LEFT, RESULT, 2),
-        with(COPY, HEADER_BYTES, RESULT),
+        with_value(LOAD_BYTE, RESULT, ip_at),
+        with_value(AND, RESULT, 15),
+        with_value(SHIFT_LEFT, RESULT, 2),
+        with_register(COPY, HEADER_BYTES, RESULT),
     ]);
-    let whole_v4 = [act(LOAD_BYTE, RESULT, front + 9), skip(JUMP, 0, &rest)];
+    let unfragmented = [
+        with_value(LOAD_BYTE, RESULT, ip_at + 9),
+        skip(JUMP, 0, &v6_branch),
+    ];
     v4.extend([
-        act(LOAD_HALF, RESULT, front + 6),
-        act(AND, RESULT, FRAGMENT),
-        skip(JUMP_UNLESS, 0, &[&whole_v4[..], &rest, &ports].concat()),
+        with_value(LOAD_HALF, RESULT, ip_at + 6),
+        with_value(AND, RESULT, FRAGMENT),
+        skip(
+            JUMP_UNLESS,
+            0,
+            &[&unfragmented[..], &v6_branch, &ports].concat(),
+        ),
     ]);
-    v4.extend(whole_v4);
-    whole.splice(0..0, [with(COPY_ALL, PACKET, ARGUMENT), act(SET, SUM, 0)]);
-    whole.push(skip(JUMP_UNLESS, is_v4, &v4));
-    whole.extend([v4, rest, ports].concat());
-    whole.extend([
-        with(COPY, RESULT, SUM),
-        act(SHIFT_RIGHT, RESULT, 16),
-        act(EXIT, RESULT, 0),
+    v4.extend(unfragmented);
+
+    code.splice(
+        0..0,
+        [
+            with_register(COPY_ALL, PACKET, ARGUMENT),
+            with_value(SET, SUM, 0),
+        ],
+    );
+    code.push(skip(JUMP_UNLESS, v4_value, &v4));
+    code.extend([v4, v6_branch, ports].concat());
+    code.extend([
+        with_register(COPY, RESULT, SUM),
+        with_value(SHIFT_RIGHT, RESULT, 16),
+        with_value(EXIT, RESULT, 0),
     ]);
-    whole
+    code
 }
 
 /// Loads the eBPF program that picks a flow's TUN or TAP queue. `frame_at` is the offset of the Ethernet header, or
 /// `None` if packets have none.
 pub(crate) fn load(frame_at: Option<u8>) -> io::Result<OwnedFd> {
-    /// The beginning of `union bpf_attr` for this call; the kernel takes the rest for zero.
+    /// The beginning of `union bpf_attr` for this call; the kernel treats the rest as zero.
     #[repr(C)]
     struct Request {
         kind: u32,
@@ -144,6 +173,7 @@ pub(crate) fn load(frame_at: Option<u8>) -> io::Result<OwnedFd> {
         instructions: u64,
         license: u64,
     }
+
     let program = program(frame_at);
     let request = Request {
         kind: SOCKET_FILTER,
@@ -151,6 +181,7 @@ pub(crate) fn load(frame_at: Option<u8>) -> io::Result<OwnedFd> {
         instructions: program.as_ptr() as u64,
         license: c"Apache-2.0".as_ptr() as u64,
     };
+
     // SAFETY: the request is as long as stated, and both pointers in it point to live memory, which the kernel only reads.
     let fd: c_long = unsafe {
         libc::syscall(
@@ -163,7 +194,8 @@ pub(crate) fn load(frame_at: Option<u8>) -> io::Result<OwnedFd> {
     if fd < 0 {
         return Err(io::Error::last_os_error());
     }
+
     let fd = c_int::try_from(fd).map_err(|_| io::ErrorKind::InvalidData)?;
-    // SAFETY: it was just opened and nobody else knows it.
+    // SAFETY: the descriptor was just opened, so it has no other owner.
     Ok(unsafe { OwnedFd::from_raw_fd(fd) })
 }

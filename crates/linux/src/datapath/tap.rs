@@ -36,7 +36,7 @@ const IFF_TUN_EXCL: c_int = 0x8000;
 const TUNSETSTEERINGEBPF: libc::Ioctl = 0x8004_54e0_u32 as _;
 /// `_IO('T', 227)`: opens the network namespace that the interface is in.
 const TUNGETDEVNETNS: libc::Ioctl = 0x54e3;
-/// linux/sockios.h: opens that of a socket.
+/// linux/sockios.h: opens the network namespace of a socket.
 const SIOCGSKNS: libc::Ioctl = 0x894c;
 
 /// The default limit for the number of queues.
@@ -86,7 +86,7 @@ pub enum TapError {
     },
 }
 
-/// What helps where the device is missing.
+/// Returns advice to append to the error if the device is missing.
 fn advice(error: &io::Error) -> &'static str {
     match error.raw_os_error() {
         Some(libc::ENOENT | libc::ENODEV | libc::ENXIO) => {
@@ -98,10 +98,10 @@ fn advice(error: &io::Error) -> &'static str {
 
 /// Returns the number of queues for a device, each of which gets two threads: the number passed in, if any, or else one
 /// for each usable core, up to [`QUEUES_MAX`]. On a single core it is always one queue, with one thread.
-pub fn queue_count(told: Option<usize>) -> usize {
+pub fn queue_count(requested: Option<usize>) -> usize {
     match std::thread::available_parallelism().map_or(1, usize::from) {
         1 => 1,
-        cores => told.unwrap_or_else(|| cores.min(QUEUES_MAX)),
+        cores => requested.unwrap_or_else(|| cores.min(QUEUES_MAX)),
     }
 }
 
@@ -120,7 +120,7 @@ pub enum Layer {
 #[derive(Debug)]
 pub struct Tap {
     file: File,
-    takes_udp: bool,
+    has_udp_gso: bool,
 }
 
 impl Tap {
@@ -137,14 +137,17 @@ impl Tap {
             Layer::PrefixedFrames(bytes) => Some(bytes),
             Layer::Packets => None,
         };
-        let steering = (count > 1).then(|| steering::load(frame_at));
-        let steering = steering.and_then(|loaded| {
-            let failed = |error: &io::Error| tracing::info!(%error, "using a single TAP queue, because eBPF steering is not available");
-            loaded.inspect_err(failed).ok()
-        });
-        let Some(steering) = steering else {
+        if count <= 1 {
             return Ok(vec![Self::create(name, layer)?]);
+        }
+        let steering = match steering::load(frame_at) {
+            Ok(steering) => steering,
+            Err(error) => {
+                tracing::info!(%error, "using a single TAP queue, because eBPF steering is not available");
+                return Ok(vec![Self::create(name, layer)?]);
+            }
         };
+
         let first = match Self::open(name, layer, libc::IFF_MULTI_QUEUE | IFF_TUN_EXCL) {
             // The device exists: it is in use, which is an error, or was created for us with one queue.
             Err(TapError::Create { source, .. })
@@ -154,24 +157,27 @@ impl Tap {
             }
             opened => opened?,
         };
+
         let program = steering.as_raw_fd();
         // SAFETY: the kernel reads one int, a descriptor that is open.
         let steered =
             unsafe { libc::ioctl(first.as_raw_fd(), TUNSETSTEERINGEBPF, &raw const program) };
         let is_steered =
             check(steered).inspect_err(|error| tracing::info!(%error, "using a single TAP queue"));
-        let mut all = vec![first];
-        while is_steered.is_ok() && all.len() < count {
-            all.push(Self::open(name, layer, libc::IFF_MULTI_QUEUE)?);
+
+        let mut queues = vec![first];
+        while is_steered.is_ok() && queues.len() < count {
+            queues.push(Self::open(name, layer, libc::IFF_MULTI_QUEUE)?);
         }
-        Ok(all)
+        Ok(queues)
     }
 
-    /// Opens a queue of it.
-    fn open(name: &str, layer: Layer, queues: c_int) -> Result<Self, TapError> {
+    /// Opens one queue of the device. `queue_flags` are added to those for `TUNSETIFF`.
+    fn open(name: &str, layer: Layer, queue_flags: c_int) -> Result<Self, TapError> {
         if check_name(name).is_err() {
             return Err(TapError::Name(name.to_owned()));
         }
+
         // SAFETY: a constant path with a terminating zero; the result is checked below.
         let fd = unsafe {
             libc::open(
@@ -182,15 +188,16 @@ impl Tap {
         if fd < 0 {
             return Err(TapError::Device(io::Error::last_os_error()));
         }
-        // SAFETY: `fd` was just opened and nobody else knows it.
+        // SAFETY: `fd` was just opened, so it has no other owner.
         let file = unsafe { File::from_raw_fd(fd) };
+
         let failed = |source| TapError::Create {
             name: name.to_owned(),
             source,
         };
         let mut request = InterfaceRequest {
             name: [0; libc::IFNAMSIZ],
-            flags: (layer.flag() | queues | libc::IFF_NO_PI | libc::IFF_VNET_HDR) as c_short,
+            flags: (layer.flag() | queue_flags | libc::IFF_NO_PI | libc::IFF_VNET_HDR) as c_short,
             rest: [0; 22],
         };
         request.name[..name.len()].copy_from_slice(name.as_bytes());
@@ -199,34 +206,35 @@ impl Tap {
         // SAFETY: the kernel reads one int.
         check(unsafe { libc::ioctl(fd, libc::TUNSETVNETHDRSZ, &VNET_HEADER_BYTES) })
             .map_err(failed)?;
-        let takes_udp = set_offloads(fd, TCP_OFFLOADS | UDP_OFFLOADS).is_ok();
-        if !takes_udp && set_offloads(fd, TCP_OFFLOADS).is_err() {
+
+        let has_udp_gso = set_offloads(fd, TCP_OFFLOADS | UDP_OFFLOADS).is_ok();
+        if !has_udp_gso && set_offloads(fd, TCP_OFFLOADS).is_err() {
             tracing::warn!(
                 tap = name,
                 "TAP without segmentation offload; throughput will be low"
             );
         }
-        Ok(Self { file, takes_udp })
+        Ok(Self { file, has_udp_gso })
     }
 
     /// Adds this queue to the handover message for the daemon that replaces this one. The link lasts as long as either
     /// process has it open.
     pub fn save_state<'d>(&'d self, message: &mut FdMessage<'d>) {
-        message.record.put(&self.takes_udp);
+        message.record.put(&self.has_udp_gso);
         message.push_fd(&self.file);
     }
 
     /// Takes a queue from the previous daemon's handover message.
     pub fn from_handover(reader: &mut FdMessageReader<'_>) -> Option<Self> {
         Some(Self {
-            takes_udp: reader.record.take()?,
+            has_udp_gso: reader.record.take()?,
             file: reader.pop_fd()?,
         })
     }
 
     /// Returns whether the device supports UDP segmentation offload, for both writing and reading.
     pub const fn supports_udp_gso(&self) -> bool {
-        self.takes_udp
+        self.has_udp_gso
     }
 
     /// Returns the interface's current name, or `None` if it was removed.
@@ -237,29 +245,30 @@ impl Tap {
             rest: [0; 22],
         };
         // SAFETY: the kernel writes a `struct ifreq`, which the request has the size and layout of.
-        let told = unsafe { libc::ioctl(self.as_raw_fd(), libc::TUNGETIFF, &raw mut request) };
-        check(told).ok()?;
+        let result = unsafe { libc::ioctl(self.as_raw_fd(), libc::TUNGETIFF, &raw mut request) };
+        check(result).ok()?;
         let name = request.name.split(|byte| *byte == 0).next()?;
         String::from_utf8(name.to_vec()).ok()
     }
 
     /// Returns the MTU in bytes, or `None` if the interface was removed or is in a namespace that we may not enter.
     pub fn mtu_bytes(&self) -> Option<usize> {
-        let ask = || self.ask(libc::SIOCGIFMTU as _);
-        let mtu_bytes = ask().or_else(|| run_in(&namespace(self, TUNGETDEVNETNS)?, ask).ok()?)?;
+        let query = || self.query(libc::SIOCGIFMTU as _);
+        let mtu_bytes =
+            query().or_else(|| run_in(&namespace(self, TUNGETDEVNETNS)?, query).ok()?)?;
         usize::try_from(mtu_bytes).ok()
     }
 
     /// Returns whether the interface is up, or `None` if it is not in the namespace of the calling thread.
     pub fn is_up(&self) -> Option<bool> {
-        let flags = self.ask(libc::SIOCGIFFLAGS as _)?;
-        // The flags are a short, of which some machines keep the first byte first and some the last.
+        let flags = self.query(libc::SIOCGIFFLAGS as _)?;
+        // The flags are a short in the first two bytes of the int, whatever the machine's byte order.
         let [a, b, ..] = flags.to_ne_bytes();
         Some(c_int::from(c_short::from_ne_bytes([a, b])) & libc::IFF_UP != 0)
     }
 
     /// Reads an integer property of the interface with an `ioctl` that takes its name.
-    fn ask(&self, what: libc::Ioctl) -> Option<c_int> {
+    fn query(&self, command: libc::Ioctl) -> Option<c_int> {
         let name = self.name()?;
         let socket = Socket::new(Domain::IPV4, Type::DGRAM, None).ok()?;
         // If the interface is in another namespace, the name may be another link's here.
@@ -267,6 +276,7 @@ impl Tap {
         {
             return None;
         }
+
         let mut request = NumberRequest {
             name: [0; libc::IFNAMSIZ],
             number: 0,
@@ -274,12 +284,12 @@ impl Tap {
         };
         request.name[..name.len()].copy_from_slice(name.as_bytes());
         // SAFETY: the request has the size and layout of `struct ifreq` and outlives the call.
-        let told = unsafe { libc::ioctl(socket.as_raw_fd(), what, &raw mut request) };
-        check(told).ok()?;
+        let result = unsafe { libc::ioctl(socket.as_raw_fd(), command, &raw mut request) };
+        check(result).ok()?;
         Some(request.number)
     }
 
-    /// Reads one frame, virtio header first. `WouldBlock`: none is waiting.
+    /// Reads one frame, virtio header first. Fails with `WouldBlock` if none is waiting.
     pub fn read(&self, buffer: &mut [u8]) -> io::Result<usize> {
         (&self.file).read(buffer)
     }
@@ -302,12 +312,12 @@ impl AsRawFd for Tap {
     }
 }
 
-/// The network namespace that such a request opens.
-fn namespace(of: &impl AsRawFd, request: libc::Ioctl) -> Option<Netns> {
+/// Opens the network namespace of a TAP or a socket, with `TUNGETDEVNETNS` or `SIOCGSKNS`.
+fn namespace(descriptor: &impl AsRawFd, request: libc::Ioctl) -> Option<Netns> {
     // SAFETY: both requests take no argument.
-    let fd = unsafe { libc::ioctl(of.as_raw_fd(), request) };
+    let fd = unsafe { libc::ioctl(descriptor.as_raw_fd(), request) };
     check(fd).ok()?;
-    // SAFETY: the descriptor is new, and nobody else's.
+    // SAFETY: the descriptor is new, so it has no other owner.
     let namespace = unsafe { File::from_raw_fd(fd) };
     Netns::of_file(namespace, String::new()).ok()
 }

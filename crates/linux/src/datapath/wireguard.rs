@@ -94,7 +94,8 @@ impl Interface {
     ) -> Result<(Self, UdpSocketGroup), WireguardError> {
         remove_all()?;
         let create = || {
-            let (mut netlink, family) = (Netlink::open()?, Family::find()?);
+            let mut netlink = Netlink::open()?;
+            let family = Family::find()?;
             // Check this before the firewall table could block the range's other users.
             check_overlap(&mut netlink, setup.range, None)?;
             netlink.create_wireguard(NAME)?;
@@ -111,17 +112,17 @@ impl Interface {
     /// sessions.
     pub fn adopt(setup: InterfaceConfig) -> Result<Option<(Self, UdpSocketGroup)>, WireguardError> {
         let mut netlink = Netlink::open()?;
-        let Some(link) = ours(&mut netlink)? else {
+        let Some(link) = own_link(&mut netlink)? else {
             return Ok(None);
         };
-        let (family, is_same_range) = (
-            Family::find()?,
-            netlink.unreachable_routes()? == [setup.range],
-        );
+
+        let family = Family::find()?;
+        let is_same_range = netlink.unreachable_routes()? == [setup.range];
         let key = family.private_key_if_on_port(link.index, setup.port)?;
-        let key = key.filter(|_| is_same_range);
-        key.map(|key| Self::complete(setup, key, family, link))
-            .transpose()
+        match key {
+            Some(key) if is_same_range => Self::complete(setup, key, family, link).map(Some),
+            _ => Ok(None),
+        }
     }
 
     fn complete(
@@ -143,9 +144,11 @@ impl Interface {
             setup.range,
             Some(interface.link.index),
         )?;
+
         // Reload the table: another Weft version may have written other rules.
-        nft::load(&guard(&setup))?;
+        nft::load(&guard_script(&setup))?;
         interface.reconcile()?;
+
         let any = SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), 0);
         let mut sockets = UdpSocketGroup::bind(any, 1).map_err(|error| error.source)?;
         sockets.bind_to_interface(interface.link.index)?;
@@ -165,11 +168,13 @@ impl Interface {
     /// Restores the interface's nftables table and the tunnel range's unreachable route, and then all other settings
     /// except the peers. Returns `false` if the interface is gone and must be created again.
     pub fn reconcile(&self) -> Result<bool, WireguardError> {
-        let (mut netlink, setup) = (Netlink::open()?, &self.setup);
+        let mut netlink = Netlink::open()?;
+        let setup = &self.setup;
         if !CHAINS.into_iter().all(has_rules) {
-            nft::load(&guard(setup))?;
+            nft::load(&guard_script(setup))?;
         }
         netlink.add_unreachable_route(setup.range)?;
+
         let Some(link) = netlink.link_by_index(self.link.index)? else {
             return Ok(false);
         };
@@ -184,17 +189,18 @@ impl Interface {
         }
         let address = self.address.lock().unwrap_or_else(PoisonError::into_inner);
         self.write_address(&mut netlink, *address)?;
-        // Heartbeats are confined to the interface, and would not notice.
+
+        // Heartbeats are bound to the interface, so they would not notice that the range is routed elsewhere.
         if self
             .routes
-            .may_have_new_route(|route| is_in_the_way(route, setup.range))
+            .may_have_new_route(|route| conflicts(route, setup.range))
         {
             check_overlap(&mut netlink, setup.range, Some(link.index))?;
         }
-        let way = netlink.egress_to(setup.range.address())?;
+        let egress = netlink.egress_to(setup.range.address())?;
         let own = netlink.addresses(&link)?;
         let is_own = own.iter().any(|own| own.address() == setup.range.address());
-        if way != Some(link.index) && !is_own {
+        if egress != Some(link.index) && !is_own {
             return Err(WireguardError::Diverted(setup.range));
         }
         Ok(true)
@@ -255,22 +261,24 @@ fn check_overlap(
     let routes = netlink.routes()?.into_iter();
     let others = routes.filter(|route| ours.is_none() || route.out_index != ours);
     let mut others = others.map(|route| route.destination);
-    let found = others.find(|route| is_in_the_way(*route, range));
-    found.map_or(Ok(()), |route| {
-        Err(WireguardError::Overlap { range, route })
-    })
+    let found = others.find(|route| conflicts(*route, range));
+    match found {
+        Some(route) => Err(WireguardError::Overlap { range, route }),
+        None => Ok(()),
+    }
 }
 
-/// Whether a route of the host leads to hosts that the range would hide.
-fn is_in_the_way(route: Cidr, range: Cidr) -> bool {
+/// Returns whether a route of the host leads to addresses that the tunnel range would hide.
+fn conflicts(route: Cidr, range: Cidr) -> bool {
     let is_link_local = Cidr::new(LINK_LOCAL.0.into(), LINK_LOCAL.1) == Some(route);
     // VPNs override the default route with two /1 routes.
     route.prefix_len() > 1 && !is_link_local && route.overlaps(&range)
 }
 
-/// The transaction that makes the table.
-fn guard(setup: &InterfaceConfig) -> String {
-    let (range, vxlan) = (setup.range, format!("udp dport {}", setup.vxlan_port));
+/// Returns the `nft` script that creates the guard table.
+fn guard_script(setup: &InterfaceConfig) -> String {
+    let range = setup.range;
+    let vxlan = format!("udp dport {}", setup.vxlan_port);
     let rules = [
         format!(
             "iifname \"{NAME}\" {vxlan} accept; iifname \"{NAME}\" counter drop; \
@@ -296,10 +304,10 @@ fn has_rules(chain: &str) -> bool {
 
 /// Returns whether a Weft daemon, running or killed, has the interface in this namespace.
 pub fn exists() -> bool {
-    Netlink::open().is_ok_and(|mut netlink| matches!(ours(&mut netlink), Ok(Some(_))))
+    Netlink::open().is_ok_and(|mut netlink| matches!(own_link(&mut netlink), Ok(Some(_))))
 }
 
-fn ours(netlink: &mut Netlink) -> Result<Option<Link>, LinkError> {
+fn own_link(netlink: &mut Netlink) -> Result<Option<Link>, LinkError> {
     Ok(netlink
         .link(NAME)?
         .filter(|link| link.kind == LinkKind::Wireguard))
@@ -309,11 +317,11 @@ fn ours(netlink: &mut Netlink) -> Result<Option<Link>, LinkError> {
 /// stopped.
 pub fn remove_all() -> Result<(), WireguardError> {
     let mut netlink = Netlink::open()?;
-    if let Some(link) = ours(&mut netlink)? {
+    if let Some(link) = own_link(&mut netlink)? {
         netlink.delete_link(&link)?;
     }
-    for fence in netlink.unreachable_routes()? {
-        netlink.delete_unreachable_route(fence)?;
+    for range in netlink.unreachable_routes()? {
+        netlink.delete_unreachable_route(range)?;
     }
     if CHAINS.into_iter().any(has_rules) {
         nft::remove_guard_table(GUARD_TABLE)?;
@@ -328,7 +336,7 @@ mod tests {
     #[test]
     fn only_routes_that_lead_to_somebody_in_the_range_are_in_its_way() {
         let range = "169.254.208.0/20".parse().unwrap();
-        let is = |route: &str| is_in_the_way(route.parse().unwrap(), range);
+        let is = |route: &str| conflicts(route.parse().unwrap(), range);
         assert!(
             ["169.254.210.7/32", "169.254.208.0/20", "169.254.192.0/18"]
                 .into_iter()

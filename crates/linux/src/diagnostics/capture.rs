@@ -43,12 +43,13 @@ impl Capture {
     }
 
     fn bind(index: u32, ethertype: u16, least_bytes: u16, most_bytes: u16) -> io::Result<Self> {
-        // Without a protocol it hears nothing until it is bound, so nothing gets past the filter.
+        // Without a protocol, the socket receives nothing until it is bound, so no frame bypasses the filter.
         let socket = Socket::new(libc::AF_PACKET.into(), libc::SOCK_DGRAM.into(), None)?;
         socket.attach_filter(&filter(ethertype, least_bytes, most_bytes))?;
         set_buffer_size(&socket, libc::SO_RCVBUFFORCE, libc::SO_RCVBUF)?;
         socket.set_nonblocking(true)?;
         socket.bind(&packet_socket_address(index, libc::ETH_P_ALL)?)?;
+
         let packet = vec![0; most_bytes.into()];
         Ok(Self { socket, packet })
     }
@@ -74,6 +75,7 @@ impl Capture {
             let is_empty = error.kind() == io::ErrorKind::WouldBlock;
             return if is_empty { Ok(None) } else { Err(error) };
         };
+
         Ok(Some(CapturedFrame {
             interface: from.sll_ifindex.cast_unsigned(),
             ethertype: u16::from_be(from.sll_protocol),
@@ -94,12 +96,13 @@ impl Capture {
     /// Stops capturing; buffered frames can still be received. Returns the number of packets that the kernel dropped.
     pub fn stop(&self) -> io::Result<u32> {
         self.socket.attach_filter(&[keep(0)])?;
+
         let mut counts = libc::tpacket_stats {
             tp_packets: 0,
             tp_drops: 0,
         };
         let mut bytes = size_of_val(&counts) as libc::socklen_t;
-        // SAFETY: the kernel writes at most `bytes` bytes, which is the size of `counts`, and any bits are its numbers.
+        // SAFETY: the kernel writes at most `bytes` bytes, which is the size of `counts`, and any bit pattern is valid for it.
         let result = unsafe {
             libc::getsockopt(
                 self.socket.as_raw_fd(),
@@ -112,6 +115,7 @@ impl Capture {
         if result != 0 {
             return Err(io::Error::last_os_error());
         }
+
         Ok(counts.tp_drops)
     }
 }
@@ -144,20 +148,22 @@ impl FrameSender {
     }
 }
 
-/// Classic BPF: outgoing, and of this type, or IPv4 or IPv6 of these lengths.
+/// Builds a classic BPF filter that accepts outgoing frames of this EtherType, and outgoing IPv4 or IPv6 packets
+/// within these lengths.
 fn filter(ethertype: u16, least_bytes: u16, most_bytes: u16) -> [SockFilter; 11] {
-    let ask = |fact: libc::c_int| {
-        let place = (libc::SKF_AD_OFF + fact).cast_unsigned();
-        SockFilter::new((libc::BPF_LD | libc::BPF_ABS) as u16, 0, 0, place)
+    let load_metadata = |field: libc::c_int| {
+        let offset = (libc::SKF_AD_OFF + field).cast_unsigned();
+        SockFilter::new((libc::BPF_LD | libc::BPF_ABS) as u16, 0, 0, offset)
     };
-    // Skips so many instructions if it is so, and so many if not.
-    let jump = |test: u32, value: u32, (if_so, if_not)| {
-        SockFilter::new((libc::BPF_JMP | test) as u16, if_so, if_not, value)
+    // A jump's two offsets are the numbers of instructions to skip if the test is true, and if it is false.
+    let jump = |test: u32, value: u32, (if_true, if_false)| {
+        SockFilter::new((libc::BPF_JMP | test) as u16, if_true, if_false, value)
     };
+
     [
-        ask(libc::SKF_AD_PKTTYPE),
+        load_metadata(libc::SKF_AD_PKTTYPE),
         jump(libc::BPF_JEQ, libc::PACKET_OUTGOING.into(), (0, 8)),
-        ask(libc::SKF_AD_PROTOCOL),
+        load_metadata(libc::SKF_AD_PROTOCOL),
         jump(libc::BPF_JEQ, ethertype.into(), (5, 0)),
         jump(libc::BPF_JEQ, libc::ETH_P_IP as u32, (1, 0)),
         jump(libc::BPF_JEQ, libc::ETH_P_IPV6 as u32, (0, 4)),
@@ -169,6 +175,7 @@ fn filter(ethertype: u16, least_bytes: u16, most_bytes: u16) -> [SockFilter; 11]
     ]
 }
 
+/// Returns the instruction that ends a filter and keeps this many bytes of the packet. Zero drops the packet.
 fn keep(bytes: u32) -> SockFilter {
     SockFilter::new(libc::BPF_RET as u16, 0, 0, bytes)
 }

@@ -12,16 +12,15 @@ use crate::network::arp::packet_socket_address;
 
 /// The number of bytes that are read of each frame: its headers, and those that an ICMP error quotes.
 const HEAD_BYTES: usize = 128;
-/// Places in `struct tcp_info`, in words of 32 bits: `tcpi_unacked`, `_last_data_sent`, `_last_ack_recv`, `_pmtu`,
-/// `_rtt`,
-/// `_segs_in`, `_min_rtt`, `_data_segs_in`.
+/// Offsets in `struct tcp_info`, in words of 32 bits: `tcpi_unacked`, `_last_data_sent`, `_last_ack_recv`, `_pmtu`,
+/// `_rtt`, `_segs_in`, `_min_rtt`, `_data_segs_in`.
 const UNACKNOWLEDGED: usize = 6;
 const SINCE_WRITE: usize = 11;
 const SINCE_ACKNOWLEDGEMENT: usize = 14;
 const PATH_MTU: usize = 15;
-const SMOOTHED: usize = 17;
+const SMOOTHED_RTT: usize = 17;
 const SEGMENTS_IN: usize = 35;
-const LEAST: usize = 37;
+const MIN_RTT: usize = 37;
 const DATA_SEGMENTS_IN: usize = 38;
 
 /// The round-trip times and path MTU that the kernel has measured on a TCP connection.
@@ -39,9 +38,9 @@ impl TcpPath {
     /// Reads a socket's measurements. Returns `None` before the first round-trip sample.
     pub fn of(socket: impl AsFd) -> Option<Self> {
         let words = tcp_info(socket)?;
-        (words[LEAST] != u32::MAX).then(|| Self {
-            min_rtt: Duration::from_micros(words[LEAST].into()),
-            smoothed_rtt: Duration::from_micros(words[SMOOTHED].into()),
+        (words[MIN_RTT] != u32::MAX).then(|| Self {
+            min_rtt: Duration::from_micros(words[MIN_RTT].into()),
+            smoothed_rtt: Duration::from_micros(words[SMOOTHED_RTT].into()),
             mtu_bytes: words[PATH_MTU] as usize,
         })
     }
@@ -98,11 +97,20 @@ impl FrameSockets {
     /// the interface does not become promiscuous, and frames for other hosts are not copied.
     /// They receive ARP replies and the packets for `address`, or without one, neighbour advertisements and "packet too big".
     pub fn open(index: u32, address: Option<Ipv4Addr>) -> io::Result<Self> {
-        let open = |protocol: libc::c_int, (size, offset, word): (u32, u32, u32)| {
+        const ICMPV6_TYPE_OFFSET: u32 = 54;
+        const ICMPV6_PACKET_TOO_BIG: u32 = 2;
+        const ICMPV6_NEIGHBOUR_ADVERTISEMENT: u32 = 136;
+        const IPV4_DESTINATION_OFFSET: u32 = 30;
+        // The two address lengths and the operation of an ARP packet, and their values in a reply.
+        const ARP_LENGTHS_OFFSET: u32 = 18;
+        const ARP_REPLY: u32 = 0x0604_0002;
+
+        // Each socket accepts the frames that have `value` at `offset`.
+        let open = |protocol: libc::c_int, (size, offset, value): (u32, u32, u32)| {
             let socket = Socket::new(libc::AF_PACKET.into(), libc::SOCK_RAW.into(), None)?;
             socket.attach_filter(&[
                 SockFilter::new((libc::BPF_LD | libc::BPF_ABS | size) as u16, 0, 0, offset),
-                SockFilter::new((libc::BPF_JMP | libc::BPF_JEQ) as u16, 0, 1, word),
+                SockFilter::new((libc::BPF_JMP | libc::BPF_JEQ) as u16, 0, 1, value),
                 SockFilter::new(libc::BPF_RET as u16, 0, 0, HEAD_BYTES as u32),
                 SockFilter::new(libc::BPF_RET as u16, 0, 0, 0),
             ])?;
@@ -110,21 +118,27 @@ impl FrameSockets {
             socket.bind(&packet_socket_address(index, protocol)?)?;
             Ok::<_, io::Error>(socket)
         };
+
         let Some(address) = address else {
-            let [too_big, advertisements] =
-                [2, 136].map(|kind| open(libc::ETH_P_IPV6, (libc::BPF_B, 54, kind)));
+            let [too_big, advertisements] = [ICMPV6_PACKET_TOO_BIG, ICMPV6_NEIGHBOUR_ADVERTISEMENT]
+                .map(|kind| open(libc::ETH_P_IPV6, (libc::BPF_B, ICMPV6_TYPE_OFFSET, kind)));
             return Ok(Self([too_big?, advertisements?]));
         };
-        // The destination of a packet; lengths of addresses and operation of ARP.
-        let packets = open(libc::ETH_P_IP, (libc::BPF_W, 30, address.into()))?;
-        Ok(Self([
-            packets,
-            open(libc::ETH_P_ARP, (libc::BPF_W, 18, 0x0604_0002))?,
-        ]))
+
+        let packets = open(
+            libc::ETH_P_IP,
+            (libc::BPF_W, IPV4_DESTINATION_OFFSET, address.into()),
+        )?;
+        let arp_replies = open(
+            libc::ETH_P_ARP,
+            (libc::BPF_W, ARP_LENGTHS_OFFSET, ARP_REPLY),
+        )?;
+        Ok(Self([packets, arp_replies]))
     }
 
     /// Sends a whole frame of IP or ARP.
     pub fn send(&self, frame: &[u8]) -> io::Result<()> {
+        // Bytes 12 and 13 are the EtherType, and ARP's is 0x0806.
         let is_arp = frame.get(12..14) == Some(&[8, 6]);
         self.0[usize::from(is_arp)].send(frame).map(drop)
     }
@@ -133,11 +147,15 @@ impl FrameSockets {
     pub fn receive(&self, timeout: Duration) -> io::Result<Option<Vec<u8>>> {
         use rustix::event::{PollFd, PollFlags, Timespec, poll};
         let timeout = Timespec::try_from(timeout).map_err(io::Error::other)?;
-        let mut wanted = self.0.each_ref().map(|of| PollFd::new(of, PollFlags::IN));
+        let mut wanted = self
+            .0
+            .each_ref()
+            .map(|socket| PollFd::new(socket, PollFlags::IN));
         match poll(&mut wanted, Some(&timeout)) {
             Ok(_) | Err(rustix::io::Errno::INTR) => {}
             Err(error) => return Err(error.into()),
         }
+
         let mut head = [0; HEAD_BYTES];
         for mut socket in &self.0 {
             match socket.read(&mut head) {

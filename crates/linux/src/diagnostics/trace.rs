@@ -30,6 +30,28 @@ const SMALL_BYTES: usize = 16;
 /// A packet of more bytes than this is a large echo, or its first fragment.
 const SMALL_BYTES_MAX: u16 = 128;
 
+/// The ICMP types of an echo.
+const ECHO_REQUEST: u8 = 8;
+const ECHO_REPLY: u8 = 0;
+/// The ARP operation of a request.
+const ARP_REQUEST: u16 = 1;
+/// The sizes of the IP headers, without options or extension headers.
+const IPV4_HEADER_BYTES: u32 = 20;
+const IPV6_HEADER_BYTES: u32 = 40;
+
+// Offsets in an Ethernet frame. Those of the ports and the echo identifier assume an IPv4 header without options.
+const ETHERTYPE_AT: u32 = 12;
+const ARP_OPERATION_AT: u32 = 20;
+const ARP_SENDER_AT: u32 = 28;
+const ARP_TARGET_AT: u32 = 38;
+const TOTAL_LENGTH_AT: u32 = 16;
+const PROTOCOL_AT: u32 = 23;
+const SOURCE_AT: u32 = 26;
+const DESTINATION_AT: u32 = 30;
+const SOURCE_PORT_AT: u32 = 34;
+const DESTINATION_PORT_AT: u32 = 36;
+const ECHO_ID_AT: u32 = 38;
+
 /// The type of a diagnostic probe packet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ProbeType {
@@ -96,6 +118,7 @@ impl Recorder {
             let (_, from) = self.socket.recv_from(buffer).ok()?;
             // SAFETY: the storage is large enough and aligned for any address, and that of a packet socket is a `sockaddr_ll`.
             let interface = unsafe { (*from.as_ptr().cast::<libc::sockaddr_ll>()).sll_ifindex };
+
             let frame = &frame[self.offset..];
             let found = if self.ends[0].is_ipv6() {
                 ipv6::classify(frame.first_chunk()?, self.ends, self.token)
@@ -106,7 +129,9 @@ impl Recorder {
                     self.token,
                 )
             };
-            let (interface, to_mac) = (interface.cast_unsigned(), MacAddr(*frame.first_chunk()?));
+
+            let interface = interface.cast_unsigned();
+            let to_mac = MacAddr(*frame.first_chunk()?);
             let found = found.filter(|(_, from)| self.ends.contains(from));
             Some(found.map(|(probe, from)| RecordedProbe {
                 interface,
@@ -115,22 +140,43 @@ impl Recorder {
                 to_mac,
             }))
         };
+
         std::iter::from_fn(next).take(READS_MAX).flatten().collect()
     }
 }
 
 /// Returns the type and the source address of a probe from `source`, or of a reply.
 fn classify(frame: &[u8; 42], source: Ipv4Addr, token: u16) -> Option<(ProbeType, IpAddr)> {
-    let half = |at: usize| u16::from_be_bytes([frame[at], frame[at + 1]]);
-    let ip = |at: usize| Ipv4Addr::new(frame[at], frame[at + 1], frame[at + 2], frame[at + 3]);
-    let (probe, from) = match (half(12), frame[23]) {
-        // The destination's own request is not its reply.
-        (ethertype::ARP, _) if (half(20) == 1) != (ip(28) == source) => return None,
-        (ethertype::ARP, _) => (ProbeType::Arp, ip(28)),
-        (_, protocol::ICMP) if half(38) != token => return None,
-        (_, protocol::ICMP) if half(16) > SMALL_BYTES_MAX => (ProbeType::LargeEcho, ip(26)),
-        (_, protocol::ICMP) => (ProbeType::Echo, ip(26)),
-        _ if [34, 36].iter().any(|at| half(*at) & TOKEN_MASK == token) => (ProbeType::Port, ip(26)),
+    let byte_at = |at: u32| frame[at as usize];
+    let u16_at = |at: u32| u16::from_be_bytes([byte_at(at), byte_at(at + 1)]);
+    let ip_at = |at: u32| {
+        Ipv4Addr::new(
+            byte_at(at),
+            byte_at(at + 1),
+            byte_at(at + 2),
+            byte_at(at + 3),
+        )
+    };
+    let has_token = |port_at: u32| u16_at(port_at) & TOKEN_MASK == token;
+
+    let (probe, from) = match (u16_at(ETHERTYPE_AT), byte_at(PROTOCOL_AT)) {
+        (ethertype::ARP, _) => {
+            let is_request = u16_at(ARP_OPERATION_AT) == ARP_REQUEST;
+            let sender = ip_at(ARP_SENDER_AT);
+            // Only the source's requests and the destination's replies count, not the destination's own request.
+            if is_request != (sender == source) {
+                return None;
+            }
+            (ProbeType::Arp, sender)
+        }
+        (_, protocol::ICMP) if u16_at(ECHO_ID_AT) != token => return None,
+        (_, protocol::ICMP) if u16_at(TOTAL_LENGTH_AT) > SMALL_BYTES_MAX => {
+            (ProbeType::LargeEcho, ip_at(SOURCE_AT))
+        }
+        (_, protocol::ICMP) => (ProbeType::Echo, ip_at(SOURCE_AT)),
+        _ if has_token(SOURCE_PORT_AT) || has_token(DESTINATION_PORT_AT) => {
+            (ProbeType::Port, ip_at(SOURCE_AT))
+        }
         _ => return None,
     };
     Some((probe, from.into()))
@@ -140,11 +186,17 @@ fn load(size: u32, at: u32) -> SockFilter {
     SockFilter::new((libc::BPF_LD | libc::BPF_ABS | size) as u16, 0, 0, at)
 }
 
-/// Skips so many instructions if the accumulator has this value, and so many if not.
-fn jump(value: u32, if_so: u8, if_not: u8) -> SockFilter {
-    SockFilter::new((libc::BPF_JMP | libc::BPF_JEQ) as u16, if_so, if_not, value)
+/// Skips `if_equal` instructions if the accumulator has this value, and `if_not` instructions otherwise.
+fn jump(value: u32, if_equal: u8, if_not: u8) -> SockFilter {
+    SockFilter::new(
+        (libc::BPF_JMP | libc::BPF_JEQ) as u16,
+        if_equal,
+        if_not,
+        value,
+    )
 }
 
+/// Ends a filter and keeps this many bytes of the packet. Zero drops the packet.
 fn keep(bytes: u32) -> SockFilter {
     SockFilter::new(libc::BPF_RET as u16, 0, 0, bytes)
 }
@@ -152,6 +204,7 @@ fn keep(bytes: u32) -> SockFilter {
 /// Classic BPF: ARP between the two addresses, and IPv4 between them with the token as a port or an echo identifier.
 fn filter(ends: [Ipv4Addr; 2], token: u16, offset: u32) -> Vec<SockFilter> {
     let load = |size, at| load(size, offset + at);
+    // Comparing the sum of the addresses matches both directions with one test.
     let sum = ends[0].to_bits().wrapping_add(ends[1].to_bits());
     let add = |first, second| {
         [
@@ -174,16 +227,24 @@ fn filter(ends: [Ipv4Addr; 2], token: u16, offset: u32) -> Vec<SockFilter> {
             TOKEN_MASK.into(),
         )
     };
-    let mut program = vec![load(libc::BPF_H, 12), jump(ethertype::ARP.into(), 0, 5)];
-    program.extend(add(28, 38));
+
+    let mut program = vec![
+        load(libc::BPF_H, ETHERTYPE_AT),
+        jump(ethertype::ARP.into(), 0, 5),
+    ];
+    program.extend(add(ARP_SENDER_AT, ARP_TARGET_AT));
     program.extend([jump(sum, 16, 15), jump(ethertype::IPV4.into(), 0, 14)]);
-    program.extend(add(26, 30));
+    program.extend(add(SOURCE_AT, DESTINATION_AT));
     program.push(jump(sum, 0, 9));
-    for (at, to_keep) in [(34, 7), (36, 4), (38, 1)] {
+    for (at, skip_to_accept) in [
+        (SOURCE_PORT_AT, 7),
+        (DESTINATION_PORT_AT, 4),
+        (ECHO_ID_AT, 1),
+    ] {
         program.extend([
             load(libc::BPF_H, at),
             mask(),
-            jump(token.into(), to_keep, 0),
+            jump(token.into(), skip_to_accept, 0),
         ]);
     }
     program.extend([keep(0), keep(HEAD_BYTES as u32)]);
@@ -217,10 +278,17 @@ impl Prober {
     pub fn open(ends: [IpAddr; 2], token: u16) -> io::Result<Self> {
         // Only an IPv4 socket gets the IP header.
         let (domain, protocol, header, unreachable) = match ends[0] {
-            IpAddr::V4(_) => (Domain::IPV4, Protocol::ICMPV4, 20, UNREACHABLE),
+            IpAddr::V4(_) => (
+                Domain::IPV4,
+                Protocol::ICMPV4,
+                IPV4_HEADER_BYTES,
+                UNREACHABLE,
+            ),
             IpAddr::V6(_) => (Domain::IPV6, Protocol::ICMPV6, 0, ipv6::UNREACHABLE),
         };
         let echoes = Socket::new(domain, Type::RAW.nonblocking(), Some(protocol))?;
+
+        // Accept "destination unreachable", and the messages whose echo identifier is the token.
         let unreachable = [load(libc::BPF_B, header), jump(unreachable.into(), 2, 0)];
         let echo = [
             load(libc::BPF_H, header + 4),
@@ -230,6 +298,7 @@ impl Prober {
         ];
         echoes.attach_filter(&Vec::from_iter(unreachable.into_iter().chain(echo)))?;
         echoes.bind(&SocketAddr::from((ends[0], 0)).into())?;
+
         Ok(Self {
             ends,
             token,
@@ -243,15 +312,16 @@ impl Prober {
     /// echoes are rate-limited. Send errors are ignored; such a probe is just never captured.
     pub fn send_echoes(&self, mtu_bytes: usize) {
         let (header_bytes, request) = if self.ends[0].is_ipv6() {
-            (40, ipv6::ECHO_REQUEST)
+            (IPV6_HEADER_BYTES as usize, ipv6::ECHO_REQUEST)
         } else {
-            (20, 8)
+            (IPV4_HEADER_BYTES as usize, ECHO_REQUEST)
         };
+
         for bytes in [mtu_bytes.clamp(576, 65_000) - header_bytes, SMALL_BYTES] {
             let mut echo = vec![0; bytes];
             echo[0] = request;
             echo[4..6].copy_from_slice(&self.token.to_be_bytes());
-            // The kernel replaces it for IPv6.
+            // The kernel replaces the checksum for IPv6.
             let check = checksum(&echo);
             echo[2..4].copy_from_slice(&check.to_be_bytes());
             let _ = self
@@ -268,6 +338,7 @@ impl Prober {
         let socket = Socket::new(domain, kind.nonblocking(), None)?;
         let source = self.token | (self.ports.len() as u16 & !TOKEN_MASK);
         socket.bind(&SocketAddr::from((self.ends[0], source)).into())?;
+
         match socket.connect(&SocketAddr::from((self.ends[1], port)).into()) {
             Ok(()) if is_udp => drop(socket.send(&[])),
             Err(error) if error.kind() == ErrorKind::ConnectionRefused => {
@@ -293,18 +364,28 @@ impl Prober {
                     continue;
                 }
             };
+
+            // The socket delivers the IP header, then the ICMP header. An error goes on to quote the probe's headers.
+            let total_length = u16::from_be_bytes([head[2], head[3]]);
+            let sender = &head[12..16];
+            let icmp_type = head[20];
+            let icmp_code = head[21];
+            let quoted_destination = &head[44..48];
+            let quoted_source_port = u16::from_be_bytes([head[48], head[49]]);
+
             // TCP ignores most of these errors until its next attempt.
-            let is_ours = head[44..48] == target
-                && u16::from_be_bytes([head[48], head[49]]) & TOKEN_MASK == self.token;
-            if head[20] == UNREACHABLE && REFUSALS.contains(&head[21]) && is_ours {
+            let is_ours =
+                *quoted_destination == target && quoted_source_port & TOKEN_MASK == self.token;
+            if icmp_type == UNREACHABLE && REFUSALS.contains(&icmp_code) && is_ours {
                 self.replies.is_port_open.get_or_insert(false);
             }
-            if head[12..16] == target && head[20] == 0 {
-                let is_large = u16::from_be_bytes([head[2], head[3]]) > SMALL_BYTES_MAX;
+            if *sender == target && icmp_type == ECHO_REPLY {
+                let is_large = total_length > SMALL_BYTES_MAX;
                 self.replies.large_echo |= is_large;
                 self.replies.echo = true;
             }
         }
+
         for mut socket in &self.ports {
             let is_tcp = socket.r#type().is_ok_and(|kind| kind == Type::STREAM);
             let is_open = match socket.read(&mut head) {
@@ -328,6 +409,7 @@ impl UdpProbeListener {
     pub fn open(token: u16) -> io::Result<Self> {
         let open = |domain, header: u32| {
             let socket = Socket::new(domain, Type::RAW.nonblocking(), Some(Protocol::UDP))?;
+            // Accept a UDP length of 10, which is the header and two bytes, if those bytes are the token.
             socket.attach_filter(&[
                 load(libc::BPF_H, header + 4),
                 jump(10, 0, 3),
@@ -338,8 +420,12 @@ impl UdpProbeListener {
             ])?;
             Ok::<_, io::Error>((socket, header))
         };
-        let sockets = [open(Domain::IPV4, 20)?].into_iter();
-        Ok(Self(sockets.chain(open(Domain::IPV6, 0)).collect()))
+
+        let mut sockets = vec![open(Domain::IPV4, IPV4_HEADER_BYTES)?];
+        if let Ok(ipv6_socket) = open(Domain::IPV6, 0) {
+            sockets.push(ipv6_socket);
+        }
+        Ok(Self(sockets))
     }
 
     /// Returns the destination ports of the probes that have arrived since the last call, sorted and without
@@ -347,15 +433,18 @@ impl UdpProbeListener {
     pub fn collect(&self) -> Vec<u16> {
         let mut ports = Vec::new();
         for (socket, header) in &self.0 {
-            let (mut socket, at, mut head) = (socket, *header as usize + 2, [0; 32]);
+            let mut socket = socket;
+            let port_at = *header as usize + 2;
+            let mut head = [0; 32];
             let next = || {
                 socket
                     .read(&mut head)
                     .ok()
-                    .map(|_| u16::from_be_bytes([head[at], head[at + 1]]))
+                    .map(|_| u16::from_be_bytes([head[port_at], head[port_at + 1]]))
             };
             ports.extend(std::iter::from_fn(next).take(READS_MAX));
         }
+
         ports.sort_unstable();
         ports.dedup();
         ports

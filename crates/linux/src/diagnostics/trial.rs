@@ -28,6 +28,7 @@ pub fn run(with_fastdp: bool) -> io::Result<Vec<MissingFeature>> {
         if unsafe { libc::unshare(libc::CLONE_NEWNET) } != 0 {
             return Err(io::Error::last_os_error());
         }
+
         let mut netlink = Netlink::open().map_err(io::Error::other)?;
         let veth = VethConfig {
             name: "near",
@@ -51,21 +52,33 @@ pub fn run(with_fastdp: bool) -> io::Result<Vec<MissingFeature>> {
                 )),
             ),
         ];
-        let fastdp = (with_fastdp && tap.is_ok()).then(try_fastdp).flatten();
-        let all = needed
-            .into_iter()
-            .map(|(feature, error)| (feature, true, error));
-        let all = all.chain([("the fast datapath", false, fastdp)]);
-        Ok(all
-            .filter_map(|(feature, is_needed, error)| {
-                Some(MissingFeature {
+
+        let fastdp_error = if with_fastdp && tap.is_ok() {
+            try_fastdp()
+        } else {
+            None
+        };
+
+        let mut missing = Vec::new();
+        for (feature, error) in needed {
+            if let Some(error) = error {
+                missing.push(MissingFeature {
                     feature,
-                    is_needed,
-                    error: error?,
-                })
-            })
-            .collect())
+                    is_needed: true,
+                    error,
+                });
+            }
+        }
+        if let Some(error) = fastdp_error {
+            missing.push(MissingFeature {
+                feature: "the fast datapath",
+                is_needed: false,
+                error,
+            });
+        }
+        Ok(missing)
     };
+
     let thread = std::thread::Builder::new().spawn(trials)?;
     thread
         .join()

@@ -23,8 +23,9 @@ fn parse(program: IptablesCommand, listing: &str) -> Table {
         let [flag, name, rest @ ..] = &words[..] else {
             continue;
         };
+
         if flag == "-A" {
-            let rule = rule_of(rest, &table.chains);
+            let rule = parse_rule(rest, &table.chains);
             table.drops_broadcasts |=
                 rule.action == Action::Drop && line.contains("--pkt-type broadcast");
             let rules = &mut table.chains.0.entry(name.clone()).or_default().rules;
@@ -55,8 +56,11 @@ fn parse(program: IptablesCommand, listing: &str) -> Table {
     table
 }
 
-fn rule_of(words: &[String], chains: &Chains) -> Rule {
-    let (mut rule, mut is_limited) = (Rule::default(), false);
+fn parse_rule(words: &[String], chains: &Chains) -> Rule {
+    let mut rule = Rule::default();
+    let mut is_limited = false;
+
+    // The matches come first, up to `-j` or `-g`.
     let mut words = words.iter().map(String::as_str);
     while let Some(word) = words.next() {
         match word {
@@ -78,6 +82,8 @@ fn rule_of(words: &[String], chains: &Chains) -> Rule {
             _ => rule.is_specific = true,
         }
     }
+
+    // The target follows.
     match words.next() {
         Some("ACCEPT") => rule.action = Action::Accept,
         Some("DROP" | "REJECT") => rule.action = Action::Drop,
@@ -87,6 +93,7 @@ fn rule_of(words: &[String], chains: &Chains) -> Rule {
         Some(_) => rule.is_specific = true,
         None => {}
     }
+
     if is_limited {
         rule.limit();
     }
@@ -106,7 +113,9 @@ pub(super) fn matches(Opening { bridge, flow, .. }: &Opening) -> String {
         }
         Flow::Decrypted(port) => format!("-i {bridge} -p udp -m udp --dport {port}"),
         Flow::Dns(server, transport) => {
-            let (ip, port, transport) = (server.ip(), server.port(), transport.name());
+            let ip = server.ip();
+            let port = server.port();
+            let transport = transport.name();
             let bits = if ip.is_ipv4() { 32 } else { 128 };
             format!("-d {ip}/{bits} -i {bridge} -p {transport} -m {transport} --dport {port}")
         }
@@ -123,29 +132,27 @@ pub(super) fn update(
     let Some(wanted) = table.replacement(openings, render) else {
         return Ok(false);
     };
-    let deletions = table
-        .own
-        .iter()
-        .map(|OwnRule { chain, matches, .. }| format!("-D {chain} {matches}{TAIL}\n"));
-    let additions = wanted.iter().map(|(rule, _)| rule).map(
-        |OwnRule {
-             chain,
-             position,
-             matches,
-         }| {
-            if table
-                .chains
-                .0
-                .get(chain)
-                .is_some_and(|chain| *position < chain.rules.len())
-            {
-                format!("-I {chain} {} {matches}{TAIL}\n", position + 1)
-            } else {
-                format!("-A {chain} {matches}{TAIL}\n")
-            }
-        },
-    );
-    program.restore("filter", &deletions.chain(additions).collect::<String>())?;
+
+    let mut script = String::new();
+    for OwnRule { chain, matches, .. } in &table.own {
+        script += &format!("-D {chain} {matches}{TAIL}\n");
+    }
+    for (rule, _) in &wanted {
+        let OwnRule {
+            chain,
+            position,
+            matches,
+        } = rule;
+        let listed_chain = table.chains.0.get(chain);
+        let precedes_a_rule = listed_chain.is_some_and(|listed| *position < listed.rules.len());
+        script += &if precedes_a_rule {
+            format!("-I {chain} {} {matches}{TAIL}\n", position + 1)
+        } else {
+            format!("-A {chain} {matches}{TAIL}\n")
+        };
+    }
+
+    program.restore("filter", &script)?;
     Ok(true)
 }
 

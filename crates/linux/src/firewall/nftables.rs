@@ -83,7 +83,7 @@ impl Reader {
     /// Reads a table of iptables if it has rules from a daemon that lacked that program, so that those are removed.
     pub(super) fn read_leftovers(&mut self, name: &str) -> io::Result<Option<Table>> {
         let table = self.read_all(name, true)?;
-        Ok(Some(table).filter(|it| !it.own.is_empty()))
+        Ok(Some(table).filter(|table| !table.own.is_empty()))
     }
 
     fn read_all(&mut self, name: &str, is_read_by_iptables: bool) -> io::Result<Table> {
@@ -100,7 +100,8 @@ impl Reader {
 
     /// Adds the rules of the chains that a packet passes if no specific rule matches it.
     fn skim(&mut self, name: &str, mut table: Table) -> io::Result<Table> {
-        let (mut pending, mut seen) = (filtering_chains(&table), BTreeSet::new());
+        let mut pending = filtering_chains(&table);
+        let mut seen = BTreeSet::new();
         while let Some(chain) = pending.pop() {
             if !seen.insert(chain.clone()) {
                 continue;
@@ -108,15 +109,19 @@ impl Reader {
             for rule in self.client.rules(name, Some(&chain))? {
                 add_rule(&mut table, &rule, &BTreeSet::new(), &mut |_| Ok(None))?;
             }
+
             let rules = table.chains.0.get(&chain).into_iter();
-            let general = rules.flat_map(|it| &it.rules).filter(|it| !it.is_specific);
+            let general = rules
+                .flat_map(|chain| &chain.rules)
+                .filter(|rule| !rule.is_specific);
             pending.extend(general.flat_map(|rule| rule.targets.clone()));
         }
         Ok(table)
     }
 
     fn without_rules(&self, name: &str, is_read_by_iptables: bool) -> Table {
-        // Whoever writes a table for bridges means to filter them, and iptables-restore would change the mark in its tables.
+        // A table of the family `bridge` exists to filter bridged traffic on purpose. In a `mangle` table,
+        // iptables-restore would change the mark of Weft's rules.
         let is_locked = name.starts_with("bridge ")
             || name == FIREWALLD_RELOAD
             || ["ip mangle", "ip6 mangle"].contains(&name);
@@ -124,6 +129,7 @@ impl Reader {
             is_locked,
             ..Table::new(Backend::Nftables(name.to_owned()))
         };
+
         for base in self.bases.iter().filter(|base| base.table == name) {
             let is_read = is_read_by_iptables && matches!(base.name.as_str(), "INPUT" | "FORWARD");
             let chain = Chain {
@@ -148,7 +154,7 @@ fn hook_of(base: &BaseChain) -> Hook {
 
 fn filtering_chains(table: &Table) -> Vec<String> {
     let chains = table.chains.0.iter();
-    let bases = chains.filter(|(_, it)| matches!(it.hook, Some(Hook::Input | Hook::Forward)));
+    let bases = chains.filter(|(_, chain)| matches!(chain.hook, Some(Hook::Input | Hook::Forward)));
     bases.map(|(name, _)| name.clone()).collect()
 }
 
@@ -174,10 +180,11 @@ fn add_rule(
         table.own_handles.push(listed.handle);
         return Ok(());
     }
+
     let expressions = expression::decode(&listed.expressions);
     let rule = rule_of(&expressions, chains, elements)?;
     if rule.action == Action::Drop {
-        table.drops_broadcasts |= names_broadcasts(&expressions, elements)?;
+        table.drops_broadcasts |= matches_broadcasts(&expressions, elements)?;
     }
     rules.push(rule);
     table.handles.entry(chain).or_default().push(listed.handle);
@@ -198,7 +205,8 @@ fn rule_of(
     chains: &BTreeSet<&str>,
     elements: Elements<'_>,
 ) -> io::Result<Rule> {
-    let (mut rule, mut is_limited) = (Rule::default(), false);
+    let mut rule = Rule::default();
+    let mut is_limited = false;
     while let Some((first, tail)) = skip_general_matches(rest).split_first() {
         rest = tail;
         match first {
@@ -236,6 +244,7 @@ fn rule_of(
             | Expression::Other => rule.is_specific = true,
         }
     }
+
     if is_limited {
         rule.limit();
     }
@@ -243,10 +252,10 @@ fn rule_of(
 }
 
 /// Skips the leading matches that the first packet of every connection meets.
-fn skip_general_matches(mut all: &[Expression]) -> &[Expression] {
+fn skip_general_matches(mut expressions: &[Expression]) -> &[Expression] {
     use Expression::{ConnectionState, Differs, Equals, IpVersion, Mask, PacketType, Reject};
     loop {
-        all = match all {
+        expressions = match expressions {
             [PacketType, Equals(kind), rest @ ..] if kind == TO_HOST => rest,
             [ConnectionState, Equals(state), rest @ ..] if state == NEW => rest,
             [ConnectionState, Mask(states), Differs(none), rest @ ..]
@@ -256,21 +265,22 @@ fn skip_general_matches(mut all: &[Expression]) -> &[Expression] {
             }
             // In the family `inet`, `reject with icmp` implies its IP version.
             [IpVersion, Equals(_), rest @ ..] if rest.last() == Some(&Reject) => rest,
-            _ => return all,
+            _ => return expressions,
         };
     }
 }
 
-fn names_broadcasts(expressions: &[Expression], elements: Elements<'_>) -> io::Result<bool> {
+fn matches_broadcasts(expressions: &[Expression], elements: Elements<'_>) -> io::Result<bool> {
     for pair in expressions.windows(2) {
-        let is_named = match pair {
+        let is_match = match pair {
             [Expression::PacketType, Expression::Equals(kind)] => kind == TO_ALL,
-            [Expression::PacketType, Expression::Lookup { set, .. }] => {
-                elements(set)?.iter().flatten().any(|it| it.key == TO_ALL)
-            }
+            [Expression::PacketType, Expression::Lookup { set, .. }] => elements(set)?
+                .iter()
+                .flatten()
+                .any(|element| element.key == TO_ALL),
             _ => false,
         };
-        if is_named {
+        if is_match {
             return Ok(true);
         }
     }
@@ -320,7 +330,7 @@ fn conditions<'a>(table: &str, opening: &'a Opening) -> Vec<Match<'a>> {
     let bridge = opening.bridge.as_str();
     let is_ipv4 = opening.version == Version::V4;
     let version = Match::Version { is_ipv4 };
-    let mut all = match opening.flow {
+    let mut conditions = match opening.flow {
         Flow::Across => vec![
             Match::InputInterface(bridge),
             Match::OutputInterface(bridge),
@@ -355,24 +365,36 @@ fn conditions<'a>(table: &str, opening: &'a Opening) -> Vec<Match<'a>> {
             ]
         }
     };
-    all.retain(|it| table.starts_with("inet ") || !matches!(it, Match::Version { .. }));
-    all
+
+    // Only a table of the family `inet` sees both IP versions.
+    conditions.retain(|condition| {
+        table.starts_with("inet ") || !matches!(condition, Match::Version { .. })
+    });
+    conditions
 }
 
 pub(super) fn update(name: &str, table: &Table, openings: &[Opening]) -> io::Result<bool> {
     let Some(wanted) = table.replacement(openings, |opening| matches(name, opening)) else {
         return Ok(false);
     };
+
     let mut transaction = Transaction::new(name)?;
     for (rule, handle) in table.own.iter().zip(&table.own_handles) {
         transaction.delete_rule(&rule.chain, *handle);
     }
     for (rule, opening) in wanted {
         let handles = table.handles.get(&rule.chain);
-        let next = handles.and_then(|it| it.get(rule.position)).copied();
+        let next_handle = handles
+            .and_then(|handles| handles.get(rule.position))
+            .copied();
         let comment = format!("{MARK}{}", rule.matches.replace('"', "'"));
-        transaction.add_accept_rule((&rule.chain, next), &conditions(name, opening), &comment)?;
+        transaction.add_accept_rule(
+            (&rule.chain, next_handle),
+            &conditions(name, opening),
+            &comment,
+        )?;
     }
+
     transaction.commit()?;
     Ok(true)
 }

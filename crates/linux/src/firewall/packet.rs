@@ -16,6 +16,7 @@ pub(super) fn packet(transport: Transport, from: IpAddr, to: SocketAddr, ttl: u8
         IpAddr::V6(address) => address.octets().to_vec(),
     };
     let addresses = [from, to.ip()].map(octets).concat();
+
     let (after_ports, checksum_at): (&[u8], usize) = match transport {
         // The length.
         Transport::Udp => (&[0, 8, 0, 0], 6),
@@ -33,13 +34,17 @@ pub(super) fn packet(transport: Transport, from: IpAddr, to: SocketAddr, ttl: u8
         after_ports,
     ]
     .concat();
-    let (protocol, length) = (transport as u8, segment.len() as u8);
-    let total =
-        match fold(sum(&addresses) + u64::from(protocol) + u64::from(length) + sum(&segment)) {
-            0 => u16::MAX,
-            total => total,
-        };
-    segment[checksum_at..][..2].copy_from_slice(&total.to_be_bytes());
+
+    // The checksum covers the pseudo-header too. Zero is sent as all ones, because in UDP it means "no checksum".
+    let protocol = transport as u8;
+    let length = segment.len() as u8;
+    let pseudo_header_sum = sum(&addresses) + u64::from(protocol) + u64::from(length);
+    let segment_checksum = match fold(pseudo_header_sum + sum(&segment)) {
+        0 => u16::MAX,
+        folded => folded,
+    };
+    segment[checksum_at..][..2].copy_from_slice(&segment_checksum.to_be_bytes());
+
     if from.is_ipv6() {
         return [
             vec![0x60, 0, 0, 0, 0, length, protocol, ttl],
@@ -48,13 +53,15 @@ pub(super) fn packet(transport: Transport, from: IpAddr, to: SocketAddr, ttl: u8
         ]
         .concat();
     }
+
+    // An IPv4 header without options, with "don't fragment" set.
     let mut header = [
         vec![0x45, 0, 0, 20 + length, 0, 0, 0x40, 0, ttl, protocol, 0, 0],
         addresses,
     ]
     .concat();
-    let total = checksum(&header);
-    header[10..12].copy_from_slice(&total.to_be_bytes());
+    let header_checksum = checksum(&header);
+    header[10..12].copy_from_slice(&header_checksum.to_be_bytes());
     [header, segment].concat()
 }
 

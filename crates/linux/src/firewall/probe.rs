@@ -62,17 +62,20 @@ pub(super) struct Prober {
 impl Prober {
     /// Returns the probes that were sent and lost. One that cannot be sent proves nothing.
     pub(super) fn run(&mut self, traffic: &RequiredTraffic) -> Vec<Failure> {
-        let skipped = |error: &io::Error| tracing::debug!(%error, "cannot send a firewall probe");
+        let log_skipped =
+            |error: &io::Error| tracing::debug!(%error, "cannot send a firewall probe");
         let failure = |path, probe: &dyn Fn(Transport) -> io::Result<bool>| {
-            let is_lost =
-                |transport: &Transport| matches!(probe(*transport).inspect_err(skipped), Ok(false));
+            let is_lost = |transport: &Transport| {
+                matches!(probe(*transport).inspect_err(log_skipped), Ok(false))
+            };
             let lost = Vec::from_iter(Transport::ALL.into_iter().filter(is_lost));
             (!lost.is_empty()).then_some(Failure { path, lost })
         };
+
         let mut failures = Vec::new();
-        if let Ok(port) = self.plug(&traffic.bridge).inspect_err(skipped) {
+        if let Ok(port) = self.plug(&traffic.bridge).inspect_err(log_skipped) {
             for version in [Version::V4, Version::V6] {
-                let (first, last) = ends(version, traffic.subnet(version));
+                let (first, last) = first_and_last_address(version, traffic.subnet(version));
                 // On an exposed host, rules against broadcasts match the last address.
                 let probe = |transport| {
                     Ok(crosses(port, transport, (first, last))?
@@ -81,6 +84,7 @@ impl Prober {
                 failures.extend(failure(Path::Across(version), &probe));
             }
         }
+
         let paths = traffic.dns.iter().filter(|path| path.server.is_ipv4());
         let blocked = paths.filter_map(|path| {
             failure(Path::Dns(path.clone()), &|transport| {
@@ -91,7 +95,7 @@ impl Prober {
         failures
     }
 
-    /// Returns the port, once it forwards.
+    /// Creates the TAP and adds it to the bridge, if necessary. Fails unless the port is forwarding.
     fn plug(&mut self, bridge: &str) -> io::Result<&Tap> {
         let kept = self
             .port
@@ -101,6 +105,7 @@ impl Prober {
             .map_or_else(|| Tap::create(PORT, Layer::Frames), Ok)
             .map_err(io::Error::other)?;
         let tap = self.port.insert(tap);
+
         let configure = || -> Result<bool, bridge::BridgeError> {
             let mut netlink = Netlink::open()?;
             let link = netlink.require_link(PORT)?;
@@ -122,12 +127,12 @@ impl Prober {
 }
 
 /// Returns the first and last address of a subnet: rules for the subnet match them, and those for a container do not.
-fn ends(version: Version, subnet: Option<Cidr>) -> (IpAddr, IpAddr) {
-    let unused: (IpAddr, u8) = match version {
+fn first_and_last_address(version: Version, subnet: Option<Cidr>) -> (IpAddr, IpAddr) {
+    let fallback: (IpAddr, u8) = match version {
         Version::V4 => (Ipv4Addr::new(10, 32, 0, 0).into(), 12),
         Version::V6 => (Ipv6Addr::new(0xfd00, 0, 0, 0, 0, 0, 0, 0).into(), 64),
     };
-    let (first, bits) = subnet.map_or(unused, |subnet| (subnet.address(), subnet.prefix_len()));
+    let (first, bits) = subnet.map_or(fallback, |subnet| (subnet.address(), subnet.prefix_len()));
     let last = match first {
         IpAddr::V4(first) => {
             Ipv4Addr::from_bits(first.to_bits() | u32::MAX.unbounded_shr(bits.into())).into()
@@ -160,6 +165,7 @@ pub(super) fn reaches_server(path: &DnsPath, transport: Transport) -> io::Result
         libc::SOCK_RAW.into(),
         Some((transport as i32).into()),
     )?;
+    // Accept only the probe's pair of ports, which follows the IPv4 header of 20 bytes.
     let ports = u32::from(SOURCE_PORT) << 16 | u32::from(path.server.port());
     socket.attach_filter(&[
         SockFilter::new((libc::BPF_LD | libc::BPF_ABS) as u16, 0, 0, 20),
@@ -170,6 +176,7 @@ pub(super) fn reaches_server(path: &DnsPath, transport: Transport) -> io::Result
     socket.set_header_included_v4(true)?;
     socket.set_nonblocking(true)?;
     socket.bind_device_by_index_v4(path.index.try_into().ok())?;
+
     let packet = packet(transport, path.subnet.address(), path.server, 0);
     socket.send_to(&packet, &SocketAddr::from(([224, 0, 0, 1], 0)).into())?;
     arrives(socket.as_fd(), 0, &packet)

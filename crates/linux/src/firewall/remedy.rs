@@ -19,9 +19,10 @@ pub(super) fn describe(
     traffic: &RequiredTraffic,
     tables: &[Table],
 ) -> Option<String> {
-    let (what, openings) = match path {
+    let (blocked, openings) = match path {
         Path::Across(version) => {
-            let (bridge, version) = (traffic.bridge.clone(), *version);
+            let bridge = traffic.bridge.clone();
+            let version = *version;
             let number = if version == Version::V4 { 4 } else { 6 };
             (
                 format!("IPv{number} traffic between containers on {bridge}"),
@@ -44,7 +45,8 @@ pub(super) fn describe(
     };
     let lost =
         Vec::from_iter(lost.iter().map(|transport| transport.name().to_uppercase())).join(" and ");
-    let what = format!("the firewall blocks {what} ({lost})");
+    let what = format!("the firewall blocks {blocked} ({lost})");
+
     let [closed, others] = suspects(tables, openings.first()?);
     if *path == Path::Across(Version::V6) {
         // Reverse-path filters drop bridged IPv6 on many hosts whose containers do not use it.
@@ -55,6 +57,7 @@ pub(super) fn describe(
                 .any(|(chain, _)| table.chains.can_drop(chain, Ending::Open))
         };
         if closed.is_empty() && others.is_empty() || tables.iter().any(filters_early) {
+            // Report nothing unless the network has an IPv6 subnet.
             traffic.subnet(Version::V6)?;
         }
         if tables.iter().any(is_firewalld) {
@@ -66,6 +69,7 @@ pub(super) fn describe(
     {
         return None;
     }
+
     let suspects = if closed.is_empty() { others } else { closed };
     Some(advise(&what, &suspects, &openings, path))
 }
@@ -82,6 +86,7 @@ fn advise(what: &str, suspects: &[(&Table, &str)], openings: &[Opening], path: &
     }
     commands.dedup();
     let commands = commands.join(" && ");
+
     match suspects
         .iter()
         .find(|(table, _)| table.has_refused && !is_firewalld(table))
@@ -98,7 +103,8 @@ fn advise(what: &str, suspects: &[(&Table, &str)], openings: &[Opening], path: &
 
 /// Returns the base chains that Weft has not opened, and the others that can drop such packets.
 fn suspects<'a>(tables: &'a [Table], opening: &Opening) -> [Vec<(&'a Table, &'a str)>; 2] {
-    let (mut closed, mut others) = (Vec::new(), Vec::new());
+    let mut closed = Vec::new();
+    let mut others = Vec::new();
     for table in tables.iter().filter(|table| table.sees(opening.version)) {
         for (chain, ending) in table.chains.at(opening.flow.hook()) {
             if ending == Ending::ClosedInSharedChain

@@ -77,7 +77,7 @@ impl Table {
         }
     }
 
-    /// Returns the rules that are to replace Weft's, each with its opening, or `None` if those are right.
+    /// Returns the rules that are to replace Weft's, each with its opening, or `None` if those are correct or the table is locked.
     pub(super) fn replacement<'o>(
         &self,
         openings: &'o [Opening],
@@ -89,10 +89,13 @@ impl Table {
                 let Ending::ClosedAt(chain, position) = ending else {
                     continue;
                 };
-                let needed = openings
-                    .iter()
-                    .filter(|it| it.flow.hook() == hook && self.sees(it.version));
-                for (matches, opening) in needed.filter_map(|it| Some((render(it)?, it))) {
+                for opening in openings {
+                    if opening.flow.hook() != hook || !self.sees(opening.version) {
+                        continue;
+                    }
+                    let Some(matches) = render(opening) else {
+                        continue;
+                    };
                     let rule = OwnRule {
                         chain: chain.to_owned(),
                         position,
@@ -104,9 +107,10 @@ impl Table {
                 }
             }
         }
-        let is_right = wanted.len() == self.own.len()
+
+        let is_correct = wanted.len() == self.own.len()
             && wanted.iter().all(|(rule, _)| self.own.contains(rule));
-        (!is_right && !self.is_locked).then_some(wanted)
+        (!is_correct && !self.is_locked).then_some(wanted)
     }
 }
 

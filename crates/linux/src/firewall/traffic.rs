@@ -98,7 +98,7 @@ impl Flow {
     }
 }
 
-/// The way from the containers on a bridge to the DNS server.
+/// The path from the containers on a bridge to the DNS server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct DnsPath {
     pub(super) bridge: String,
@@ -125,29 +125,62 @@ pub(crate) struct RequiredTraffic {
     decrypted_port: Option<u16>,
 }
 
+/// Returns one subnet for each IP version. A subnet that a container uses is preferred to the configured one.
+fn container_subnets(
+    observed: &Observed,
+    configured: Option<Cidr>,
+    prefix: Option<Ipv6Prefix>,
+) -> Vec<Cidr> {
+    let in_use = observed
+        .containers
+        .values()
+        .flat_map(|inside| &inside.addresses)
+        .filter(|cidr| !cidr.is_link_local());
+    let derived = match (prefix, configured.and_then(Cidr::ipv4)) {
+        (Some(prefix), Some(subnet)) => Some(prefix.cidr(subnet)),
+        _ => None,
+    };
+
+    let mut subnets = Vec::new();
+    for version in [Version::V4, Version::V6] {
+        let mut candidates = in_use.clone().chain(&configured).chain(&derived);
+        if let Some(cidr) = candidates.find(|cidr| Version::of(cidr.address()) == version) {
+            subnets.push(cidr.network());
+        }
+    }
+    subnets
+}
+
 impl RequiredTraffic {
     /// Derives the required traffic from the host's desired and observed state. `bridges` names the bridges that have
     /// containers, and `addresses` are the host's, by interface index.
     pub(crate) fn new(
         (desired, observed): (&Desired, &Observed),
-        (services, prefix): (TrafficSettings, Option<Ipv6Prefix>),
+        (settings, prefix): (TrafficSettings, Option<Ipv6Prefix>),
         (docker_bridge, bridges): (Option<&str>, &BTreeSet<String>),
         addresses: &[(u32, Cidr)],
     ) -> Self {
-        let own = &desired.bridge.name;
+        let own_bridge = &desired.bridge.name;
         let address_of = |name: &str| {
             let link = observed.links.iter().find(|link| link.name == name)?;
             addresses
                 .iter()
                 .find(|(index, cidr)| *index == link.index && cidr.address().is_ipv4())
         };
+
         let dns = bridges.iter().filter_map(|bridge| {
-            let (&(index, address), mut server) = address_of(bridge).zip(services.dns)?;
+            let &(index, address) = address_of(bridge)?;
+            let mut server = settings.dns?;
             if server.ip().is_unspecified() {
-                let on = if bridge == own { own } else { docker_bridge? };
-                server.set_ip(address_of(on)?.1.address());
+                let server_bridge = if bridge == own_bridge {
+                    own_bridge
+                } else {
+                    docker_bridge?
+                };
+                server.set_ip(address_of(server_bridge)?.1.address());
             }
-            let (bridge, subnet) = (bridge.clone(), address.network());
+            let bridge = bridge.clone();
+            let subnet = address.network();
             (!server.ip().is_loopback()).then_some(DnsPath {
                 bridge,
                 index,
@@ -156,48 +189,37 @@ impl RequiredTraffic {
             })
         });
         let mut dns = Vec::from_iter(dns);
-        let own_path = dns.iter().find(|it| it.bridge == *own);
-        let derived = own_path
-            .zip(prefix)
-            .and_then(|(path, prefix)| path.derived(prefix, desired));
-        // A container whose gateway is this host can also ask at the address on Docker's bridge.
-        let on_docker_bridge = own_path.zip(docker_bridge.and_then(address_of));
-        let on_docker_bridge = on_docker_bridge.map(|(path, (_, address))| DnsPath {
-            server: SocketAddr::new(address.address(), path.server.port()),
-            ..path.clone()
+
+        let own_path = dns.iter().find(|path| path.bridge == *own_bridge);
+        let derived = own_path.and_then(|path| path.derived(prefix?, desired));
+        // A container whose gateway is this host can also send queries to the address on Docker's bridge.
+        let docker_address = docker_bridge.and_then(address_of);
+        let on_docker_bridge = own_path.and_then(|path| {
+            let (_, address) = docker_address?;
+            Some(DnsPath {
+                server: SocketAddr::new(address.address(), path.server.port()),
+                ..path.clone()
+            })
         });
-        if services
+
+        if settings
             .dns
             .is_some_and(|server| server.ip().is_unspecified())
         {
             dns.extend(derived.into_iter().chain(on_docker_bridge));
         }
-        let in_use = observed
-            .containers
-            .values()
-            .flat_map(|inside| &inside.addresses);
-        let in_use = in_use.filter(|cidr| !cidr.is_link_local());
-        let derived_subnet = prefix.zip(services.subnet.and_then(Cidr::ipv4));
-        let derived_subnet = derived_subnet.map(|(prefix, subnet)| prefix.cidr(subnet));
-        let subnets = [Version::V4, Version::V6]
-            .into_iter()
-            .filter_map(|version| {
-                let mut all = in_use
-                    .clone()
-                    .chain(&services.subnet)
-                    .chain(&derived_subnet);
-                all.find(|cidr| Version::of(cidr.address()) == version)
-            });
-        let exposed = desired.exposed.keys().filter(|it| !it.is_link_local());
+
+        let exposed = desired.exposed.keys().filter(|cidr| !cidr.is_link_local());
         let on_bridge = exposed
             .clone()
-            .chain(observed.exposed.iter().filter(|it| !it.is_link_local()));
+            .chain(observed.exposed.iter().filter(|cidr| !cidr.is_link_local()));
         let has_wireguard = observed.links.iter().any(|link| link.name == WIREGUARD);
+
         Self {
-            decrypted_port: has_wireguard.then_some(services.vxlan_port),
-            bridge: own.clone(),
+            decrypted_port: has_wireguard.then_some(settings.vxlan_port),
+            bridge: own_bridge.clone(),
             dns,
-            subnets: subnets.map(Cidr::network).collect(),
+            subnets: container_subnets(observed, settings.subnet, prefix),
             exposed: exposed.map(Cidr::network).collect(),
             has_derived_address: desired.exposed.keys().any(Cidr::is_link_local),
             routed: on_bridge.map(|cidr| Version::of(cidr.address())).collect(),
@@ -226,16 +248,17 @@ impl RequiredTraffic {
         let discovery =
             [SOLICITATION, ADVERTISEMENT].map(|kind| (Version::V6, Flow::NeighbourDiscovery(kind)));
         let discovery = discovery.into_iter().filter(|_| self.has_derived_address);
-        let forwarded = across
+        let on_bridge = across
             .into_iter()
             .chain(inbound)
             .chain(routed)
             .chain(discovery);
-        let forwarded = forwarded.map(|(version, flow)| Opening {
+        let on_bridge = on_bridge.map(|(version, flow)| Opening {
             bridge: self.bridge.clone(),
             version,
             flow,
         });
+
         let dns = self
             .dns
             .iter()
@@ -245,7 +268,7 @@ impl RequiredTraffic {
             version: Version::V4,
             flow: Flow::Decrypted(port),
         });
-        forwarded.chain(dns).chain(decrypted).collect()
+        on_bridge.chain(dns).chain(decrypted).collect()
     }
 }
 
@@ -253,7 +276,10 @@ impl DnsPath {
     /// Returns the same path over IPv6, if the bridge has that address.
     fn derived(&self, prefix: Ipv6Prefix, desired: &Desired) -> Option<Self> {
         let server = IpAddr::V6(prefix.address(wire::embedded_ipv4(self.server.ip())));
-        let own = desired.exposed.keys().find(|it| it.address() == server)?;
+        let own = desired
+            .exposed
+            .keys()
+            .find(|cidr| cidr.address() == server)?;
         Some(Self {
             subnet: own.network(),
             server: SocketAddr::new(server, self.server.port()),

@@ -12,17 +12,18 @@ const MODULE: &str = "br_netfilter";
 pub const MISSING: &str = "the kernel module br_netfilter is not loaded (run 'modprobe br_netfilter'; RHEL 10 has it in the \
     package kernel-modules-extra)";
 
-/// Returns whether it is loaded.
+/// Returns whether the module is loaded.
 pub fn is_loaded() -> bool {
     Path::new("/proc/sys/net/bridge/bridge-nf-call-iptables").exists()
 }
 
-/// Loads it if it is missing, and returns whether it is there now. It blocks.
+/// Loads the module if it is missing, and returns whether it is loaded now. This call blocks.
 pub fn load() -> bool {
     if is_loaded() {
         return true;
     }
-    // Either way may be closed, and the result counts.
+
+    // Either method may be denied, so errors are ignored and only the final state counts.
     let _ = program::output("modprobe", &[MODULE], "");
     if !is_loaded() && systemd::is_running() {
         // Weft's own unit may not load modules.
@@ -35,11 +36,12 @@ pub fn load() -> bool {
 /// the setting is not Weft's.
 pub fn turn_off(bridge: &str) -> Result<(), LinkError> {
     let tables = netlink::tables().unwrap_or_default();
-    let needed_it =
+    let needs_netfilter =
         |table: &String| policy_tables::is_policy_table(table) || *table == flow_table::name();
-    if !tables.iter().any(needed_it) {
+    if !tables.iter().any(needs_netfilter) {
         return Ok(());
     }
+
     let mut netlink = Netlink::open()?;
     let bridge = netlink.require_link(bridge)?;
     netlink.clear_netfilter_calls(&bridge)

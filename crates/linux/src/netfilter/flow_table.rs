@@ -43,6 +43,7 @@ pub fn remove() -> io::Result<bool> {
     if !netlink::tables().unwrap_or_default().contains(&name) {
         return Ok(false);
     }
+
     let mut transaction = Transaction::new(&name)?;
     transaction.delete_table();
     transaction.commit().map(|()| true)
@@ -50,15 +51,17 @@ pub fn remove() -> io::Result<bool> {
 
 /// Reads a counter, for both address families.
 pub fn read(counter: Counter) -> io::Result<Reading> {
-    let (mut client, table) = (Nftables::open()?, format!("inet {}", counter.table()));
+    let mut client = Nftables::open()?;
+    let table = format!("inet {}", counter.table());
     let mut reading = Reading {
         table: client.table_handle(&table)?,
         elements: Vec::new(),
     };
-    for is_ipv6 in [false, true]
-        .into_iter()
-        .filter(|_| reading.table.is_some())
-    {
+    if reading.table.is_none() {
+        return Ok(reading);
+    }
+
+    for is_ipv6 in [false, true] {
         let elements = client.elements(&table, &counter.set(is_ipv6))?.into_iter();
         reading.elements.extend(elements.filter_map(|element| {
             let (packets, bytes) = element.counter?;

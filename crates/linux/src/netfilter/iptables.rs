@@ -160,6 +160,7 @@ pub fn remove_weave_rules(bridge: &str, kept_ports: &[&str]) -> Result<(), Iptab
             );
         }
     }
+
     // Weave Net does not mark its rules. Where it has left no chain, rules of the same form are the operator's.
     if listings
         .iter()
@@ -167,9 +168,11 @@ pub fn remove_weave_rules(bridge: &str, kept_ports: &[&str]) -> Result<(), Iptab
     {
         return Ok(());
     }
+
     for (program, table, listing) in listings {
         for (chain, rule) in weave_rules(&listing, bridge) {
-            let is_kept = |w: &[String]| w[0] == "--dport" && kept_ports.contains(&w[1].as_str());
+            let is_kept =
+                |pair: &[String]| pair[0] == "--dport" && kept_ports.contains(&pair[1].as_str());
             if !rule.windows(2).any(is_kept) {
                 program.call(table, "-D", &chain, &rule)?;
             }
@@ -190,11 +193,13 @@ pub fn has_weave_policy_rules() -> bool {
     let programs = IptablesCommand::in_use(&netlink::tables().unwrap_or_default(), "filter");
     let mut listings = programs
         .into_iter()
-        .filter_map(|it| it.list("filter").ok()?);
+        .filter_map(|program| program.list("filter").ok()?);
     listings.any(|listing| {
         let jumps = |from: &str, to: &str| {
-            let mut rules = listing.lines().filter_map(rule_of);
-            rules.any(|(chain, rule)| chain == from && rule.last().is_some_and(|it| it == to))
+            let mut rules = listing.lines().filter_map(parse_rule);
+            rules.any(|(chain, rule)| {
+                chain == from && rule.last().is_some_and(|target| target == to)
+            })
         };
         jumps("FORWARD", "WEAVE-NPC") && jumps("WEAVE-NPC", "WEAVE-NPC-INGRESS")
     })
@@ -212,7 +217,7 @@ pub fn weave_masqueraded_subnets() -> Option<Vec<wire::Cidr>> {
     lines().find(|line| *line == "-N WEAVE")?;
 
     let rules = lines()
-        .filter_map(rule_of)
+        .filter_map(parse_rule)
         .filter(|(chain, rule)| chain == "WEAVE" && rule.iter().any(|word| word == "MASQUERADE"));
     let words = rules.flat_map(|(_, rule)| rule);
     Some(words.filter_map(|word| word.parse().ok()).collect())
@@ -233,62 +238,73 @@ fn weave_rules(listing: &str, bridge: &str) -> Vec<(String, Rule)> {
         "-i docker0 -p udp -m udp --dport 53 -j ACCEPT".to_owned(),
         "-i docker0 -p tcp -m tcp --dport 53 -j ACCEPT".to_owned(),
     ];
+
     let is_weave = |rule: &Rule| {
-        let says = |flag: &str, value: &str| rule.windows(2).any(|w| w == [flag, value]);
-        let jumps = |w: &[String]| w[0] == "-j" && w[1].starts_with("WEAVE");
-        let closes_port = says("-i", "docker0")
-            && (says("--dport", "6783") || says("--dport", "6784"))
-            && says("-j", "DROP");
-        rule.windows(2).any(jumps)
+        let has_option =
+            |flag: &str, value: &str| rule.windows(2).any(|pair| pair == [flag, value]);
+        let jumps_to_weave = |pair: &[String]| pair[0] == "-j" && pair[1].starts_with("WEAVE");
+        let closes_port = has_option("-i", "docker0")
+            && (has_option("--dport", "6783") || has_option("--dport", "6784"))
+            && has_option("-j", "DROP");
+        rule.windows(2).any(jumps_to_weave)
             || exact.contains(&rule.join(" "))
-            || says(
+            || has_option(
                 "--comment",
                 "Block non-local access to Weave Net control port",
             )
             || closes_port
-            || says("--mark", "0x20000/0x20000") && says("--pol", "none")
+            || has_option("--mark", "0x20000/0x20000") && has_option("--pol", "none")
     };
-    let rules = listing.lines().filter_map(rule_of);
+
+    let rules = listing.lines().filter_map(parse_rule);
     rules
         .filter(|(chain, rule)| !chain.starts_with("WEAVE") && is_weave(rule))
         .collect()
 }
 
 fn weave_chains(listing: &str) -> Vec<String> {
-    let named = |l: &str| {
-        l.strip_prefix("-N ")
-            .filter(|c| c.starts_with("WEAVE"))
+    let weave_chain = |line: &str| {
+        line.strip_prefix("-N ")
+            .filter(|chain| chain.starts_with("WEAVE"))
             .map(str::to_owned)
     };
-    listing.lines().filter_map(named).collect()
+    listing.lines().filter_map(weave_chain).collect()
 }
 
-fn rule_of(line: &str) -> Option<(String, Rule)> {
+fn parse_rule(line: &str) -> Option<(String, Rule)> {
     let mut words = split_words(line.strip_prefix("-A ")?);
     (words.len() > 1).then(|| (words.remove(0), words))
 }
 
 /// Splits a line of `iptables -S` into arguments, undoing its double quotes and backslash escapes.
 pub(crate) fn split_words(line: &str) -> Vec<String> {
-    let (mut words, mut word, mut quoted, mut begun) = (Vec::new(), String::new(), false, false);
+    let mut words = Vec::new();
+    let mut word = String::new();
+    let mut is_quoted = false;
+    // A word can be empty, as in `""`.
+    let mut is_in_word = false;
+
     let mut characters = line.chars();
     while let Some(c) = characters.next() {
         match c {
-            '"' => (quoted, begun) = (!quoted, true),
-            '\\' if quoted => word.extend(characters.next()),
-            ' ' if !quoted => {
-                if begun {
+            '"' => {
+                is_quoted = !is_quoted;
+                is_in_word = true;
+            }
+            '\\' if is_quoted => word.extend(characters.next()),
+            ' ' if !is_quoted => {
+                if is_in_word {
                     words.push(std::mem::take(&mut word));
                 }
-                begun = false;
+                is_in_word = false;
             }
             c => {
                 word.push(c);
-                begun = true;
+                is_in_word = true;
             }
         }
     }
-    if begun {
+    if is_in_word {
         words.push(word);
     }
     words

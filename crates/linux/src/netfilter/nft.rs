@@ -130,6 +130,7 @@ impl HostRules {
                 text += &format!("\tset {ALLOCATED_IPV6} {{ typeof ip6 daddr; }}\n");
             }
         }
+
         self.render_input(&mut text);
         self.render_forward(&mut text);
         self.render_transit(&mut text);
@@ -163,6 +164,7 @@ impl HostRules {
                 self.control_port
             ),
         );
+
         // These rules avoid `ct state` too.
         let BlockedPorts { tcp, udp, .. } = &self.blocked_ports;
         for (protocol, ports) in [("tcp", tcp), ("udp", udp)] {
@@ -171,6 +173,7 @@ impl HostRules {
                 rule(text, format_args!("{from} {protocol} dport {ports} drop"));
             }
         }
+
         if self.ipv6_prefix.is_some() {
             // The link-local address serves neighbour discovery alone, because every subnet can reach it.
             let bridge = &self.bridge;
@@ -188,6 +191,7 @@ impl HostRules {
             "forward",
             "type filter hook forward priority 0; policy accept;",
         );
+
         if let Some(from) = &self.docker_bridge {
             let to = &self.bridge;
             let unless_published = if self.has_container_policy {
@@ -200,8 +204,9 @@ impl HostRules {
                 format_args!("iifname \"{from}\" oifname \"{to}\" {unless_published}drop"),
             );
         }
+
         if let Some(bridges) = self.docker_bridges_under_policy() {
-            // Docker before version 28 leaves that to the chain's policy, which Weft's firewall rules come before.
+            // Docker before version 28 leaves this drop to the chain's policy, and Weft's accept rules come before that.
             let from = &self.bridge;
             rule(
                 text,
@@ -210,14 +215,16 @@ impl HostRules {
                 ),
             );
         }
+
         self.render_gateways(text, "ip");
         self.render_gateways(text, "ip6");
+
         let peers = &self.blocked_ports.peers;
-        for (family, is_of) in [
+        for (family, is_in_family) in [
             ("ip", SocketAddr::is_ipv4 as fn(&SocketAddr) -> bool),
             ("ip6", SocketAddr::is_ipv6),
         ] {
-            let peers = peers.iter().filter(|peer| is_of(peer));
+            let peers = peers.iter().filter(|peer| is_in_family(peer));
             let pairs = peers.flat_map(|peer| peer_ports(peer).map(|port| (peer.ip(), port)));
             let pairs: BTreeSet<String> =
                 pairs.map(|(ip, port)| format!("{ip} . {port}")).collect();
@@ -230,10 +237,12 @@ impl HostRules {
                 );
             }
         }
+
         let ports = BTreeSet::from_iter(peers.iter().flat_map(peer_ports));
         if self.ipv6_prefix.is_some() && !ports.is_empty() {
-            // A peer that is known by its IPv4 address listens on IPv6 too, at addresses that nobody has told us.
-            let (bridge, ports) = (&self.bridge, set(&ports));
+            // A peer that is known by its IPv4 address listens on IPv6 too, at addresses that this host does not know.
+            let bridge = &self.bridge;
+            let ports = set(&ports);
             let leaving = format!("meta nfproto ipv6 iifname \"{bridge}\" oifname != \"{bridge}\"");
             rule(
                 text,
@@ -253,6 +262,7 @@ impl HostRules {
             "transit",
             "type filter hook forward priority 0; policy accept;",
         );
+
         for direction in ["iifname", "oifname"] {
             rule(text, format_args!("{direction} \"{}\" accept", self.bridge));
         }
@@ -273,26 +283,29 @@ impl HostRules {
         close_chain(text);
     }
 
+    /// Drops new connections from other interfaces to the subnets in which the host is only a gateway, except to
+    /// published ports.
     fn render_gateways(&self, text: &mut String, family: &str) {
         let subnets = |is_gateway_only: bool| {
             let exposed = self
                 .exposed
                 .iter()
-                .filter(|it| it.cidr.is_ipv6() == (family == "ip6"));
-            let exposed = exposed.filter(|it| it.is_gateway_only == is_gateway_only);
-            BTreeSet::from_iter(exposed.map(|it| it.cidr.network()))
+                .filter(|address| address.cidr.is_ipv6() == (family == "ip6"));
+            let exposed = exposed.filter(|address| address.is_gateway_only == is_gateway_only);
+            BTreeSet::from_iter(exposed.map(|address| address.cidr.network()))
         };
-        let open = String::from_iter(
+        let except_exposed = String::from_iter(
             subnets(false)
                 .iter()
-                .map(|it| format!("{family} daddr != {it} ")),
+                .map(|subnet| format!("{family} daddr != {subnet} ")),
         );
+
         let bridge = &self.bridge;
         for subnet in subnets(true) {
             rule(
                 text,
                 format_args!(
-                    "iifname != \"{bridge}\" oifname \"{bridge}\" {family} daddr {subnet} {open}\
+                    "iifname != \"{bridge}\" oifname \"{bridge}\" {family} daddr {subnet} {except_exposed}\
                      ct state new ct status & dnat == 0 drop"
                 ),
             );
@@ -384,6 +397,7 @@ impl HostRules {
         if subnets.is_empty() {
             return;
         }
+
         open_chain(
             text,
             "postrouting",
@@ -407,7 +421,7 @@ impl HostRules {
                 format_args!("{family} saddr {subnet} {family} daddr {multicast} return"),
             );
             if self.preserves_client_ip {
-                self.render_kept_clients(text, family, subnet);
+                self.render_preserved_clients(text, family, subnet);
             }
             rule(
                 text,
@@ -421,21 +435,24 @@ impl HostRules {
         close_chain(text);
     }
 
-    fn render_kept_clients(&self, text: &mut String, family: &str, subnet: Cidr) {
+    /// Exempts connections from other machines to published ports from masquerading, to preserve the client's address.
+    fn render_preserved_clients(&self, text: &mut String, family: &str, subnet: Cidr) {
         let published =
             format!("{family} daddr {subnet} ct status & dnat != 0 fib saddr type != local");
         let (range, allocated) = if subnet.is_ipv6() {
-            let both = self
-                .ipv6_prefix
-                .zip(self.allocation_subnet.and_then(Cidr::ipv4));
-            (
-                both.map(|(prefix, range)| prefix.cidr(range)),
-                ALLOCATED_IPV6,
-            )
+            let range = match (
+                self.ipv6_prefix,
+                self.allocation_subnet.and_then(Cidr::ipv4),
+            ) {
+                (Some(prefix), Some(range)) => Some(prefix.cidr(range)),
+                _ => None,
+            };
+            (range, ALLOCATED_IPV6)
         } else {
             (self.allocation_subnet, ALLOCATED)
         };
-        match range.filter(|it| it.overlaps(&subnet)) {
+
+        match range.filter(|range| range.overlaps(&subnet)) {
             Some(range) => {
                 let range = range.network();
                 rule(
@@ -452,9 +469,9 @@ impl HostRules {
     }
 }
 
-/// Returns the ports of a peer. Datagrams go to the next two, too.
+/// Returns the ports of a peer: the one that it listens on, and the next two, which receive datagrams too.
 fn peer_ports(peer: &SocketAddr) -> [u16; 3] {
-    [0, 1, 2].map(|more| peer.port().saturating_add(more))
+    [0, 1, 2].map(|offset| peer.port().saturating_add(offset))
 }
 
 /// Loads Weft's table on the host and returns its fingerprint, for [`is_intact`]. `allocated` has the container
@@ -470,11 +487,15 @@ pub fn apply(
         if !addresses.is_empty() {
             script += &format!("add element {HOST_TABLE} {ALLOCATED} {}\n", set(&addresses));
             if let Some(prefix) = rules.ipv6_prefix {
-                let derived = set(&addresses.iter().map(|it| prefix.address(*it)).collect());
+                let derived = set(&addresses
+                    .iter()
+                    .map(|address| prefix.address(*address))
+                    .collect());
                 script += &format!("add element {HOST_TABLE} {ALLOCATED_IPV6} {derived}\n");
             }
         }
     }
+
     load(&script)?;
     fingerprint().map_err(NftError::Io)
 }
@@ -489,10 +510,11 @@ pub fn update_allocated(rules: &HostRules, wanted: &BTreeSet<Ipv4Addr>) -> io::R
     if present == *wanted {
         return Ok(());
     }
+
     let mut transaction = Transaction::new(HOST_TABLE)?;
     for address in present.symmetric_difference(wanted) {
         transaction.set_element(ALLOCATED, &address.octets(), wanted.contains(address));
-        if let Some(derived) = rules.ipv6_prefix.map(|it| it.address(*address)) {
+        if let Some(derived) = rules.ipv6_prefix.map(|prefix| prefix.address(*address)) {
             transaction.set_element(ALLOCATED_IPV6, &derived.octets(), wanted.contains(address));
         }
     }
@@ -501,7 +523,9 @@ pub fn update_allocated(rules: &HostRules, wanted: &BTreeSet<Ipv4Addr>) -> io::R
 
 fn read_allocated() -> io::Result<BTreeSet<Ipv4Addr>> {
     let elements = Nftables::open()?.elements(HOST_TABLE, ALLOCATED)?;
-    let keys = elements.iter().filter_map(|it| it.key.first_chunk::<4>());
+    let keys = elements
+        .iter()
+        .filter_map(|element| element.key.first_chunk::<4>());
     Ok(keys.copied().map(Ipv4Addr::from).collect())
 }
 
@@ -553,13 +577,15 @@ pub(crate) fn load_changes(
 ) -> Result<(), NftError> {
     static HAS_CRASHED: AtomicBool = AtomicBool::new(false);
     if HAS_CRASHED.load(Ordering::Relaxed) {
-        return check(&run_blind(&(declarations() + script))?);
+        return check(&run_without_reading(&(declarations() + script))?);
     }
+
     let output = run(script)?;
     if output.status.signal() != Some(libc::SIGSEGV) {
         return check(&output);
     }
-    check(&run_blind(&(declarations() + script))?)?;
+
+    check(&run_without_reading(&(declarations() + script))?)?;
     HAS_CRASHED.store(true, Ordering::Relaxed);
     tracing::info!(
         "nft was killed by SIGSEGV, probably while it read a newer version's sets; from now on it reads no other tables"
@@ -569,11 +595,11 @@ pub(crate) fn load_changes(
 
 /// Runs a transaction without letting `nft` read the ruleset. If the last command lists a table, `nft` 1.0.1 and later
 /// read only that table, so an empty one is created for the purpose.
-fn run_blind(script: &str) -> Result<Output, NftError> {
+fn run_without_reading(script: &str) -> Result<Output, NftError> {
     let output = run(&format!(
         "{script}\nadd table {SCRATCH_TABLE}\nlist table {SCRATCH_TABLE}\n"
     ));
-    // It is missing if the transaction failed, or another thread has deleted it.
+    // The scratch table is missing if the transaction failed, or another thread has deleted it.
     let _ = Transaction::new(SCRATCH_TABLE).and_then(|mut transaction| {
         transaction.delete_table();
         transaction.commit()
@@ -595,27 +621,27 @@ fn check(output: &Output) -> Result<(), NftError> {
     if output.status.success() {
         return Ok(());
     }
-    let complaint = program::failure_reason(output);
-    let first = complaint.lines().next().unwrap_or_default();
+    let message = program::failure_reason(output);
+    let first = message.lines().next().unwrap_or_default();
     Err(NftError::Refused(with_remedy(first.trim())))
 }
 
-/// Adds the usual remedy to a complaint of `nft`.
-fn with_remedy(complaint: &str) -> String {
+/// Adds the usual remedy to an error message of `nft`.
+fn with_remedy(message: &str) -> String {
     let lacks_module = ["rule: No such file", "rule: Operation not supported"];
-    if complaint.contains("syntax error") {
-        format!("{complaint} (Weft needs nft 0.9.8 or later)")
-    } else if lacks_module.iter().any(|words| complaint.contains(words)) {
+    if message.contains("syntax error") {
+        format!("{message} (Weft needs nft 0.9.8 or later)")
+    } else if lacks_module.iter().any(|words| message.contains(words)) {
         format!(
-            "{complaint} (the kernel may lack a module of nftables: install all modules of the running kernel, or reboot \
+            "{message} (the kernel may lack a module of nftables: install all modules of the running kernel, or reboot \
              if it was updated)"
         )
     } else {
-        complaint.to_owned()
+        message.to_owned()
     }
 }
 
-/// Adding before deleting makes the deletion succeed whether or not the table exists.
+/// Returns the commands that delete a table. Adding it first makes the deletion succeed whether or not it exists.
 fn removing(table: &str) -> String {
     format!("add table {table}\ndelete table {table}\n")
 }
@@ -634,7 +660,7 @@ fn rule(text: &mut String, rule: std::fmt::Arguments<'_>) {
     writeln!(text, "\t\t{rule}").expect("writing to a string cannot fail");
 }
 
-/// An anonymous set.
+/// Formats an anonymous set.
 fn set<T: ToString>(elements: &BTreeSet<T>) -> String {
     let elements: Vec<String> = elements.iter().map(T::to_string).collect();
     format!("{{ {} }}", elements.join(", "))
@@ -654,7 +680,7 @@ pub(crate) const HOST_TABLE: &str = "inet weft";
 /// Its set of the addresses that are allocated on this host.
 const ALLOCATED: &str = "allocated";
 const ALLOCATED_IPV6: &str = "allocated6";
-/// An empty table that exists only for a moment, to keep `nft` from reading other tables: see [`run_blind`].
+/// An empty table that exists only for a moment, to keep `nft` from reading other tables: see [`run_without_reading`].
 pub(crate) const SCRATCH_TABLE: &str = "inet weft_scratch";
 
 #[cfg(test)]

@@ -20,7 +20,7 @@ pub struct PolicyTables {
 
 #[derive(Debug)]
 enum Content {
-    /// An earlier process loaded them, and nobody has changed them since this one looks.
+    /// An earlier process loaded the tables, and nothing has changed them since this process began to watch.
     Inherited,
     Loaded(Ruleset),
     /// They are missing, or another program has changed them.
@@ -47,10 +47,15 @@ impl PolicyTables {
 
     /// Returns whether the network policy tables still have what this process or the previous one loaded.
     pub fn is_intact(&mut self) -> bool {
+        self.drain_notifications();
+        !matches!(self.content, Content::Unknown)
+    }
+
+    /// Reads the pending notifications, and marks the content as unknown if the tables may have changed.
+    fn drain_notifications(&mut self) {
         if self.transactions() != Some(0) {
             self.content = Content::Unknown;
         }
-        !matches!(self.content, Content::Unknown)
     }
 
     /// Loads a ruleset into the network policy tables, atomically. Only the differences are sent, if the present
@@ -76,12 +81,15 @@ impl PolicyTables {
                 }
             }
         }
+
         let timed = timed();
         let whole = |table| ruleset.replacement(table) + &TimedElement::commands(&timed, table);
-        let (replacement, removal) = (whole(TABLE), Ruleset::removal(SPARE_TABLE));
+        let replacement = whole(TABLE);
+        let removal = Ruleset::removal(SPARE_TABLE);
         if !has_rules() {
             return self.run(&[replacement + &removal], None, ruleset);
         }
+
         // While a table is replaced, a packet can meet the new base chain before it has rules, and the old one after it
         // has lost them. So a copy filters meanwhile.
         self.run(&[whole(SPARE_TABLE), replacement, removal], None, ruleset)
@@ -92,15 +100,12 @@ impl PolicyTables {
     pub fn add_timed(&mut self, elements: &[(TimedElement, bool)]) -> io::Result<()> {
         let table = format!("inet {TABLE}");
         let mut transaction = Transaction::new(&table)?;
-        for (
-            TimedElement {
+        for (element, may_exist) in elements {
+            let TimedElement {
                 set,
                 address,
                 timeout,
-            },
-            may_exist,
-        ) in elements
-        {
+            } = element;
             let key = match address {
                 IpAddr::V4(address) => address.octets().to_vec(),
                 IpAddr::V6(address) => address.octets().to_vec(),
@@ -111,7 +116,9 @@ impl PolicyTables {
                 transaction.add_timed_element(set, &key, *timeout);
             }
         }
-        self.is_intact();
+
+        // With earlier notifications drained, any transaction besides this one is another program's.
+        self.drain_notifications();
         let committed = transaction.commit();
         if self.transactions() != Some(usize::from(committed.is_ok())) {
             self.content = Content::Unknown;
@@ -127,17 +134,18 @@ impl PolicyTables {
         result: &Ruleset,
     ) -> Result<(), NftError> {
         self.content = Content::Unknown;
-        let mut is_alone = true;
+        let mut is_only_writer = true;
         for script in scripts {
             let loaded = nft::load_changes(script, || {
                 old.map(Ruleset::declarations).unwrap_or_default()
             });
-            is_alone &= self
+            is_only_writer &= self
                 .transactions()
                 .map_or_else(has_rules, |count| count <= 1);
             loaded?;
         }
-        if is_alone {
+
+        if is_only_writer {
             self.content = Content::Loaded(result.clone());
         }
         Ok(())
@@ -145,7 +153,8 @@ impl PolicyTables {
 
     /// Returns how many transactions have changed the tables since the last call, or `None` if notifications were lost.
     fn transactions(&self) -> Option<usize> {
-        let (mut seen, mut is_complete) = (std::collections::BTreeSet::new(), true);
+        let mut seen = std::collections::BTreeSet::new();
+        let mut is_complete = true;
         loop {
             let changes = self.watch.drain().ok()?;
             if changes.is_empty() {

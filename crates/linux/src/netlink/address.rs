@@ -61,12 +61,12 @@ impl Netlink {
     /// stable privacy addresses.
     pub(crate) fn generated_addresses(&mut self, link: &Link) -> Result<Vec<Cidr>, LinkError> {
         let query = RouteNetlinkMessage::GetAddress(AddressMessage::default());
-        let of_mac = link.mac.map(|mac| IpAddr::V6(mac.link_local()));
+        let from_mac = link.mac.map(|mac| IpAddr::V6(mac.link_local()));
         self.dump(&query, "list addresses", |reply| {
             let (index, cidr) = address_of(&reply)?;
-            let is_generated = Some(cidr.address()) == of_mac || is_marked_as_generated(&reply);
-            let is_it = index == link.index && cidr.is_link_local() && is_generated;
-            is_it.then_some(cidr)
+            let is_generated = Some(cidr.address()) == from_mac || is_marked_as_generated(&reply);
+            let is_match = index == link.index && cidr.is_link_local() && is_generated;
+            is_match.then_some(cidr)
         })
     }
 
@@ -74,7 +74,12 @@ impl Netlink {
     /// which would keep it unusable for a second or two: the allocator has made it unique.
     pub fn add_address(&mut self, link: &Link, cidr: Cidr) -> Result<bool, LinkError> {
         let message = RouteNetlinkMessage::NewAddress(message_for(link, cidr));
-        match self.act(message, NLM_F_CREATE | NLM_F_EXCL, "add", &on(link, cidr)) {
+        match self.act(
+            message,
+            NLM_F_CREATE | NLM_F_EXCL,
+            "add",
+            &describe(link, cidr),
+        ) {
             Ok(()) => Ok(true),
             Err(LinkError::Exists(_)) => Ok(false),
             Err(error) => Err(error),
@@ -84,7 +89,7 @@ impl Netlink {
     /// Removes an address from a link; `false` if it was not there.
     pub fn delete_address(&mut self, link: &Link, cidr: Cidr) -> Result<bool, LinkError> {
         let message = RouteNetlinkMessage::DelAddress(message_for(link, cidr));
-        match self.act(message, 0, "delete", &on(link, cidr)) {
+        match self.act(message, 0, "delete", &describe(link, cidr)) {
             Ok(()) => Ok(true),
             Err(LinkError::Refused { source, .. })
                 if source.raw_os_error() == Some(libc::EADDRNOTAVAIL) =>
@@ -96,7 +101,7 @@ impl Netlink {
     }
 }
 
-fn on(link: &Link, cidr: Cidr) -> String {
+fn describe(link: &Link, cidr: Cidr) -> String {
     format!("{cidr} on {}", link.name)
 }
 
@@ -120,12 +125,13 @@ fn message_for(link: &Link, cidr: Cidr) -> AddressMessage {
     message
         .attributes
         .push(AddressAttribute::Address(cidr.address()));
+
     match cidr.address() {
-        IpAddr::V4(addr) => {
+        IpAddr::V4(address) => {
             message.header.family = AddressFamily::Inet;
             if cidr.prefix_len() < 31 {
-                let hosts = u32::MAX >> cidr.prefix_len();
-                let broadcast = (addr.to_bits() | hosts).into();
+                let host_mask = u32::MAX >> cidr.prefix_len();
+                let broadcast = (address.to_bits() | host_mask).into();
                 message
                     .attributes
                     .push(AddressAttribute::Broadcast(broadcast));
@@ -148,8 +154,8 @@ fn address_of(message: &RouteNetlinkMessage) -> Option<(u32, Cidr)> {
         // On point-to-point links "address" is the far end and "local" ours.
         if let AddressAttribute::Local(local) = attribute {
             address = Some(*local);
-        } else if let AddressAttribute::Address(far) = attribute {
-            address = address.or(Some(*far));
+        } else if let AddressAttribute::Address(remote) = attribute {
+            address = address.or(Some(*remote));
         }
     }
     Some((

@@ -20,9 +20,9 @@ const PLAIN: [u16; 8] = [
     libc::IFLA_PROMISCUITY,
 ];
 /// `IFLA_BR_*`: VLAN filtering, multicast snooping, and whether iptables and ip6tables are called.
-const OF_BRIDGE: [u16; 4] = [7, 23, 36, 37];
+const BRIDGE_ATTRIBUTES: [u16; 4] = [7, 23, 36, 37];
 /// `IFLA_BRPORT_*`: state, hairpin mode, learning, isolated and locked.
-const OF_PORT: [u16; 5] = [1, 4, 8, 33, 39];
+const PORT_ATTRIBUTES: [u16; 5] = [1, 4, 8, 33, 39];
 
 /// Returns the reduced form of a link message, or `None` for any other message.
 pub(super) fn reduced(message: &[u8]) -> Option<Vec<u8>> {
@@ -30,6 +30,7 @@ pub(super) fn reduced(message: &[u8]) -> Option<Vec<u8>> {
     if header[4..6] != libc::RTM_NEWLINK.to_ne_bytes() {
         return None;
     }
+
     let attributes = rewrite(attributes, |kind, value| match kind {
         libc::IFLA_IFNAME | libc::IFLA_IFALIAS | libc::IFLA_QDISC => {
             Some(String::from_utf8_lossy(value).into_owned().into_bytes())
@@ -37,6 +38,7 @@ pub(super) fn reduced(message: &[u8]) -> Option<Vec<u8>> {
         libc::IFLA_LINKINFO => Some(link_info(value)),
         _ => PLAIN.contains(&kind).then(|| value.to_vec()),
     });
+
     let length = u32::try_from(ATTRIBUTES_AT + attributes.len()).ok()?;
     Some([&length.to_ne_bytes(), &header[4..], &attributes].concat())
 }
@@ -54,8 +56,8 @@ fn link_info(attributes: &[u8]) -> Vec<u8> {
             is_bridge = value == b"bridge\0";
             Some(value.to_vec())
         }
-        libc::IFLA_INFO_DATA if is_bridge => Some(only(&OF_BRIDGE, value)),
-        libc::IFLA_INFO_SLAVE_DATA if is_bridge => Some(only(&OF_PORT, value)),
+        libc::IFLA_INFO_DATA if is_bridge => Some(only(&BRIDGE_ATTRIBUTES, value)),
+        libc::IFLA_INFO_SLAVE_DATA if is_bridge => Some(only(&PORT_ATTRIBUTES, value)),
         _ => None,
     })
 }

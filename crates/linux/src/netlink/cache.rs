@@ -30,6 +30,7 @@ pub fn cached_links() -> Result<Vec<Link>, LinkError> {
     let Ok(namespace) = std::fs::metadata("/proc/thread-self/ns/net").map(|file| file.ino()) else {
         return netlink.links();
     };
+
     let now_secs = clock_gettime(ClockId::Monotonic).tv_sec;
     let mut slot = CACHE.lock().unwrap_or_else(PoisonError::into_inner);
     if let Some(mut cache) = slot.take()
@@ -39,6 +40,7 @@ pub fn cached_links() -> Result<Vec<Link>, LinkError> {
     {
         return Ok(slot.insert(cache).links.values().cloned().collect());
     }
+
     let watch = Watch::own_links()?;
     let links = netlink.links()?;
     *slot = (links.len() >= LINKS_MIN).then(|| Cache {
@@ -63,12 +65,14 @@ impl Cache {
         else {
             return Ok(false);
         };
+
         // The host end gets no notification when Docker moves the other end of a pair that has no carrier yet.
         let unsettled = self
             .links
             .values()
             .filter(|link| link.label.is_some() && link.forwarding != Some(true));
         changed.extend(unsettled.map(|link| link.index));
+
         for index in changed {
             match netlink.link_by_index(index)? {
                 Some(link) => self.links.insert(index, link),

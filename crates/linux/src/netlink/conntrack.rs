@@ -66,14 +66,16 @@ pub fn delete_entries_between(
 /// Deletes the entries of the UDP flows to some ports. A flow that began before its port was published would not be
 /// translated for as long as it lasts.
 pub fn delete_udp_entries_to(has_port: &dyn Fn(u16) -> bool) -> io::Result<()> {
-    let is_meant = |entry: &[u8]| {
+    let should_delete = |entry: &[u8]| {
         let transport = [TUPLE_ORIGINAL, TUPLE_PROTOCOL]
             .into_iter()
             .try_fold(entry, find)?;
         let port = u16::from_be_bytes(*find(transport, DESTINATION_PORT)?.first_chunk()?);
         Some(find(transport, PROTOCOL_NUMBER)? == [libc::IPPROTO_UDP as u8] && has_port(port))
     };
-    delete_listed(HEADER_BOTH, &[], &|entry| is_meant(entry) == Some(true))
+    delete_listed(HEADER_BOTH, &[], &|entry| {
+        should_delete(entry) == Some(true)
+    })
 }
 
 /// A tracked connection, with its destination after any translation.
@@ -89,17 +91,19 @@ pub struct Connection {
     pub port: u16,
 }
 
-/// Deletes the entries of the connections for which `is_meant` holds.
-pub fn delete_entries_where(is_meant: &dyn Fn(Connection) -> bool) -> io::Result<()> {
+/// Deletes the entries of the connections for which `should_delete` holds.
+pub fn delete_entries_where(should_delete: &dyn Fn(Connection) -> bool) -> io::Result<()> {
     delete_listed(HEADER_BOTH, &[], &|entry| {
-        parse(entry).is_some_and(is_meant)
+        parse(entry).is_some_and(should_delete)
     })
 }
 
 /// Passes each tracked connection to `each`.
 pub fn for_each_connection(mut each: impl FnMut(Connection)) -> io::Result<()> {
     list(HEADER_BOTH, &[], |_, entry| {
-        parse(entry).into_iter().for_each(&mut each)
+        if let Some(connection) = parse(entry) {
+            each(connection);
+        }
     })
 }
 
@@ -125,22 +129,25 @@ fn delete_entries(
     if addresses.is_empty() {
         return Ok(());
     }
+
     let ipv4 = |address| match address {
         IpAddr::V4(address) => Some(address),
         IpAddr::V6(address) => prefix?.ipv4_address(address),
     };
-    let is_meant = |entry: &[u8]| {
-        let Some((one, other)) = source(entry, TUPLE_ORIGINAL).zip(source(entry, TUPLE_REPLY))
+    let should_delete = |entry: &[u8]| {
+        let (Some(one), Some(other)) = (source(entry, TUPLE_ORIGINAL), source(entry, TUPLE_REPLY))
         else {
             return false;
         };
-        let has = |own, peer| {
+        let is_match = |own, peer| {
             ipv4(own).is_some_and(|own| addresses.contains(&own)) && is_peer(ipv4(peer))
         };
-        has(one, other) || has(other, one)
+        is_match(one, other) || is_match(other, one)
     };
+
+    // Each address needs two filtered listings. For a small table, one unfiltered listing is cheaper.
     if entry_count() <= 2 * addresses.len() * ENTRIES_PER_WALK {
-        return delete_listed(HEADER_BOTH, &[], &is_meant);
+        return delete_listed(HEADER_BOTH, &[], &should_delete);
     }
 
     for address in addresses {
@@ -148,12 +155,16 @@ fn delete_entries(
             let source = nest(TUPLE_IP, &[attribute(IP_SOURCE, &address.octets())]);
             // `CTA_FILTER_ORIG_FLAGS` and `CTA_FILTER_REPLY_FLAGS` have the numbers of their tuples.
             let filter = nest(FILTER, &[attribute(direction, &BY_SOURCE.to_ne_bytes())]);
-            delete_listed(HEADER, &[nest(direction, &[source]), filter], &is_meant)?;
+            delete_listed(
+                HEADER,
+                &[nest(direction, &[source]), filter],
+                &should_delete,
+            )?;
         }
     }
     if prefix.is_some() {
         // The kernel's filter is inverted for IPv6 addresses.
-        delete_listed(HEADER_IPV6, &[], &is_meant)?;
+        delete_listed(HEADER_IPV6, &[], &should_delete)?;
     }
     Ok(())
 }
@@ -168,25 +179,25 @@ fn entry_count() -> usize {
 
 /// Returns the source address in one tuple of an entry.
 fn source(entry: &[u8], tuple: u16) -> Option<IpAddr> {
-    let all = [tuple, TUPLE_IP].into_iter().try_fold(entry, find)?;
-    match find(all, IP_SOURCE) {
+    let addresses = [tuple, TUPLE_IP].into_iter().try_fold(entry, find)?;
+    match find(addresses, IP_SOURCE) {
         Some(bytes) => <[u8; 4]>::try_from(bytes).ok().map(IpAddr::from),
-        None => <[u8; 16]>::try_from(find(all, IPV6_SOURCE)?)
+        None => <[u8; 16]>::try_from(find(addresses, IPV6_SOURCE)?)
             .ok()
             .map(IpAddr::from),
     }
 }
 
-/// Lists the entries that pass a filter, and deletes those for whose attributes `is_meant` holds.
+/// Lists the entries that pass a filter, and deletes those for whose attributes `should_delete` holds.
 fn delete_listed(
     header: [u8; 4],
     filter: &[Bytes],
-    is_meant: &dyn Fn(&[u8]) -> bool,
+    should_delete: &dyn Fn(&[u8]) -> bool,
 ) -> io::Result<()> {
     let mut keys = Vec::new();
     list(header, filter, |header, entry| {
         // A request without a tuple would delete every entry.
-        if is_meant(entry)
+        if should_delete(entry)
             && let Some(tuple) = find(entry, TUPLE_ORIGINAL)
         {
             let others = attributes(entry).filter(|(kind, _)| [ID, ZONE].contains(kind));

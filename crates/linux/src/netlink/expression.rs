@@ -64,15 +64,15 @@ pub(crate) struct SetElement {
 
 /// Decodes the netlink attributes that list a rule's expressions.
 pub(crate) fn decode(list: &[u8]) -> Vec<Expression> {
-    Vec::from_iter(attributes(list).map(|(_, it)| Expression::parse(it)))
+    Vec::from_iter(attributes(list).map(|(_, expression)| Expression::parse(expression)))
 }
 
 impl Expression {
     pub(super) fn parse(all: &[u8]) -> Self {
-        Self::known(all).unwrap_or(Self::Other)
+        Self::parse_known(all).unwrap_or(Self::Other)
     }
 
-    fn known(all: &[u8]) -> Option<Self> {
+    fn parse_known(all: &[u8]) -> Option<Self> {
         let data = find(all, EXPRESSION_DATA).unwrap_or_default();
         Some(match find(all, EXPRESSION_NAME)? {
             b"immediate\0" => Self::Verdict(verdict(data, IMMEDIATE_DATA)?),
@@ -118,7 +118,7 @@ impl SetElement {
     }
 
     pub(super) fn parse(all: &[u8]) -> Self {
-        let millis = find(all, ELEMENT_EXPIRATION).and_then(|it| it.first_chunk());
+        let millis = find(all, ELEMENT_EXPIRATION).and_then(|bytes| bytes.first_chunk());
         let count = |kind| {
             let path = [ELEMENT_EXPRESSION, EXPRESSION_DATA, kind];
             Some(u64::from_be_bytes(
@@ -127,7 +127,7 @@ impl SetElement {
         };
         Self {
             counter: count(COUNTER_PACKETS).zip(count(COUNTER_BYTES)),
-            expires_in: millis.map(|it| Duration::from_millis(u64::from_be_bytes(*it))),
+            expires_in: millis.map(|bytes| Duration::from_millis(u64::from_be_bytes(*bytes))),
             key: value(all, ELEMENT_KEY).unwrap_or_default(),
             verdict: verdict(all, ELEMENT_DATA),
         }
@@ -203,6 +203,7 @@ impl Match<'_> {
             Self::Port(protocol, port) => vec![
                 meta(META_TRANSPORT),
                 compare(EQUAL, &[protocol]),
+                // The destination port: two bytes at offset 2.
                 payload(TRANSPORT_HEADER, 2, 2),
                 compare(EQUAL, &port.to_be_bytes()),
             ],
@@ -212,22 +213,24 @@ impl Match<'_> {
 
 /// Returns an attribute with the expressions of a rule that accepts the packets that meet all conditions.
 pub(super) fn encode_accept(kind: u16, matches: &[Match]) -> Bytes {
-    let mut all = Vec::from_iter(matches.iter().flat_map(|it| it.encode()));
+    let mut expressions = Vec::from_iter(matches.iter().flat_map(|condition| condition.encode()));
     let code = word(VERDICT_CODE, libc::NF_ACCEPT.cast_unsigned());
     let accept = nest(IMMEDIATE_DATA, &[nest(DATA_VERDICT, &[code])]);
     let register = word(FIRST_REGISTER, VERDICT_REGISTER);
-    all.push(step("immediate", &[register, accept]));
-    nest(kind, &all)
+    expressions.push(step("immediate", &[register, accept]));
+    nest(kind, &expressions)
 }
 
 fn destination(subnet: Cidr) -> Vec<Bytes> {
+    // The offset and the length of the destination address in the IP header.
     let (offset, length, address) = match subnet.network().address() {
         IpAddr::V4(address) => (16, 4, address.octets().to_vec()),
         IpAddr::V6(address) => (24, 16, address.octets().to_vec()),
     };
+
     let prefix = u32::from(subnet.prefix_len());
     let mask = (!u128::MAX.unbounded_shr(prefix)).to_be_bytes();
-    let mut all = vec![payload(NETWORK_HEADER, offset, length)];
+    let mut expressions = vec![payload(NETWORK_HEADER, offset, length)];
     if prefix < length * 8 {
         let masking = [
             word(FIRST_REGISTER, REGISTER),
@@ -236,10 +239,10 @@ fn destination(subnet: Cidr) -> Vec<Bytes> {
             constant(BITWISE_MASK, &mask[..address.len()]),
             constant(BITWISE_XOR, &vec![0; address.len()]),
         ];
-        all.push(step("bitwise", &masking));
+        expressions.push(step("bitwise", &masking));
     }
-    all.push(compare(EQUAL, &address));
-    all
+    expressions.push(compare(EQUAL, &address));
+    expressions
 }
 
 fn payload(header: u32, offset: u32, length: u32) -> Bytes {

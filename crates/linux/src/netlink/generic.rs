@@ -19,15 +19,15 @@ const NESTED: u16 = 0x8000;
 /// Part of a message, which may hold a key.
 pub(super) type Bytes = Zeroizing<Vec<u8>>;
 
-/// The number of a family; the kernel loads its module for that.
+/// Returns the number of a family. The kernel loads the family's module if necessary.
 pub(super) fn family(name: &str) -> io::Result<u16> {
     let mut id = None;
     ask(
         (CONTROLLER, GET_FAMILY),
         NLM_F_ACK,
         &[text(FAMILY_NAME, name)],
-        |answer| {
-            id = find(answer, FAMILY_ID).and_then(|id| id.try_into().ok());
+        |reply| {
+            id = find(reply, FAMILY_ID).and_then(|id| id.try_into().ok());
         },
     )?;
     Ok(u16::from_ne_bytes(id.ok_or(io::ErrorKind::InvalidData)?))
@@ -46,8 +46,8 @@ pub(super) fn ask(
 ) -> io::Result<()> {
     const VERSION: u8 = 1;
     let body = joined(&[command, VERSION, 0, 0], all);
-    exchange((NETLINK_GENERIC, family), flags, &body, |answer| {
-        each(answer.get(4..).unwrap_or_default());
+    exchange((NETLINK_GENERIC, family), flags, &body, |reply| {
+        each(reply.get(4..).unwrap_or_default());
     })
 }
 
@@ -69,11 +69,12 @@ pub(super) fn joined(first: &[u8], all: &[Bytes]) -> Bytes {
 /// Iterates over the type and value of each attribute, up to the first truncated one.
 pub(super) fn attributes(mut rest: &[u8]) -> impl Iterator<Item = (u16, &[u8])> {
     std::iter::from_fn(move || {
-        let &[a, b, c, d] = rest.first_chunk()?;
-        let bytes = usize::from(u16::from_ne_bytes([a, b]));
-        let value = rest.get(4..bytes)?;
-        rest = rest.get(bytes.next_multiple_of(4)..).unwrap_or_default();
-        Some((u16::from_ne_bytes([c, d]) & !NESTED, value))
+        // An attribute begins with its length, which includes this header, and its type.
+        let &[length_0, length_1, kind_0, kind_1] = rest.first_chunk()?;
+        let length = usize::from(u16::from_ne_bytes([length_0, length_1]));
+        let value = rest.get(4..length)?;
+        rest = rest.get(length.next_multiple_of(4)..).unwrap_or_default();
+        Some((u16::from_ne_bytes([kind_0, kind_1]) & !NESTED, value))
     })
 }
 

@@ -1,4 +1,4 @@
-//! Links: reading them, making bridges and veth pairs, changing and deleting.
+//! Reads, creates, changes and deletes links.
 
 use std::os::fd::{AsRawFd, BorrowedFd};
 
@@ -73,7 +73,7 @@ impl Netlink {
         )
     }
 
-    /// The link of that name, if there is one.
+    /// Returns the link of that name, if there is one.
     pub fn link(&mut self, name: &str) -> Result<Option<Link>, LinkError> {
         check_name(name)?;
         let mut message = query();
@@ -83,7 +83,7 @@ impl Netlink {
         self.one_link(message, name)
     }
 
-    /// The link with that index, if there is one. The kernel reports 0 for a link that is not registered.
+    /// Returns the link with that index, if there is one. The kernel reports 0 for a link that is not registered.
     pub fn link_by_index(&mut self, index: u32) -> Result<Option<Link>, LinkError> {
         // In a request, 0 means "look up by name", which fails with EINVAL.
         if index == 0 {
@@ -99,6 +99,7 @@ impl Netlink {
         let (Some(index), Some(netns_id)) = (port.peer_index, port.peer_netns_id) else {
             return Ok(None);
         };
+
         let mut message = query();
         message.header.index = index;
         message.attributes.push(LinkAttribute::IfNetnsId(netns_id));
@@ -126,7 +127,7 @@ impl Netlink {
         }
     }
 
-    /// Makes a bridge, down and without ports.
+    /// Creates a bridge, down and without ports.
     pub fn create_bridge(&mut self, name: &str, mac: MacAddr) -> Result<(), LinkError> {
         check_name(name)?;
         let mut message = LinkMessage::default();
@@ -208,9 +209,10 @@ impl Netlink {
             InfoBridge::NfCallIpTables(false),
             InfoBridge::NfCallIp6Tables(false),
         ];
-        options
-            .into_iter()
-            .try_for_each(|it| self.set_bridge(bridge, it, "clear nf_call_iptables of"))
+        for option in options {
+            self.set_bridge(bridge, option, "clear nf_call_iptables of")?;
+        }
+        Ok(())
     }
 
     fn set_bridge(
@@ -219,7 +221,7 @@ impl Netlink {
         option: InfoBridge,
         action: &'static str,
     ) -> Result<(), LinkError> {
-        let mut message = named(bridge.index);
+        let mut message = message_for(bridge.index);
         message.attributes = vec![LinkAttribute::LinkInfo(vec![
             LinkInfo::Kind(InfoKind::Bridge),
             LinkInfo::Data(InfoData::Bridge(vec![option])),
@@ -232,10 +234,11 @@ impl Netlink {
         )
     }
 
-    /// Makes a veth pair, both ends down.
+    /// Creates a veth pair, both ends down.
     pub fn create_veth(&mut self, veth: &VethConfig<'_>) -> Result<(), LinkError> {
         check_name(veth.name)?;
         check_name(veth.peer_name)?;
+
         let end = |name: &str| {
             let mut attributes = vec![
                 LinkAttribute::IfName(name.to_owned()),
@@ -244,12 +247,14 @@ impl Netlink {
             attributes.extend(veth.gso_max_bytes.map(LinkAttribute::GsoMaxSize));
             attributes
         };
+
         let mut peer = LinkMessage::default();
         peer.attributes = end(veth.peer_name);
         peer.attributes.extend(
             veth.peer_netns
                 .map(|fd| LinkAttribute::NetNsFd(fd.as_raw_fd())),
         );
+
         let mut message = LinkMessage::default();
         message.attributes = end(veth.name);
         message.attributes.push(LinkAttribute::LinkInfo(vec![
@@ -267,7 +272,7 @@ impl Netlink {
 
     /// Gives a link new properties in one request.
     pub fn change(&mut self, link: &Link, changes: &[LinkProperty<'_>]) -> Result<(), LinkError> {
-        let mut message = named(link.index);
+        let mut message = message_for(link.index);
         for change in changes {
             message.attributes.push(match *change {
                 LinkProperty::Up(up) => {
@@ -287,6 +292,7 @@ impl Netlink {
                 LinkProperty::IfaliasTag(label) => LinkAttribute::IfAlias(label.to_string()),
             });
         }
+
         let what = changes.iter().map(describe).collect::<Vec<_>>().join(", ");
         self.act(
             RouteNetlinkMessage::SetLink(message),
@@ -316,7 +322,7 @@ impl Netlink {
         on: bool,
         what: &str,
     ) -> Result<(), LinkError> {
-        let mut message = named(port.index);
+        let mut message = message_for(port.index);
         message.header.interface_family = AddressFamily::Bridge;
         let flags = flags
             .iter()
@@ -336,6 +342,7 @@ impl Netlink {
         else {
             return Err(LinkError::Malformed("read namespace number".to_owned()));
         };
+
         let id = reply.attributes.iter().find_map(|attribute| {
             if let NsidAttribute::Id(id) = attribute {
                 Some(*id)
@@ -375,7 +382,7 @@ impl Netlink {
 
     /// Deletes a link; `false` if it was gone already.
     pub fn delete_link(&mut self, link: &Link) -> Result<bool, LinkError> {
-        let message = RouteNetlinkMessage::DelLink(named(link.index));
+        let message = RouteNetlinkMessage::DelLink(message_for(link.index));
         match self.act(message, 0, "delete", &link.name) {
             Ok(()) => Ok(true),
             Err(LinkError::NotFound(_)) => Ok(false),
@@ -415,7 +422,7 @@ pub(super) fn query() -> LinkMessage {
     message
 }
 
-fn named(index: u32) -> LinkMessage {
+fn message_for(index: u32) -> LinkMessage {
     let mut message = LinkMessage::default();
     message.header.index = index;
     message
@@ -456,11 +463,17 @@ pub(super) fn link_of(message: RouteNetlinkMessage) -> Option<Link> {
             LinkAttribute::Address(bytes) => link.mac = bytes.try_into().ok().map(MacAddr),
             LinkAttribute::Mtu(mtu_bytes) => link.mtu_bytes = mtu_bytes,
             LinkAttribute::MaxMtu(mtu_bytes) => link.max_mtu_bytes = mtu_bytes,
-            LinkAttribute::Controller(index) => link.master = Some(index).filter(|&i| i != 0),
-            LinkAttribute::Link(index) => link.peer_index = Some(index).filter(|&i| i != 0),
+            LinkAttribute::Controller(index) => {
+                link.master = Some(index).filter(|&index| index != 0)
+            }
+            LinkAttribute::Link(index) => link.peer_index = Some(index).filter(|&index| index != 0),
             LinkAttribute::LinkNetNsId(id) => link.peer_netns_id = Some(id),
             LinkAttribute::GsoMaxSize(bytes) => link.gso_max_bytes = Some(bytes),
-            LinkAttribute::LinkInfo(parts) => parts.iter().for_each(|p| read_part(&mut link, p)),
+            LinkAttribute::LinkInfo(parts) => {
+                for part in &parts {
+                    read_part(&mut link, part);
+                }
+            }
             _ => {}
         }
     }

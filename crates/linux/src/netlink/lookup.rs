@@ -66,11 +66,13 @@ pub struct Egress {
 impl Netlink {
     /// Looks up the route of a packet. The error is [`LinkError::Refused`] if the kernel would not send it.
     pub fn egress(&mut self, query: RouteQuery) -> Result<Egress, LinkError> {
-        let (what, to) = ("find the route to", query.to.to_string());
+        let what = "find the route to";
+        let to = query.to.to_string();
         let reply = self.get(query.message(RouteFlags::LookupTable), what, &to)?;
         let RouteNetlinkMessage::NewRoute(route) = reply else {
             return Err(LinkError::Malformed(format!("{what} {to}")));
         };
+
         let mut egress = Egress {
             is_local: route.header.kind == RouteType::Local,
             ..Egress::default()
@@ -83,9 +85,11 @@ impl Netlink {
             )]
             match attribute {
                 RouteAttribute::Oif(index) => egress.out_index = *index,
-                RouteAttribute::Gateway(it) => egress.gateway = ip_of(it),
-                RouteAttribute::PrefSource(it) => egress.source = ip_of(it),
-                RouteAttribute::Table(it) if !usual.contains(it) => egress.table = Some(*it),
+                RouteAttribute::Gateway(address) => egress.gateway = ip_of(address),
+                RouteAttribute::PrefSource(address) => egress.source = ip_of(address),
+                RouteAttribute::Table(table) if !usual.contains(table) => {
+                    egress.table = Some(*table)
+                }
                 _ => {}
             }
         }
@@ -123,18 +127,22 @@ impl Netlink {
                 else {
                     return None;
                 };
-                let (mut priority, mut is_for_others) = (0, false);
+
+                let mut priority = 0;
+                let mut is_for_others = false;
                 for attribute in &attributes {
-                    if let RuleAttribute::Priority(it) = attribute {
-                        priority = *it;
-                    } else if let RuleAttribute::Destination(it) = attribute {
-                        is_for_others = !Cidr::new(*it, header.dst_len)?.contains(to.into());
+                    if let RuleAttribute::Priority(value) = attribute {
+                        priority = *value;
+                    } else if let RuleAttribute::Destination(destination) = attribute {
+                        is_for_others =
+                            !Cidr::new(*destination, header.dst_len)?.contains(to.into());
                     }
                 }
-                let is_meant = header.action == RuleAction::ToTable
+
+                let is_match = header.action == RuleAction::ToTable
                     && attributes.contains(&RuleAttribute::Table(table))
                     && (!is_for_others || header.flags.contains(RuleFlags::Invert));
-                is_meant.then_some(priority)
+                is_match.then_some(priority)
             },
         )
     }

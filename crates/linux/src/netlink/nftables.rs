@@ -152,9 +152,11 @@ impl<'t> Transaction<'t> {
     pub(crate) fn commit(mut self) -> io::Result<()> {
         self.messages.extend(batch_marker(BATCH_END));
         let mut client = Nftables::open()?;
+
         // If this fails, only a transaction that exceeds the default buffer is refused.
         let _ = set_socket_send_buffer_size_force(&client.socket, self.messages.len());
         client.socket.send(&self.messages, 0)?;
+
         // The kernel has processed the batch by now, and responds only with errors.
         client.socket.set_non_blocking(true)?;
         match client.receive(&mut |_, _| {}) {
@@ -168,14 +170,14 @@ impl<'t> Transaction<'t> {
 pub(crate) fn rule_count(table: &str, chain: &str) -> io::Result<u32> {
     let (family, table) = split_name(table)?;
     let names = [text(TABLE, table), text(CHAIN_NAME, chain)];
-    let question = request(GET_CHAIN, NLM_F_ACK, family, &names);
-    let counts = Nftables::open()?.ask(&question, |_, all| number(all, CHAIN_USE))?;
+    let query = request(GET_CHAIN, NLM_F_ACK, family, &names);
+    let counts = Nftables::open()?.fetch(&query, |_, all| number(all, CHAIN_USE))?;
     Ok(counts.first().copied().unwrap_or(0))
 }
 
 /// Returns the names of all nftables tables in the calling thread's namespace, as `FAMILY NAME`.
 pub(crate) fn tables() -> io::Result<Vec<String>> {
-    Nftables::open()?.ask(&request(GET_TABLE, NLM_F_DUMP, 0, &[]), table_of)
+    Nftables::open()?.fetch(&request(GET_TABLE, NLM_F_DUMP, 0, &[]), table_of)
 }
 
 impl Nftables {
@@ -192,8 +194,8 @@ impl Nftables {
     /// Returns the base chains of all tables in the family of `table`, or in all families.
     pub(crate) fn base_chains(&mut self, table: Option<&str>) -> io::Result<Vec<BaseChain>> {
         let (family, _) = table.map(split_name).transpose()?.unwrap_or_default();
-        let question = request(GET_CHAIN, NLM_F_DUMP, family, &[]);
-        self.ask(&question, |family, all| {
+        let query = request(GET_CHAIN, NLM_F_DUMP, family, &[]);
+        self.fetch(&query, |family, all| {
             let hook = find(all, CHAIN_HOOK)?;
             Some(BaseChain {
                 table: table_of(family, all)?,
@@ -209,10 +211,10 @@ impl Nftables {
     /// Returns the kernel's id of a table, if it exists. No later table of this namespace gets the same.
     pub(crate) fn table_handle(&mut self, table: &str) -> io::Result<Option<u64>> {
         let (family, name) = split_name(table)?;
-        let question = request(GET_TABLE, NLM_F_ACK, family, &[text(TABLE, name)]);
+        let query = request(GET_TABLE, NLM_F_ACK, family, &[text(TABLE, name)]);
         let handle =
             |_, all: &[u8]| Some(u64::from_be_bytes(*find(all, TABLE_HANDLE)?.first_chunk()?));
-        Ok(self.ask(&question, handle)?.pop())
+        Ok(self.fetch(&query, handle)?.pop())
     }
 
     /// Returns the rules of one chain or of the whole table, in order.
@@ -224,8 +226,8 @@ impl Nftables {
         let (family, table) = split_name(table)?;
         let mut names = vec![text(TABLE, table)];
         names.extend(chain.map(|chain| text(RULE_CHAIN, chain)));
-        let question = request(GET_RULE, NLM_F_DUMP, family, &names);
-        self.ask(&question, |_, all| ListedRule::parse(all))
+        let query = request(GET_RULE, NLM_F_DUMP, family, &names);
+        self.fetch(&query, |_, all| ListedRule::parse(all))
     }
 
     /// Returns the elements of an anonymous set or map. Returns `None` for a named set, which can have millions.
@@ -244,11 +246,11 @@ impl Nftables {
     pub(crate) fn elements(&mut self, table: &str, set: &str) -> io::Result<Vec<SetElement>> {
         let (family, table) = split_name(table)?;
         let names = [text(TABLE, table), text(ELEMENTS_SET, set)];
-        let question = request(GET_ELEMENTS, NLM_F_DUMP, family, &names);
-        let parts = self.ask(&question, |_, all| {
+        let query = request(GET_ELEMENTS, NLM_F_DUMP, family, &names);
+        let parts = self.fetch(&query, |_, all| {
             let elements = attributes(find(all, ELEMENTS_LIST)?);
             Some(Vec::from_iter(
-                elements.map(|(_, it)| SetElement::parse(it)),
+                elements.map(|(_, element)| SetElement::parse(element)),
             ))
         })?;
         Ok(parts.concat())
@@ -261,21 +263,24 @@ impl Nftables {
         bases: &[BaseChain],
     ) -> io::Result<Fingerprint> {
         let (family, name) = split_name(table)?;
-        let question = request(GET_TABLE, NLM_F_ACK, family, &[text(TABLE, name)]);
-        let flags = self.ask(&question, |_, all| number(all, TABLE_FLAGS))?;
+        let query = request(GET_TABLE, NLM_F_ACK, family, &[text(TABLE, name)]);
+        let flags = self.fetch(&query, |_, all| number(all, TABLE_FLAGS))?;
+
         let mut hash = Sha256::new();
         let mut add = |part: &[u8]| {
             hash.update(part.len().to_ne_bytes());
             hash.update(part);
         };
+
         add(&Vec::from_iter(
-            flags.iter().flat_map(|it| it.to_ne_bytes()),
+            flags.iter().flat_map(|flags| flags.to_ne_bytes()),
         ));
         for chain in bases.iter().filter(|chain| chain.table == table) {
             add(chain.name.as_bytes());
             add(&[chain.hook, chain.priority].map(u32::to_ne_bytes).concat());
             add(&[chain.is_filter.into(), chain.has_drop_policy.into()]);
         }
+
         for rule in self.rules(table, None)? {
             add(rule.chain.as_bytes());
             add(rule.comment.as_bytes());
@@ -284,7 +289,9 @@ impl Nftables {
                 if let Expression::Lookup { set, .. } = &expression {
                     let mut elements = self.anonymous_set_elements(table, set)?.unwrap_or_default();
                     elements.sort();
-                    elements.iter().for_each(|element| add(&element.key));
+                    for element in &elements {
+                        add(&element.key);
+                    }
                 }
                 if expression != Expression::Counter {
                     add(bytes);
@@ -294,18 +301,17 @@ impl Nftables {
         Ok(Fingerprint(hash.finalize().into()))
     }
 
-    /// Returns what `read` makes of the family and attributes of each response, and nothing for an object that does not
-    /// exist.
-    /// A list that changed while it was read is read again, a few times.
-    fn ask<T>(
+    /// Sends a query, and returns what `read` extracts from the family and attributes of each response. The result is
+    /// empty if the object does not exist. A dump during which the ruleset changed is repeated, a few times at most.
+    fn fetch<T>(
         &mut self,
-        question: &[u8],
+        query: &[u8],
         read: impl Fn(u8, &[u8]) -> Option<T>,
     ) -> io::Result<Vec<T>> {
         let mut found = Vec::new();
         for _ in 0..DUMP_ATTEMPTS {
             found.clear();
-            self.socket.send(question, 0)?;
+            self.socket.send(query, 0)?;
             match self.receive(&mut |family, all| found.extend(read(family, all))) {
                 Ok(false) => {}
                 Ok(true) => break,
@@ -325,9 +331,11 @@ impl Nftables {
             let mut rest = &self.received[..];
             while let Some((header, message)) = split_message(&mut rest) {
                 is_consistent &= header.flags & NLM_F_DUMP_INTR == 0;
+                // The first four bytes are the error code in a final message, and otherwise `nfgenmsg`, which starts with the family.
                 let body = message[HEADER_LEN..].split_first_chunk();
                 let (first, all) = body.ok_or(io::ErrorKind::InvalidData)?;
-                if let NLMSG_DONE | NLMSG_ERROR = u16::from_ne_bytes([message[4], message[5]]) {
+                let kind = u16::from_ne_bytes([message[4], message[5]]);
+                if let NLMSG_DONE | NLMSG_ERROR = kind {
                     return match i32::from_ne_bytes(*first) {
                         0 => Ok(is_consistent),
                         code => Err(io::Error::from_raw_os_error(code.saturating_abs())),

@@ -44,6 +44,7 @@ impl PacketLog {
         // From now on nobody but the kernel can send to it.
         socket.connect(&SocketAddr::new(0, 0))?;
         socket.set_non_blocking(true)?;
+
         let mode = [&packet_bytes.to_be_bytes()[..], &[COPY_PACKET, 0]].concat();
         let settings = [
             attribute(COMMAND, &[BIND]),
@@ -52,6 +53,7 @@ impl PacketLog {
         ];
         let body = joined(&[[0, 0], group.to_be_bytes()].concat(), &settings);
         let bytes = HEADER_LEN + body.len();
+        // `nlmsghdr`: the length, the type and the flags.
         let fields = [
             (0, &(bytes as u32).to_ne_bytes()[..]),
             (4, &CONFIG.to_ne_bytes()),
@@ -59,6 +61,7 @@ impl PacketLog {
             (HEADER_LEN, &body),
         ];
         socket.send(&record(bytes, &fields), 0)?;
+
         // The kernel has queued its acknowledgement by now, and holds packets back for longer.
         let mut buffer = Vec::with_capacity(DATAGRAM_BYTES_MAX);
         socket.recv(&mut buffer, 0)?;
@@ -78,6 +81,7 @@ impl PacketLog {
             Err(error) if error.raw_os_error() == Some(libc::ENOBUFS) => return Ok(()),
             received => received?,
         };
+
         let mut rest = &self.buffer[..];
         while let Some((_, message)) = split_message(&mut rest) {
             let attributes = message.get(HEADER_LEN + 4..).unwrap_or_default();

@@ -15,36 +15,38 @@ impl Netlink {
     /// Returns the bridge or bridge port with this index if it only forwards: it is up, has no filtering option set,
     /// and no capture has made it promiscuous.
     pub(crate) fn link_if_unfiltered(&mut self, index: u32) -> Result<Option<Link>, LinkError> {
-        let mut question = query();
-        question.header.index = index;
+        let mut request = query();
+        request.header.index = index;
         let reply = self.get(
-            RouteNetlinkMessage::GetLink(question),
+            RouteNetlinkMessage::GetLink(request),
             "read",
             &format!("interface {index}"),
         )?;
         let RouteNetlinkMessage::NewLink(message) = &reply else {
             return Ok(None);
         };
-        let mut listeners = 0;
+
+        let mut promiscuity = 0;
         for attribute in &message.attributes {
             if let LinkAttribute::Promiscuity(count) = attribute {
-                listeners = *count;
+                promiscuity = *count;
             } else if matches!(attribute, LinkAttribute::LinkInfo(all) if all.iter().any(filters)) {
                 return Ok(None);
             }
         }
+
         // Being a bridge port raises a link's promiscuity by one.
-        let is_unheard = |link: &Link| listeners <= u32::from(link.master.is_some());
+        let has_no_capture = |link: &Link| promiscuity <= u32::from(link.master.is_some());
         Ok(link_of(reply)
-            .filter(|link| link.up && link.forwarding != Some(false) && is_unheard(link)))
+            .filter(|link| link.up && link.forwarding != Some(false) && has_no_capture(link)))
     }
 
     /// Returns whether frames that leave by a link may have to wait in a queueing discipline.
     pub(crate) fn has_qdisc(&mut self, link: &Link) -> Result<bool, LinkError> {
-        let mut question = query();
-        question.header.index = link.index;
-        let reply = self.get(RouteNetlinkMessage::GetLink(question), "read", &link.name)?;
-        let queues = |it: &LinkAttribute| matches!(it, LinkAttribute::Qdisc(kind) if kind != "noqueue" && kind != "noop");
+        let mut request = query();
+        request.header.index = link.index;
+        let reply = self.get(RouteNetlinkMessage::GetLink(request), "read", &link.name)?;
+        let queues = |attribute: &LinkAttribute| matches!(attribute, LinkAttribute::Qdisc(kind) if kind != "noqueue" && kind != "noop");
         Ok(
             matches!(reply, RouteNetlinkMessage::NewLink(message) if message.attributes.iter().any(queues)),
         )
@@ -52,9 +54,9 @@ impl Netlink {
 
     /// Returns the indexes of the links that have a queueing discipline, for either direction.
     pub(crate) fn links_with_qdisc(&mut self) -> Result<BTreeSet<u32>, LinkError> {
-        let question = RouteNetlinkMessage::GetQueueDiscipline(TcMessage::default());
+        let request = RouteNetlinkMessage::GetQueueDiscipline(TcMessage::default());
         let none = TcAttribute::Kind("noqueue".to_owned());
-        let indexes = self.dump(&question, "list queueing disciplines", |reply| {
+        let indexes = self.dump(&request, "list queueing disciplines", |reply| {
             let RouteNetlinkMessage::NewQueueDiscipline(message) = reply else {
                 return None;
             };
@@ -67,14 +69,14 @@ impl Netlink {
 fn filters(info: &LinkInfo) -> bool {
     use InfoBridge::{NfCallIp6Tables, NfCallIpTables, VlanFiltering};
     use InfoBridgePort::{Isolated, Learning, Locked};
-    if let LinkInfo::Data(InfoData::Bridge(all)) = info {
-        return all.iter().any(|it| {
+    if let LinkInfo::Data(InfoData::Bridge(options)) = info {
+        return options.iter().any(|option| {
             matches!(
-                it,
+                option,
                 VlanFiltering(true) | NfCallIpTables(true) | NfCallIp6Tables(true)
             )
         });
     }
-    matches!(info, LinkInfo::PortData(InfoPortData::BridgePort(all))
-        if all.iter().any(|it| matches!(it, Isolated(true) | Locked(true) | Learning(false))))
+    matches!(info, LinkInfo::PortData(InfoPortData::BridgePort(options))
+        if options.iter().any(|option| matches!(option, Isolated(true) | Locked(true) | Learning(false))))
 }

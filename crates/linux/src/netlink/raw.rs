@@ -33,6 +33,7 @@ pub(super) fn exchange(
 ) -> io::Result<()> {
     let socket = connect(protocol)?;
     socket.send(&request(kind, flags, body), 0)?;
+
     let mut received = Zeroizing::new(Vec::with_capacity(RECEIVED_BYTES_MAX));
     loop {
         received.clear();
@@ -40,7 +41,8 @@ pub(super) fn exchange(
         let mut rest = &received[..];
         while let Some((_, message)) = split_message(&mut rest) {
             let body = &message[HEADER_LEN..];
-            if let NLMSG_DONE | NLMSG_ERROR = u16::from_ne_bytes([message[4], message[5]]) {
+            let kind = u16::from_ne_bytes([message[4], message[5]]);
+            if let NLMSG_DONE | NLMSG_ERROR = kind {
                 return match body.first_chunk().copied().map(i32::from_ne_bytes) {
                     Some(0) | None => Ok(()),
                     Some(code) => Err(io::Error::from_raw_os_error(code.saturating_abs())),
@@ -57,7 +59,7 @@ pub(super) fn send_all(
     bodies: &[impl Deref<Target = Vec<u8>>],
     is_harmless: impl Fn(&io::Error) -> bool,
 ) -> io::Result<()> {
-    /// The errors of so many requests fit the socket's receive buffer.
+    /// The errors of this many requests fit the socket's receive buffer.
     const BATCH_MAX: usize = 64;
 
     let socket = connect(protocol)?;
@@ -96,6 +98,7 @@ fn connect(protocol: isize) -> io::Result<Socket> {
 
 fn request(kind: u16, flags: u16, body: &[u8]) -> Zeroizing<Vec<u8>> {
     let bytes = HEADER_LEN + body.len();
+    // `nlmsghdr`: the length, the type and the flags.
     record(
         bytes,
         &[

@@ -29,7 +29,7 @@ pub struct Route {
 }
 
 impl Netlink {
-    /// The unicast routes of the main table, both families.
+    /// Returns the unicast routes of the main table, of both families.
     pub fn routes(&mut self) -> Result<Vec<Route>, LinkError> {
         let mut routes = Vec::new();
         for family in [AddressFamily::Inet, AddressFamily::Inet6] {
@@ -50,6 +50,7 @@ impl Netlink {
             Err(LinkError::Refused { .. }) => return Ok(Vec::new()),
             reply => reply?,
         };
+
         Ok(match route_of(&reply, RouteType::Unicast) {
             Some(route) => vec![route],
             None => self
@@ -95,6 +96,7 @@ impl Netlink {
                 "find the default route",
                 "",
             );
+
             reply
                 .ok()
                 .and_then(|reply| route_of(&reply, RouteType::Unicast))
@@ -204,14 +206,15 @@ impl Netlink {
 
     fn egress_of(&mut self, query: RouteMessage, ip: IpAddr) -> Result<Option<u32>, LinkError> {
         let query = RouteNetlinkMessage::GetRoute(query);
-        let answer = match self.get(query, "find the route to", &ip.to_string()) {
-            Ok(answer) => answer,
+        let reply = match self.get(query, "find the route to", &ip.to_string()) {
+            Ok(reply) => reply,
             Err(LinkError::Refused { .. }) => return Ok(None),
             Err(error) => return Err(error),
         };
-        let RouteNetlinkMessage::NewRoute(route) = answer else {
+        let RouteNetlinkMessage::NewRoute(route) = reply else {
             return Ok(None);
         };
+
         let mut found = None;
         for attribute in &route.attributes {
             if let RouteAttribute::Oif(index) = attribute {
@@ -221,21 +224,22 @@ impl Netlink {
         Ok(found)
     }
 
-    /// Whether a route to exactly this destination leaves by the link.
+    /// Returns whether a route to exactly this destination leaves by the link.
     pub fn has_route(&mut self, link: &Link, destination: Cidr) -> Result<bool, LinkError> {
-        let wanted = |r: &Route| r.destination == destination && r.out_index == Some(link.index);
+        let wanted =
+            |route: &Route| route.destination == destination && route.out_index == Some(link.index);
         Ok(self.routes()?.iter().any(wanted))
     }
 }
 
-/// Returns whether a notification is unreadable, or adds a route whose destination satisfies `is_meant`.
-pub(super) fn may_add(notification: &[u8], is_meant: impl Fn(Cidr) -> bool) -> bool {
+/// Returns whether a notification is unreadable, or adds a route whose destination satisfies `is_relevant`.
+pub(super) fn may_add(notification: &[u8], is_relevant: impl Fn(Cidr) -> bool) -> bool {
     let Ok(NetlinkPayload::InnerMessage(message)) =
         NetlinkMessage::deserialize(notification).map(|message| message.payload)
     else {
         return true;
     };
-    route_of(&message, RouteType::Unicast).is_some_and(|route| is_meant(route.destination))
+    route_of(&message, RouteType::Unicast).is_some_and(|route| is_relevant(route.destination))
 }
 
 pub(super) fn lookup(ip: IpAddr) -> RouteMessage {
@@ -248,15 +252,15 @@ pub(super) fn lookup(ip: IpAddr) -> RouteMessage {
     message
 }
 
-pub(super) fn address(addr: IpAddr) -> RouteAddress {
-    match addr {
-        IpAddr::V4(a) => RouteAddress::Inet(a),
-        IpAddr::V6(a) => RouteAddress::Inet6(a),
+pub(super) fn address(ip: IpAddr) -> RouteAddress {
+    match ip {
+        IpAddr::V4(ip) => RouteAddress::Inet(ip),
+        IpAddr::V6(ip) => RouteAddress::Inet6(ip),
     }
 }
 
-fn family(addr: IpAddr) -> AddressFamily {
-    match addr {
+fn family(ip: IpAddr) -> AddressFamily {
+    match ip {
         IpAddr::V4(_) => AddressFamily::Inet,
         IpAddr::V6(_) => AddressFamily::Inet6,
     }
@@ -270,7 +274,7 @@ pub(super) fn message_for(link: &Link, destination: Cidr, gateway: Option<IpAddr
     message.attributes.push(RouteAttribute::Oif(link.index));
     message
         .attributes
-        .extend(gateway.map(|g| RouteAttribute::Gateway(address(g))));
+        .extend(gateway.map(|ip| RouteAttribute::Gateway(address(ip))));
     message
 }
 
@@ -312,6 +316,7 @@ pub(super) fn route_in_any_table(message: &RouteNetlinkMessage, kind: RouteType)
     if message.header.kind != kind {
         return None;
     }
+
     let any: IpAddr = if message.header.address_family == AddressFamily::Inet {
         Ipv4Addr::UNSPECIFIED.into()
     } else if message.header.address_family == AddressFamily::Inet6 {
@@ -319,19 +324,23 @@ pub(super) fn route_in_any_table(message: &RouteNetlinkMessage, kind: RouteType)
     } else {
         return None;
     };
-    let (mut destination, mut gateway, mut out_index) = (any, None, None);
+
+    let mut destination = any;
+    let mut gateway = None;
+    let mut out_index = None;
     for attribute in &message.attributes {
         #[expect(
             clippy::wildcard_enum_match_arm,
             reason = "an open set, read selectively"
         )]
         match attribute {
-            RouteAttribute::Destination(a) => destination = ip_of(a)?,
-            RouteAttribute::Gateway(a) => gateway = ip_of(a),
+            RouteAttribute::Destination(address) => destination = ip_of(address)?,
+            RouteAttribute::Gateway(address) => gateway = ip_of(address),
             RouteAttribute::Oif(index) => out_index = Some(*index),
             _ => {}
         }
     }
+
     let destination = Cidr::new(destination, message.header.destination_prefix_length)?;
     Some(Route {
         destination,
@@ -347,8 +356,8 @@ pub(super) fn ip_of(address: &RouteAddress) -> Option<IpAddr> {
         reason = "only IP routes are of interest"
     )]
     match address {
-        RouteAddress::Inet(a) => Some((*a).into()),
-        RouteAddress::Inet6(a) => Some((*a).into()),
+        RouteAddress::Inet(ip) => Some((*ip).into()),
+        RouteAddress::Inet6(ip) => Some((*ip).into()),
         _ => None,
     }
 }

@@ -15,7 +15,7 @@ use netlink_sys::{Socket, SocketAddr, protocols::NETLINK_ROUTE};
 pub struct Netlink {
     socket: Socket,
     sequence: u32,
-    /// What was received last.
+    /// The last received datagram.
     received: Vec<u8>,
 }
 
@@ -53,7 +53,7 @@ pub enum LinkError {
 }
 
 impl LinkError {
-    /// The kernel's error code, where there is one.
+    /// Returns the kernel's error code, where there is one.
     pub fn errno(&self) -> Option<i32> {
         match self {
             Self::Refused { source, .. } | Self::Socket(source) => source.raw_os_error(),
@@ -76,7 +76,7 @@ impl Netlink {
             .map_err(LinkError::Socket)?;
         let timeout = rustix::net::sockopt::Timeout::Recv;
         rustix::net::sockopt::set_socket_timeout(&socket, timeout, Some(REPLY_TIMEOUT))
-            .map_err(|e| LinkError::Socket(e.into()))?;
+            .map_err(|error| LinkError::Socket(error.into()))?;
         Ok(Self {
             socket,
             sequence: 0,
@@ -104,13 +104,13 @@ impl Netlink {
         name: &str,
     ) -> Result<RouteNetlinkMessage, LinkError> {
         self.send(message, NLM_F_ACK)?;
-        let mut answer = None;
-        self.replies(what, name, |reply| answer = Some(reply))?;
-        answer.ok_or_else(|| LinkError::Malformed(format!("{what} {name}")))
+        let mut response = None;
+        self.replies(what, name, |reply| response = Some(reply))?;
+        response.ok_or_else(|| LinkError::Malformed(format!("{what} {name}")))
     }
 
-    /// Sends a request that is answered by a list, and keeps what `read` makes of each item: the messages
-    /// themselves are large. A list that changed while it was read is read again, a few times.
+    /// Requests a dump, and keeps only what `read` extracts from each message, because the messages are large. A dump
+    /// that was interrupted by a change is repeated, a few times at most.
     pub(super) fn dump<T>(
         &mut self,
         message: &RouteNetlinkMessage,
@@ -121,7 +121,8 @@ impl Netlink {
         for _ in 0..DUMP_ATTEMPTS {
             found.clear();
             self.send(message.clone(), NLM_F_DUMP)?;
-            if self.replies(what, "", |reply| found.extend(read(reply)))? == Consistency::Whole {
+            if self.replies(what, "", |reply| found.extend(read(reply)))? == Consistency::Consistent
+            {
                 break;
             }
         }
@@ -150,6 +151,7 @@ impl Netlink {
         let mut header = NetlinkHeader::default();
         header.flags = NLM_F_REQUEST | flags;
         header.sequence_number = self.sequence;
+
         let mut packet = NetlinkMessage::new(header, NetlinkPayload::InnerMessage(message));
         packet.finalize();
         let mut bytes = vec![0; packet.buffer_len()];
@@ -165,28 +167,34 @@ impl Netlink {
         name: &str,
         mut each: impl FnMut(RouteNetlinkMessage),
     ) -> Result<Consistency, LinkError> {
-        let mut consistency = Consistency::Whole;
+        let mut consistency = Consistency::Consistent;
         loop {
             self.received.clear();
             let received = self.socket.recv_from(&mut self.received, libc::MSG_TRUNC);
             let (length, from) = received.map_err(LinkError::Socket)?;
+            // Only the kernel has port 0.
             if from.port_number() != 0 {
                 continue;
             }
+            // With `MSG_TRUNC`, `length` is that of the whole datagram, even if it did not fit.
             if length > self.received.len() {
                 return Err(LinkError::Malformed(format!("{what} {name}")));
             }
+
             let mut rest = &self.received[..];
             while let Some((header, body)) = split_message(&mut rest) {
                 if header.sequence != self.sequence {
                     continue;
                 }
                 if header.flags & NLM_F_DUMP_INTR != 0 {
-                    consistency = Consistency::Torn;
+                    consistency = Consistency::Interrupted;
                 }
+
                 let reduced = super::attributes::reduced(body);
                 let body = reduced.as_deref().unwrap_or(body);
-                match NetlinkMessage::<RouteNetlinkMessage>::deserialize(body).map(|m| m.payload) {
+                match NetlinkMessage::<RouteNetlinkMessage>::deserialize(body)
+                    .map(|message| message.payload)
+                {
                     Ok(NetlinkPayload::InnerMessage(message)) => each(message),
                     Ok(NetlinkPayload::Done(_)) => return Ok(consistency),
                     Ok(NetlinkPayload::Error(error)) => {
@@ -205,8 +213,8 @@ impl Netlink {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Consistency {
-    Whole,
-    Torn,
+    Consistent,
+    Interrupted,
 }
 
 pub(super) struct MessageHeader {
@@ -214,15 +222,18 @@ pub(super) struct MessageHeader {
     sequence: u32,
 }
 
-/// Cuts one message off the front; `None` at the end or when what remains is no message.
+/// Splits the first message off `rest`. Returns `None` at the end, or if what remains is not a whole message.
 pub(super) fn split_message<'a>(rest: &mut &'a [u8]) -> Option<(MessageHeader, &'a [u8])> {
+    // `nlmsghdr`: the length, the type, the flags, the sequence number and the port.
     let head = rest.get(..HEADER_LEN)?;
     let length = u32::from_ne_bytes(head[..4].try_into().ok()?) as usize;
     let header = MessageHeader {
         flags: u16::from_ne_bytes(head[6..8].try_into().ok()?),
         sequence: u32::from_ne_bytes(head[8..12].try_into().ok()?),
     };
-    let message = rest.get(..length).filter(|m| m.len() >= HEADER_LEN)?;
+    let message = rest
+        .get(..length)
+        .filter(|message| message.len() >= HEADER_LEN)?;
     *rest = rest.get(length.next_multiple_of(4)..).unwrap_or(&[]);
     Some((header, message))
 }
@@ -247,7 +258,7 @@ fn refusal(what: &str, name: &str, error: &io::Error) -> LinkError {
 /// without slashes, backslashes, colons, quotes, `*` or `%`, and neither `.` nor `..`.
 pub fn check_name(name: &str) -> Result<(), LinkError> {
     let length_fits = !name.is_empty() && name.len() <= 15 && name != "." && name != "..";
-    let fits = |b: u8| b.is_ascii_graphic() && !br#"/:"'%*\"#.contains(&b);
+    let fits = |byte: u8| byte.is_ascii_graphic() && !br#"/:"'%*\"#.contains(&byte);
     if length_fits && name.bytes().all(fits) {
         Ok(())
     } else {

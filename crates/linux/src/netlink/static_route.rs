@@ -58,7 +58,7 @@ impl Netlink {
         let has_ipv6 = addresses.iter().any(Cidr::is_ipv6);
         for route in routes
             .iter()
-            .filter(|it| has_ipv6 || !it.destination.is_ipv6())
+            .filter(|route| has_ipv6 || !route.destination.is_ipv6())
         {
             // The kernel accepts only a gateway that it knows to be on the link.
             let is_off_link = |ip: &IpAddr| !addresses.iter().any(|cidr| cidr.contains(*ip));
@@ -80,20 +80,25 @@ impl Netlink {
             message.header.table = RouteHeader::RT_TABLE_UNSPEC;
             message.attributes.push(RouteAttribute::Table(table));
         }
-        let metric = route.metric.map(RouteAttribute::Priority);
-        let mtu = route.mtu_bytes.map(RouteMetric::Mtu).into_iter();
-        let metrics = Vec::from_iter(mtu.chain(route.advmss_bytes.map(RouteMetric::Advmss)));
-        let metrics = (!metrics.is_empty()).then_some(RouteAttribute::Metrics(metrics));
-        message.attributes.extend(metric.into_iter().chain(metrics));
+        if let Some(metric) = route.metric {
+            message.attributes.push(RouteAttribute::Priority(metric));
+        }
+        let mut metrics = Vec::new();
+        metrics.extend(route.mtu_bytes.map(RouteMetric::Mtu));
+        metrics.extend(route.advmss_bytes.map(RouteMetric::Advmss));
+        if !metrics.is_empty() {
+            message.attributes.push(RouteAttribute::Metrics(metrics));
+        }
+
         let name = format!("route {} on {}", route.destination, link.name);
         let message = RouteNetlinkMessage::NewRoute(message);
         // An IPv6 route that is appended to one with the same metric would share its traffic.
-        let beside = if route.destination.is_ipv6() {
+        let if_exists = if route.destination.is_ipv6() {
             NLM_F_EXCL
         } else {
             NLM_F_APPEND
         };
-        match self.act(message, NLM_F_CREATE | beside, "add", &name) {
+        match self.act(message, NLM_F_CREATE | if_exists, "add", &name) {
             Err(LinkError::Exists(_)) => Ok(()),
             added => added,
         }

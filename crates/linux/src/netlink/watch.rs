@@ -26,7 +26,7 @@ use super::{LinkError, Netlink};
 #[derive(Debug)]
 pub struct Watch {
     socket: Socket,
-    is_of_firewall: bool,
+    is_firewall: bool,
     own_id: Mutex<OwnId>,
 }
 
@@ -89,19 +89,21 @@ impl Notifications {
     fn read_firewall(&mut self, mut datagram: &[u8]) {
         while let Some((_, message)) = split_message(&mut datagram) {
             let body = message[HEADER_LEN..].split_first_chunk();
-            let is_of_policy = |table: &[u8]| table.starts_with(policy::TABLE.as_bytes());
+            let is_policy_table = |table: &[u8]| table.starts_with(policy::TABLE.as_bytes());
             match body {
                 _ if message[4..6] == END_OF_TRANSACTION.to_ne_bytes() => {}
-                Some((&[_, _, high, low], rest)) if find(rest, 1).is_some_and(is_of_policy) => {
+                Some((&[_, _, high, low], rest)) if find(rest, 1).is_some_and(is_policy_table) => {
                     self.policy_transactions
                         .insert(u16::from_be_bytes([high, low]));
                 }
                 Some(_) | None => self.in_own_netns = true,
             }
         }
+
         // The rest was cut off, and may be about any table.
         if !datagram.is_empty() {
-            (self.in_own_netns, self.overflowed) = (true, true);
+            self.in_own_netns = true;
+            self.overflowed = true;
         }
     }
 }
@@ -133,14 +135,14 @@ impl Watch {
         Self::open(NETLINK_ROUTE, LINK_GROUP)
     }
 
-    /// Returns the indexes of the links that may have changed, or `None` if they are too many to tell.
+    /// Returns the indexes of the links that may have changed, or `None` if that is unknown because there were too many.
     pub(super) fn changed_links(&self) -> Option<BTreeSet<u32>> {
         let mut changed = BTreeSet::new();
         for _ in 0..MAX_READ {
             let mut head = [0; HEAD_BYTES];
             match self.take(&mut head) {
-                // A namespace can have a number for itself, so notifications with a number count too.
-                Ok(_) => changed.insert(u32::from_ne_bytes(head.as_chunks().0[5])),
+                // A namespace can have an nsid for itself, so notifications with an nsid count too.
+                Ok(_) => changed.insert(u32::from_ne_bytes(head.as_chunks().0[INDEX_WORD])),
                 Err(error) => {
                     return (error.kind() == io::ErrorKind::WouldBlock).then_some(changed);
                 }
@@ -157,14 +159,15 @@ impl Watch {
         Ok(watch)
     }
 
-    /// Reads the pending route notifications. Returns whether a route whose destination satisfies `is_meant` was added
+    /// Reads the pending route notifications. Returns whether a route whose destination satisfies `is_relevant` was added
     /// to the main table, or notifications were lost.
-    pub(crate) fn may_have_new_route(&self, is_meant: impl Fn(Cidr) -> bool) -> bool {
-        let (mut found, mut message) = (false, Vec::with_capacity(4096));
+    pub(crate) fn may_have_new_route(&self, is_relevant: impl Fn(Cidr) -> bool) -> bool {
+        let mut found = false;
+        let mut message = Vec::with_capacity(4096);
         for _ in 0..MAX_READ * 16 {
             message.clear();
             found |= match self.socket.recv(&mut message, 0) {
-                Ok(_) => found || super::route::may_add(&message, &is_meant),
+                Ok(_) => found || super::route::may_add(&message, &is_relevant),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return found,
                 Err(_) => true,
             };
@@ -188,14 +191,15 @@ impl Watch {
         if let Err(error) = set_socket_recv_buffer_size_force(&socket, BUFFER_BYTES) {
             tracing::debug!(%error, "buffer for changes not enlarged");
         }
+
         socket
             .bind(&SocketAddr::new(0, groups))
             .map_err(LinkError::Socket)?;
         socket.set_non_blocking(true).map_err(LinkError::Socket)?;
-        let is_of_firewall = protocol == NETLINK_NETFILTER;
+        let is_firewall = protocol == NETLINK_NETFILTER;
         Ok(Self {
             socket,
-            is_of_firewall,
+            is_firewall,
             own_id: Mutex::new(OwnId::of_this_thread()?),
         })
     }
@@ -219,10 +223,11 @@ impl Watch {
             Ok(_) | Err(rustix::io::Errno::INTR) => {}
             Err(error) => return Err(error.into()),
         }
-        let told = fds.map(|fd| !fd.revents().is_empty());
+
+        let ready = fds.map(|fd| !fd.revents().is_empty());
         let mut changes = watches.map(|_| Notifications::default());
-        for ((watch, is_told), changes) in watches.into_iter().zip(told).zip(&mut changes) {
-            if is_told {
+        for ((watch, is_ready), changes) in watches.into_iter().zip(ready).zip(&mut changes) {
+            if is_ready {
                 *changes = watch.drain()?;
             }
         }
@@ -232,23 +237,20 @@ impl Watch {
     /// Reads the pending notifications without blocking.
     pub fn drain(&self) -> io::Result<Notifications> {
         let mut changes = Notifications::default();
-        let mut buffer = vec![
-            0;
-            if self.is_of_firewall {
-                DATAGRAM_BYTES_MAX
-            } else {
-                HEAD_BYTES
-            }
-        ];
+        let buffer_bytes = if self.is_firewall {
+            DATAGRAM_BYTES_MAX
+        } else {
+            HEAD_BYTES
+        };
+        let mut buffer = vec![0; buffer_bytes];
+
         for _ in 0..MAX_READ {
             let taken = self.take(&mut buffer).map(|(netns_id, length)| {
                 let is_other = |id: &i32| changes.other_netns_ids.contains(id) || !self.is_own(*id);
                 (netns_id.filter(is_other), length)
             });
             match taken {
-                Ok((None, length)) if self.is_of_firewall => {
-                    changes.read_firewall(&buffer[..length])
-                }
+                Ok((None, length)) if self.is_firewall => changes.read_firewall(&buffer[..length]),
                 Ok((None, _)) => {
                     changes.in_own_netns = true;
                     changes
@@ -260,7 +262,8 @@ impl Watch {
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
                 Err(error) if error.raw_os_error() == Some(libc::ENOBUFS) => {
-                    (changes.in_own_netns, changes.overflowed) = (true, true);
+                    changes.in_own_netns = true;
+                    changes.overflowed = true;
                 }
                 Err(error) => return Err(error),
             }
@@ -271,11 +274,11 @@ impl Watch {
     /// Returns whether an nsid is that of the subscription's own namespace.
     fn is_own(&self, netns_id: i32) -> bool {
         let mut own_id = self.own_id.lock().unwrap_or_else(PoisonError::into_inner);
-        // If the kernel does not say, a needless scan is better than a missed change.
+        // If the lookup fails, a needless scan is better than a missed change.
         own_id.get().map_or(true, |own| own == Some(netns_id))
     }
 
-    /// Takes one datagram, as far as it fits. Returns the nsid on it, if any, and its length.
+    /// Receives one datagram, truncated to the buffer. Returns its nsid, if it has one, and its length.
     fn take(&self, head: &mut [u8]) -> io::Result<(Option<i32>, usize)> {
         let mut parts = libc::iovec {
             iov_base: head.as_mut_ptr().cast(),
@@ -288,21 +291,23 @@ impl Watch {
         message.msg_iovlen = 1;
         message.msg_control = control.as_mut_ptr().cast();
         message.msg_controllen = size_of_val(&control) as _;
+
         // SAFETY: the header points to buffers of the lengths it names, which outlive the call, and the
         // descriptor is ours.
         let length = unsafe { libc::recvmsg(self.socket.as_raw_fd(), &raw mut message, 0) };
         if length < 0 {
             return Err(io::Error::last_os_error());
         }
+
         // SAFETY: the header is as the kernel left it: the function returns null or a pointer to a whole
         // `cmsghdr` in `control`, which is aligned for it.
-        let head = unsafe { libc::CMSG_FIRSTHDR(&raw const message).as_ref() };
-        let is_number = |head: &&libc::cmsghdr| {
-            head.cmsg_level == libc::SOL_NETLINK && head.cmsg_type == libc::NETLINK_LISTEN_ALL_NSID
+        let cmsg = unsafe { libc::CMSG_FIRSTHDR(&raw const message).as_ref() };
+        let is_nsid = |cmsg: &&libc::cmsghdr| {
+            cmsg.cmsg_level == libc::SOL_NETLINK && cmsg.cmsg_type == libc::NETLINK_LISTEN_ALL_NSID
         };
-        let netns_id = head.filter(is_number).map(|head| {
+        let netns_id = cmsg.filter(is_nsid).map(|cmsg| {
             // SAFETY: a message of this type carries one `int`, which lies in `control` with its header.
-            unsafe { libc::CMSG_DATA(head).cast::<i32>().read_unaligned() }
+            unsafe { libc::CMSG_DATA(cmsg).cast::<i32>().read_unaligned() }
         });
         Ok((netns_id, length.unsigned_abs()))
     }
@@ -314,18 +319,23 @@ impl AsFd for Watch {
     }
 }
 
-/// The index of the link, if a notice says that it was set down: `struct nlmsghdr` and `struct ifinfomsg`,
-/// rtnetlink(7).
+/// Returns the index of the link, if a notification says that it was set down. `head` holds a `struct nlmsghdr` and a
+/// `struct ifinfomsg` (rtnetlink(7)).
 fn link_set_down(head: &[u8; HEAD_BYTES]) -> Option<u32> {
     let kind = u16::from_ne_bytes([head[4], head[5]]);
     let words = head.as_chunks().0;
-    let [index, flags, changed] = [5, 6, 7].map(|at| u32::from_ne_bytes(words[at]));
+    let [index, flags, changed] =
+        [INDEX_WORD, FLAGS_WORD, CHANGE_WORD].map(|at| u32::from_ne_bytes(words[at]));
     let is_set_down = changed & !flags & libc::IFF_UP.cast_unsigned() != 0;
     (kind == libc::RTM_NEWLINK && is_set_down).then_some(index)
 }
 
 /// The number of bytes that are read of each link notification.
 const HEAD_BYTES: usize = 32;
+/// The positions of `ifi_index`, `ifi_flags` and `ifi_change` in those bytes, in words of 32 bits.
+const INDEX_WORD: usize = 5;
+const FLAGS_WORD: usize = 6;
+const CHANGE_WORD: usize = 7;
 /// The size of the receive buffer, in bytes.
 const BUFFER_BYTES: usize = 4 << 20;
 /// The same for the largest ruleset of network policy. The kernel uses only what it needs.
@@ -342,5 +352,6 @@ const LINK_GROUP: u32 = 1;
 const ADDRESS_GROUPS: u32 = 0x10 | 0x100;
 /// `NFNLGRP_NFTABLES`, the seventh, as a bit.
 const NFTABLES_GROUP: u32 = 1 << 6;
-/// So that a storm of changes cannot hold the caller; the rest makes the next wait return at once.
+/// The most datagrams that one call reads, so that a storm of changes cannot hold up the caller. Any that remain make
+/// the next wait return at once.
 const MAX_READ: usize = 1024;

@@ -18,22 +18,22 @@ const INDEX: u16 = 1;
 const PRIVATE_KEY: u16 = 3;
 const LISTEN_PORT: u16 = 6;
 const PEERS: u16 = 8;
-// Of a peer.
+// Attributes of a peer.
 const PUBLIC_KEY: u16 = 1;
 const PRESHARED_KEY: u16 = 2;
 const FLAGS: u16 = 3;
 const ENDPOINT: u16 = 4;
 const LAST_HANDSHAKE: u16 = 6;
 const ALLOWED_IPS: u16 = 9;
-// Its flags.
+// Flags of a peer.
 const REMOVE: u32 = 1;
 const REPLACE_ALLOWED_IPS: u32 = 2;
-// Of an allowed address.
+// Attributes of an allowed IP.
 const FAMILY: u16 = 1;
 const ADDRESS: u16 = 2;
 const PREFIX_BITS: u16 = 3;
 
-/// Peers in one message: their attribute stays below 64 KiB.
+/// The number of peers in one message, which keeps their attribute below 64 KiB.
 const PEERS_MAX: usize = 128;
 const INET: u16 = libc::AF_INET as u16;
 const INET6: u16 = libc::AF_INET6 as u16;
@@ -97,10 +97,10 @@ impl Family {
         port: u16,
     ) -> io::Result<Option<PrivateKey>> {
         let mut found = None;
-        let which = [attribute(INDEX, &index.to_ne_bytes())];
-        ask((self.0, GET_DEVICE), NLM_F_DUMP, &which, |answer| {
-            if find(answer, LISTEN_PORT) == Some(&port.to_ne_bytes())
-                && let Some(key) = find(answer, PRIVATE_KEY).filter(|key| key.len() == 32)
+        let device = [attribute(INDEX, &index.to_ne_bytes())];
+        ask((self.0, GET_DEVICE), NLM_F_DUMP, &device, |reply| {
+            if find(reply, LISTEN_PORT) == Some(&port.to_ne_bytes())
+                && let Some(key) = find(reply, PRIVATE_KEY).filter(|key| key.len() == 32)
             {
                 found.insert(PrivateKey::default()).copy_from_slice(key);
             }
@@ -110,8 +110,8 @@ impl Family {
 
     /// Applies changes to the peers of the interface with this index, in order.
     pub(crate) fn update_peers(self, index: u32, changes: &[PeerUpdate<'_>]) -> io::Result<()> {
-        changes.chunks(PEERS_MAX).try_for_each(|some| {
-            let peers: Vec<Bytes> = some.iter().map(PeerUpdate::encode).collect();
+        changes.chunks(PEERS_MAX).try_for_each(|batch| {
+            let peers: Vec<Bytes> = batch.iter().map(PeerUpdate::encode).collect();
             let all = [attribute(INDEX, &index.to_ne_bytes()), nest(PEERS, &peers)];
             ask((self.0, SET_DEVICE), NLM_F_ACK, &all, |_| {})
         })
@@ -119,13 +119,13 @@ impl Family {
 
     /// Lists an interface's peers.
     pub(crate) fn peers(self, index: u32) -> io::Result<Vec<PeerStatus>> {
-        let mut all = Vec::new();
-        let which = [attribute(INDEX, &index.to_ne_bytes())];
-        ask((self.0, GET_DEVICE), NLM_F_DUMP, &which, |answer| {
-            let peers = attributes(find(answer, PEERS).unwrap_or_default());
-            all.extend(peers.filter_map(|(_, peer)| PeerStatus::decode(peer)));
+        let mut statuses = Vec::new();
+        let device = [attribute(INDEX, &index.to_ne_bytes())];
+        ask((self.0, GET_DEVICE), NLM_F_DUMP, &device, |reply| {
+            let peers = attributes(find(reply, PEERS).unwrap_or_default());
+            statuses.extend(peers.filter_map(|(_, peer)| PeerStatus::decode(peer)));
         })?;
-        Ok(all)
+        Ok(statuses)
     }
 }
 
@@ -143,12 +143,12 @@ impl PeerUpdate<'_> {
                 .map(|to| attribute(ENDPOINT, &socket_address(to))),
         );
         all.extend(self.allowed_ip.flatten().map(|address| {
-            let one = [
+            let allowed_ip = [
                 attribute(FAMILY, &INET.to_ne_bytes()),
                 attribute(ADDRESS, &address.octets()),
                 attribute(PREFIX_BITS, &[32]),
             ];
-            nest(ALLOWED_IPS, &[nest(0, &one)])
+            nest(ALLOWED_IPS, &[nest(0, &allowed_ip)])
         }));
         nest(0, &all)
     }
@@ -162,7 +162,8 @@ impl PeerStatus {
         let last_handshake =
             Duration::from_secs(u64::from_ne_bytes(*secs)).checked_add(Duration::from_nanos(nanos));
         let allowed = attributes(find(peer, ALLOWED_IPS).unwrap_or_default()).next();
-        let address = allowed.and_then(|(_, one)| <[u8; 4]>::try_from(find(one, ADDRESS)?).ok());
+        let address = allowed
+            .and_then(|(_, allowed_ip)| <[u8; 4]>::try_from(find(allowed_ip, ADDRESS)?).ok());
         Some(Self {
             allowed_ip: address.map(Ipv4Addr::from),
             key: find(peer, PUBLIC_KEY)?.try_into().ok()?,
@@ -172,7 +173,7 @@ impl PeerStatus {
     }
 }
 
-/// `struct sockaddr_in` or `sockaddr_in6`.
+/// Encodes a `struct sockaddr_in` or `sockaddr_in6`.
 fn socket_address(address: SocketAddr) -> Bytes {
     let port = address.port().to_be_bytes();
     match address {
@@ -181,7 +182,8 @@ fn socket_address(address: SocketAddr) -> Bytes {
             &[(0, &INET.to_ne_bytes()), (2, &port), (4, &v4.ip().octets())],
         ),
         SocketAddr::V6(v6) => {
-            let (ip, scope) = (v6.ip().octets(), v6.scope_id().to_ne_bytes());
+            let ip = v6.ip().octets();
+            let scope = v6.scope_id().to_ne_bytes();
             record(
                 28,
                 &[
@@ -196,9 +198,9 @@ fn socket_address(address: SocketAddr) -> Bytes {
 }
 
 fn read_socket_address(bytes: &[u8]) -> Option<SocketAddr> {
-    let (&[a, b, high, low], rest) = bytes.split_first_chunk()?;
-    let port = u16::from_be_bytes([high, low]);
-    match u16::from_ne_bytes([a, b]) {
+    let (&[family_0, family_1, port_high, port_low], rest) = bytes.split_first_chunk()?;
+    let port = u16::from_be_bytes([port_high, port_low]);
+    match u16::from_ne_bytes([family_0, family_1]) {
         INET => Some((*rest.first_chunk::<4>()?, port).into()),
         INET6 => Some((*rest.get(4..)?.first_chunk::<16>()?, port).into()),
         _ => None,

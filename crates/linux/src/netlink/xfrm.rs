@@ -16,7 +16,7 @@ const REQUEST_ID: [u8; 4] = u32::from_be_bytes(*b"weft").to_ne_bytes();
 const INET: [u8; 2] = (libc::AF_INET as u16).to_ne_bytes();
 const ESP: u8 = 50;
 const UDP: u8 = 17;
-/// Limits of bytes and packets, soft and hard: none.
+/// The soft and hard limits of bytes and packets, all set to infinity.
 const UNLIMITED: [u8; 32] = [0xff; 32];
 const EXTENDED_SEQUENCE_NUMBERS: u8 = 128;
 const REPLAY_WINDOW_PACKETS: u32 = 256;
@@ -36,6 +36,37 @@ const MARK: u16 = 21;
 const REPLAY_STATE: u16 = 23;
 /// The mark and mask of Weave Net's policies (docs/protocol/fastdp.md 4.4).
 const WEAVE_MARK: u32 = 0x2_0000;
+
+// `struct xfrm_selector`, with which a policy begins: its size, and the offsets of its fields.
+const SELECTOR_BYTES: usize = 56;
+const SELECTOR_DESTINATION: usize = 0;
+const SELECTOR_SOURCE: usize = 16;
+const SELECTOR_PORT: usize = 32;
+const SELECTOR_PORT_MASK: usize = 34;
+const SELECTOR_FAMILY: usize = 40;
+const SELECTOR_DESTINATION_PREFIX: usize = 42;
+const SELECTOR_SOURCE_PREFIX: usize = 43;
+const SELECTOR_PROTOCOL: usize = 44;
+// `struct xfrm_userpolicy_info`.
+const POLICY_BYTES: usize = 168;
+const POLICY_LIMITS: usize = 56;
+const POLICY_DIRECTION: usize = 160;
+// `struct xfrm_user_tmpl`, which begins with a `struct xfrm_id`.
+const TEMPLATE_BYTES: u16 = 64;
+const TEMPLATE_FAMILY: usize = 24;
+const TEMPLATE_SOURCE: usize = 28;
+const TEMPLATE_REQUEST_ID: usize = 44;
+const TEMPLATE_ALGORITHMS: usize = 52;
+// `struct xfrm_usersa_info`. Its `struct xfrm_id` has the destination address, the SPI and the protocol.
+const STATE_BYTES: usize = 224;
+const STATE_ID: usize = 56;
+const STATE_PROTOCOL: usize = 76;
+const STATE_SOURCE: usize = 80;
+const STATE_LIMITS: usize = 96;
+const STATE_REQUEST_ID: usize = 208;
+const STATE_FAMILY: usize = 212;
+const STATE_MODE: usize = 214;
+const STATE_FLAGS: usize = 216;
 
 /// An IPsec security association (SA), which protects one direction between two hosts.
 pub struct Association<'k> {
@@ -66,18 +97,20 @@ pub(crate) struct XfrmHandle {
 impl XfrmHandle {
     /// Returns the handle for a `struct xfrm_usersa_info`, if it is Weft's.
     fn association(state: &[u8]) -> Option<Self> {
-        (state.get(208..212)? == REQUEST_ID).then(|| Self {
+        (state.get(STATE_REQUEST_ID..STATE_REQUEST_ID + 4)? == REQUEST_ID).then(|| Self {
             kind: DELETE_ASSOCIATION,
-            id: [&state[56..76], &INET, &[ESP, 0]].concat(),
+            id: association_id(state),
         })
     }
 
     /// Returns the handle for a `struct xfrm_userpolicy_info` and its template, if it is Weft's.
     fn policy(policy: &[u8]) -> Option<Self> {
-        let template = policy.get(168..)?.strip_prefix(&head(TEMPLATE, 64)[..])?;
-        (template.get(44..48)? == REQUEST_ID).then(|| Self {
+        let template = policy
+            .get(POLICY_BYTES..)?
+            .strip_prefix(&head(TEMPLATE, TEMPLATE_BYTES)[..])?;
+        (template.get(TEMPLATE_REQUEST_ID..TEMPLATE_REQUEST_ID + 4)? == REQUEST_ID).then(|| Self {
             kind: DELETE_POLICY,
-            id: record(64, &[(0, &policy[..56]), (60, &[policy[160]])]).to_vec(),
+            id: policy_id(policy),
         })
     }
 
@@ -87,7 +120,7 @@ impl XfrmHandle {
             Err(error) if matches!(error.raw_os_error(), Some(libc::ENOENT | libc::ESRCH)) => {
                 Ok(())
             }
-            done => done,
+            result => result,
         }
     }
 }
@@ -96,6 +129,8 @@ impl Association<'_> {
     /// Installs the association in the kernel (docs/protocol/fastdp.md 4.4).
     pub(crate) fn add(&self) -> io::Result<XfrmHandle> {
         let state = self.state();
+
+        // `struct xfrm_algo_aead`: the name, the lengths of the key and the ICV, and the key.
         let key_bits = 8 * self.key.len() as u32;
         let cipher = record(
             108,
@@ -106,9 +141,12 @@ impl Association<'_> {
                 (72, self.key),
             ],
         );
-        let [words, window] =
-            [REPLAY_WINDOW_PACKETS / 32, REPLAY_WINDOW_PACKETS].map(u32::to_ne_bytes);
+
+        // `struct xfrm_replay_state_esn`: the length of the bitmap in words, and the size of the window.
+        let words = (REPLAY_WINDOW_PACKETS / 32).to_ne_bytes();
+        let window = REPLAY_WINDOW_PACKETS.to_ne_bytes();
         let replay = record(24, &[(0, &words), (20, &window)]);
+
         let parts = [
             &state[..],
             &head(AEAD, 108),
@@ -134,14 +172,14 @@ impl Association<'_> {
     /// `struct xfrm_usersa_info`.
     fn state(&self) -> Vec<u8> {
         let state = record(
-            224,
+            STATE_BYTES,
             &[
-                (56, &self.id()),
-                (80, &self.from.octets()),
-                (96, &UNLIMITED),
-                (208, &REQUEST_ID),
-                (212, &INET),
-                (216, &[EXTENDED_SEQUENCE_NUMBERS]),
+                (STATE_ID, &self.id()),
+                (STATE_SOURCE, &self.from.octets()),
+                (STATE_LIMITS, &UNLIMITED),
+                (STATE_REQUEST_ID, &REQUEST_ID),
+                (STATE_FAMILY, &INET),
+                (STATE_FLAGS, &[EXTENDED_SEQUENCE_NUMBERS]),
             ],
         );
         state.to_vec()
@@ -158,34 +196,35 @@ impl Association<'_> {
     /// `struct xfrm_userpolicy_info`, and its template.
     fn policy(&self, direction: Direction, udp_port: u16) -> Vec<u8> {
         let (address_at, prefix_at, other) = match direction {
-            Direction::Out => (0, 42, self.to),
-            Direction::In => (16, 43, self.from),
+            Direction::Out => (SELECTOR_DESTINATION, SELECTOR_DESTINATION_PREFIX, self.to),
+            Direction::In => (SELECTOR_SOURCE, SELECTOR_SOURCE_PREFIX, self.from),
         };
         let policy = record(
-            168,
+            POLICY_BYTES,
             &[
                 (address_at, &other.octets()),
-                (32, &udp_port.to_be_bytes()),
-                (34, &u16::MAX.to_be_bytes()),
-                (40, &INET),
+                (SELECTOR_PORT, &udp_port.to_be_bytes()),
+                (SELECTOR_PORT_MASK, &u16::MAX.to_be_bytes()),
+                (SELECTOR_FAMILY, &INET),
                 (prefix_at, &[32]),
-                (44, &[UDP]),
-                (56, &UNLIMITED),
-                (160, &[direction as u8]),
+                (SELECTOR_PROTOCOL, &[UDP]),
+                (POLICY_LIMITS, &UNLIMITED),
+                (POLICY_DIRECTION, &[direction as u8]),
             ],
         );
+
         let any_algorithm = [0xff; 12];
         let template = record(
-            64,
+            TEMPLATE_BYTES.into(),
             &[
                 (0, &self.id()),
-                (24, &INET),
-                (28, &self.from.octets()),
-                (44, &REQUEST_ID),
-                (52, &any_algorithm),
+                (TEMPLATE_FAMILY, &INET),
+                (TEMPLATE_SOURCE, &self.from.octets()),
+                (TEMPLATE_REQUEST_ID, &REQUEST_ID),
+                (TEMPLATE_ALGORITHMS, &any_algorithm),
             ],
         );
-        [&policy[..], &head(TEMPLATE, 64), &template].concat()
+        [&policy[..], &head(TEMPLATE, TEMPLATE_BYTES), &template].concat()
     }
 
     /// `struct xfrm_id`.
@@ -202,46 +241,71 @@ impl Association<'_> {
 
 /// Lists Weft's security associations and policies in the network namespace of the calling thread.
 pub(crate) fn weft_handles() -> io::Result<Vec<XfrmHandle>> {
-    let mut all = Vec::new();
+    let mut handles = Vec::new();
     exchange(GET_ASSOCIATION, NLM_F_DUMP, &[], |state| {
-        all.extend(XfrmHandle::association(state));
+        handles.extend(XfrmHandle::association(state));
     })?;
     exchange(GET_POLICY, NLM_F_DUMP, &[], |policy| {
-        all.extend(XfrmHandle::policy(policy))
+        handles.extend(XfrmHandle::policy(policy))
     })?;
-    Ok(all)
+    Ok(handles)
 }
 
 /// Lists Weave Net's security associations, and then its policies. The policies are recognised by their mark. An
 /// association counts if it is ESP in transport mode without a request id, between two hosts that such a policy covers.
 pub(crate) fn weave_handles() -> io::Result<Vec<XfrmHandle>> {
-    let (mut policies, mut pairs, mut all) = (Vec::new(), Vec::new(), Vec::new());
+    let mut policies = Vec::new();
+    let mut host_pairs = Vec::new();
+    let mut handles = Vec::new();
+    let ipv4_at = |bytes: &[u8], at: usize| bytes[at..at + 4].to_vec();
     let mark = [WEAVE_MARK; 2].map(u32::to_ne_bytes).concat();
+
     exchange(GET_POLICY, NLM_F_DUMP, &[], |policy| {
-        if policy.get(168..).and_then(|all| find(all, MARK)) == Some(&mark) {
-            let id = record(64, &[(0, &policy[..56]), (60, &[policy[160]])]);
+        if policy
+            .get(POLICY_BYTES..)
+            .and_then(|attributes| find(attributes, MARK))
+            == Some(&mark)
+        {
+            let id = policy_id(policy);
             policies.push(XfrmHandle {
                 kind: DELETE_POLICY,
                 id: [&id[..], &head(MARK, 8), &mark].concat(),
             });
-            pairs.extend(
-                [[0..4, 16..20], [16..20, 0..4]].map(|ends| ends.map(|end| policy[end].to_vec())),
-            );
+            let destination = ipv4_at(policy, SELECTOR_DESTINATION);
+            let source = ipv4_at(policy, SELECTOR_SOURCE);
+            host_pairs.push([destination.clone(), source.clone()]);
+            host_pairs.push([source, destination]);
         }
     })?;
+
     exchange(GET_ASSOCIATION, NLM_F_DUMP, &[], |state| {
-        // No request id, transport mode.
-        let is_alike =
-            state.get(208..215) == Some(&[&[0; 4], &INET[..], &[0]].concat()) && state[76] == ESP;
-        if is_alike && pairs.contains(&[56..60, 80..84].map(|end| state[end].to_vec())) {
-            all.push(XfrmHandle {
+        // No request id, IPv4, transport mode.
+        let expected = [&[0; 4], &INET[..], &[0]].concat();
+        let is_alike = state.get(STATE_REQUEST_ID..=STATE_MODE) == Some(&expected)
+            && state[STATE_PROTOCOL] == ESP;
+        if is_alike
+            && host_pairs.contains(&[ipv4_at(state, STATE_ID), ipv4_at(state, STATE_SOURCE)])
+        {
+            handles.push(XfrmHandle {
                 kind: DELETE_ASSOCIATION,
-                id: [&state[56..76], &INET, &[ESP, 0]].concat(),
+                id: association_id(state),
             });
         }
     })?;
-    all.append(&mut policies);
-    Ok(all)
+
+    handles.append(&mut policies);
+    Ok(handles)
+}
+
+/// Returns the `struct xfrm_usersa_id` of an association: its destination and SPI, its family and its protocol.
+fn association_id(state: &[u8]) -> Vec<u8> {
+    [&state[STATE_ID..STATE_PROTOCOL], &INET, &[ESP, 0]].concat()
+}
+
+/// Returns the `struct xfrm_userpolicy_id` of a policy: its selector and its direction.
+fn policy_id(policy: &[u8]) -> Vec<u8> {
+    let selector = &policy[..SELECTOR_BYTES];
+    record(64, &[(0, selector), (60, &[policy[POLICY_DIRECTION]])]).to_vec()
 }
 
 fn exchange(kind: u16, flags: u16, body: &[u8], each: impl FnMut(&[u8])) -> io::Result<()> {

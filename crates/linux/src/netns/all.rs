@@ -10,12 +10,13 @@ use super::{Netns, NetnsInode};
 /// process.
 pub(crate) fn namespaces() -> Vec<(Option<u32>, Netns)> {
     let mut seen: BTreeMap<NetnsInode, (Option<u32>, Netns)> = BTreeMap::new();
-    let own = Netns::current().map(|n| n.identity()).ok();
+    let own = Netns::current().map(|netns| netns.identity()).ok();
     let mut pids = names_in(Path::new("/proc"))
         .iter()
-        .filter_map(|n| n.parse().ok())
+        .filter_map(|name| name.parse().ok())
         .collect::<Vec<u32>>();
     pids.sort_unstable();
+
     let by_pid = pids
         .into_iter()
         .map(|pid| (Some(pid), Netns::of_process(pid)));
@@ -34,6 +35,6 @@ pub(crate) fn namespaces() -> Vec<(Option<u32>, Netns)> {
 fn names_in(directory: &Path) -> Vec<String> {
     let entries = fs::read_dir(directory).into_iter().flatten().flatten();
     entries
-        .filter_map(|e| e.file_name().into_string().ok())
+        .filter_map(|entry| entry.file_name().into_string().ok())
         .collect()
 }

@@ -27,16 +27,19 @@ pub struct ResolverFiles {
 pub(super) fn of_process(pid: u32) -> io::Result<Option<ResolverFiles>> {
     let root = open_root(&format!("/proc/{pid}/root"))?;
     let file = find(&root, RESOLV_CONF)?;
-    let identity = |file: &OwnedFd| fstat(file).map(|it| (it.st_dev, it.st_ino));
+    let identity = |file: &OwnedFd| fstat(file).map(|status| (status.st_dev, status.st_ino));
     let own = identity(&file)?;
-    // A daemon in a container has another file than the host's first process.
-    let of_host = |root| Ok::<_, io::Error>(identity(&find(&open_root(root)?, RESOLV_CONF)?)?);
+
+    // If the daemon runs in a container, its own file differs from that of the host's first process.
+    let identity_under =
+        |root| Ok::<_, io::Error>(identity(&find(&open_root(root)?, RESOLV_CONF)?)?);
     if ["/", "/proc/1/root"]
         .into_iter()
-        .any(|root| of_host(root).is_ok_and(|it| it == own))
+        .any(|root| identity_under(root).is_ok_and(|other| other == own))
     {
         return Ok(None);
     }
+
     let hosts = find(&root, "/etc/hosts").and_then(|file| read(&file));
     Ok(Some(ResolverFiles {
         resolv_conf: read(&file)?,
@@ -65,11 +68,12 @@ fn read(found: &OwnedFd) -> io::Result<String> {
     let status = fstat(found)?;
     let file_system = u64::try_from(fstatfs(found)?.f_type);
     if FileType::from_raw_mode(status.st_mode) != FileType::RegularFile
-        || file_system.is_ok_and(|it| KERNEL_FILE_SYSTEMS.contains(&it))
+        || file_system.is_ok_and(|magic| KERNEL_FILE_SYSTEMS.contains(&magic))
         || status.st_size.unsigned_abs() > BYTES_MAX
     {
         return Err(io::ErrorKind::InvalidData.into());
     }
+
     // Without NONBLOCK, a lease on the file would delay the call.
     let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC;
     let path = format!("/proc/self/fd/{}", found.as_raw_fd());

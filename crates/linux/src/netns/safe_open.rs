@@ -23,16 +23,16 @@ use super::NetnsError;
 /// How long opening a path may take.
 const TIMEOUT: Duration = Duration::from_secs(2);
 /// The most threads that may be abandoned at a time.
-const SILENT_MAX: usize = 64;
+const BLOCKED_MAX: usize = 64;
 /// File system of namespace handles, `NSFS_MAGIC` in `<linux/magic.h>`.
 const NSFS: u64 = 0x6e73_6673;
 
 /// The paths whose threads are still blocked. Trying them again would only block again.
-static SILENT: Mutex<BTreeSet<PathBuf>> = Mutex::new(BTreeSet::new());
+static BLOCKED: Mutex<BTreeSet<PathBuf>> = Mutex::new(BTreeSet::new());
 
-/// Opens the namespace handle at a path; the user knows it as `label`.
+/// Opens the namespace handle at a path. `label` names it in errors.
 pub(super) fn open(path: &Path, label: &str) -> Result<File, NetnsError> {
-    if let Some(file) = open_known(path) {
+    if let Some(file) = open_cached(path) {
         return Ok(file);
     }
     match in_time(path, TIMEOUT, open_handle) {
@@ -43,13 +43,13 @@ pub(super) fn open(path: &Path, label: &str) -> Result<File, NetnsError> {
 }
 
 /// Opens a handle whose path is in the kernel's cache. `None` is inconclusive.
-fn open_known(path: &Path) -> Option<File> {
+fn open_cached(path: &Path) -> Option<File> {
     let flags = OFlags::PATH | OFlags::CLOEXEC;
-    let hold = openat2(CWD, path, flags, Mode::empty(), ResolveFlags::CACHED).ok()?;
-    is_handle(hold.as_fd()).then(|| open_held(&hold).ok())?
+    let path_fd = openat2(CWD, path, flags, Mode::empty(), ResolveFlags::CACHED).ok()?;
+    is_handle(path_fd.as_fd()).then(|| reopen(&path_fd).ok())?
 }
 
-/// Returns whether a descriptor is that of a namespace, without asking its file system.
+/// Returns whether a descriptor is that of a namespace, without querying its file system.
 pub(super) fn is_handle(descriptor: BorrowedFd<'_>) -> bool {
     let how = AtFlags::EMPTY_PATH | AtFlags::STATX_DONT_SYNC;
     let found = statx(descriptor, "", how, StatxFlags::empty());
@@ -59,17 +59,17 @@ pub(super) fn is_handle(descriptor: BorrowedFd<'_>) -> bool {
         if (found.stx_dev_major, found.stx_dev_minor) == (major(own.st_dev), minor(own.st_dev)))
 }
 
-/// `None`: the path leads to something else.
+/// Opens a namespace handle, which may block. Returns `None` if the path leads to something else.
 fn open_handle(path: &Path) -> io::Result<Option<File>> {
-    let hold = rustix::fs::open(path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?;
-    if u64::try_from(rustix::fs::fstatfs(&hold)?.f_type) != Ok(NSFS) {
+    let path_fd = rustix::fs::open(path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?;
+    if u64::try_from(rustix::fs::fstatfs(&path_fd)?.f_type) != Ok(NSFS) {
         return Ok(None);
     }
-    open_held(&hold).map(Some)
+    reopen(&path_fd).map(Some)
 }
 
-fn open_held(hold: &OwnedFd) -> io::Result<File> {
-    File::open(format!("/proc/self/fd/{}", hold.as_raw_fd()))
+fn reopen(path_fd: &OwnedFd) -> io::Result<File> {
+    File::open(format!("/proc/self/fd/{}", path_fd.as_raw_fd()))
 }
 
 /// Runs `work` on a thread of its own, and gives up after the timeout.
@@ -78,35 +78,37 @@ pub(super) fn in_time<T: Send + 'static>(
     timeout: Duration,
     work: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
-    let no_answer = || io::Error::new(io::ErrorKind::TimedOut, "timed out opening the path");
+    let timed_out = || io::Error::new(io::ErrorKind::TimedOut, "timed out opening the path");
     {
-        let silent = silent();
-        if silent.contains(path) || silent.len() >= SILENT_MAX {
-            return Err(no_answer());
+        let blocked = blocked();
+        if blocked.contains(path) || blocked.len() >= BLOCKED_MAX {
+            return Err(timed_out());
         }
     }
-    let (sender, answer) = sync_channel(1);
+
+    let (sender, receiver) = sync_channel(1);
     let owned = path.to_owned();
     std::thread::Builder::new()
         .name("netns-path".to_owned())
         .spawn(move || {
             // The caller may have given up.
             let _ = sender.send(work(&owned));
-            silent().remove(&owned);
+            blocked().remove(&owned);
         })?;
-    if let Ok(done) = answer.recv_timeout(timeout) {
-        return done;
+
+    if let Ok(result) = receiver.recv_timeout(timeout) {
+        return result;
     }
-    let mut silent = silent();
+    let mut blocked = blocked();
     // The result may have arrived just now; the thread then removes the path from the set, or already has.
-    answer.try_recv().unwrap_or_else(|_| {
-        silent.insert(path.to_owned());
-        Err(no_answer())
+    receiver.try_recv().unwrap_or_else(|_| {
+        blocked.insert(path.to_owned());
+        Err(timed_out())
     })
 }
 
-fn silent() -> MutexGuard<'static, BTreeSet<PathBuf>> {
-    SILENT.lock().unwrap_or_else(PoisonError::into_inner)
+fn blocked() -> MutexGuard<'static, BTreeSet<PathBuf>> {
+    BLOCKED.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]
@@ -120,7 +122,7 @@ mod tests {
     use super::super::Netns;
     use super::*;
 
-    /// A directory of its own for a test.
+    /// Creates a separate directory for a test.
     struct Directory(PathBuf);
 
     impl Directory {
@@ -189,7 +191,7 @@ mod tests {
     #[test]
     fn only_handles_are_known_at_once() {
         for path in ["/dev/zero", "/proc/self/status", "/", "/no/such/path"] {
-            assert!(open_known(Path::new(path)).is_none(), "{path}");
+            assert!(open_cached(Path::new(path)).is_none(), "{path}");
         }
     }
 
@@ -230,9 +232,9 @@ mod tests {
         let unreachable = |_: &Path| -> io::Result<()> { panic!("asked again") };
         let error = in_time(path, timeout, unreachable).unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::TimedOut);
-        // It comes back, and may be asked again.
+        // The thread finishes, and the path may be tried again.
         release.send(()).unwrap();
-        while silent().contains(path) {
+        while blocked().contains(path) {
             std::thread::yield_now();
         }
         in_time(path, TIMEOUT, |_| Ok(())).unwrap();

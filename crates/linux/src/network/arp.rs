@@ -30,8 +30,12 @@ pub fn read_table() -> BTreeMap<Ipv4Addr, ArpEntry> {
         {
             // An address can have an entry on each of several interfaces, and one answer is enough.
             match mac.parse().ok().filter(|_| flags != "0x0") {
-                Some(mac) => drop(table.insert(address, ArpEntry::Resolved(mac))),
-                None => drop(table.entry(address).or_insert(ArpEntry::Unresolved)),
+                Some(mac) => {
+                    table.insert(address, ArpEntry::Resolved(mac));
+                }
+                None => {
+                    table.entry(address).or_insert(ArpEntry::Unresolved);
+                }
             }
         }
     }
@@ -53,6 +57,7 @@ pub(crate) fn announce(link: &Link, addresses: impl IntoIterator<Item = IpAddr>)
     if frames.is_empty() {
         return;
     }
+
     std::thread::sleep(SETTLE);
     if let Err(error) = send(link.index, &frames) {
         tracing::warn!(interface = %link.name, %error, "cannot announce address");
@@ -64,9 +69,10 @@ fn send(index: u32, frames: &[(libc::c_int, Vec<u8>)]) -> io::Result<()> {
     for (protocol, frame) in frames {
         socket.send_to(frame, &packet_socket_address(index, *protocol)?)?;
     }
+
     // Closing a packet socket waits for an RCU grace period, which takes up to 20 ms.
     let thread = std::thread::Builder::new().name("close".to_owned());
-    // Without a thread it is closed here.
+    // If the thread cannot be started, the socket is closed here.
     let _ = thread.spawn(move || drop(socket));
     Ok(())
 }
@@ -94,12 +100,17 @@ pub(crate) fn packet_socket_address(
     Ok(address)
 }
 
-/// Ethernet broadcast, ARP request for Ethernet and IPv4 with sender and target both the address.
+/// Builds a gratuitous ARP request: a broadcast whose sender and target are both `address`.
 fn announcement(mac: MacAddr, address: Ipv4Addr) -> [u8; FRAME_LEN] {
     let mut frame = [0; FRAME_LEN];
+    // The Ethernet destination and source.
     frame[..6].copy_from_slice(&[0xff; 6]);
     frame[6..12].copy_from_slice(&mac.0);
+
+    // The EtherType of ARP; Ethernet and IPv4, with their address lengths; the operation "request".
     frame[12..22].copy_from_slice(&[0x08, 0x06, 0, 1, 0x08, 0, 6, 4, 0, 1]);
+
+    // The sender's MAC and IP addresses, then the target's.
     frame[22..28].copy_from_slice(&mac.0);
     frame[28..32].copy_from_slice(&address.octets());
     frame[32..38].copy_from_slice(&[0xff; 6]);
@@ -107,15 +118,17 @@ fn announcement(mac: MacAddr, address: Ipv4Addr) -> [u8; FRAME_LEN] {
     frame
 }
 
-/// A neighbour advertisement to all nodes, with the flag "override" and the target's MAC address.
+/// Builds a neighbour advertisement to all nodes, with the flag "override" and the target's MAC address.
 fn advertisement(mac: MacAddr, address: Ipv6Addr) -> Vec<u8> {
     let all_nodes = (
         MacAddr([0x33, 0x33, 0, 0, 0, 1]),
         Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1),
     );
     let message = [
+        // The type, the code, the checksum and the flags.
         &[136, 0, 0, 0, 0x20, 0, 0, 0][..],
         &address.octets(),
+        // The option "target link-layer address", one unit of 8 bytes long.
         &[2, 1],
         &mac.0,
     ]

@@ -72,7 +72,7 @@ pub enum BridgeError {
         port: String,
     },
     /// The peer name is not a valid MAC address for an interface.
-    #[error("peer name {0} cannot be the address of a bridge: it is {kind}", kind = unfit(*.0))]
+    #[error("peer name {0} cannot be the address of a bridge: it is {kind}", kind = why_unusable(*.0))]
     Mac(MacAddr),
     /// A netlink request failed.
     #[error(transparent)]
@@ -83,22 +83,24 @@ pub enum BridgeError {
 ///
 /// An existing bridge keeps its addresses and ports.
 pub fn ensure_bridge(config: &BridgeConfig) -> Result<bool, BridgeError> {
-    if is_unfit(config.mac) {
+    if is_unusable(config.mac) {
         return Err(BridgeError::Mac(config.mac));
     }
+
     let mut netlink = Netlink::open()?;
     let created = match netlink.link(&config.name)? {
         Some(_) => false,
         None => create(&mut netlink, config)?,
     };
-    let done = settle(&mut netlink, config, created);
-    if done.is_err()
+
+    let result = configure(&mut netlink, config, created);
+    if result.is_err()
         && created
         && let Err(error) = netlink.delete_link_named(&config.name)
     {
         tracing::warn!(bridge = %config.name, %error, "cannot remove incomplete bridge");
     }
-    done.map(|()| created)
+    result.map(|()| created)
 }
 
 fn create(netlink: &mut Netlink, config: &BridgeConfig) -> Result<bool, BridgeError> {
@@ -111,7 +113,11 @@ fn create(netlink: &mut Netlink, config: &BridgeConfig) -> Result<bool, BridgeEr
 }
 
 /// Changes the properties that differ from `config`.
-fn settle(netlink: &mut Netlink, config: &BridgeConfig, created: bool) -> Result<(), BridgeError> {
+fn configure(
+    netlink: &mut Netlink,
+    config: &BridgeConfig,
+    created: bool,
+) -> Result<(), BridgeError> {
     let mut bridge = require_bridge(netlink, &config.name)?;
     // A bridge follows the smallest MTU of its ports until its own is *changed* once, and setting
     // the value it already has is no change.
@@ -119,7 +125,9 @@ fn settle(netlink: &mut Netlink, config: &BridgeConfig, created: bool) -> Result
         bridge.mtu_bytes -= 1;
         netlink.change(&bridge, &[LinkProperty::Mtu(bridge.mtu_bytes)])?;
     }
+
     remove_link_local(netlink, &bridge)?;
+
     let mut changes = Vec::new();
     if bridge.mac != Some(config.mac) {
         changes.push(LinkProperty::Mac(config.mac));
@@ -130,6 +138,7 @@ fn settle(netlink: &mut Netlink, config: &BridgeConfig, created: bool) -> Result
     if !bridge.up {
         changes.push(LinkProperty::Up(true));
     }
+
     sysctl::ignore_router_advertisements(&config.name);
     // The overlay is one flat switch and floods multicast to every peer. A bridge that snoops would
     // begin to filter as soon as some container acted as querier, on reports it may never have seen.
@@ -153,11 +162,11 @@ pub(crate) fn remove_link_local(netlink: &mut Netlink, bridge: &Link) -> Result<
     Ok(())
 }
 
-fn is_unfit(mac: MacAddr) -> bool {
+fn is_unusable(mac: MacAddr) -> bool {
     mac == MacAddr::default() || mac.0[0] & 1 == 1
 }
 
-fn unfit(mac: MacAddr) -> &'static str {
+fn why_unusable(mac: MacAddr) -> &'static str {
     if mac == MacAddr::default() {
         "all zero"
     } else {
@@ -168,7 +177,7 @@ fn unfit(mac: MacAddr) -> &'static str {
 /// Returns the MAC address of the interface with the bridge's name. An upgraded host takes its peer name from it, even
 /// where Weave Net created something other than a bridge.
 pub fn existing_mac(name: &str) -> Result<Option<MacAddr>, LinkError> {
-    Ok(Netlink::open()?.link(name)?.and_then(|l| l.mac))
+    Ok(Netlink::open()?.link(name)?.and_then(|link| link.mac))
 }
 
 /// Sets the MAC address of Docker's bridge, so that it does not change with its ports. Returns whether that was needed.
@@ -187,6 +196,7 @@ pub fn pin_docker_mac(docker_bridge: &str, random: [u8; 6]) -> Result<bool, Link
     if assigned.trim() == ADDRESS_WAS_SET || link.kind != LinkKind::Bridge {
         return Ok(false);
     }
+
     netlink.change(&link, &[LinkProperty::Mac(MacAddr::local_unicast(random))])?;
     Ok(true)
 }
@@ -199,7 +209,7 @@ pub fn bridge_state(name: &str) -> Result<Option<BridgeState>, BridgeError> {
     }
     let link = require_bridge(&mut netlink, name)?;
     let mut ports = netlink.links()?;
-    ports.retain(|l| l.master == Some(link.index));
+    ports.retain(|port| port.master == Some(link.index));
     Ok(Some(BridgeState { link, ports }))
 }
 
@@ -211,12 +221,14 @@ pub fn add_port(bridge: &str, port: &str, gso_max_bytes: u32) -> Result<(), Brid
     let mut netlink = Netlink::open()?;
     let bridge = require_bridge(&mut netlink, bridge)?;
     let port = netlink.require_link(port)?;
+
     let mut changes = Vec::new();
     match port.master {
         Some(master) if master == bridge.index => {}
         Some(_) => return Err(BridgeError::PortTaken { port: port.name }),
         None => changes.push(LinkProperty::Master(Some(bridge.index))),
     }
+
     // A TAP takes no more than 65521 bytes, less than a bridge.
     let limit = if port.max_mtu_bytes == 0 {
         u32::MAX
@@ -233,6 +245,7 @@ pub fn add_port(bridge: &str, port: &str, gso_max_bytes: u32) -> Result<(), Brid
     if !port.up {
         changes.push(LinkProperty::Up(true));
     }
+
     sysctl::ignore_router_advertisements(&port.name);
     if !changes.is_empty() {
         netlink.change(&port, &changes)?;
@@ -265,9 +278,9 @@ mod tests {
 
     #[test]
     fn what_tcp_builds_at_once_fits_one_udp_send_and_fills_it() {
-        // Containers of the default MTU, and those that learnt a path of 1500 bytes: by WireGuard, by sleeve.
+        // Containers with the default MTU, and those that learnt a path MTU of 1500 bytes through WireGuard or sleeve.
         for mtu_bytes in [1376, 1390, 1414] {
-            // The kernel's MAX_TCP_HEADER, least and most, and one.
+            // The smallest and the largest value of the kernel's MAX_TCP_HEADER, plus one.
             for aside in [193, 321] {
                 let segments = (GSO_MAX_BYTES - aside) / (mtu_bytes - 20 - 32);
                 assert!((43..=65_507 / 1472).contains(&segments), "{mtu_bytes}");

@@ -23,6 +23,7 @@ pub fn attach(bridge: &str, other: &str) -> Result<(), BridgeError> {
         .iter()
         .find(|link| link.name == other && link.kind == LinkKind::Bridge && other != bridge);
     let other = found.ok_or_else(|| BridgeError::NotAttachable(other.to_owned()))?;
+
     // A second pair would be a loop, so the existing one counts even if the bridge was renamed.
     let mut ports = links.iter().filter(|link| link.master == Some(other.index));
     let suffix = match ports.find_map(|port| port.name.strip_prefix(FAR_PREFIX)) {
@@ -31,6 +32,7 @@ pub fn attach(bridge: &str, other: &str) -> Result<(), BridgeError> {
         None => format!("-{:x}", other.index),
     };
     let [near, far] = [BRIDGE_LINK_PREFIX, FAR_PREFIX].map(|prefix| format!("{prefix}{suffix}"));
+
     if netlink.link(&near)?.is_none() {
         netlink.create_veth(&VethConfig {
             name: &near,
@@ -40,6 +42,7 @@ pub fn attach(bridge: &str, other: &str) -> Result<(), BridgeError> {
             gso_max_bytes: own.gso_max_bytes,
         })?;
     }
+
     for (name, master) in [(near, own.index), (far, other.index)] {
         sysctl::ignore_router_advertisements(&name);
         let end = netlink.require_link(&name)?;

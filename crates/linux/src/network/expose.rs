@@ -16,7 +16,9 @@ pub fn expose(bridge: &str, cidr: Cidr) -> Result<bool, BridgeError> {
     let mut netlink = Netlink::open()?;
     let link = require_bridge(&mut netlink, bridge)?;
     let present = netlink.addresses(&link)?;
-    let is_new = !present.iter().any(|p| p.address() == cidr.address());
+    let is_new = !present
+        .iter()
+        .any(|other| other.address() == cidr.address());
     let added = is_new && netlink.add_address(&link, cidr)?;
     if cidr.is_ipv6() {
         sysctl::shorten_neighbour_cache(bridge);
@@ -34,7 +36,7 @@ pub fn hide(bridge: &str, cidr: Cidr) -> Result<bool, BridgeError> {
         .addresses_at(link.index)?
         .into_iter()
         .map(|(_, cidr)| cidr);
-    let Some(present) = present.find(|p| p.address() == cidr.address()) else {
+    let Some(present) = present.find(|other| other.address() == cidr.address()) else {
         return Ok(false);
     };
     Ok(netlink.delete_address(&link, present)?)

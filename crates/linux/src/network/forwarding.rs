@@ -82,7 +82,7 @@ fn keep_accepting_router_advertisements() -> io::Result<()> {
 
     for name in routed.map(|link| link.name.as_str()).chain(["default"]) {
         let read = |key| number(&format!("ipv6/conf/{name}/{key}"));
-        if (read("accept_ra"), read("forwarding")) == (Some(1), Some(0)) {
+        if read("accept_ra") == Some(1) && read("forwarding") == Some(0) {
             // Forwarding stays off if this fails, unless the interface has just gone.
             match fs::write(format!("/proc/sys/net/ipv6/conf/{name}/accept_ra"), "2") {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}

@@ -39,20 +39,16 @@ pub fn routes_overlapping(wanted: Cidr, except: &str) -> Result<Vec<Overlap>, Li
     } else {
         netlink.routes_to(wanted.address())?
     };
-    routes.retain(|route| clashes(wanted, route.destination));
+    routes.retain(|route| overlaps_route(wanted, route.destination));
+
     let mut overlaps = Vec::new();
-    for Route {
-        destination,
-        out_index,
-        ..
-    } in foreign(&mut netlink, routes, except)?
-    {
-        let link = out_index
-            .map(|index| netlink.link_by_index(index))
-            .transpose()?
-            .flatten();
+    for route in foreign_routes(&mut netlink, routes, except)? {
+        let link = match route.out_index {
+            Some(index) => netlink.link_by_index(index)?,
+            None => None,
+        };
         overlaps.push(Overlap {
-            destination,
+            destination: route.destination,
             interface: link.map(|link| link.name),
         });
     }
@@ -63,7 +59,7 @@ pub fn routes_overlapping(wanted: Cidr, except: &str) -> Result<Vec<Overlap>, Li
 /// default route, and does not count.
 pub fn route_overlapping_prefix(prefix: Cidr, except: &str) -> Result<Option<Overlap>, LinkError> {
     let mut routes = routes_overlapping(prefix, except)?.into_iter();
-    Ok(routes.find(|it| it.destination.prefix_len() >= 16))
+    Ok(routes.find(|overlap| overlap.destination.prefix_len() >= 16))
 }
 
 /// Finds a private IPv4 range with this prefix length that overlaps no route of this host, apart from the default route
@@ -71,29 +67,31 @@ pub fn route_overlapping_prefix(prefix: Cidr, except: &str) -> Result<Option<Ove
 pub fn free_range(prefix_len: u8, except: &str) -> Result<Option<Cidr>, LinkError> {
     let mut netlink = Netlink::open()?;
     let routes = netlink.routes()?;
-    let taken: Vec<Cidr> = foreign(&mut netlink, routes, except)?
+    let taken: Vec<Cidr> = foreign_routes(&mut netlink, routes, except)?
         .into_iter()
         .map(|route| route.destination)
         .collect();
     Ok(find_free(prefix_len, &taken))
 }
 
-fn foreign(
+/// Returns `routes` without the default routes and those through the interface `except`.
+fn foreign_routes(
     netlink: &mut Netlink,
     mut routes: Vec<Route>,
     except: &str,
 ) -> Result<Vec<Route>, LinkError> {
     // An invalid name is reported where the bridge is created.
-    let own = check_name(except)
-        .map_or(Ok(None), |()| netlink.link(except))?
-        .map(|link| link.index);
+    let own = match check_name(except) {
+        Ok(()) => netlink.link(except)?.map(|link| link.index),
+        Err(_) => None,
+    };
     routes.retain(|route| {
         route.destination.prefix_len() > 0 && (own.is_none() || route.out_index != own)
     });
     Ok(routes)
 }
 
-fn clashes(wanted: Cidr, route: Cidr) -> bool {
+fn overlaps_route(wanted: Cidr, route: Cidr) -> bool {
     if wanted.network() == wanted {
         wanted.overlaps(&route)
     } else {
@@ -112,7 +110,7 @@ fn find_free(prefix_len: u8, taken: &[Cidr]) -> Option<Cidr> {
 struct Block {
     base: Ipv4Addr,
     prefix_len: u8,
-    /// Where the search begins; it goes round.
+    /// Where the search begins. It wraps around at the end of the block.
     first: Ipv4Addr,
 }
 
@@ -176,15 +174,15 @@ mod tests {
             ("10.32.0.0/12", "192.168.1.0/24", false),
             ("10.32.0.0/12", "fd00::/8", false),
         ] {
-            let found = clashes(cidr(wanted), cidr(route));
+            let found = overlaps_route(cidr(wanted), cidr(route));
             assert_eq!(found, expected, "{wanted} {route}");
         }
     }
 
     #[test]
     fn an_address_clashes_with_routes_that_contain_it_only() {
-        assert!(clashes(cidr("10.2.1.1/16"), cidr("10.2.1.0/24")));
-        assert!(!clashes(cidr("10.2.1.1/16"), cidr("10.2.7.0/24")));
+        assert!(overlaps_route(cidr("10.2.1.1/16"), cidr("10.2.1.0/24")));
+        assert!(!overlaps_route(cidr("10.2.1.1/16"), cidr("10.2.7.0/24")));
     }
 
     #[test]

@@ -32,10 +32,10 @@ impl From<SocketAddr> for UdpPeer {
     }
 }
 
-/// Writes the control messages for a source address and a GSO segment size (`cut`). Returns their length.
+/// Writes the control messages for a source address and a GSO segment size. Returns their length.
 pub(crate) fn write_control(
     local: Option<IpAddr>,
-    cut: Option<u16>,
+    segment_bytes: Option<u16>,
     control: &mut CmsgBuffer,
 ) -> usize {
     let mut end = 0;
@@ -61,7 +61,7 @@ pub(crate) fn write_control(
         }
         None => {}
     }
-    match cut {
+    match segment_bytes {
         Some(size) => put_cmsg(control, end, libc::SOL_UDP, UDP_SEGMENT, size),
         None => end,
     }
@@ -80,19 +80,20 @@ pub(crate) fn put_cmsg<T: Copy>(
         let bytes = size_of::<T>() as c_uint;
         (libc::CMSG_LEN(bytes), libc::CMSG_SPACE(bytes) as usize)
     };
-    let place = &mut control.0[start..start + space];
+    let slot = &mut control.0[start..start + space];
+
     // SAFETY: all-zero is a valid header.
     let mut header: libc::cmsghdr = unsafe { zeroed() };
     header.cmsg_len = length as _;
     header.cmsg_level = level;
     header.cmsg_type = kind;
-    // SAFETY: the place has room for header, padding and value.
+
+    // SAFETY: the slot has room for header, padding and value.
     unsafe {
-        place
-            .as_mut_ptr()
+        slot.as_mut_ptr()
             .cast::<libc::cmsghdr>()
             .write_unaligned(header);
-        let data = place.as_mut_ptr().add(length as usize - size_of::<T>());
+        let data = slot.as_mut_ptr().add(length as usize - size_of::<T>());
         data.cast::<T>().write_unaligned(value);
     }
     start + space

@@ -27,9 +27,9 @@ const SEGMENTS_MAX: usize = 64;
 /// The largest datagram in a GSO packet, in bytes. One that needs fragmentation cannot use GSO.
 const SEGMENT_BYTES_MAX: usize = 1200;
 /// The number of sends without GSO after the kernel has rejected a GSO packet.
-const PAUSE: u32 = 1000;
+const GSO_PAUSE_SENDS: u32 = 1000;
 /// The largest GSO packet, in bytes. It must fit one IP packet.
-const CUT_BYTES_MAX: usize = 65_000;
+const GSO_BYTES_MAX: usize = 65_000;
 
 /// A bound UDP socket for a server.
 #[derive(Debug)]
@@ -46,7 +46,8 @@ impl ServerSocket {
 
     fn try_bind(address: SocketAddr) -> io::Result<Self> {
         let socket = inherited::take_udp(address).map_or_else(|| bind_udp(address, false), Ok)?;
-        let (level, mtu, told) = match address {
+
+        let (level, mtu_option, pktinfo_option) = match address {
             SocketAddr::V4(_) => (libc::IPPROTO_IP, libc::IP_MTU_DISCOVER, libc::IP_PKTINFO),
             SocketAddr::V6(_) => (
                 libc::IPPROTO_IPV6,
@@ -55,13 +56,15 @@ impl ServerSocket {
             ),
         };
         // Old kernels lack the option; responses then follow the path MTU.
-        let _ = set_option(&socket, level, mtu, IP_PMTUDISC_OMIT);
+        let _ = set_option(&socket, level, mtu_option, IP_PMTUDISC_OMIT);
         if address.ip().is_unspecified() {
-            set_option(&socket, level, told, 1)?;
+            set_option(&socket, level, pktinfo_option, 1)?;
         }
+
         set_buffer_size(&socket, libc::SO_RCVBUFFORCE, libc::SO_RCVBUF)?;
         set_buffer_size(&socket, libc::SO_SNDBUFFORCE, libc::SO_SNDBUF)?;
         socket.set_write_timeout(Some(SEND_TIMEOUT))?;
+
         let local = socket.local_addr()?.as_socket();
         let local = local.ok_or(io::ErrorKind::InvalidInput)?;
         Ok(Self { socket, local })
@@ -109,35 +112,37 @@ impl RecvBatch {
 
     /// Receives the waiting datagrams without blocking, and returns their number.
     pub fn receive(&mut self, socket: &impl AsFd) -> io::Result<usize> {
-        // Only what the kernel wrote to has to be set anew.
-        let all = self.headers.len();
-        let stale = if self.parts[all - 1].iov_base.is_null() {
-            all
+        // The first call initialises all headers. Later calls reset only those that the kernel wrote to.
+        let capacity = self.headers.len();
+        let stale = if self.parts[capacity - 1].iov_base.is_null() {
+            capacity
         } else {
             self.count
         };
         self.count = 0;
+
         let buffers = self.buffer.chunks_exact_mut(self.datagram_bytes);
-        for (at, buffer) in buffers.enumerate().take(stale) {
-            self.parts[at] = iovec {
+        for (index, buffer) in buffers.enumerate().take(stale) {
+            self.parts[index] = iovec {
                 iov_base: buffer.as_mut_ptr().cast(),
                 iov_len: buffer.len(),
             };
-            let header = &mut self.headers[at].msg_hdr;
-            header.msg_name = (&raw mut self.addresses[at]).cast();
+            let header = &mut self.headers[index].msg_hdr;
+            header.msg_name = (&raw mut self.addresses[index]).cast();
             header.msg_namelen = size_of::<sockaddr_storage>() as socklen_t;
-            header.msg_iov = &raw mut self.parts[at];
+            header.msg_iov = &raw mut self.parts[index];
             header.msg_iovlen = 1;
-            header.msg_control = (&raw mut self.controls[at]).cast();
+            header.msg_control = (&raw mut self.controls[index]).cast();
             header.msg_controllen = size_of::<CmsgBuffer>() as _;
         }
+
         // SAFETY: each header points to memory of the stated lengths in boxes that this value owns and
         // that do not move or grow.
         let count = unsafe {
             libc::recvmmsg(
                 socket.as_fd().as_raw_fd(),
                 self.headers.as_mut_ptr(),
-                all as c_uint,
+                capacity as c_uint,
                 libc::MSG_DONTWAIT as _,
                 ptr::null_mut(),
             )
@@ -166,12 +171,12 @@ impl RecvBatch {
     }
 }
 
-/// The address of ours that a datagram came to, if the kernel told.
+/// Returns the local address that a datagram was sent to, if the kernel reported it.
 ///
 /// # Safety
 /// `message` must be as `recvmmsg` left it, its control buffer alive.
 unsafe fn destination(message: &libc::msghdr) -> Option<IpAddr> {
-    // SAFETY: the caller's promise; the macro stays within `msg_controllen`.
+    // SAFETY: the caller guarantees that `message` is valid; the macro stays within `msg_controllen`.
     let header = unsafe { libc::CMSG_FIRSTHDR(message) };
     if header.is_null() {
         return None;
@@ -199,11 +204,11 @@ unsafe fn destination(message: &libc::msghdr) -> Option<IpAddr> {
 #[derive(Default)]
 pub struct SendBatch {
     buffer: Vec<u8>,
-    answers: Vec<Answer>,
+    datagrams: Vec<Datagram>,
     packets: Vec<Packet>,
     addresses: Vec<Option<SockAddr>>,
     controls: Vec<CmsgBuffer>,
-    /// One for each answer.
+    /// One for each datagram.
     parts: Vec<iovec>,
     /// One for each packet.
     headers: Vec<mmsghdr>,
@@ -213,7 +218,7 @@ pub struct SendBatch {
 
 /// One datagram: its destination, unless the socket is connected, and its position in the buffer.
 #[derive(Clone, Copy)]
-struct Answer {
+struct Datagram {
     to: Option<UdpPeer>,
     start: usize,
     length: usize,
@@ -228,8 +233,8 @@ struct Packet {
 
 impl SendBatch {
     /// Adds a datagram for `to`.
-    pub fn push(&mut self, to: UdpPeer, answer: &[u8]) {
-        self.add(Some(to), answer);
+    pub fn push(&mut self, to: UdpPeer, datagram: &[u8]) {
+        self.add(Some(to), datagram);
     }
 
     /// Adds a datagram for the address that the socket is connected to.
@@ -237,24 +242,27 @@ impl SendBatch {
         self.add(None, datagram);
     }
 
-    fn add(&mut self, to: Option<UdpPeer>, answer: &[u8]) {
-        let (start, length) = (self.buffer.len(), answer.len());
-        self.buffer.extend_from_slice(answer);
-        self.answers.push(Answer { to, start, length });
+    fn add(&mut self, to: Option<UdpPeer>, datagram: &[u8]) {
+        let start = self.buffer.len();
+        let length = datagram.len();
+        self.buffer.extend_from_slice(datagram);
+        self.datagrams.push(Datagram { to, start, length });
     }
 
     /// Whether there is nothing to send.
     pub fn is_empty(&self) -> bool {
-        self.answers.is_empty()
+        self.datagrams.is_empty()
     }
 
     /// Sends and removes all datagrams. Those that the kernel rejects are lost, and the last error is returned.
     pub fn send(&mut self, socket: &impl AsFd) -> io::Result<()> {
-        // The larger ones to the same asker first: only the last of a packet may be smaller.
-        let rank = |answer: &Answer| (answer.to.map(|to| to.address), Reverse(answer.length));
-        self.answers.sort_by_key(rank);
+        // Sort by destination, the larger datagrams first: only the last one of a GSO packet may be smaller.
+        let rank =
+            |datagram: &Datagram| (datagram.to.map(|to| to.address), Reverse(datagram.length));
+        self.datagrams.sort_by_key(rank);
         self.pause = self.pause.saturating_sub(1);
         self.pack(0);
+
         let mut outcome = Ok(());
         let mut sent = 0;
         while sent < self.headers.len() {
@@ -274,12 +282,13 @@ impl SendBatch {
                 sent += count;
                 continue;
             }
+
             let error = io::Error::last_os_error();
             let packet = self.packets[sent];
             let is_full = error.kind() == io::ErrorKind::WouldBlock;
             if packet.count > 1 && !is_full && !is_about_earlier(&error) {
                 // The kernel or the device lacks GSO, or the destination is unreachable.
-                self.pause = PAUSE;
+                self.pause = GSO_PAUSE_SENDS;
                 self.pack(packet.first);
                 sent = 0;
                 continue;
@@ -290,56 +299,63 @@ impl SendBatch {
             }
             sent += 1;
         }
+
         self.buffer.clear();
-        self.answers.clear();
+        self.datagrams.clear();
         outcome
     }
 
     /// Groups the datagrams from index `first` on into packets.
     fn pack(&mut self, first: usize) {
         self.packets.clear();
-        for at in first..self.answers.len() {
+        for index in first..self.datagrams.len() {
             let last = self.packets.last_mut();
-            match last.filter(|packet| self.pause == 0 && packet.takes(&self.answers, at)) {
+            match last.filter(|packet| self.pause == 0 && packet.can_append(&self.datagrams, index))
+            {
                 Some(packet) => packet.count += 1,
                 None => self.packets.push(Packet {
-                    first: at,
+                    first: index,
                     count: 1,
                 }),
             }
         }
+
+        // The headers point into the other vectors, so those are completed first.
         self.parts.clear();
-        for answer in &self.answers {
+        for datagram in &self.datagrams {
             self.parts.push(iovec {
-                iov_base: self.buffer[answer.start..].as_ptr().cast_mut().cast(),
-                iov_len: answer.length,
+                iov_base: self.buffer[datagram.start..].as_ptr().cast_mut().cast(),
+                iov_len: datagram.length,
             });
         }
+
         self.addresses.clear();
         for packet in &self.packets {
-            let to = self.answers[packet.first].to;
+            let to = self.datagrams[packet.first].to;
             let address = to.map(|to| SockAddr::from(to.address));
             self.addresses.push(address);
         }
+
         self.controls
             .resize(self.packets.len(), CmsgBuffer([0; CONTROL_BYTES]));
         self.headers.clear();
-        for (at, packet) in self.packets.iter().enumerate() {
+        for (index, packet) in self.packets.iter().enumerate() {
             // SAFETY: all-zero is a valid header: null pointers and zero lengths.
             let mut header: mmsghdr = unsafe { zeroed() };
             let message = &mut header.msg_hdr;
-            if let Some(address) = &self.addresses[at] {
+            if let Some(address) = &self.addresses[index] {
                 message.msg_name = address.as_ptr().cast_mut().cast();
                 message.msg_namelen = address.len();
             }
             message.msg_iov = &raw mut self.parts[packet.first];
             message.msg_iovlen = packet.count as _;
-            let answer = &self.answers[packet.first];
-            let cut = (packet.count > 1).then_some(answer.length as u16);
-            let local = answer.to.and_then(|to| to.local);
-            let length = write_control(local, cut, &mut self.controls[at]);
+
+            let datagram = &self.datagrams[packet.first];
+            let segment_bytes = (packet.count > 1).then_some(datagram.length as u16);
+            let local = datagram.to.and_then(|to| to.local);
+            let length = write_control(local, segment_bytes, &mut self.controls[index]);
             if length > 0 {
-                message.msg_control = (&raw mut self.controls[at]).cast();
+                message.msg_control = (&raw mut self.controls[index]).cast();
                 message.msg_controllen = length as _;
             }
             self.headers.push(header);
@@ -358,15 +374,17 @@ fn is_about_earlier(error: &io::Error) -> bool {
 }
 
 impl Packet {
-    /// Whether the next answer can go behind these.
-    fn takes(&self, answers: &[Answer], next: usize) -> bool {
-        let (first, last, next) = (&answers[self.first], &answers[next - 1], &answers[next]);
+    /// Returns whether the datagram at index `next` can be appended to this packet.
+    fn can_append(&self, datagrams: &[Datagram], next: usize) -> bool {
+        let first = &datagrams[self.first];
+        let last = &datagrams[next - 1];
+        let next = &datagrams[next];
         first.to == next.to
             && last.length == first.length
             && next.length > 0
             && first.length <= SEGMENT_BYTES_MAX
             && self.count < SEGMENTS_MAX
-            && (self.count + 1) * first.length <= CUT_BYTES_MAX
+            && (self.count + 1) * first.length <= GSO_BYTES_MAX
     }
 }
 
@@ -411,7 +429,7 @@ mod tests {
             let mut count = 0;
             while inbox.receive(&server).expect("received") > 0 {
                 for (from, bytes) in (0..16).filter_map(|at| inbox.get(at)) {
-                    // The second answer is shorter, and leaves behind the third.
+                    // The second response is shorter, so it is sent after the third.
                     let length = if bytes[1] == 1 { 50 } else { 90 };
                     outbox.push(from, &[bytes, &vec![7; length]].concat());
                     count += 1;
@@ -435,7 +453,7 @@ mod tests {
         let server = server("127.0.0.1:0");
         let client = UdpSocket::bind("127.0.0.1:0").expect("bound");
         let mut outbox = SendBatch::default();
-        // Nobody can be reached at port 0.
+        // Port 0 is unreachable.
         let nobody = SocketAddr::from(([127, 0, 0, 1], 0));
         for address in [nobody, client.local_addr().expect("bound")] {
             let local = None;

@@ -20,10 +20,10 @@ use rustix::net::{
 use wire::handover::{Reader, Writer};
 use zeroize::Zeroizing;
 
-/// Descriptors in one message; the kernel takes 253.
+/// The number of descriptors in one message. The kernel's limit is 253.
 const BATCH: usize = 250;
 const CONTROL_BYTES: usize = rustix::cmsg_space!(ScmRights(BATCH));
-/// Longest record, bytes: far more than all names and queues of a daemon.
+/// The maximum size of a record, in bytes: far more than all names and queues of a daemon need.
 const RECORD_BYTES_MAX: usize = 1 << 30;
 const SEALS: SealFlags = SealFlags::SEAL
     .union(SealFlags::SHRINK)
@@ -64,17 +64,18 @@ impl<'d> FdMessage<'d> {
         let mut file = File::from(memfd_create("weft-handover", flags)?);
         file.write_all(self.record.expose_bytes())?;
         fcntl_add_seals(&file, SEALS)?;
+
         let all = [&[file.as_fd()], &self.descriptors[..]].concat();
         let mut batches = all.chunks(BATCH).peekable();
         while let Some(batch) = batches.next() {
-            let mut room = [MaybeUninit::uninit(); CONTROL_BYTES];
-            let mut control = SendAncillaryBuffer::new(&mut room);
+            let mut space = [MaybeUninit::uninit(); CONTROL_BYTES];
+            let mut control = SendAncillaryBuffer::new(&mut space);
             assert!(
                 control.push(SendAncillaryMessage::ScmRights(batch)),
                 "there is room for a batch"
             );
-            let goes_on = [u8::from(batches.peek().is_some())];
-            let bytes = [IoSlice::new(&goes_on)];
+            let has_more = [u8::from(batches.peek().is_some())];
+            let bytes = [IoSlice::new(&has_more)];
             retry_on_intr(|| sendmsg(channel, &bytes, &mut control, SendFlags::NOSIGNAL))?;
         }
         Ok(())
@@ -86,6 +87,7 @@ impl ReceivedFdMessage {
     pub fn receive(channel: &UnixStream) -> io::Result<Self> {
         let mut descriptors = VecDeque::new();
         while receive_batch(channel, &mut descriptors)? {}
+
         let is_sealed =
             |file: &OwnedFd| fcntl_get_seals(file).is_ok_and(|seals| seals.contains(SEALS));
         let file = descriptors
@@ -93,6 +95,7 @@ impl ReceivedFdMessage {
             .filter(is_sealed)
             .ok_or(ErrorKind::InvalidData)?;
         let file = File::from(file);
+
         let bytes = usize::try_from(file.metadata()?.len()).ok();
         let bytes = bytes
             .filter(|bytes| *bytes <= RECORD_BYTES_MAX)
@@ -123,25 +126,28 @@ impl FdMessageReader<'_> {
 
 /// Receives one batch of descriptors, and returns whether more follow.
 fn receive_batch(channel: &UnixStream, descriptors: &mut VecDeque<OwnedFd>) -> io::Result<bool> {
-    let (mut goes_on, mut room) = ([0], [MaybeUninit::uninit(); CONTROL_BYTES]);
-    let mut control = RecvAncillaryBuffer::new(&mut room);
-    let mut bytes = [IoSliceMut::new(&mut goes_on)];
-    let got =
+    let mut has_more = [0];
+    let mut space = [MaybeUninit::uninit(); CONTROL_BYTES];
+    let mut control = RecvAncillaryBuffer::new(&mut space);
+    let mut bytes = [IoSliceMut::new(&mut has_more)];
+    let received =
         retry_on_intr(|| recvmsg(channel, &mut bytes, &mut control, RecvFlags::CMSG_CLOEXEC))?;
-    let before = descriptors.len();
+
+    let count_before = descriptors.len();
     for message in control.drain() {
         if let RecvAncillaryMessage::ScmRights(batch) = message {
             descriptors.extend(batch);
         }
     }
-    if got.bytes == 0 {
+
+    if received.bytes == 0 {
         Err(ErrorKind::UnexpectedEof.into())
-    } else if got.flags.contains(ReturnFlags::CTRUNC) {
+    } else if received.flags.contains(ReturnFlags::CTRUNC) {
         Err(rustix::io::Errno::MFILE.into())
-    } else if descriptors.len() == before {
+    } else if descriptors.len() == count_before {
         Err(ErrorKind::InvalidData.into())
     } else {
-        Ok(goes_on == [1])
+        Ok(has_more == [1])
     }
 }
 

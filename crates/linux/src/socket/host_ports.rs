@@ -33,6 +33,7 @@ pub fn reserve(protocol: Protocol, address: Option<IpAddr>, port: u16) -> io::Re
         Protocol::Tcp | Protocol::Sctp => SocketType::STREAM,
         Protocol::Udp => SocketType::DGRAM,
     };
+
     let open = |ip: IpAddr| {
         let family = if ip.is_ipv6() {
             AddressFamily::INET6
@@ -48,7 +49,8 @@ pub fn reserve(protocol: Protocol, address: Option<IpAddr>, port: u16) -> io::Re
         if ip.is_ipv6() {
             sockopt::set_ipv6_v6only(&socket, address.is_some())?;
         }
-        // Connections of an earlier server that are in TIME-WAIT are no conflict. Later binds must be.
+
+        // An earlier server's connections in TIME-WAIT must not block this bind, but later binds must fail.
         sockopt::set_socket_reuseaddr(&socket, kind == SocketType::STREAM)?;
         bind(&socket, &SocketAddr::new(ip, port))?;
         if ip.is_ipv6() && protocol == Protocol::Tcp {
@@ -58,10 +60,12 @@ pub fn reserve(protocol: Protocol, address: Option<IpAddr>, port: u16) -> io::Re
         }
         Ok::<_, Errno>(socket)
     };
+
     let socket = match open(address.unwrap_or_else(|| Ipv6Addr::UNSPECIFIED.into())) {
         Err(Errno::AFNOSUPPORT) if address.is_none() => open(Ipv4Addr::UNSPECIFIED.into()),
         opened => opened,
     }?;
+
     let socket = Socket::from(socket);
     let address = SocketAddr::try_from(getsockname(&socket)?)?;
     if address.is_ipv6() && protocol == Protocol::Udp {
@@ -77,8 +81,9 @@ pub fn reserve(protocol: Protocol, address: Option<IpAddr>, port: u16) -> io::Re
 impl Reservation {
     /// Returns another descriptor of the socket, which does not block, if IPv6 clients can reach it.
     pub fn ipv6_socket(&self) -> Option<OwnedFd> {
-        self.address
-            .is_ipv6()
-            .then(|| self.socket.try_clone().ok())?
+        if !self.address.is_ipv6() {
+            return None;
+        }
+        self.socket.try_clone().ok()
     }
 }

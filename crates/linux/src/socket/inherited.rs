@@ -18,22 +18,22 @@ use socket2::{SockAddr, Socket, Type};
 use crate::socket::fd_message::{FdMessage, FdMessageReader};
 
 /// The first descriptor that systemd passes (`SD_LISTEN_FDS_START`).
-const FIRST_OF_MANAGER: RawFd = 3;
+const LISTEN_FDS_START: RawFd = 3;
 /// More sockets than any of Weft's units has.
-const OF_MANAGER_MAX: RawFd = 64;
+const LISTEN_FDS_MAX: RawFd = 64;
 
-static STOCK: Mutex<Stock> = Mutex::new(Stock {
+static INHERITED: Mutex<Inherited> = Mutex::new(Inherited {
     sockets: Vec::new(),
-    of_manager: Vec::new(),
+    systemd_paths: Vec::new(),
     taken: Vec::new(),
 });
 static IS_HANDOVER_PENDING: AtomicBool = AtomicBool::new(false);
 
-struct Stock {
+struct Inherited {
     /// The sockets that have not been taken yet.
     sockets: Vec<Socket>,
     /// The paths of systemd's sockets, at which it keeps listening after we exit.
-    of_manager: Vec<PathBuf>,
+    systemd_paths: Vec<PathBuf>,
     /// The paths at which this process listens.
     taken: Vec<PathBuf>,
 }
@@ -43,24 +43,26 @@ pub fn take_from_systemd() {
     let number = |name| std::env::var(name).ok()?.parse::<RawFd>().ok();
     let is_for_us = number("LISTEN_PID") == Some(rustix::process::getpid().as_raw_pid());
     let count = number("LISTEN_FDS").filter(|_| is_for_us).unwrap_or(0);
-    let mut stock = stock();
-    for number in FIRST_OF_MANAGER..FIRST_OF_MANAGER + count.min(OF_MANAGER_MAX) {
-        if copy_of(number).is_err() {
+
+    let mut inherited = inherited();
+    for number in LISTEN_FDS_START..LISTEN_FDS_START + count.min(LISTEN_FDS_MAX) {
+        if duplicate(number).is_err() {
             continue;
         }
-        // SAFETY: it is open, and as we have opened nothing yet it is one that we were given, which nobody else knows.
-        let given = unsafe { OwnedFd::from_raw_fd(number) };
+        // SAFETY: the descriptor is open. This process has opened nothing yet, so it was inherited and has no other owner.
+        let descriptor = unsafe { OwnedFd::from_raw_fd(number) };
         // If this fails, child processes inherit the socket too.
-        let _ = fcntl_setfd(&given, FdFlags::CLOEXEC);
-        let socket = Socket::from(given);
+        let _ = fcntl_setfd(&descriptor, FdFlags::CLOEXEC);
+
+        let socket = Socket::from(descriptor);
         let address = socket.local_addr().ok();
-        stock.of_manager.extend(
+        inherited.systemd_paths.extend(
             address
                 .as_ref()
                 .and_then(SockAddr::as_pathname)
                 .map(Path::to_owned),
         );
-        stock.sockets.push(socket);
+        inherited.sockets.push(socket);
     }
 }
 
@@ -70,25 +72,27 @@ pub fn listening_sockets() -> io::Result<Vec<Socket>> {
     let entries = std::fs::read_dir("/proc/self/fd")?.flatten();
     let numbers =
         Vec::from_iter(entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()));
-    let (mut listening, mut datagrams) = (Vec::new(), Vec::new());
+    let mut listening = Vec::new();
+    let mut datagrams = Vec::new();
     // A duplicate may get a number that is still to be visited. The socket is then listed twice, and the second is
     // never taken.
     for socket in numbers
         .into_iter()
-        .filter_map(|number| copy_of(number).ok())
+        .filter_map(|number| duplicate(number).ok())
         .map(Socket::from)
     {
         if socket_acceptconn(&socket) == Ok(true) {
             listening.push(socket);
         } else if socket.r#type().is_ok_and(|kind| kind == Type::DGRAM)
-            && socket.reuse_port().is_ok_and(|is| !is)
+            && socket.reuse_port().is_ok_and(|is_shared| !is_shared)
         {
             datagrams.push(socket);
         }
     }
+
     let address = |socket: &Socket| socket.local_addr().ok()?.as_socket();
     let addresses = Vec::from_iter(listening.iter().filter_map(address));
-    datagrams.retain(|socket| address(socket).is_some_and(|at| addresses.contains(&at)));
+    datagrams.retain(|socket| address(socket).is_some_and(|local| addresses.contains(&local)));
     listening.append(&mut datagrams);
     Ok(listening)
 }
@@ -97,21 +101,23 @@ pub fn listening_sockets() -> io::Result<Vec<Socket>> {
 /// one.
 pub fn save_state<'d>(served: &'d [Socket], message: &mut FdMessage<'d>) {
     let text = |path: &PathBuf| path.to_string_lossy().into_owned();
-    let of_manager = Vec::from_iter(stock().of_manager.iter().map(text));
-    message.record.put(&of_manager).put(&served.len());
-    served.iter().for_each(|socket| message.push_fd(socket));
+    let systemd_paths = Vec::from_iter(inherited().systemd_paths.iter().map(text));
+    message.record.put(&systemd_paths).put(&served.len());
+    for socket in served {
+        message.push_fd(socket);
+    }
 }
 
 /// Takes the server sockets from the previous daemon's handover message, and sets [`is_handover_pending`].
 pub fn adopt_from_handover(reader: &mut FdMessageReader<'_>) -> Option<()> {
     IS_HANDOVER_PENDING.store(true, Ordering::Release);
-    let (of_manager, count): (Vec<String>, usize) = reader.record.take()?;
-    let mut stock = stock();
-    stock
-        .of_manager
-        .extend(of_manager.into_iter().map(PathBuf::from));
+    let (systemd_paths, count): (Vec<String>, usize) = reader.record.take()?;
+    let mut inherited = inherited();
+    inherited
+        .systemd_paths
+        .extend(systemd_paths.into_iter().map(PathBuf::from));
     for _ in 0..count {
-        stock.sockets.push(reader.pop_fd()?);
+        inherited.sockets.push(reader.pop_fd()?);
     }
     Some(())
 }
@@ -131,12 +137,16 @@ pub fn complete_handover() {
 /// Returns whether this process should remove a Unix socket's file when it closes the socket. It must not while systemd
 /// or the previous daemon listens there.
 pub fn is_ours_to_remove(path: &Path) -> bool {
-    !is_handover_pending() && !stock().of_manager.iter().any(|theirs| theirs == path)
+    !is_handover_pending()
+        && !inherited()
+            .systemd_paths
+            .iter()
+            .any(|theirs| theirs == path)
 }
 
 /// Takes the inherited socket that listens at this path. It may be blocking or non-blocking.
 pub fn take_unix(path: &Path) -> Option<Socket> {
-    stock().taken.push(path.to_owned());
+    inherited().taken.push(path.to_owned());
     take(Type::STREAM, &|address| address.as_pathname() == Some(path))
 }
 
@@ -152,36 +162,37 @@ pub fn take_udp(wanted: SocketAddr) -> Option<Socket> {
 
 /// Closes the inherited sockets that were not taken and removes their files, so that no client waits there.
 pub fn close_unused() {
-    let rest = std::mem::take(&mut stock().sockets);
-    for address in rest.iter().flat_map(Socket::local_addr) {
+    let unused = std::mem::take(&mut inherited().sockets);
+    for address in unused.iter().flat_map(Socket::local_addr) {
         let file = address.as_pathname().filter(|file| is_ours_to_remove(file));
         // The file may be gone, or this process may listen there through a duplicate.
-        if let Some(file) = file.filter(|file| !stock().taken.iter().any(|taken| taken == file)) {
+        if let Some(file) = file.filter(|file| !inherited().taken.iter().any(|taken| taken == file))
+        {
             let _ = std::fs::remove_file(file);
         }
     }
 }
 
 fn take(kind: Type, is_wanted: &dyn Fn(&SockAddr) -> bool) -> Option<Socket> {
-    let sockets = &mut stock().sockets;
-    let place = sockets.iter().position(|socket| {
-        socket.r#type().is_ok_and(|is| is == kind)
-            && socket.local_addr().is_ok_and(|at| is_wanted(&at))
+    let sockets = &mut inherited().sockets;
+    let index = sockets.iter().position(|socket| {
+        socket.r#type().is_ok_and(|actual| actual == kind)
+            && socket.local_addr().is_ok_and(|local| is_wanted(&local))
     })?;
-    Some(sockets.swap_remove(place))
+    Some(sockets.swap_remove(index))
 }
 
-fn stock() -> MutexGuard<'static, Stock> {
-    STOCK.lock().unwrap_or_else(PoisonError::into_inner)
+fn inherited() -> MutexGuard<'static, Inherited> {
+    INHERITED.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Duplicates the descriptor that has this number.
-fn copy_of(number: RawFd) -> io::Result<OwnedFd> {
-    // SAFETY: the call takes numbers alone, and changes nothing of what the first stands for.
+fn duplicate(number: RawFd) -> io::Result<OwnedFd> {
+    // SAFETY: the call takes only integers, and does not change the descriptor that it duplicates.
     let copy = unsafe { libc::fcntl(number, libc::F_DUPFD_CLOEXEC, 0) };
     if copy < 0 {
         return Err(io::Error::last_os_error());
     }
-    // SAFETY: the descriptor is new, and nobody else's.
+    // SAFETY: the descriptor is new, so it has no other owner.
     Ok(unsafe { OwnedFd::from_raw_fd(copy) })
 }

@@ -19,26 +19,26 @@ use crate::socket::udp::{
 };
 
 /// How often another port is tried if the chosen one is free only in IPv4.
-const DRAWS: usize = 100;
+const RETRIES_MAX: usize = 100;
 
 /// The sockets of a UDP port that is bound in IPv4 and IPv6.
 #[derive(Debug)]
 pub struct UdpPort {
-    /// One for each thread that receives; none where the host does not speak that protocol.
+    /// One for each receiving thread; none if the host lacks that IP version.
     v4: Vec<Socket>,
     v6: Vec<Socket>,
     number: u16,
     /// The size of a socket's send buffer, as the kernel accounts it.
-    room_bytes: usize,
+    send_buffer_bytes: usize,
 }
 
 impl UdpPort {
     /// Binds the port on all addresses in the calling thread's namespace, for `threads` receivers. Port 0 picks a free
     /// one.
     pub fn bind(number: u16, threads: usize) -> Result<Self, UdpError> {
-        let mut draws = 1..=if number == 0 { DRAWS } else { 1 };
+        let mut retries = 1..=if number == 0 { RETRIES_MAX } else { 1 };
         loop {
-            match (Self::try_bind(number, threads), draws.next()) {
+            match (Self::try_bind(number, threads), retries.next()) {
                 (Err(error), Some(_)) if error.source.kind() == io::ErrorKind::AddrInUse => {}
                 (bound, _) => return bound,
             }
@@ -46,18 +46,21 @@ impl UdpPort {
     }
 
     fn try_bind(number: u16, threads: usize) -> Result<Self, UdpError> {
-        let at = |sockets: &[Socket]| Some(sockets.first()?.local_addr().ok()?.as_socket()?.port());
+        let port_of =
+            |sockets: &[Socket]| Some(sockets.first()?.local_addr().ok()?.as_socket()?.port());
         let v4 = open_all(
             SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), number),
             threads,
         )?;
-        let number = at(&v4).unwrap_or(number);
+        let number = port_of(&v4).unwrap_or(number);
+
         let v6 = open_all(
             SocketAddr::new(Ipv6Addr::UNSPECIFIED.into(), number),
             threads,
         )?;
-        let number = at(&v6).unwrap_or(number);
-        let room_bytes = v4
+        let number = port_of(&v6).unwrap_or(number);
+
+        let send_buffer_bytes = v4
             .iter()
             .chain(&v6)
             .find_map(|socket| socket.send_buffer_size().ok());
@@ -65,7 +68,7 @@ impl UdpPort {
             v4,
             v6,
             number,
-            room_bytes: room_bytes.unwrap_or_default(),
+            send_buffer_bytes: send_buffer_bytes.unwrap_or_default(),
         })
     }
 
@@ -101,13 +104,14 @@ impl UdpPort {
             Ok(()) => return Ok(()),
             Err(error) => error,
         };
+
         if bytes.len() > datagram_bytes && is_batch_refused(&error) {
             // The datagrams exceed the interface's MTU, or it lacks GSO.
             let mut datagrams = bytes.chunks(datagram_bytes);
-            return datagrams.try_for_each(|one| self.send(to, ecn, one, datagram_bytes));
+            return datagrams.try_for_each(|datagram| self.send(to, ecn, datagram, datagram_bytes));
         }
         if to.local.is_some() && error.kind() != io::ErrorKind::WouldBlock {
-            // That address may be gone.
+            // The local address may have been removed, so let the kernel choose one.
             let to = UdpPeer { local: None, ..to };
             return self.send(to, ecn, bytes, datagram_bytes);
         }
@@ -123,7 +127,7 @@ impl UdpPort {
             // SAFETY: the kernel writes one int, or fails and leaves it 0. `SIOCOUTQ` is another name of this request.
             unsafe { libc::ioctl(socket.as_raw_fd(), libc::TIOCOUTQ, &raw mut bytes) };
         }
-        f64::from(bytes) / self.room_bytes.max(1) as f64
+        f64::from(bytes) / self.send_buffer_bytes.max(1) as f64
     }
 
     fn sender(&self, to: SocketAddr) -> Option<&Socket> {
@@ -136,7 +140,7 @@ impl UdpPort {
 
 /// Binds one socket for each thread. The result is empty if the host lacks that IP version.
 fn open_all(address: SocketAddr, threads: usize) -> Result<Vec<Socket>, UdpError> {
-    let opened = || {
+    let bind_all = || {
         // Sockets with `SO_REUSEPORT` do not conflict with another program's, so the first binds without it.
         let first = open(address, false)?;
         let mut all = vec![first];
@@ -149,7 +153,7 @@ fn open_all(address: SocketAddr, threads: usize) -> Result<Vec<Socket>, UdpError
         }
         Ok(all)
     };
-    opened().or_else(|source: io::Error| match source.raw_os_error() {
+    bind_all().or_else(|source: io::Error| match source.raw_os_error() {
         Some(libc::EAFNOSUPPORT | libc::EADDRNOTAVAIL) => Ok(Vec::new()),
         _ => Err(UdpError { address, source }),
     })
@@ -158,16 +162,21 @@ fn open_all(address: SocketAddr, threads: usize) -> Result<Vec<Socket>, UdpError
 fn open(address: SocketAddr, is_shared: bool) -> io::Result<Socket> {
     let socket = bind_udp(address, is_shared)?;
     let (level, options) = if address.is_ipv4() {
-        let never = (libc::IP_MTU_DISCOVER, libc::IP_PMTUDISC_DONT);
-        (
-            libc::IPPROTO_IP,
-            [never, (libc::IP_PKTINFO, 1), (libc::IP_RECVTOS, 1)],
-        )
+        let options = [
+            (libc::IP_MTU_DISCOVER, libc::IP_PMTUDISC_DONT),
+            (libc::IP_PKTINFO, 1),
+            (libc::IP_RECVTOS, 1),
+        ];
+        (libc::IPPROTO_IP, options)
     } else {
-        let never = (libc::IPV6_MTU_DISCOVER, libc::IP_PMTUDISC_DONT);
-        let told = [(libc::IPV6_RECVPKTINFO, 1), (libc::IPV6_RECVTCLASS, 1)];
-        (libc::IPPROTO_IPV6, [never, told[0], told[1]])
+        let options = [
+            (libc::IPV6_MTU_DISCOVER, libc::IP_PMTUDISC_DONT),
+            (libc::IPV6_RECVPKTINFO, 1),
+            (libc::IPV6_RECVTCLASS, 1),
+        ];
+        (libc::IPPROTO_IPV6, options)
     };
+
     for (option, value) in options {
         set_option(&socket, level, option, value)?;
     }
@@ -194,10 +203,13 @@ fn transmit(
     let mut message = new_msghdr(&mut part);
     message.msg_name = address.as_ptr().cast_mut().cast();
     message.msg_namelen = address.len();
-    let cut = (bytes.len() > datagram_bytes).then(|| u16::try_from(datagram_bytes));
-    let cut = cut.transpose().map_err(|_| io::ErrorKind::InvalidInput)?;
+
+    let segment_bytes = (bytes.len() > datagram_bytes).then(|| u16::try_from(datagram_bytes));
+    let segment_bytes = segment_bytes
+        .transpose()
+        .map_err(|_| io::ErrorKind::InvalidInput)?;
     let mut control = CmsgBuffer([0; CONTROL_BYTES]);
-    let mut end = write_control(to.local, cut, &mut control);
+    let mut end = write_control(to.local, segment_bytes, &mut control);
     if ecn != 0 {
         let (level, kind) = match to.address {
             SocketAddr::V4(_) => (libc::IPPROTO_IP, libc::IP_TOS),
@@ -209,6 +221,7 @@ fn transmit(
         message.msg_control = (&raw mut control).cast();
         message.msg_controllen = end as _;
     }
+
     // SAFETY: all pointers in `message` point to live memory of the stated lengths, which the kernel only reads.
     let sent = unsafe { libc::sendmsg(socket.as_raw_fd(), &raw const message, libc::MSG_NOSIGNAL) };
     if sent < 0 {

@@ -15,11 +15,11 @@ use rustix::net::{getpeername, getsockname};
 const SOCK_DIAG_BY_FAMILY: u16 = 20;
 const NLMSG_ERROR: u16 = 2;
 const ESTABLISHED: u8 = 1;
-/// `nlmsghdr`, bytes.
+/// The size of `nlmsghdr`.
 const HEADER_BYTES: usize = 16;
-/// `nlmsghdr` and `inet_diag_req_v2`, bytes.
+/// The size of `nlmsghdr` and `inet_diag_req_v2`.
 const REQUEST_BYTES: usize = HEADER_BYTES + 56;
-/// `nlmsghdr` and `inet_diag_msg`, bytes.
+/// The size of `nlmsghdr` and `inet_diag_msg`.
 const ANSWER_BYTES: usize = HEADER_BYTES + 72;
 /// The kernel answers at once.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
@@ -29,7 +29,7 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
 pub struct Connection {
     ours: SocketAddr,
     theirs: SocketAddr,
-    /// Of our socket.
+    /// The inode of our socket.
     inode: u64,
 }
 
@@ -50,7 +50,7 @@ impl Connection {
     }
 }
 
-/// The user id of whoever opened the socket at the other end of a connection, if that socket is open and in the network
+/// Returns the id of the user who opened the socket at the other end of a connection, if that socket is open and in the network
 /// namespace of the calling thread.
 ///
 /// # Errors
@@ -78,7 +78,7 @@ fn owner(
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct End {
     state: u8,
-    /// 0 if no file belongs to it any more.
+    /// The inode of the socket, or 0 if it has been closed.
     inode: u32,
     user: u32,
 }
@@ -89,8 +89,8 @@ impl End {
     }
 }
 
-/// Looks at their end, and then whether ours is still the socket that belongs to it: another connection may have the
-/// same addresses later.
+/// Returns the user of the client's socket. It then checks that our end is still the same socket, because a later
+/// connection may have the same addresses.
 fn other_end(
     connection: &Connection,
     ask: impl Fn(SocketAddr, SocketAddr) -> io::Result<Option<End>>,
@@ -103,45 +103,50 @@ fn other_end(
     let Some(far) = ask(theirs, ours)?.filter(|end| end.is_open()) else {
         return Ok(None);
     };
+
     let near = ask(ours, theirs)?;
     let near = near.filter(|end| end.is_open() && u64::from(end.inode) == inode);
     Ok(near.map(|_| far.user))
 }
 
-/// Asks for the socket that is bound to `near` and connected to `far`.
+/// Queries `sock_diag` for the socket that is bound to `near` and connected to `far`.
 fn ask(near: SocketAddr, far: SocketAddr) -> io::Result<Option<End>> {
     let mut socket = Socket::new(NETLINK_SOCK_DIAG)?;
     socket.bind_auto()?;
     socket.connect(&NetlinkAddr::new(0, 0))?;
     let timeout = rustix::net::sockopt::Timeout::Recv;
     rustix::net::sockopt::set_socket_timeout(&socket, timeout, Some(REPLY_TIMEOUT))?;
+
     socket.send(&request(near, far), 0)?;
     let mut answer = Vec::with_capacity(4096);
     socket.recv(&mut answer, 0)?;
     read_answer(&answer, [near, far])
 }
 
-/// Ports and addresses of `inet_diag_sockid`, in network order.
+/// Returns the ports and addresses of an `inet_diag_sockid`, in network byte order.
 fn connection_id(near: SocketAddr, far: SocketAddr) -> [u8; 36] {
     let mut id = [0; 36];
     id[..2].copy_from_slice(&near.port().to_be_bytes());
     id[2..4].copy_from_slice(&far.port().to_be_bytes());
-    for (ip, field) in [(near.ip(), 4), (far.ip(), 20)] {
+    for (ip, offset) in [(near.ip(), 4), (far.ip(), 20)] {
         match ip.to_canonical() {
-            IpAddr::V4(ip) => id[field..field + 4].copy_from_slice(&ip.octets()),
-            IpAddr::V6(ip) => id[field..field + 16].copy_from_slice(&ip.octets()),
+            IpAddr::V4(ip) => id[offset..offset + 4].copy_from_slice(&ip.octets()),
+            IpAddr::V6(ip) => id[offset..offset + 16].copy_from_slice(&ip.octets()),
         }
     }
     id
 }
 
 fn request(near: SocketAddr, far: SocketAddr) -> [u8; REQUEST_BYTES] {
+    // `nlmsghdr`: the length, the type and the flags.
     let mut request = [0; REQUEST_BYTES];
     let length = u32::try_from(REQUEST_BYTES).expect("a small number");
     request[..4].copy_from_slice(&length.to_ne_bytes());
     request[4..6].copy_from_slice(&SOCK_DIAG_BY_FAMILY.to_ne_bytes());
     let is_request: u16 = 1;
     request[6..8].copy_from_slice(&is_request.to_ne_bytes());
+
+    // `inet_diag_req_v2`: the family and the protocol come first.
     let family = if near.ip().to_canonical().is_ipv4() {
         libc::AF_INET
     } else {
@@ -149,20 +154,26 @@ fn request(near: SocketAddr, far: SocketAddr) -> [u8; REQUEST_BYTES] {
     };
     request[HEADER_BYTES] = u8::try_from(family).expect("a small number");
     request[HEADER_BYTES + 1] = u8::try_from(libc::IPPROTO_TCP).expect("a small number");
-    // In any state.
+    // `idiag_states`: match any state.
     request[HEADER_BYTES + 4..HEADER_BYTES + 8].fill(0xff);
     request[HEADER_BYTES + 8..HEADER_BYTES + 44].copy_from_slice(&connection_id(near, far));
-    // Whatever its cookie.
+    // `idiag_cookie`: match any cookie.
     request[HEADER_BYTES + 48..].fill(0xff);
     request
 }
 
 fn read_answer(answer: &[u8], asked: [SocketAddr; 2]) -> io::Result<Option<End>> {
+    // Offsets of the fields of `inet_diag_msg`.
+    const STATE_AT: usize = HEADER_BYTES + 1;
+    const UID_AT: usize = HEADER_BYTES + 64;
+    const INODE_AT: usize = HEADER_BYTES + 68;
+
     let malformed = || io::Error::from(io::ErrorKind::InvalidData);
     let word = |at: usize| {
         let bytes = answer.get(at..at + 4).ok_or_else(malformed)?;
         Ok::<_, io::Error>(u32::from_ne_bytes(bytes.try_into().expect("four bytes")))
     };
+
     let kind = answer.get(4..6).ok_or_else(malformed)?;
     let kind = u16::from_ne_bytes(kind.try_into().expect("two bytes"));
     if kind == NLMSG_ERROR {
@@ -172,25 +183,26 @@ fn read_answer(answer: &[u8], asked: [SocketAddr; 2]) -> io::Result<Option<End>>
             code => Err(io::Error::from_raw_os_error(code)),
         };
     }
+
     if kind != SOCK_DIAG_BY_FAMILY || answer.len() < ANSWER_BYTES {
         return Err(malformed());
     }
-    // Where there is no such connection, the kernel may show who listens there.
+    // If there is no such connection, the kernel may return the socket that listens at the address.
     if shown_ends(answer) != Some(asked.map(canonical)) {
         return Ok(None);
     }
     Ok(Some(End {
-        state: answer[HEADER_BYTES + 1],
-        user: word(HEADER_BYTES + 64)?,
-        inode: word(HEADER_BYTES + 68)?,
+        state: answer[STATE_AT],
+        user: word(UID_AT)?,
+        inode: word(INODE_AT)?,
     }))
 }
 
-/// Addresses and ports in an answer; a socket of IPv6 may have those of IPv4.
+/// Returns the addresses and ports in a reply. An IPv6 socket may have IPv4-mapped addresses.
 fn shown_ends(answer: &[u8]) -> Option<[(IpAddr, u16); 2]> {
-    let end = |port: usize, address: usize| {
-        let port = answer.get(HEADER_BYTES + port..)?.first_chunk()?;
-        let address = answer.get(HEADER_BYTES + address..)?;
+    let end_at = |port_at: usize, address_at: usize| {
+        let port = answer.get(HEADER_BYTES + port_at..)?.first_chunk()?;
+        let address = answer.get(HEADER_BYTES + address_at..)?;
         let ip = if i32::from(answer[HEADER_BYTES]) == libc::AF_INET {
             IpAddr::from(*address.first_chunk::<4>()?)
         } else {
@@ -198,24 +210,27 @@ fn shown_ends(answer: &[u8]) -> Option<[(IpAddr, u16); 2]> {
         };
         Some((ip.to_canonical(), u16::from_be_bytes(*port)))
     };
-    Some([end(4, 8)?, end(6, 24)?])
+    // The offsets of `idiag_sport` and `idiag_src`, then of `idiag_dport` and `idiag_dst`.
+    Some([end_at(4, 8)?, end_at(6, 24)?])
 }
 
 fn canonical(address: SocketAddr) -> (IpAddr, u16) {
     (address.ip().to_canonical(), address.port())
 }
 
-/// All TCP sockets of the namespace, as the kernel prints them.
+/// Returns all TCP sockets of the namespace, as `/proc` lists them.
 fn read_table() -> io::Result<String> {
     let mut table = std::fs::read_to_string("/proc/thread-self/net/tcp")?;
-    // A kernel may be without IPv6.
+    // The kernel may lack IPv6.
     table.push_str(&std::fs::read_to_string("/proc/thread-self/net/tcp6").unwrap_or_default());
     Ok(table)
 }
 
 fn find(table: &str, near: SocketAddr, far: SocketAddr) -> Option<End> {
-    let (near, far) = (canonical(near), canonical(far));
+    let near = canonical(near);
+    let far = canonical(far);
     table.lines().find_map(|line| {
+        // The columns: sl, local, remote, state, queues, timer, retransmits, uid, timeout, inode.
         let mut words = line.split_ascii_whitespace().skip(1);
         let ends = [
             printed_address(words.next()?)?,
@@ -228,7 +243,7 @@ fn find(table: &str, near: SocketAddr, far: SocketAddr) -> Option<End> {
     })
 }
 
-/// An address as `0100007F:1A80`: words of four bytes in the order of this machine.
+/// Parses an address such as `0100007F:1A80`, whose words of four bytes are in host byte order.
 fn printed_address(text: &str) -> Option<(IpAddr, u16)> {
     let (ip, port) = text.split_once(':')?;
     let mut octets = [0; 16];
@@ -289,7 +304,7 @@ mod tests {
         client.write_all(b"POST / HTTP/1.1\r\n\r\n").unwrap();
         drop(client);
         assert_eq!(told(&accepted), [None; 3]);
-        // Bytes nobody reads keep a closed socket from ending.
+        // Unread data keeps the closed socket alive.
         let (mut client, accepted) = pair("127.0.0.1:0", "127.0.0.1");
         client.set_nonblocking(true).unwrap();
         while client.write(&[0; 1 << 16]).is_ok() {}
@@ -355,7 +370,7 @@ mod tests {
     fn a_connection_that_is_elsewhere_or_another_by_now_has_no_owner() {
         let (_client, accepted) = pair("127.0.0.1:0", "127.0.0.1");
         let connection = Connection::of(&accepted).unwrap();
-        // A listener is no end of a connection.
+        // A listening socket is not an end of a connection.
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         for theirs in [
             "192.0.2.1:4000".parse().unwrap(),

@@ -32,7 +32,7 @@ pub use gro_version::gro_keeps_lanes_apart;
 
 /// The most bytes that one receive call can return, which is a full GRO batch.
 pub const RECEIVE_BYTES: usize = 65_536;
-/// Size of socket buffers, bytes: the default loses bursts of super-frames.
+/// The size of socket buffers, in bytes. The default loses bursts of GSO packets.
 const SOCKET_BUFFER_BYTES: c_int = 4 << 20;
 /// How long a send may block while the socket's buffer is full. Blocking slows the sending thread down, as it should,
 /// but must not last for ever.
@@ -42,7 +42,7 @@ pub(crate) const SEND_TIMEOUT: Duration = Duration::from_millis(200);
 pub(crate) const UDP_GRO: c_int = 104;
 const IPV6_DONTFRAG: c_int = 62;
 /// The fragment size for IPv6, in bytes. IPv6 routers do not fragment, so it is the MTU that every path has.
-const IPV6_PIECE_BYTES: c_int = 1280;
+const IPV6_FRAGMENT_BYTES: c_int = 1280;
 /// The hop limits that are cycled through to defeat GRO on IPv6. GRO coalesces up to 64 packets with equal headers.
 /// They are below those of lanes, so they do not spread a flow over threads.
 const HOP_LIMITS: std::ops::Range<u8> = 64..128;
@@ -99,8 +99,8 @@ pub enum Fragmentation {
 }
 
 impl Fragmentation {
-    /// As the kernel's option for IPv4; the option for IPv6 has the same values.
-    const fn discover(self) -> c_int {
+    /// Returns the value for `IP_MTU_DISCOVER`. `IPV6_MTU_DISCOVER` has the same values.
+    const fn mtu_discover(self) -> c_int {
         match self {
             Self::Allowed => libc::IP_PMTUDISC_DONT,
             Self::DontFragment | Self::DontFragmentNoGro => libc::IP_PMTUDISC_DO,
@@ -112,20 +112,20 @@ impl Fragmentation {
 /// The sockets that share one UDP address: a receiver for each thread, and a sender for each kind of [`Fragmentation`].
 #[derive(Debug)]
 pub struct UdpSocketGroup {
-    /// One for each thread that receives.
+    /// One socket for each receiving thread. The first sets "don't fragment", and can send too.
     df: Vec<Socket>,
     /// The bulk sockets of each of those threads, if there are any.
     lanes: Vec<Socket>,
-    /// Sends in place of the first of them; see [`unwatched`].
+    /// Sends in place of the first socket of `df`; see [`unwatched`].
     unwatched: Option<Socket>,
     non_df: Socket,
     probing: Socket,
     unmerged: Socket,
-    /// Counts what was sent by it.
+    /// The number of IPv6 sends on `unmerged`, which selects the next hop limit.
     unmerged_sent: AtomicU8,
     local: SocketAddr,
-    /// Whether this kernel has segmentation offload; one without would send a batch as one datagram.
-    takes_batches: bool,
+    /// Whether this kernel has UDP GSO. One without it would send a batch as one datagram.
+    has_gso: bool,
 }
 
 impl UdpSocketGroup {
@@ -137,13 +137,15 @@ impl UdpSocketGroup {
     fn try_bind(address: SocketAddr, threads: usize) -> io::Result<Self> {
         // Sockets with `SO_REUSEPORT` do not conflict with those of another process of the same user; a plain one does.
         drop(bind_udp(address, false)?);
+
         let first = bind_udp(address, true)?;
         distributor::attach(&first, address.is_ipv4(), threads, None)?;
-        let takes_batches = set_option(&first, libc::SOL_UDP, UDP_SEGMENT, 0).is_ok();
+        let has_gso = set_option(&first, libc::SOL_UDP, UDP_SEGMENT, 0).is_ok();
         let local = first
             .local_addr()?
             .as_socket()
             .ok_or(io::ErrorKind::InvalidInput)?;
+
         let mut df = vec![first];
         while df.len() < threads {
             df.push(bind_udp(local, true)?);
@@ -151,12 +153,14 @@ impl UdpSocketGroup {
         let non_df = bind_udp(local, true)?;
         let probing = bind_udp(local, true)?;
         let unmerged = bind_udp(local, true)?;
+
         for socket in df.iter().chain([&non_df, &probing, &unmerged]) {
             if set_option(socket, libc::SOL_UDP, UDP_GRO, 1).is_err() {
                 tracing::warn!("kernel without UDP receive offload; throughput will be low");
                 break;
             }
         }
+
         for (socket, fragmentation) in [
             (&df[0], Fragmentation::DontFragment),
             (&non_df, Fragmentation::Allowed),
@@ -166,12 +170,13 @@ impl UdpSocketGroup {
             prepare_sender(socket, address.is_ipv4(), fragmentation)?;
         }
         if address.is_ipv4() {
-            // Receive offload leaves datagrams without a checksum alone.
+            // GRO does not coalesce datagrams that have no checksum.
             set_option(&unmerged, libc::SOL_SOCKET, libc::SO_NO_CHECK, 1)?;
         }
         for socket in &df {
             prepare_receiver(socket, address.is_ipv4())?;
         }
+
         Ok(Self {
             unwatched: unwatched(&df[0], local),
             df,
@@ -181,7 +186,7 @@ impl UdpSocketGroup {
             unmerged,
             unmerged_sent: AtomicU8::new(0),
             local,
-            takes_batches,
+            has_gso,
         })
     }
 
@@ -189,18 +194,16 @@ impl UdpSocketGroup {
     /// say.
     pub(crate) fn bind_to_interface(&mut self, index: u32) -> io::Result<()> {
         self.unwatched = None;
-        let mut all = self
-            .df
-            .iter()
-            .chain([&self.non_df, &self.probing, &self.unmerged]);
-        all.try_for_each(|of| {
+        let senders = [&self.non_df, &self.probing, &self.unmerged];
+        for socket in self.df.iter().chain(senders) {
             set_option(
-                of,
+                socket,
                 libc::SOL_SOCKET,
                 libc::SO_BINDTOIFINDEX,
                 index.cast_signed(),
-            )
-        })
+            )?;
+        }
+        Ok(())
     }
 
     /// Returns the address that all the sockets are bound to.
@@ -269,12 +272,14 @@ impl UdpSocketGroup {
             let count = self.unmerged_sent.fetch_add(1, Relaxed);
             fields.ttl = Some(HOP_LIMITS.start + count % (HOP_LIMITS.end - HOP_LIMITS.start));
         }
+
         if !is_batch && peer.local.is_none() && fields == IpFields::default() {
-            // The short way into the kernel: no lists and no control messages to copy.
+            // `sendto` is cheaper than `sendmsg`: the kernel has no `iovec` and no control messages to copy.
             return socket
                 .send_to_with_flags(bytes, &to, libc::MSG_NOSIGNAL)
                 .map(drop);
         }
+
         let mut part = libc::iovec {
             iov_base: bytes.as_ptr().cast_mut().cast(),
             iov_len: bytes.len(),
@@ -282,14 +287,15 @@ impl UdpSocketGroup {
         let mut message = new_msghdr(&mut part);
         message.msg_name = to.as_ptr().cast_mut().cast();
         message.msg_namelen = to.len();
-        if is_batch && !self.takes_batches {
+        if is_batch && !self.has_gso {
             return Err(io::Error::from_raw_os_error(libc::EOPNOTSUPP));
         }
-        let cut = is_batch.then(|| u16::try_from(datagram_bytes)).transpose();
-        let cut = cut.map_err(|_| io::ErrorKind::InvalidInput)?;
+
+        let segment_bytes = is_batch.then(|| u16::try_from(datagram_bytes)).transpose();
+        let segment_bytes = segment_bytes.map_err(|_| io::ErrorKind::InvalidInput)?;
         let mut control = CmsgBuffer([0; CONTROL_BYTES]);
-        let mut end = write_control(peer.local, cut, &mut control);
-        let (level, class, ttl) = match peer.address {
+        let mut end = write_control(peer.local, segment_bytes, &mut control);
+        let (level, class_cmsg, ttl_cmsg) = match peer.address {
             SocketAddr::V4(_) => (libc::IPPROTO_IP, libc::IP_TOS, libc::IP_TTL),
             SocketAddr::V6(_) => (libc::IPPROTO_IPV6, libc::IPV6_TCLASS, libc::IPV6_HOPLIMIT),
         };
@@ -298,15 +304,16 @@ impl UdpSocketGroup {
                 &mut control,
                 end,
                 level,
-                class,
+                class_cmsg,
                 c_int::from(fields.traffic_class),
             );
         }
         if let Some(limit) = fields.ttl {
-            end = put_cmsg(&mut control, end, level, ttl, c_int::from(limit));
+            end = put_cmsg(&mut control, end, level, ttl_cmsg, c_int::from(limit));
         }
         message.msg_controllen = end as _;
         message.msg_control = (&raw mut control).cast();
+
         // SAFETY: all pointers in `message` point to live memory of the stated lengths, which the
         // kernel only reads.
         let sent =
@@ -325,10 +332,11 @@ impl UdpSocketGroup {
         if !self.local.ip().is_unspecified() {
             socket.bind(&SocketAddr::new(self.local.ip(), 0).into())?;
         } else if let Some(local) = peer.local {
-            // We may have it no more.
+            // The host may no longer have this address.
             let _ = socket.bind(&SocketAddr::new(local, 0).into());
         }
         socket.connect(&to.into())?;
+
         let (level, option) = match to {
             SocketAddr::V4(_) => (libc::IPPROTO_IP, libc::IP_MTU),
             SocketAddr::V6(_) => (libc::IPPROTO_IPV6, libc::IPV6_MTU),
@@ -352,9 +360,8 @@ impl UdpSocketGroup {
     }
 }
 
-/// Receives a batch of datagrams of one sender from the socket of a [`UdpSocketGroup`].
-/// `WouldBlock`: none is waiting. Errors that earlier sends caused are reported here too and say
-/// nothing about the socket.
+/// Receives a batch of datagrams from one sender on a socket of a [`UdpSocketGroup`]. Fails with `WouldBlock` if none
+/// is waiting. Errors that earlier sends caused are reported here too, and do not mean that the socket is broken.
 pub fn receive(socket: BorrowedFd<'_>, buffer: &mut [u8]) -> io::Result<Received> {
     let mut from = MaybeUninit::<sockaddr_storage>::zeroed();
     let mut control = CmsgBuffer([0; CONTROL_BYTES]);
@@ -367,12 +374,14 @@ pub fn receive(socket: BorrowedFd<'_>, buffer: &mut [u8]) -> io::Result<Received
     message.msg_namelen = size_of::<sockaddr_storage>() as socklen_t;
     message.msg_control = control.0.as_mut_ptr().cast();
     message.msg_controllen = size_of_val(&control.0);
+
     // SAFETY: all pointers in `message` point to live memory of the stated lengths.
     let bytes = unsafe { libc::recvmsg(socket.as_raw_fd(), &raw mut message, libc::MSG_DONTWAIT) };
     let bytes = usize::try_from(bytes).map_err(|_| io::Error::last_os_error())?;
     // SAFETY: zeroed memory is a valid `sockaddr_storage`, and the kernel wrote a valid one.
     let from = unsafe { from.assume_init() };
     let from = to_socket_addr(&from).ok_or(io::ErrorKind::InvalidData)?;
+
     let mut batch = Received {
         bytes,
         datagram_bytes: bytes,
@@ -386,7 +395,7 @@ pub fn receive(socket: BorrowedFd<'_>, buffer: &mut [u8]) -> io::Result<Received
     Ok(batch)
 }
 
-/// Whether an error of a send can mean that nothing leaves from the address that was asked for.
+/// Returns whether a send error can mean that the requested source address cannot be used.
 fn is_unroutable(error: &io::Error) -> bool {
     matches!(
         error.raw_os_error(),
@@ -394,8 +403,8 @@ fn is_unroutable(error: &io::Error) -> bool {
     )
 }
 
-/// Whether an error of a send means that a datagram exceeded the path MTU (for a batch, older
-/// kernels say `EINVAL`).
+/// Returns whether a send error means that a datagram exceeded the path MTU. For a batch, older kernels return
+/// `EINVAL`.
 pub fn is_too_big(error: &io::Error) -> bool {
     matches!(error.raw_os_error(), Some(libc::EMSGSIZE | libc::EINVAL))
 }
@@ -435,23 +444,32 @@ fn prepare_receiver(socket: &Socket, is_ipv4: bool) -> io::Result<()> {
     }
 }
 
-fn prepare_sender(socket: &Socket, is_ipv4: bool, how: Fragmentation) -> io::Result<()> {
-    set_fragmentation(socket, is_ipv4, how)?;
+fn prepare_sender(socket: &Socket, is_ipv4: bool, fragmentation: Fragmentation) -> io::Result<()> {
+    set_fragmentation(socket, is_ipv4, fragmentation)?;
     set_buffer_size(socket, libc::SO_SNDBUFFORCE, libc::SO_SNDBUF)?;
     socket.set_write_timeout(Some(SEND_TIMEOUT))
 }
 
-fn set_fragmentation(socket: &Socket, is_ipv4: bool, how: Fragmentation) -> io::Result<()> {
+fn set_fragmentation(
+    socket: &Socket,
+    is_ipv4: bool,
+    fragmentation: Fragmentation,
+) -> io::Result<()> {
     if is_ipv4 {
         return set_option(
             socket,
             libc::IPPROTO_IP,
             libc::IP_MTU_DISCOVER,
-            how.discover(),
+            fragmentation.mtu_discover(),
         );
     }
-    if how == Fragmentation::Allowed {
-        set_option(socket, libc::IPPROTO_IPV6, libc::IPV6_MTU, IPV6_PIECE_BYTES)?;
+    if fragmentation == Fragmentation::Allowed {
+        set_option(
+            socket,
+            libc::IPPROTO_IPV6,
+            libc::IPV6_MTU,
+            IPV6_FRAGMENT_BYTES,
+        )?;
     } else {
         set_option(socket, libc::IPPROTO_IPV6, IPV6_DONTFRAG, 1)?;
     }
@@ -459,7 +477,7 @@ fn set_fragmentation(socket: &Socket, is_ipv4: bool, how: Fragmentation) -> io::
         socket,
         libc::IPPROTO_IPV6,
         libc::IPV6_MTU_DISCOVER,
-        how.discover(),
+        fragmentation.mtu_discover(),
     )
 }
 
@@ -477,11 +495,15 @@ pub(crate) fn bind_udp(address: SocketAddr, is_shared: bool) -> io::Result<Socke
     Ok(socket)
 }
 
-/// Enlarges a socket's send or receive buffer. It tries the privileged option `force`, such as `SO_RCVBUFFORCE`, and
-/// then `ask`, such as `SO_RCVBUF`, which the kernel caps.
-pub(crate) fn set_buffer_size(socket: &Socket, force: c_int, ask: c_int) -> io::Result<()> {
-    set_option(socket, libc::SOL_SOCKET, force, SOCKET_BUFFER_BYTES)
-        .or_else(|_| set_option(socket, libc::SOL_SOCKET, ask, SOCKET_BUFFER_BYTES))
+/// Enlarges a socket's send or receive buffer. It tries the privileged option `forced_option`, such as `SO_RCVBUFFORCE`, and
+/// then `capped_option`, such as `SO_RCVBUF`, which the kernel caps.
+pub(crate) fn set_buffer_size(
+    socket: &Socket,
+    forced_option: c_int,
+    capped_option: c_int,
+) -> io::Result<()> {
+    set_option(socket, libc::SOL_SOCKET, forced_option, SOCKET_BUFFER_BYTES)
+        .or_else(|_| set_option(socket, libc::SOL_SOCKET, capped_option, SOCKET_BUFFER_BYTES))
 }
 
 /// Sets an integer socket option (`setsockopt`).
@@ -526,7 +548,7 @@ pub(crate) fn new_msghdr(part: &mut libc::iovec) -> msghdr {
 /// # Safety
 /// `message` must be as `recvmsg` left it, its control buffer alive.
 unsafe fn read_control(message: &msghdr, batch: &mut Received) {
-    // SAFETY: the caller's promise; the macros stay within `msg_controllen`.
+    // SAFETY: the caller guarantees that `message` is valid; the macros stay within `msg_controllen`.
     let mut header: *const cmsghdr = unsafe { libc::CMSG_FIRSTHDR(message) };
     while !header.is_null() {
         // SAFETY: `header` points to a complete header inside the control buffer, and behind one of each of these types
@@ -553,10 +575,11 @@ unsafe fn read_control(message: &msghdr, batch: &mut Received) {
                 }
                 (libc::SOL_SOCKET, libc::SCM_TIMESTAMPNS) => {
                     let time = data.cast::<libc::timespec>().read_unaligned();
-                    let parts = u64::try_from(time.tv_sec)
-                        .ok()
-                        .zip(u32::try_from(time.tv_nsec).ok());
-                    batch.arrived = parts.map(|(seconds, nanos)| Duration::new(seconds, nanos));
+                    batch.arrived = match (u64::try_from(time.tv_sec), u32::try_from(time.tv_nsec))
+                    {
+                        (Ok(seconds), Ok(nanos)) => Some(Duration::new(seconds, nanos)),
+                        _ => None,
+                    };
                 }
                 _ => {}
             }

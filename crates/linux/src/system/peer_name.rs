@@ -85,32 +85,37 @@ pub enum PeerNameError {
 impl PeerNameSources {
     /// Chooses the name from the first source that has one.
     pub fn choose(&self) -> Result<ChosenName, PeerNameError> {
-        let remembered = self.stored.map(|remembered| remembered.name);
-        let is_ours = self.stored.is_some_and(|known| self.is_ours(known));
+        let stored_name = self.stored.map(|stored| stored.name);
+        let is_ours = self.stored.is_some_and(|stored| self.is_ours(stored));
         let old_style = self.identity.old_style_name();
-        let kept = remembered.filter(|_| is_ours);
-        let old_style = remembered.filter(|name| old_style == Some(*name));
+        let kept = stored_name.filter(|_| is_ours);
+        let old_style = stored_name.filter(|name| old_style == Some(*name));
+
         let name = match self.configured.or(kept).or(self.bridge).or(old_style) {
             Some(name) => name,
             None if self.identity.is_absent() => MacAddr::local_unicast(self.random),
             None => {
                 let parts = self.identity.fingerprint().into_iter().chain(self.node);
-                let mixed = parts.map(|it| it.0).reduce(xor);
+                let mixed = parts.map(|part| part.0).reduce(xor);
                 MacAddr::local_unicast(xor(mixed.ok_or(PeerNameError::AllBlank)?, self.salt))
             }
         };
         Ok(ChosenName {
             name,
-            is_copy: !is_ours && remembered.is_some_and(|remembered| remembered != name),
+            is_copy: !is_ours && stored_name.is_some_and(|stored| stored != name),
         })
     }
 
     /// Returns whether a stored name was used on this machine. It was unless a fingerprint differs, and even then if
     /// the bridge has that name: a reinstallation changes the identity but may keep the bridge.
-    fn is_ours(&self, remembered: StoredName) -> bool {
-        let marks = remembered.machine.zip(self.identity.fingerprint());
-        let mut known = marks.into_iter().chain(remembered.node.zip(self.node));
-        known.all(|(then, now)| then == now) || self.bridge == Some(remembered.name)
+    fn is_ours(&self, stored: StoredName) -> bool {
+        let machine = stored.machine.zip(self.identity.fingerprint());
+        let node = stored.node.zip(self.node);
+        let agrees = [machine, node]
+            .into_iter()
+            .flatten()
+            .all(|(then, now)| then == now);
+        agrees || self.bridge == Some(stored.name)
     }
 }
 
@@ -121,7 +126,7 @@ pub fn node_fingerprint(node: &str) -> Option<MacAddr> {
 }
 
 fn xor(one: [u8; 6], other: [u8; 6]) -> [u8; 6] {
-    std::array::from_fn(|n| one[n] ^ other[n])
+    std::array::from_fn(|index| one[index] ^ other[index])
 }
 
 impl MachineIdentity {
@@ -166,7 +171,7 @@ impl MachineIdentity {
     /// Returns a hash that identifies this machine without revealing its identity files, or `None` if it has no
     /// identity. It is also the default peer name.
     pub fn fingerprint(&self) -> Option<MacAddr> {
-        let parts = [&self.machine_id, &self.uuid].map(|p| p.as_deref().unwrap_or_default());
+        let parts = [&self.machine_id, &self.uuid].map(|part| part.as_deref().unwrap_or_default());
         hash(&parts.concat())
     }
 
@@ -179,7 +184,7 @@ fn is_absence(error: &io::Error) -> bool {
     [io::ErrorKind::NotFound, io::ErrorKind::NotADirectory].contains(&error.kind())
 }
 
-/// `None` for blank input.
+/// Hashes an identity into a peer name. Returns `None` for blank input.
 fn hash(identity: &[u8]) -> Option<MacAddr> {
     if identity.trim_ascii().is_empty() {
         return None;
@@ -229,7 +234,7 @@ mod tests {
 
     #[test]
     fn a_name_stays_until_another_is_given_or_the_machine_is_another() {
-        // Given; remembered, and on which machine; bridge. The name, and whether the state is a copy.
+        // The configured name; the stored one and its machine; the bridge. Then the expected name and `is_copy`.
         type Row = (
             Option<&'static str>,
             Option<(&'static str, Option<&'static str>)>,
@@ -243,12 +248,12 @@ mod tests {
             (None, None, None, (HERE, false)),
             (None, None, Some(BRIDGE), (BRIDGE, false)),
             (Some(GIVEN), None, Some(BRIDGE), (GIVEN, false)),
-            // The bridge is gone, made anew, or has another address.
+            // The bridge is gone, was recreated, or has another address.
             (None, ours, None, (KNOWN, false)),
             (None, ours, Some(BRIDGE), (KNOWN, false)),
             (None, ours, Some(KNOWN), (KNOWN, false)),
             (Some(GIVEN), ours, Some(BRIDGE), (GIVEN, false)),
-            // Remembered by a Weft that did not note the machine.
+            // Stored by a Weft version that did not record the machine.
             (None, unmarked, None, (KNOWN, false)),
             (None, unmarked, Some(BRIDGE), (KNOWN, false)),
             // A copied disk, without and with a bridge.
@@ -258,7 +263,7 @@ mod tests {
             // Adopted.
             (Some(KNOWN), copied, None, (KNOWN, false)),
             (Some(KNOWN), copied, Some(BRIDGE), (KNOWN, false)),
-            // The machine's identity was renewed under a living bridge.
+            // The machine's identity changed while the bridge remained.
             (None, copied, Some(KNOWN), (KNOWN, false)),
             (Some(GIVEN), copied, Some(KNOWN), (GIVEN, false)),
             // Weave Net's rule: half of the identity is enough for a name of the old style.

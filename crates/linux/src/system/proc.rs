@@ -19,6 +19,7 @@ pub fn scrub_argument(secret: &str) -> io::Result<bool> {
         return Ok(false);
     }
     let (start, length) = argument_area(&fs::read_to_string("/proc/self/stat")?)?;
+
     // The kernel lets a process write its own memory through this file; no pointer is needed.
     let memory = OpenOptions::new()
         .read(true)
@@ -26,6 +27,7 @@ pub fn scrub_argument(secret: &str) -> io::Result<bool> {
         .open("/proc/self/mem")?;
     let mut bytes = vec![0; length];
     memory.read_exact_at(&mut bytes, start)?;
+
     let found = scrub(&mut bytes, secret.as_bytes());
     if found {
         memory.write_all_at(&bytes, start)?;
@@ -56,7 +58,7 @@ pub fn disable_nss_modules() {
             services: *const libc::c_char,
         ) -> libc::c_int;
     }
-    // SAFETY: both are strings that end, and last.
+    // SAFETY: both are static, NUL-terminated strings.
     unsafe { __nss_configure_lookup(c"hosts".as_ptr(), c"files dns".as_ptr()) };
 }
 
@@ -77,6 +79,7 @@ pub fn detach_from_terminal() -> io::Result<()> {
         Ok(_) | Err(rustix::io::Errno::PERM) => {}
         Err(error) => return Err(error.into()),
     }
+
     std::env::set_current_dir("/")?;
     let null = File::open("/dev/null")?;
     // SAFETY: both descriptors are open for the length of the call and nothing is borrowed.
@@ -100,9 +103,9 @@ pub fn redirect_output_to_syslog() -> io::Result<()> {
 
 /// Redirects standard output and standard error to these descriptors.
 pub fn set_output(output: &dyn AsRawFd, errors: &dyn AsRawFd) -> io::Result<()> {
-    for (target, output) in [(output, libc::STDOUT_FILENO), (errors, libc::STDERR_FILENO)] {
+    for (descriptor, stream) in [(output, libc::STDOUT_FILENO), (errors, libc::STDERR_FILENO)] {
         // SAFETY: both descriptors are open for the length of the call and nothing is borrowed.
-        if unsafe { libc::dup2(target.as_raw_fd(), output) } < 0 {
+        if unsafe { libc::dup2(descriptor.as_raw_fd(), stream) } < 0 {
             return Err(io::Error::last_os_error());
         }
     }
@@ -111,8 +114,8 @@ pub fn set_output(output: &dyn AsRawFd, errors: &dyn AsRawFd) -> io::Result<()> 
 
 /// Blocks SIGINT and SIGTERM, and returns a signalfd that they make readable. Call this before starting other threads.
 pub fn termination_signalfd() -> io::Result<OwnedFd> {
-    // SAFETY: an all-zero set is valid memory for the calls that fill it; each takes it for its length only. The
-    // descriptor is new and nobody else's.
+    // SAFETY: an all-zero set is valid memory for the calls that fill it, and none of them keeps the pointer. The
+    // descriptor is new, so it has no other owner.
     unsafe {
         let mut set: libc::sigset_t = std::mem::zeroed();
         libc::sigemptyset(&raw mut set);
@@ -130,7 +133,7 @@ pub fn termination_signalfd() -> io::Result<OwnedFd> {
     }
 }
 
-/// Start and length of the argument area, fields 48 and 49 of `/proc/PID/stat` (`proc(5)`).
+/// Returns the start and length of the argument area, fields 48 and 49 of `/proc/PID/stat` (`proc(5)`).
 fn argument_area(stat: &str) -> io::Result<(u64, usize)> {
     // The second field is a name in parentheses that may contain anything.
     let rest = stat.rsplit_once(')').map(|(_, rest)| rest);
@@ -138,7 +141,7 @@ fn argument_area(stat: &str) -> io::Result<(u64, usize)> {
         .into_iter()
         .flat_map(str::split_ascii_whitespace)
         .skip(FIELDS_BETWEEN);
-    let mut number = || fields.next().and_then(|f| f.parse::<u64>().ok());
+    let mut number = || fields.next().and_then(|field| field.parse::<u64>().ok());
     let area = number().zip(number()).and_then(|(start, end)| {
         let length = usize::try_from(end.checked_sub(start)?).ok()?;
         (start > 0 && length <= MAX_ARGUMENT_BYTES).then_some((start, length))
@@ -149,7 +152,7 @@ fn argument_area(stat: &str) -> io::Result<(u64, usize)> {
 /// Blanks every argument that is or ends with the secret; arguments end with a zero byte.
 fn scrub(arguments: &mut [u8], secret: &[u8]) -> bool {
     let mut found = false;
-    for argument in arguments.split_mut(|b| *b == 0) {
+    for argument in arguments.split_mut(|byte| *byte == 0) {
         let Some(start) = argument.len().checked_sub(secret.len()) else {
             continue;
         };

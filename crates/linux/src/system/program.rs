@@ -11,7 +11,7 @@ use rustix::process::{Pid, PidfdFlags, Signal, kill_process_group, pidfd_open, p
 
 /// Where firewall programs are, for a daemon that was started with a shorter path.
 const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
-/// After this time a program is ended. It waits up to 5 s for the lock of `iptables`.
+/// The time after which a program is killed. It may wait up to 5 s for the lock of `iptables`.
 const LIMIT: Duration = Duration::from_secs(10);
 
 /// Runs a program with `input` on its standard input, and returns its output.
@@ -27,13 +27,13 @@ pub(crate) fn output(name: &str, arguments: &[&str], input: &str) -> io::Result<
 
 /// Returns why a program failed: the signal that killed it, or else its error output, or else its exit status.
 pub(crate) fn failure_reason(output: &Output) -> String {
-    let said = String::from_utf8_lossy(&output.stderr);
+    let stderr = String::from_utf8_lossy(&output.stderr);
     if output.status.signal().is_some() {
         format!("killed by {}", output.status)
-    } else if said.trim().is_empty() {
+    } else if stderr.trim().is_empty() {
         output.status.to_string()
     } else {
-        said.trim().to_owned()
+        stderr.trim().to_owned()
     }
 }
 
@@ -54,28 +54,31 @@ fn run(mut command: Command, input: &str, limit: Duration) -> io::Result<Output>
     let mut child = command.stdin(Stdio::piped()).process_group(0).spawn()?;
     let group = Pid::from_child(&child);
     let process = pidfd_open(group, PidfdFlags::empty())?;
-    let (ended, is_ended) = channel::<()>();
+
+    let (exit_sender, exit_receiver) = channel::<()>();
     std::thread::scope(|scope| {
         let watchdog = scope.spawn(move || {
-            let is_late = is_ended.recv_timeout(limit) == Err(RecvTimeoutError::Timeout);
+            let is_late = exit_receiver.recv_timeout(limit) == Err(RecvTimeoutError::Timeout);
             if is_late {
-                // It may have ended just now; until then its number is nobody else's.
+                // If the program has just ended, its id may be reused. So the group is killed only if the pidfd still works.
                 let killed = pidfd_send_signal(&process, Signal::KILL);
                 let _ = killed.and_then(|()| kill_process_group(group, Signal::KILL));
             }
             is_late
         });
-        let written = child
-            .stdin
-            .take()
-            .map_or(Ok(()), |mut pipe| pipe.write_all(input.as_bytes()));
+
+        let written = match child.stdin.take() {
+            Some(mut pipe) => pipe.write_all(input.as_bytes()),
+            None => Ok(()),
+        };
         let output = child.wait_with_output();
-        drop(ended);
+        drop(exit_sender);
+
         if watchdog.join().unwrap_or(false) {
             return Err(io::ErrorKind::TimedOut.into());
         }
         let output = output?;
-        // A program that stopped reading says why; that is the better error.
+        // If the program failed and stopped reading, its own message is more useful than the write error.
         if output.status.success() {
             written?;
         }

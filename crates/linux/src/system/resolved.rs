@@ -24,6 +24,7 @@ pub fn route_domain(link: &str, domain: &str, server: SocketAddr) -> io::Result<
         ("dnssec", "no"),
         ("dns", &server),
     ];
+
     for (verb, value) in settings {
         let present = run(&[verb, link])?;
         if present.split_whitespace().last() != Some(value) {
@@ -46,6 +47,7 @@ fn run(arguments: &[&str]) -> io::Result<String> {
             error
         }
     })?;
+
     if !output.status.success() {
         return Err(io::Error::other(format!(
             "{PROGRAM}: {}",

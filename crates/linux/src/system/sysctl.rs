@@ -55,7 +55,7 @@ pub(crate) fn prepare_ipv6(interface: &str, may_enable: bool) -> bool {
     if has_ipv6 {
         // Network policy knows a pod's link-local address only if that comes from the MAC address.
         set("ipv6/conf", interface, "addr_gen_mode", 0);
-        // As in IPv4.
+        // Keep the addresses while the interface is down, as IPv4 does.
         set("ipv6/conf", interface, "keep_addr_on_down", 1);
         shorten_neighbour_cache(interface);
     }
@@ -116,6 +116,7 @@ fn set(area: &str, interface: &str, key: &str, value: u32) {
         .join(area)
         .join(interface)
         .join(key);
+
     let text = value.to_string();
     match fs::read_to_string(&path) {
         Ok(current) if current.trim() == text => return,

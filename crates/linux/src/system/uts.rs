@@ -8,10 +8,10 @@ use std::thread;
 use rustix::system::uname;
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
-/// What the kernel says where there is no domain.
+/// The kernel's domain name if none is set.
 const NO_DOMAIN: &str = "(none)";
 
-/// The host name as a process sees it, with the domain if there is one.
+/// Returns the host name as a process sees it, with the domain if there is one.
 pub fn name_of(pid: u32) -> io::Result<String> {
     let namespace = File::open(format!("/proc/{pid}/ns/uts"))?;
     // Use a temporary thread, because it stays in the namespace that it enters.
@@ -19,9 +19,9 @@ pub fn name_of(pid: u32) -> io::Result<String> {
     let thread = thread.spawn(move || {
         let kind = LinkNameSpaceType::HostNameAndNISDomainName;
         move_into_link_name_space(namespace.as_fd(), Some(kind))?;
-        let told = uname();
-        let (name, domain) = (told.nodename(), told.domainname());
-        let [name, domain] = [name, domain].map(|text| text.to_string_lossy().into_owned());
+        let names = uname();
+        let name = names.nodename().to_string_lossy().into_owned();
+        let domain = names.domainname().to_string_lossy().into_owned();
         Ok(if domain.is_empty() || domain == NO_DOMAIN {
             name
         } else {
@@ -45,7 +45,7 @@ mod tests {
             return;
         }
         let name = name_of(std::process::id()).expect("root may enter it");
-        let told = std::fs::read_to_string("/proc/sys/kernel/hostname").expect("procfs");
-        assert!(name.starts_with(told.trim()), "{name}");
+        let hostname = std::fs::read_to_string("/proc/sys/kernel/hostname").expect("procfs");
+        assert!(name.starts_with(hostname.trim()), "{name}");
     }
 }

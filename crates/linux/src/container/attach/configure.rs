@@ -35,15 +35,18 @@ impl Ends<'_> {
         }
         let mac = config.mac.or(self.link.mac);
         let mac = mac.ok_or_else(|| AttachError::Foreign(name.clone()))?;
+
         let mut mtu_bytes = self.link.mtu_bytes;
         if let Some(lower) = config.mtu_bytes.filter(|bytes| *bytes < mtu_bytes) {
             self.inner.change(self.link, &[LinkProperty::Mtu(lower)])?;
             mtu_bytes = lower;
         }
+
         if created {
             sysctl::ignore_router_advertisements(name);
             sysctl::shorten_arp_cache(name);
         }
+
         let mut addresses = config.addresses.clone();
         if addresses.iter().any(Cidr::is_ipv6) && !sysctl::prepare_ipv6(name, config.enables_ipv6) {
             addresses.retain(|cidr| !cidr.is_ipv6());
@@ -51,6 +54,7 @@ impl Ends<'_> {
                 return Err(AttachError::Ipv6Off(name.clone()));
             }
         }
+
         let before = self.inner.addresses(self.link)?;
         let mut added = Vec::new();
         let Err(error) = self.bring_up(config, &addresses, &before, &mut added) else {
@@ -65,6 +69,8 @@ impl Ends<'_> {
                 mtu_bytes,
             });
         };
+
+        // Roll back. The caller deletes a new interface, with its addresses.
         if created {
             sandbox_reconcile::remove_multicast_filter(name);
             return Err(error.into());
@@ -89,22 +95,25 @@ impl Ends<'_> {
             let is_new = !before
                 .iter()
                 .chain(&*added)
-                .any(|p| p.address() == cidr.address());
+                .any(|other| other.address() == cidr.address());
             if is_new && self.inner.add_address(self.link, *cidr)? {
                 added.push(*cidr);
             }
         }
+
         let present = [before, added].concat();
         sandbox_reconcile::filter_multicast(self.link, wanted, &present);
         if !self.link.up {
             self.inner.change(self.link, &[LinkProperty::Up(true)])?;
         }
         self.wait_until_forwarding()?;
+
         let link = Link {
             mac: config.mac.or(self.link.mac),
             ..self.link.clone()
         };
         arp::announce(&link, added.iter().map(Cidr::address));
+
         self.inner
             .add_static_routes(self.link, &present, &config.routes)?;
         if config.multicast_route {

@@ -34,25 +34,29 @@ pub(super) fn find(
     let named = inner.link(interface)?;
     let netns_id = host.netns_id(netns.as_fd())?;
     if let Some(link) = &named
-        && let Some(pair) = end_of(host, netns_id, link)?
-        && is_meant(&pair.port, interface).unwrap_or(true)
+        && let Some(pair) = pair_of(host, netns_id, link)?
+        && leads_to_interface(&pair.port, interface).unwrap_or(true)
     {
         return Ok(Some(pair));
     }
+
     // A namespace without an nsid is the far end of none of the host's links.
     if let Some(netns_id) = netns_id {
         for port in cached_links()? {
-            let leads_there = is_container_port(&port) && port.peer_netns_id == Some(netns_id);
-            if !leads_there || !is_meant(&port, interface).unwrap_or(false) {
+            let leads_to_netns = is_container_port(&port) && port.peer_netns_id == Some(netns_id);
+            if !leads_to_netns || !leads_to_interface(&port, interface).unwrap_or(false) {
                 continue;
             }
-            let far = port.peer_index.map(|index| inner.link_by_index(index));
-            let inner = far.transpose()?.flatten();
+            let inner = match port.peer_index {
+                Some(index) => inner.link_by_index(index)?,
+                None => None,
+            };
             if let Some(inner) = inner.filter(|inner| inner.is_paired_with(&port)) {
                 return Ok(Some(VethPair { inner, port }));
             }
         }
     }
+
     if named.is_some() {
         Err(AttachError::Foreign(interface.to_owned()))
     } else {
@@ -62,7 +66,7 @@ pub(super) fn find(
 
 /// Returns whether a host end belongs to the interface of that name, or `None` if it does not say. Weave Net's have no
 /// tag, but those that it attached without its network plugin always lead to `ethwe`.
-fn is_meant(port: &Link, interface: &str) -> Option<bool> {
+fn leads_to_interface(port: &Link, interface: &str) -> Option<bool> {
     match &port.label {
         Some(label) => Some(label.is_on(interface)),
         None if port.name.starts_with(PORT_PREFIX) && interface == DEFAULT_INTERFACE => Some(true),
@@ -71,18 +75,20 @@ fn is_meant(port: &Link, interface: &str) -> Option<bool> {
 }
 
 /// Returns the pair of an interface in the namespace with this nsid, if its other end is one of our container ports.
-fn end_of(
+fn pair_of(
     host: &mut Netlink,
     netns_id: Option<i32>,
     inner: &Link,
 ) -> Result<Option<VethPair>, LinkError> {
     let index = inner.peer_index.filter(|_| inner.kind == LinkKind::Veth);
-    let Some((index, netns_id)) = index.zip(netns_id) else {
+    let (Some(index), Some(netns_id)) = (index, netns_id) else {
         return Ok(None);
     };
+
     let port = host.link_by_index(index)?.filter(is_container_port);
-    let ends = (Some(inner.index), Some(netns_id));
-    let port = port.filter(|port| (port.peer_index, port.peer_netns_id) == ends);
+    let port = port.filter(|port| {
+        port.peer_index == Some(inner.index) && port.peer_netns_id == Some(netns_id)
+    });
     Ok(port.map(|port| VethPair {
         inner: inner.clone(),
         port,

@@ -22,7 +22,7 @@ use crate::netlink::Link;
 /// The most ports that bypass the bridge, which is the size of the map. Detaching each takes the kernel some
 /// milliseconds.
 const BYPASSED_PORTS_MAX: usize = 32;
-/// Samples read in one round; no fewer than a page of 4 KiB holds.
+/// The number of samples that are read in one round: at least as many as a page of 4 KiB holds.
 const SAMPLES_MAX: usize = 256;
 /// The interval between two bypass checks.
 const ROUND: Timespec = Timespec {
@@ -31,12 +31,13 @@ const ROUND: Timespec = Timespec {
 };
 /// How long a port may bypass the bridge after one check.
 const LEASE: Duration = Duration::from_secs(2);
-/// Without a sample for so long a port is not busy.
+/// A port that has had no sample for this long is idle.
 const IDLE: Duration = Duration::from_secs(60);
 
 /// The thread that manages the bridge bypass. It ends when this is dropped.
 pub(super) struct BridgeBypass {
-    _life: PipeWriter,
+    /// Closing this pipe stops the thread.
+    _stop: PipeWriter,
 }
 
 impl BridgeBypass {
@@ -47,7 +48,8 @@ impl BridgeBypass {
             Ok(program.fd()?.as_fd().try_clone_to_owned()?)
         })?;
         let samples = RingBuf::try_from(take(ebpf, "busy_ports"));
-        let lender = BypassWorker {
+
+        let worker = BypassWorker {
             port: port.index,
             program,
             samples: samples.map_err(|error| failed("busy_ports", error))?,
@@ -55,10 +57,11 @@ impl BridgeBypass {
             bypassed: BTreeMap::new(),
             logged_reason: None,
         };
-        let (end, life) = io::pipe()?;
+
+        let (stop_reader, stop_writer) = io::pipe()?;
         let thread = std::thread::Builder::new().name("weft-shortcuts".to_owned());
-        thread.spawn(move || lender.run(&end))?;
-        Ok(Self { _life: life })
+        thread.spawn(move || worker.run(&stop_reader))?;
+        Ok(Self { _stop: stop_writer })
     }
 }
 
@@ -67,7 +70,7 @@ struct BypassWorker {
     port: u32,
     program: OwnedFd,
     samples: RingBuf<MapData>,
-    /// By port, `struct bypass_lease`: until which millisecond, and the address of the bridge.
+    /// The `struct bypass_lease` of each port: its expiry in milliseconds, and the MAC address of the bridge.
     leases: Table<u32, [u64; 2]>,
     bypassed: BTreeMap<u32, BypassedPort>,
     /// The last logged reason why the bridge bypass is off.
@@ -80,28 +83,32 @@ struct BypassedPort {
 }
 
 impl BypassWorker {
-    fn run(mut self, end: &PipeReader) {
+    fn run(mut self, stop_reader: &PipeReader) {
         loop {
             if self.bypassed.is_empty() {
-                // Whatever ends the wait, a round does no harm.
-                let fds = [end.as_fd(), self.samples.as_fd()];
+                // With no lease to renew, sleep until there is a sample. An early wakeup only causes a harmless round.
+                let fds = [stop_reader.as_fd(), self.samples.as_fd()];
                 let _ = poll(
                     &mut fds.each_ref().map(|fd| PollFd::new(fd, PollFlags::IN)),
                     None,
                 );
             }
-            let why = self.update().err();
-            let is_final = matches!(why, Some(BypassBlocker::OldKernel));
-            let why = why.map(|why| why.to_string());
-            if let Some(why) = &why {
+
+            let blocker = self.update().err();
+            let is_final = matches!(blocker, Some(BypassBlocker::OldKernel));
+            let reason = blocker.map(|blocker| blocker.to_string());
+            if let Some(reason) = &reason {
                 self.renew([]);
                 self.bypassed.clear();
-                if self.logged_reason.as_ref() != Some(why) {
-                    tracing::info!("bridge bypass is off: {why}");
+                if self.logged_reason.as_ref() != Some(reason) {
+                    tracing::info!("bridge bypass is off: {reason}");
                 }
             }
-            self.logged_reason = why;
-            if is_final || poll(&mut [PollFd::new(end, PollFlags::IN)], Some(&ROUND)) == Ok(1) {
+            self.logged_reason = reason;
+
+            if is_final
+                || poll(&mut [PollFd::new(stop_reader, PollFlags::IN)], Some(&ROUND)) == Ok(1)
+            {
                 return;
             }
         }
@@ -109,16 +116,18 @@ impl BypassWorker {
 
     /// Repeats the bypass check, adds busy ports, removes idle ones and renews the leases.
     fn update(&mut self) -> Result<(), BypassBlocker> {
-        let (busy, now) = (self.busy_ports(), uptime());
-        let mut policy = BypassCheck::run(self.port)?;
+        let busy = self.busy_ports();
+        let now = uptime();
+        let mut check = BypassCheck::run(self.port)?;
+
         self.bypassed
-            .retain(|port, lent| now < lent.busy_at + IDLE && policy.can_bypass(*port));
+            .retain(|port, bypassed| now < bypassed.busy_at + IDLE && check.can_bypass(*port));
         for port in busy {
-            if let Some(lent) = self.bypassed.get_mut(&port) {
-                lent.busy_at = now;
+            if let Some(bypassed) = self.bypassed.get_mut(&port) {
+                bypassed.busy_at = now;
             } else if self.bypassed.len() < BYPASSED_PORTS_MAX
-                && policy.can_bypass(port)
-                // It may be gone by now.
+                && check.can_bypass(port)
+                // The port may be gone by now.
                 && let Ok(link) = hook::link_to_ingress(self.program.as_fd(), port)
             {
                 self.bypassed.insert(
@@ -130,11 +139,12 @@ impl BypassWorker {
                 );
             }
         }
-        let until = u64::try_from((now + LEASE).as_millis()).unwrap_or(u64::MAX);
+
+        let expiry_millis = u64::try_from((now + LEASE).as_millis()).unwrap_or(u64::MAX);
         let leases: BTreeMap<_, _> = self
             .bypassed
             .keys()
-            .map(|port| (*port, [until, number(policy.bridge.0)]))
+            .map(|port| (*port, [expiry_millis, number(check.bridge.0)]))
             .collect();
         self.renew(leases);
         Ok(())

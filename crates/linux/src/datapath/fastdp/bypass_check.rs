@@ -46,22 +46,25 @@ impl BypassCheck {
     /// Checks the bridge that the VXLAN device with this index is a port of.
     pub(super) fn run(port: u32) -> Result<Self, BypassBlocker> {
         check_firewall()?;
+
         let mut netlink = Netlink::open()?;
-        let odd = |what: &str| BypassBlocker::Interface(what.to_owned());
+        let blocked_by = |what: &str| BypassBlocker::Interface(what.to_owned());
         let port = netlink
             .link_if_unfiltered(port)?
-            .ok_or_else(|| odd("the VXLAN device"))?;
-        let bridge = port.master.map(|bridge| netlink.link_if_unfiltered(bridge));
+            .ok_or_else(|| blocked_by("the VXLAN device"))?;
+        let bridge = match port.master {
+            Some(index) => netlink.link_if_unfiltered(index)?,
+            None => None,
+        };
         let bridge = bridge
-            .transpose()?
-            .flatten()
             .and_then(|bridge| bridge.mac)
-            .ok_or_else(|| odd("the bridge"))?;
+            .ok_or_else(|| blocked_by("the bridge"))?;
+
         let shaped = netlink.links_with_qdisc()?;
         if has_programs_of_others(&port).ok_or(BypassBlocker::OldKernel)?
             || shaped.contains(&port.index)
         {
-            return Err(odd(&port.name));
+            return Err(blocked_by(&port.name));
         }
         Ok(Self {
             bridge,
@@ -77,7 +80,8 @@ impl BypassCheck {
         link.is_some_and(|link| {
             link.kind == LinkKind::Veth
                 && link.peer_netns_id.is_some()
-                && (link.master, link.mtu_bytes) == (self.port.master, self.port.mtu_bytes)
+                && link.master == self.port.master
+                && link.mtu_bytes == self.port.mtu_bytes
                 && !self.shaped.contains(&index)
                 && has_programs_of_others(&link) == Some(false)
         })
@@ -100,17 +104,18 @@ fn has_programs_of_others(link: &Link) -> Option<bool> {
 
 fn check_firewall() -> Result<(), BypassBlocker> {
     let read = |path: String| std::fs::read_to_string(path).unwrap_or_default();
-    let passes = |what: &str| Err(BypassBlocker::Firewall(what.to_owned()));
+    let blocked_by = |what: &str| Err(BypassBlocker::Firewall(what.to_owned()));
     // With `br_netfilter`, bridged packets traverse the rules for routed ones.
     let is_called =
         |ip: &&str| read(format!("/proc/sys/net/bridge/bridge-nf-call-{ip}tables")).trim() == "1";
     let meets_ip_rules = ["ip", "ip6"].iter().any(is_called);
+
     for table in netlink::tables()? {
-        // It drops only flooded frames, which take no shortcut.
+        // This table drops only flooded frames, which never bypass the bridge.
         if table == nft::ECHO_TABLE {
             continue;
         }
-        let is_of_frames = table.starts_with("bridge ") || table.starts_with("netdev ");
+        let filters_frames = table.starts_with("bridge ") || table.starts_with("netdev ");
         let is_ours = [
             nft::HOST_TABLE,
             nft::SCRATCH_TABLE,
@@ -118,20 +123,21 @@ fn check_firewall() -> Result<(), BypassBlocker> {
             wireguard::GUARD_TABLE,
         ]
         .contains(&table.as_str());
-        if is_of_frames || meets_ip_rules && !is_ours {
-            return passes(&format!("table {table}"));
+        if filters_frames || meets_ip_rules && !is_ours {
+            return blocked_by(&format!("table {table}"));
         }
     }
+
     let has_legacy =
         |ip: &&str| !read(format!("/proc/thread-self/net/{ip}_tables_names")).is_empty();
     if meets_ip_rules && ["ip", "ip6"].iter().any(has_legacy) {
-        return passes("iptables-legacy");
+        return blocked_by("iptables-legacy");
     }
     if meets_ip_rules && netlink::rule_count(nft::HOST_TABLE, "postrouting")? > 0 {
-        return passes("masquerading of exposed subnets");
+        return blocked_by("masquerading of exposed subnets");
     }
     if Path::new("/sys/module/ebtables").exists() {
-        return passes("ebtables-legacy");
+        return blocked_by("ebtables-legacy");
     }
     Ok(())
 }

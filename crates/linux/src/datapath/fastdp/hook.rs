@@ -53,9 +53,10 @@ impl Hook {
         if self.has_tcx {
             return match self.attach_by_tcx(program.fd()?.as_fd(), None) {
                 Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(false),
-                done => Ok(done.map(|()| true)?),
+                result => Ok(result.map(|()| true)?),
             };
         }
+
         let name = &self.interface.name;
         // The qdisc may exist already. If it cannot be created, attaching reports the error.
         let _ = qdisc_add_clsact(name);
@@ -76,13 +77,14 @@ impl Hook {
     pub(super) fn replace(&self, program: &mut SchedClassifier) -> Result<(), ProgramError> {
         let name = &self.interface.name;
         if self.has_tcx {
-            let (_, all) = SchedClassifier::query_tcx(name, self.direction)?;
-            let old = all
+            let (_, attached) = SchedClassifier::query_tcx(name, self.direction)?;
+            let old = attached
                 .iter()
                 .find(|old| old.name_as_str() == Some(self.program));
             let old = old.ok_or(ProgramError::NotAttached)?.fd()?;
             return Ok(self.attach_by_tcx(program.fd()?.as_fd(), Some(old.as_fd()))?);
         }
+
         let old = SchedClassifierLink::attached(
             name,
             self.direction,
@@ -129,7 +131,7 @@ pub(super) fn link_to_ingress(program: BorrowedFd<'_>, interface: u32) -> io::Re
             0,
         ],
     )?;
-    // SAFETY: the descriptor is new, and nobody else's.
+    // SAFETY: the descriptor is new, so it has no other owner.
     Ok(unsafe { OwnedFd::from_raw_fd(link) })
 }
 

@@ -16,10 +16,10 @@ use super::values::{peer, six_bytes, uptime};
 
 /// How long the programs remember an Ethernet address.
 const EXPIRY: Duration = Duration::from_secs(600);
-/// Records taken from a ring at once; about as many as one holds.
+/// The number of records that are read from a ring at once: about as many as one holds.
 const RECORDS_MAX: usize = 1024;
 /// The room for the request frame in `struct proxy_reply`, in bytes.
-const QUESTION_BYTES: usize = 88;
+const REQUEST_BYTES: usize = 88;
 
 /// `struct mac_entry`: the peer, the millisecond when the address was last seen, and words that only the programs use.
 pub(super) type MacEntry = [u64; 8];
@@ -35,22 +35,23 @@ impl MacMap {
         Ok(Self(Arc::new(Mutex::new(map))))
     }
 
-    pub(super) fn add(&self, places: BTreeMap<u64, MacEntry>) {
+    pub(super) fn add(&self, entries: BTreeMap<u64, MacEntry>) {
         let mut map = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        for (mac, place) in places {
+        for (mac, entry) in entries {
             // If this fails, the address is learned again.
-            let _ = map.insert(mac, place, 0);
+            let _ = map.insert(mac, entry, 0);
         }
     }
 
     /// Returns each MAC address with its peer and the time since it was last seen. Removes expired entries.
     pub fn entries(&self) -> Vec<(MacAddr, PeerName, Duration)> {
         let mut map = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let (now, mut known) = (uptime(), Vec::new());
-        for (mac, [at, seen_millis, ..]) in all_entries(&map) {
+        let now = uptime();
+        let mut known = Vec::new();
+        for (mac, [owner, seen_millis, ..]) in all_entries(&map) {
             let age = now.saturating_sub(Duration::from_millis(seen_millis));
             if age < EXPIRY {
-                known.push((MacAddr(six_bytes(mac)), peer(at), age));
+                known.push((MacAddr(six_bytes(mac)), peer(owner), age));
             } else {
                 // If this fails, the LRU map evicts the entry when it needs room.
                 let _ = map.remove(&mac);
@@ -62,9 +63,9 @@ impl MacMap {
 
 /// Reads all entries. Concurrent changes can restart the iteration, so it is limited to the map's capacity.
 pub(super) fn all_entries(map: &HashMap<MapData, u64, MacEntry>) -> BTreeMap<u64, MacEntry> {
-    let entries = map.map().info().map_or(0, |info| info.max_entries());
+    let capacity = map.map().info().map_or(0, |info| info.max_entries());
     map.iter()
-        .take(entries as usize)
+        .take(capacity as usize)
         .filter_map(Result::ok)
         .collect()
 }
@@ -90,7 +91,7 @@ pub struct ProxyReply {
     /// The time of the reply, in milliseconds of the monotonic clock.
     pub time_millis: u64,
     /// The request frame, padded with zeros.
-    pub request: [u8; QUESTION_BYTES],
+    pub request: [u8; REQUEST_BYTES],
 }
 
 /// The ring buffers through which the eBPF programs report events. An event is lost if its ring is full. While the ring
@@ -134,7 +135,9 @@ impl BpfEvents {
         records(&mut self.learned_macs).map(|record: [u8; 24]| LearnedMac {
             mac: MacAddr(six_bytes(word(&record, 0))),
             peer: peer(word(&record, 1)),
-            previous_peer: Some(word(&record, 2)).filter(|was| *was != 0).map(peer),
+            previous_peer: Some(word(&record, 2))
+                .filter(|previous| *previous != 0)
+                .map(peer),
         })
     }
 
@@ -157,7 +160,8 @@ impl BpfEvents {
 
     /// Returns the proxy replies sent since the last call.
     pub fn proxy_replies(&mut self) -> impl Iterator<Item = ProxyReply> {
-        records(&mut self.proxy_replies).map(|record: [u8; 32 + QUESTION_BYTES]| ProxyReply {
+        // The record has the target in words 0 and 1, then the MAC address, the time, and from byte 32 the request.
+        records(&mut self.proxy_replies).map(|record: [u8; 32 + REQUEST_BYTES]| ProxyReply {
             target: std::array::from_fn(|at| record[at]),
             mac: MacAddr(six_bytes(word(&record, 2))),
             time_millis: word(&record, 3),
@@ -167,9 +171,9 @@ impl BpfEvents {
 
     /// Returns the MAC address that has claimed a proxy reply's IP address since that reply was sent, if any has. The
     /// caller can compare it with the one in the reply.
-    pub fn mac_claimed_since(&self, answer: &ProxyReply) -> Option<MacAddr> {
-        let [mac, stated_millis, _] = self.bindings.get(&answer.target, 0).ok()?;
-        (stated_millis >= answer.time_millis).then(|| MacAddr(six_bytes(mac)))
+    pub fn mac_claimed_since(&self, reply: &ProxyReply) -> Option<MacAddr> {
+        let [mac, claimed_millis, _] = self.bindings.get(&reply.target, 0).ok()?;
+        (claimed_millis >= reply.time_millis).then(|| MacAddr(six_bytes(mac)))
     }
 }
 

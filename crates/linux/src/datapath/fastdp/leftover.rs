@@ -22,18 +22,26 @@ pub(super) struct Leftover {
 impl Leftover {
     /// Finds the state of the daemon that had our peer name, device and UDP port, if its maps are compatible. Flood
     /// lists are not read, because the next daemon's first table replaces them at once.
-    pub(super) fn find(ours: &Settings, us: PeerName) -> Option<Self> {
+    pub(super) fn find(ours: &Settings, local_peer: PeerName) -> Option<Self> {
         let programs = loaded_programs().filter_map(Result::ok);
         let mut inward = programs.filter(|program| program.name_as_str() == Some("weft_inward"));
         inward.find_map(|program| {
             let maps = program.map_ids().ok()??;
-            let our: Array<MapData, Settings> =
+            let map: Array<MapData, Settings> =
                 Array::try_from(map_of(&maps, "settings", Map::Array)?).ok()?;
-            let our = our.get(&0, 0).ok()?;
-            let place = |of: &Settings| (of.us, of.namespace, of.port, of.udp_port);
-            (place(&our) == place(ours))
-                .then(|| Self::read(&maps, our, us))
-                .flatten()
+            let found = map.get(&0, 0).ok()?;
+            let identity = |settings: &Settings| {
+                (
+                    settings.us,
+                    settings.namespace,
+                    settings.port,
+                    settings.udp_port,
+                )
+            };
+            if identity(&found) != identity(ours) {
+                return None;
+            }
+            Self::read(&maps, found, local_peer)
         })
     }
 
@@ -47,12 +55,13 @@ impl Leftover {
         }
     }
 
-    fn read(maps: &[u32], our: Settings, us: PeerName) -> Option<Self> {
+    fn read(maps: &[u32], settings: Settings, local_peer: PeerName) -> Option<Self> {
         let hops: HashMap<_, u64, KernelNextHop> =
             HashMap::try_from(map_of(maps, "ways", Map::HashMap)?).ok()?;
         let short_ids: Array<_, u64> =
             Array::try_from(map_of(maps, "short_ids", Map::Array)?).ok()?;
         let neighbours = Neighbours::of(map_of(maps, "neighbours", Map::PerCpuHashMap)?).ok()?;
+
         let known_ids = (0..NO_SHORT_ID).zip(short_ids.iter());
         let known_ids = known_ids.filter_map(|(id, owner)| Some((id, owner.ok()?)));
         let mut hops: BTreeMap<PeerName, KernelNextHop> = hops
@@ -60,13 +69,14 @@ impl Leftover {
             .filter_map(Result::ok)
             .map(|(name, hop)| (peer(name), hop))
             .collect();
-        let own_id = Some(our.short_id);
+        let own_id = Some(settings.short_id);
         hops.insert(
-            us,
+            local_peer,
             KernelNextHop::unreachable(own_id.filter(|id| *id != NO_SHORT_ID)),
         );
+
         let mut tables = ForwardingTables {
-            local_peer: us,
+            local_peer,
             next_hops: hops,
             short_ids: known_ids
                 .filter(|(_, owner)| *owner != 0)
@@ -81,13 +91,11 @@ impl Leftover {
                 .collect(),
         };
         tables.parents = parents(maps).unwrap_or_else(|| next_hops(&tables));
-        // Another version may keep them in another form: they are learned again.
-        let places = map_of(maps, "places", Map::LruHashMap).and_then(|map| map.try_into().ok());
-        let places = places.as_ref().map(all_entries).unwrap_or_default();
-        Some(Self {
-            tables,
-            macs: places,
-        })
+
+        // Another version may store MAC addresses in another form. They are then learned again.
+        let mac_map = map_of(maps, "places", Map::LruHashMap).and_then(|map| map.try_into().ok());
+        let macs = mac_map.as_ref().map(all_entries).unwrap_or_default();
+        Some(Self { tables, macs })
     }
 }
 

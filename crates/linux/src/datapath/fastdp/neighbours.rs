@@ -8,7 +8,8 @@ use aya::maps::{Map, MapData, MapError, PerCpuHashMap, PerCpuValues};
 
 use super::values::uptime;
 
-/// What is counted, in the order of `struct neighbour`. Bytes are those of frames; a buffer may stand for many packets.
+/// The names of the counters, in the order of `struct neighbour`. Bytes are those of frames. A GSO buffer may stand
+/// for many packets.
 const COUNTERS: [&str; 10] = [
     "buffers_out",
     "packets_out",
@@ -31,8 +32,8 @@ const HEARD: usize = 1 + COUNTERS.len();
 
 /// Entries come from a small reserve that a kernel worker refills without notice, and a few hundred inserts in a row
 /// can empty it. An insert is retried after up to this many pauses; ten were the most seen.
-const ROOM_PAUSES: u32 = 200;
-const ROOM_PAUSE: Duration = Duration::from_millis(1);
+const INSERT_RETRIES: u32 = 200;
+const RETRY_PAUSE: Duration = Duration::from_millis(1);
 
 /// The eBPF programs' traffic statistics for one neighbour, without heartbeats.
 #[derive(Debug, Default)]
@@ -54,7 +55,7 @@ impl Neighbours {
     pub(super) fn of(map: Map) -> Result<Self, MapError> {
         let map = PerCpuHashMap::<_, Address, Entry>::try_from(map)?;
         let entries = map.iter().filter_map(Result::ok);
-        let peers = entries.filter_map(|(address, each)| Some((address, each.first()?[0])));
+        let peers = entries.filter_map(|(address, per_cpu)| Some((address, per_cpu.first()?[0])));
         let peers = peers.collect();
         Ok(Self { map, peers })
     }
@@ -71,14 +72,15 @@ impl Neighbours {
         {
             self.map.remove(&address)?;
         }
+
         next.retain(|address, peer| self.peers.get(address) != Some(peer));
         for (address, peer) in next {
-            let mut pauses = 0..ROOM_PAUSES;
+            let mut retries = 0..INSERT_RETRIES;
             while let Err(error) = self.insert(address, peer) {
-                if !lacks_memory(&error) || pauses.next().is_none() {
+                if !lacks_memory(&error) || retries.next().is_none() {
                     return Err(error);
                 }
-                std::thread::sleep(ROOM_PAUSE);
+                std::thread::sleep(RETRY_PAUSE);
             }
         }
         Ok(())
@@ -88,19 +90,20 @@ impl Neighbours {
         let mut entry = Entry::default();
         entry[0] = peer;
         let processors = aya::util::nr_cpus().map_err(|(_, error)| error)?;
-        let each = PerCpuValues::try_from(vec![entry; processors])?;
-        self.map.insert(address, each, 0)?;
+        let per_cpu = PerCpuValues::try_from(vec![entry; processors])?;
+        self.map.insert(address, per_cpu, 0)?;
         self.peers.insert(address, peer);
         Ok(())
     }
 
     /// Sums a neighbour's counters over all CPUs. The result is empty for an unknown neighbour.
     pub(super) fn stats(&self, address: &Address) -> NeighbourStats {
-        let Ok(each) = self.map.get(address, 0) else {
+        let Ok(per_cpu) = self.map.get(address, 0) else {
             return NeighbourStats::default();
         };
-        let sums = (1..).map(|at| each.iter().map(|entry| entry[at]).sum());
-        let heard = each.iter().map(|entry| entry[HEARD]).max();
+
+        let sums = (1..).map(|index| per_cpu.iter().map(|entry| entry[index]).sum());
+        let heard = per_cpu.iter().map(|entry| entry[HEARD]).max();
         let heard = heard.filter(|millis| *millis > 0);
         NeighbourStats {
             counters: COUNTERS.into_iter().zip(sums).collect(),

@@ -77,16 +77,19 @@ impl<K: Pod + Ord, V: Pod + PartialEq> Table<K, V> {
                 Err(error) => return Err(failed(self.name, error)),
             };
         }
-        let mut done = Ok(());
+
+        let mut result = Ok(());
         for (key, value) in next {
             if self.written.get(&key) != Some(&value) {
                 match self.map.insert(key, value, 0) {
-                    Ok(()) => drop(self.written.insert(key, value)),
-                    Err(error) => done = Err(failed(self.name, error)),
+                    Ok(()) => {
+                        self.written.insert(key, value);
+                    }
+                    Err(error) => result = Err(failed(self.name, error)),
                 }
             }
         }
-        done
+        result
     }
 }
 
@@ -110,8 +113,8 @@ pub(super) fn with_program<'e, T>(
     work: impl FnOnce(&'e mut SchedClassifier) -> Result<T, ProgramError>,
 ) -> Result<T, FastdpError> {
     let program = ebpf.program_mut(name).expect("there is this program");
-    let done = program.try_into().and_then(work);
-    done.map_err(|error| FastdpError::Program {
+    let result = program.try_into().and_then(work);
+    result.map_err(|error| FastdpError::Program {
         name,
         source: Box::new(error),
     })

@@ -14,6 +14,11 @@ const HAS_NO_CHECKSUM: u32 = 2;
 const MUST_NOT_BE_FRAGMENTED: u32 = 4;
 pub(super) const NO_SHORT_ID: u16 = u16::MAX;
 
+// The values of `KernelNextHop::by`.
+const UNREACHABLE: u16 = 0;
+const BY_DAEMON: u16 = 1;
+const BY_VXLAN: u16 = 2;
+
 /// How the eBPF programs forward frames for one peer: by VXLAN, through the daemon, or not at all
 /// (`struct kernel_next_hop`).
 #[repr(C)]
@@ -21,6 +26,7 @@ pub(super) const NO_SHORT_ID: u16 = u16::MAX;
 pub struct KernelNextHop {
     by: u16,
     pub(super) short_id: u16,
+    /// The flags of the tunnel key.
     how: u16,
     /// The path's MTU, or 0 if every frame of the bridge fits. Earlier releases have a zero here.
     pub(super) mtu_bytes: u16,
@@ -31,12 +37,12 @@ pub struct KernelNextHop {
 impl KernelNextHop {
     /// Returns the next hop for a peer that has no route. `short_id` is the peer's 12-bit id in VXLAN headers.
     pub const fn unreachable(short_id: Option<u16>) -> Self {
-        Self::by(0, short_id)
+        Self::by(UNREACHABLE, short_id)
     }
 
     /// Returns the next hop for a peer whose frames are passed to the daemon, which sends them from user space.
     pub const fn via_daemon(short_id: Option<u16>) -> Self {
-        Self::by(1, short_id)
+        Self::by(BY_DAEMON, short_id)
     }
 
     /// Returns the next hop for a peer that is reached by VXLAN packets to `to`, from the source address `from` if
@@ -47,7 +53,7 @@ impl KernelNextHop {
             how |= HAS_NO_CHECKSUM;
         }
         Self {
-            by: 2,
+            by: BY_VXLAN,
             short_id,
             how: how as u16,
             mtu_bytes: 0,
@@ -67,12 +73,12 @@ impl KernelNextHop {
 
     /// Returns the destination of the VXLAN packets, if the entry uses VXLAN.
     pub fn vxlan_address(&self) -> Option<IpAddr> {
-        (self.by == 2).then(|| ip_of(self.address))
+        (self.by == BY_VXLAN).then(|| ip_of(self.address))
     }
 
     /// Returns whether the peer has no route.
     pub const fn is_unreachable(&self) -> bool {
-        self.by == 0
+        self.by == UNREACHABLE
     }
 
     /// Returns the peer's short id, the 12-bit number that stands for it in VXLAN headers, if it has one.
@@ -115,8 +121,8 @@ pub(super) fn ip_of(address: [u32; 4]) -> IpAddr {
         return Ipv4Addr::from_bits(ip).into();
     }
     let mut bytes = [0; 16];
-    for (four, word) in bytes.chunks_exact_mut(4).zip(address) {
-        four.copy_from_slice(&word.to_ne_bytes());
+    for (chunk, word) in bytes.chunks_exact_mut(4).zip(address) {
+        chunk.copy_from_slice(&word.to_ne_bytes());
     }
     Ipv6Addr::from(bytes).into()
 }

@@ -137,7 +137,7 @@ fn written_rules_are_those_that_their_comments_describe() {
         (Version::V4, "172.17.0.1:53"),
         (Version::V6, "[fd00::1]:5353"),
     ] {
-        let dns = Transport::ALL.map(|it| Flow::Dns(server.parse().unwrap(), it));
+        let dns = Transport::ALL.map(|transport| Flow::Dns(server.parse().unwrap(), transport));
         let all = dns
             .into_iter()
             .chain([Flow::Across, Flow::Outbound, Flow::Replies]);
@@ -160,7 +160,7 @@ fn written_rules_are_those_that_their_comments_describe() {
             let written = list();
             let own = written
                 .lines()
-                .filter_map(|it| it.split_once(" accept comment "));
+                .filter_map(|line| line.split_once(" accept comment "));
             assert_eq!(own.clone().count(), count, "{written}");
             for (matches, comment) in own {
                 let described = comment.trim_matches('"').replace('\'', "\"");

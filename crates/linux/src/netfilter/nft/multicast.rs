@@ -32,8 +32,10 @@ pub(crate) fn render_multicast_filter(
         close_chain(&mut text);
         // Deleting the table, as for the host's, would make the kernel wait until no packet is in any chain.
         text += &format!("}}\nflush chain {table} input\n");
+
         let mut add = |rule: &str| text += &format!("add rule {table} input {rule}\n");
-        // Every packet of the container comes here: most leave after one comparison, however many subnets there are.
+        // This chain sees every packet for the container, so most must leave it after one comparison, however many
+        // subnets there are.
         if family == IPV4 {
             add("ip daddr != 224.0.0.0/4 accept");
         } else {
@@ -41,7 +43,10 @@ pub(crate) fn render_multicast_filter(
             // Groups of link scope have link-local senders, and neighbour discovery needs them.
             add("ip6 daddr & ff0f:: == ff02:: accept");
         }
-        for subnet in subnets.iter().filter(|it| it.is_ipv6() != (family == IPV4)) {
+        for subnet in subnets
+            .iter()
+            .filter(|subnet| subnet.is_ipv6() != (family == IPV4))
+        {
             add(&format!("iif {index} {family} saddr {subnet} accept"));
         }
         add(&format!("iif {index} drop"));
@@ -69,7 +74,7 @@ pub(crate) fn render_filter_removal(interface: &str, has_ipv6: bool) -> String {
 /// Removes an interface's multicast filter from the calling thread's namespace, if it has one. It uses netlink, because
 /// starting `nft` costs more than all the rest of a detach.
 pub(crate) fn delete_multicast_filter(interface: &str) -> Result<(), NftError> {
-    // A transaction that fails takes far longer than this question.
+    // A transaction that fails takes far longer than this check.
     let has_ipv6 = rule_count(&guard_table(IPV6, interface), "input").is_ok_and(|count| count > 0);
     for family in families(has_ipv6) {
         let deleted =

@@ -14,7 +14,7 @@ use socket2::Socket;
 
 use super::set_raw;
 
-/// The cells of the program's memory.
+/// The slots of the program's scratch memory.
 const SENDER: u32 = 0;
 const TTL: u32 = 1;
 const THREAD: u32 = 2;
@@ -33,13 +33,13 @@ pub struct LaneScheme {
 }
 
 impl LaneScheme {
-    /// Returns how many bulk sockets each of so many threads needs to keep the lanes of a sender apart.
+    /// Returns how many bulk sockets each of `threads` threads needs to keep the lanes of a sender apart.
     pub(super) fn sockets_per_thread(self, threads: usize) -> usize {
         usize::from(self.bulk_lanes) >> threads.clamp(1, self.groups.into()).ilog2()
     }
 }
 
-const fn act(code: u32, value: u32) -> sock_filter {
+const fn statement(code: u32, value: u32) -> sock_filter {
     sock_filter {
         code: code as u16,
         jt: 0,
@@ -48,11 +48,11 @@ const fn act(code: u32, value: u32) -> sock_filter {
     }
 }
 
-/// Skips so many instructions if the accumulator is at least `value`.
-const fn skip_from(value: u8, count: u8) -> sock_filter {
+/// Skips `count` instructions if the accumulator is at least `value`.
+const fn skip_if_at_least(value: u8, count: u8) -> sock_filter {
     sock_filter {
         jt: count,
-        ..act(BPF_JMP | BPF_JGE | BPF_K, value as u32)
+        ..statement(BPF_JMP | BPF_JGE | BPF_K, value as u32)
     }
 }
 
@@ -67,9 +67,10 @@ pub(super) fn attach(
     let mut code = hash_sender(is_ipv4);
     match lanes {
         Some((scheme, first)) => code.extend(choose_lane(is_ipv4, threads, scheme, first)),
-        None => code.push(act(BPF_ALU | BPF_MOD | BPF_K, threads.max(1) as u32)),
+        None => code.push(statement(BPF_ALU | BPF_MOD | BPF_K, threads.max(1) as u32)),
     }
-    code.push(act(BPF_RET | BPF_A, 0));
+    code.push(statement(BPF_RET | BPF_A, 0));
+
     let program = libc::sock_fprog {
         len: u16::try_from(code.len()).unwrap_or_default(),
         filter: code.as_mut_ptr(),
@@ -84,20 +85,23 @@ pub(super) fn attach(
 
 /// Leaves the hash of the sender in the accumulator. It ignores IPv4 options, which would only move the port.
 fn hash_sender(is_ipv4: bool) -> Vec<sock_filter> {
-    let (address, port) = if is_ipv4 { (12..16, 20) } else { (8..24, 40) };
+    // The offsets of the source address and the source port, from the start of the IP header.
+    let (address_range, port_at) = if is_ipv4 { (12..16, 20) } else { (8..24, 40) };
     let header = libc::SKF_NET_OFF.cast_unsigned();
-    let mut code = vec![act(BPF_LD | BPF_H | BPF_ABS, header + port)];
-    for at in address.step_by(4) {
+
+    let mut code = vec![statement(BPF_LD | BPF_H | BPF_ABS, header + port_at)];
+    for at in address_range.step_by(4) {
         code.extend([
-            act(BPF_MISC | BPF_TAX, 0),
-            act(BPF_LD | BPF_W | BPF_ABS, header + at),
-            act(BPF_ALU | BPF_XOR | BPF_X, 0),
+            statement(BPF_MISC | BPF_TAX, 0),
+            statement(BPF_LD | BPF_W | BPF_ABS, header + at),
+            statement(BPF_ALU | BPF_XOR | BPF_X, 0),
         ]);
     }
+
     // Spread over all bits by 2^32 divided by the golden ratio.
     code.extend([
-        act(BPF_ALU | BPF_MUL | BPF_K, 0x9e37_79b1),
-        act(BPF_ALU | BPF_RSH | BPF_K, 16),
+        statement(BPF_ALU | BPF_MUL | BPF_K, 0x9e37_79b1),
+        statement(BPF_ALU | BPF_RSH | BPF_K, 16),
     ]);
     code
 }
@@ -110,34 +114,33 @@ fn choose_lane(
     first: usize,
 ) -> Vec<sock_filter> {
     let ttl_at = libc::SKF_NET_OFF.cast_unsigned() + if is_ipv4 { 8 } else { 7 };
-    let (each, lanes) = (
-        scheme.sockets_per_thread(threads) as u32,
-        u32::from(scheme.bulk_lanes),
-    );
+    let per_thread = scheme.sockets_per_thread(threads) as u32;
+    let lanes = u32::from(scheme.bulk_lanes);
+
     vec![
-        act(BPF_ST, SENDER),
-        act(BPF_LD | BPF_B | BPF_ABS, ttl_at),
-        act(BPF_ST, TTL),
+        statement(BPF_ST, SENDER),
+        statement(BPF_LD | BPF_B | BPF_ABS, ttl_at),
+        statement(BPF_ST, TTL),
         // thread = (sender + group) % threads, where a datagram without a lane is in group 0
-        skip_from(scheme.sparse_ttl_min, 1),
-        act(BPF_ALU | BPF_AND | BPF_K, 0),
-        act(BPF_ALU | BPF_AND | BPF_K, u32::from(scheme.groups - 1)),
-        act(BPF_LDX | BPF_MEM, SENDER),
-        act(BPF_ALU | BPF_ADD | BPF_X, 0),
-        act(BPF_ALU | BPF_MOD | BPF_K, threads as u32),
-        act(BPF_ST, THREAD),
-        act(BPF_LD | BPF_MEM, TTL),
-        skip_from(scheme.bulk_ttl_min, 2),
-        act(BPF_LD | BPF_MEM, THREAD),
-        act(BPF_RET | BPF_A, 0),
-        // socket = first + thread * each + (sender + ttl) % lanes / (lanes / each)
-        act(BPF_ALU | BPF_ADD | BPF_X, 0),
-        act(BPF_ALU | BPF_AND | BPF_K, lanes - 1),
-        act(BPF_ALU | BPF_RSH | BPF_K, (lanes / each).ilog2()),
-        act(BPF_MISC | BPF_TAX, 0),
-        act(BPF_LD | BPF_MEM, THREAD),
-        act(BPF_ALU | BPF_MUL | BPF_K, each),
-        act(BPF_ALU | BPF_ADD | BPF_X, 0),
-        act(BPF_ALU | BPF_ADD | BPF_K, first as u32),
+        skip_if_at_least(scheme.sparse_ttl_min, 1),
+        statement(BPF_ALU | BPF_AND | BPF_K, 0),
+        statement(BPF_ALU | BPF_AND | BPF_K, u32::from(scheme.groups - 1)),
+        statement(BPF_LDX | BPF_MEM, SENDER),
+        statement(BPF_ALU | BPF_ADD | BPF_X, 0),
+        statement(BPF_ALU | BPF_MOD | BPF_K, threads as u32),
+        statement(BPF_ST, THREAD),
+        statement(BPF_LD | BPF_MEM, TTL),
+        skip_if_at_least(scheme.bulk_ttl_min, 2),
+        statement(BPF_LD | BPF_MEM, THREAD),
+        statement(BPF_RET | BPF_A, 0),
+        // socket = first + thread * per_thread + (sender + ttl) % lanes / (lanes / per_thread)
+        statement(BPF_ALU | BPF_ADD | BPF_X, 0),
+        statement(BPF_ALU | BPF_AND | BPF_K, lanes - 1),
+        statement(BPF_ALU | BPF_RSH | BPF_K, (lanes / per_thread).ilog2()),
+        statement(BPF_MISC | BPF_TAX, 0),
+        statement(BPF_LD | BPF_MEM, THREAD),
+        statement(BPF_ALU | BPF_MUL | BPF_K, per_thread),
+        statement(BPF_ALU | BPF_ADD | BPF_X, 0),
+        statement(BPF_ALU | BPF_ADD | BPF_K, first as u32),
     ]
 }

@@ -10,18 +10,17 @@ impl UdpSocketGroup {
     pub fn save_state<'d>(&'d self, message: &mut FdMessage<'d>) {
         message
             .record
-            .put(&(self.local, self.takes_batches))
+            .put(&(self.local, self.has_gso))
             .put(&self.df.len());
         let senders = [&self.non_df, &self.probing, &self.unmerged];
-        self.df
-            .iter()
-            .chain(senders)
-            .for_each(|socket| message.push_fd(socket));
+        for socket in self.df.iter().chain(senders) {
+            message.push_fd(socket);
+        }
     }
 
     /// Takes the sockets from the previous daemon's handover message.
     pub fn from_handover(reader: &mut FdMessageReader<'_>) -> Option<Self> {
-        let (local, takes_batches) = reader.record.take()?;
+        let (local, has_gso) = reader.record.take()?;
         let threads = reader
             .record
             .take()
@@ -38,7 +37,7 @@ impl UdpSocketGroup {
             unmerged: reader.pop_fd()?,
             unmerged_sent: AtomicU8::new(0),
             local,
-            takes_batches,
+            has_gso,
         })
     }
 }

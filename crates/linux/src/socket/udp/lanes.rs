@@ -39,6 +39,7 @@ impl UdpSocketGroup {
         {
             return Ok(Vec::new());
         }
+
         let open = |_| {
             let socket = bind_udp(self.local, true)?;
             // A lack of GRO has already been logged.
@@ -77,6 +78,7 @@ impl UdpSocketGroup {
             self.lanes = (0..count).map(|_| next()).collect::<io::Result<_>>()?;
             return Ok(());
         }
+
         for socket in &self.df {
             prepare_receiver(socket, self.local.is_ipv4())?;
         }
@@ -84,7 +86,8 @@ impl UdpSocketGroup {
         if self.unwatched.is_none() || !self.local.ip().is_unspecified() {
             return Ok(());
         }
-        // Ours must be the last socket, so that it takes the place of the previous daemon's.
+
+        // Our unwatched sender must be the last socket, so that it takes the place of the previous daemon's.
         self.unwatched = None;
         self.lanes = self.bind_lanes(scheme)?;
         self.unwatched = unwatched(&self.df[0], self.local);
@@ -104,6 +107,7 @@ impl UdpSocketGroup {
         if scheme.is_some() && lanes.is_none() {
             tracing::info!(address = %self.local, "receiving without flow lanes; they need a restart, and a limit of at least {DESCRIPTORS_MIN} open files");
         }
+
         for socket in self.df.iter().chain(&self.lanes) {
             set_option(
                 socket,
@@ -117,8 +121,8 @@ impl UdpSocketGroup {
 
     /// Returns the sockets that the thread with this index reads: its sparse one, and then its bulk ones.
     pub fn receivers(&self, thread: usize) -> impl Iterator<Item = BorrowedFd<'_>> {
-        let each = self.lanes.len() / self.df.len();
-        let bulk = self.lanes.iter().skip(thread * each).take(each);
+        let per_thread = self.lanes.len() / self.df.len();
+        let bulk = self.lanes.iter().skip(thread * per_thread).take(per_thread);
         self.df.get(thread).into_iter().chain(bulk).map(AsFd::as_fd)
     }
 }

@@ -12,7 +12,7 @@ fn pairs(address: &str) -> (UdpSocketGroup, UdpSocketGroup) {
     (bind(), bind())
 }
 
-/// As the next process has it.
+/// Returns the group as the next process receives it in a handover.
 fn handed_over(pair: &UdpSocketGroup) -> UdpSocketGroup {
     let (old, new) = UnixStream::pair().unwrap();
     let mut message = FdMessage::default();
@@ -28,7 +28,7 @@ fn batches_leave_by_a_socket_that_nobody_waits_for_also_after_a_handover() {
     drop(old);
     assert!(new.unwatched.is_some());
     for (from, to) in [(&new, &peer), (&peer, &new)] {
-        // What is watched cannot send any more.
+        // The polled socket can no longer send.
         let _ = from.df[0].shutdown(Shutdown::Write);
         let (address, local) = (to.local, None);
         let to_it = UdpPeer { address, local };
@@ -145,8 +145,8 @@ fn threads_share_the_senders_and_each_sender_keeps_its_thread() {
         let all: Vec<_> = (0..4).map(heard).collect();
         assert!(all.iter().all(|senders| senders.len() > 4));
         assert_eq!(all.iter().map(|senders| senders.len()).sum::<usize>(), 64);
-        let mut said = all.iter().flat_map(|senders| senders.values());
-        assert!(said.all(|bytes| *bytes == [0, 1, 2]));
+        let mut received = all.iter().flat_map(|senders| senders.values());
+        assert!(received.all(|bytes| *bytes == [0, 1, 2]));
     }
 }
 
