@@ -12,9 +12,13 @@ use wire::IpFamilies;
 use crate::Nodes;
 
 /// How long a holder or a name is remembered after its end. The counters are read much more often.
-const AFTERLIFE: Duration = Duration::from_secs(30);
+const RETENTION: Duration = Duration::from_secs(30);
 /// How late a new holder may be noticed.
-const LAG: Duration = Duration::from_millis(50);
+const DETECTION_DELAY: Duration = Duration::from_millis(50);
+/// How long before a holder was noticed a lookup may have been made to count as that holder's.
+const LOOKUP_TOLERANCE: Duration = Duration::from_secs(1);
+/// The length of a short container id, in hexadecimal digits.
+const SHORT_ID_DIGITS: usize = 12;
 /// The most looked-up addresses in each of two generations, and the most names for one of them.
 const LOOKUPS_MAX: usize = 16_384;
 const DOMAINS_MAX: usize = 8;
@@ -36,6 +40,7 @@ pub struct Holder {
     pub is_bare: bool,
 }
 
+/// The period in which one holder has an address.
 #[derive(Debug, Serialize, Deserialize)]
 struct Tenure {
     holder: Holder,
@@ -45,6 +50,7 @@ struct Tenure {
     until: Option<Duration>,
 }
 
+/// The names that an address has in Weft's DNS.
 #[derive(Debug, Default)]
 struct Names {
     /// A name is listed once for each registration.
@@ -53,6 +59,7 @@ struct Names {
     former: Option<(Vec<String>, Duration)>,
 }
 
+/// For each client and outside address, the names that resolved to that address and when, latest first.
 #[derive(Debug, Default, Serialize, Deserialize)]
 struct Lookups(
     #[serde(with = "crate::as_pairs")] BTreeMap<(Ipv4Addr, IpAddr), Vec<(String, Duration)>>,
@@ -78,7 +85,8 @@ pub struct Directory {
 impl Directory {
     /// Sets the containers' address families, and the domain of Weft's DNS without the final dot.
     pub fn configure(&mut self, families: IpFamilies, domain: Option<&str>) {
-        (self.families, self.domain) = (families, domain.unwrap_or_default().to_owned());
+        self.families = families;
+        self.domain = domain.unwrap_or_default().to_owned();
     }
 
     /// Sets the cluster's Nodes.
@@ -93,34 +101,43 @@ impl Directory {
             current.insert((holder.address, holder.id.clone()));
             self.update_holder(holder, now);
         }
+
         self.tenures.retain(|address, tenures| {
-            tenures.retain_mut(|it| {
-                let is_current = current.contains(&(*address, it.holder.id.clone()));
-                it.until = it.until.or_else(|| (!is_current).then_some(now));
-                it.until.is_none_or(|until| now < until + AFTERLIFE)
+            tenures.retain_mut(|tenure| {
+                let is_current = current.contains(&(*address, tenure.holder.id.clone()));
+                if !is_current {
+                    tenure.until.get_or_insert(now);
+                }
+                tenure.until.is_none_or(|until| now < until + RETENTION)
             });
             !tenures.is_empty()
         });
+
         self.tenures
             .values()
             .flatten()
-            .any(|it| it.until == Some(now))
+            .any(|tenure| tenure.until == Some(now))
     }
 
     fn update_holder(&mut self, mut holder: Holder, now: Duration) {
-        let names = self.names.get(&holder.address).map(|it| it.live.clone());
-        let (names, tenures) = (
-            names.unwrap_or_default(),
-            self.tenures.entry(holder.address).or_default(),
-        );
-        let is_same = |it: &&mut Tenure| {
-            let macs = it.holder.mac.zip(holder.mac);
-            it.until.is_none() && it.holder.id == holder.id && macs.is_none_or(|it| it.0 == it.1)
+        let names = match self.names.get(&holder.address) {
+            Some(names) => names.live.clone(),
+            None => Vec::new(),
+        };
+        let tenures = self.tenures.entry(holder.address).or_default();
+
+        let is_same = |tenure: &&mut Tenure| {
+            let macs_agree = match (tenure.holder.mac, holder.mac) {
+                (Some(old), Some(new)) => old == new,
+                _ => true,
+            };
+            tenure.until.is_none() && tenure.holder.id == holder.id && macs_agree
         };
         let Some(known) = tenures.iter_mut().find(is_same) else {
-            tenures
-                .iter_mut()
-                .for_each(|it| it.until = it.until.or(Some(now)));
+            // The address has a new holder, so all earlier ones have ended.
+            for tenure in tenures.iter_mut() {
+                tenure.until.get_or_insert(now);
+            }
             return tenures.push(Tenure {
                 holder,
                 names,
@@ -128,12 +145,14 @@ impl Directory {
                 until: None,
             });
         };
+
         // A container that ends loses its interface and its runtime's report before its address.
         holder.mac = holder.mac.or(known.holder.mac);
         if holder.end.name.is_empty() {
             holder.end = known.holder.end.clone();
             holder.is_bare = known.holder.is_bare;
         }
+
         known.holder = holder;
         if !names.is_empty() {
             known.names = names;
@@ -143,7 +162,7 @@ impl Directory {
     /// Forgets the DNS names that were removed a while ago.
     pub fn expire(&mut self, now: Duration) {
         self.names.retain(|_, names| {
-            names.former.take_if(|(_, at)| *at + AFTERLIFE < now);
+            names.former.take_if(|(_, at)| *at + RETENTION < now);
             names.former.is_some() || !names.live.is_empty()
         });
     }
@@ -154,24 +173,27 @@ impl Directory {
         let was_named = !names.live.is_empty();
         names.live.push(name.to_owned());
         names.former = None;
-        let tenure = self.tenures.get_mut(&address).and_then(|it| it.last_mut());
-        // A holder that has lost all its names may have ended unnoticed.
-        if let Some(tenure) =
-            tenure.filter(|it| it.until.is_none() && (was_named || it.names.is_empty()))
+
+        // A holder that has lost all its names may have ended unnoticed, so it does not get the new one.
+        if let Some(tenures) = self.tenures.get_mut(&address)
+            && let Some(tenure) = tenures.last_mut()
+            && tenure.until.is_none()
+            && (was_named || tenure.names.is_empty())
         {
             tenure.names.clone_from(&names.live);
         }
     }
 
-    /// Removes such a name.
+    /// Removes a name of Weft's DNS.
     pub fn remove_name(&mut self, address: Ipv4Addr, name: &str, now: Duration) {
         let names = self.names.entry(address).or_default();
-        names
-            .former
-            .get_or_insert_with(|| (names.live.clone(), now))
-            .1 = now;
-        if let Some(at) = names.live.iter().position(|it| it == name) {
-            names.live.remove(at);
+        match &mut names.former {
+            Some((_, removed_at)) => *removed_at = now,
+            None => names.former = Some((names.live.clone(), now)),
+        }
+
+        if let Some(index) = names.live.iter().position(|live| live == name) {
+            names.live.remove(index);
         }
     }
 
@@ -180,16 +202,19 @@ impl Directory {
         let Some(client) = self.families.allocation_of(client.to_canonical()) else {
             return;
         };
-        for key in addresses.iter().map(|it| (client, *it)) {
-            if self.lookups[0].0.len() >= LOOKUPS_MAX {
-                self.lookups[1] = std::mem::take(&mut self.lookups[0]);
+
+        let [newer, older] = &mut self.lookups;
+        for &address in addresses {
+            if newer.0.len() >= LOOKUPS_MAX {
+                *older = std::mem::take(newer);
             }
-            let [newer, older] = &mut self.lookups;
+
+            let key = (client, address);
             let names = newer
                 .0
                 .entry(key)
                 .or_insert_with(|| older.0.remove(&key).unwrap_or_default());
-            names.retain(|it| it.0 != name);
+            names.retain(|(known, _)| known != name);
             names.truncate(DOMAINS_MAX - 1);
             names.insert(0, (name.to_owned(), now));
         }
@@ -197,10 +222,9 @@ impl Directory {
 
     /// Returns the client and the server of a connection that was last seen at this time.
     pub fn parties(&self, ends: [IpAddr; 2], mac: Option<[u8; 6]>, at: Duration) -> [Party; 2] {
-        let [client, server] = [
-            self.tenure(ends[0], mac, at),
-            self.tenure(ends[1], None, at),
-        ];
+        let [client_address, server_address] = ends;
+        let client = self.tenure(client_address, mac, at);
+        let server = self.tenure(server_address, None, at);
         let party = |tenure: Option<&Tenure>, address: IpAddr, mac| match tenure {
             Some(tenure) => Party {
                 mac: tenure.holder.mac.or(mac),
@@ -213,25 +237,33 @@ impl Directory {
                 end: self.remote(address),
             },
         };
-        let mut to = party(server, ends[1], None);
-        if let Some(client) = client.filter(|_| server.is_none() && to.end.kind == Kind::Address) {
-            let key = (client.holder.address, ends[1]);
-            let names = self
+
+        // An unnamed server elsewhere gets the names by which the client has looked it up.
+        let mut to = party(server, server_address, None);
+        if let Some(client) = client
+            && server.is_none()
+            && to.end.kind == Kind::Address
+        {
+            let key = (client.holder.address, server_address);
+            let lookups = self
                 .lookups
                 .iter()
-                .find_map(|it| it.0.get(&key))
+                .find_map(|generation| generation.0.get(&key));
+
+            // The lookups of an earlier holder do not count. This one may have been noticed late.
+            let mut lookups = lookups
                 .into_iter()
-                .flatten();
-            // Those of an earlier holder do not count. This one may have been noticed late.
-            let mut names = names
-                .filter(|it| it.1 + Duration::from_secs(1) >= client.since)
+                .flatten()
+                .filter(|(_, looked_up_at)| *looked_up_at + LOOKUP_TOLERANCE >= client.since)
                 .peekable();
-            if let Some((latest, _)) = names.peek() {
-                (to.end.kind, to.end.name) = (Kind::Domain, latest.clone());
-                to.end.dns_names = names.map(|it| it.0.clone()).collect();
+            if let Some((latest, _)) = lookups.peek() {
+                to.end.kind = Kind::Domain;
+                to.end.name = latest.clone();
+                to.end.dns_names = lookups.map(|(name, _)| name.clone()).collect();
             }
         }
-        [party(client, ends[0], mac), to]
+
+        [party(client, client_address, mac), to]
     }
 
     /// Returns the two ends of a container's lookup of an outside name.
@@ -264,36 +296,46 @@ impl Directory {
             .tenures
             .values()
             .flatten()
-            .filter(|it| it.until.is_none());
+            .filter(|tenure| tenure.until.is_none());
         let described = current.take(LISTED_MAX).map(|tenure| {
-            let (mut end, address) = (self.describe(tenure), tenure.holder.address);
+            let mut end = self.describe(tenure);
             end.labels.clear();
+
+            let address = tenure.holder.address;
             let derived = self
                 .families
                 .prefix()
-                .map(|it| IpAddr::from(it.address(address)));
+                .map(|prefix| IpAddr::from(prefix.address(address)));
             end.addresses = derived.into_iter().chain([address.into()]).collect();
             (end, now.saturating_sub(tenure.since).as_secs())
         });
         described.collect()
     }
 
+    /// Returns the local holder of an address at a time. One with the given MAC address is preferred.
     fn tenure(&self, address: IpAddr, mac: Option<[u8; 6]>, at: Duration) -> Option<&Tenure> {
         let tenures = self.tenures.get(&self.families.allocation_of(address)?)?;
-        let was_there = |it: &&Tenure| it.until.is_none_or(|until| at <= until);
-        let mut sending = tenures
+        let had_not_ended = |tenure: &&Tenure| tenure.until.is_none_or(|until| at <= until);
+
+        let mut with_mac = tenures
             .iter()
-            .filter(|it| mac.is_some() && it.holder.mac == mac);
-        let sender = sending
+            .filter(|tenure| mac.is_some() && tenure.holder.mac == mac);
+        let sender = with_mac
             .clone()
-            .find(was_there)
-            .or_else(|| sending.next_back());
+            .find(had_not_ended)
+            .or_else(|| with_mac.next_back());
+
         // A frame with another MAC address may be from an earlier holder on another host.
-        let had_begun = |it: &&Tenure| {
-            let is_other = mac.is_some() && it.holder.mac.is_some();
-            it.since <= at + if is_other { Duration::ZERO } else { LAG }
+        let had_begun = |tenure: &&Tenure| {
+            let has_other_mac = mac.is_some() && tenure.holder.mac.is_some();
+            let tolerance = if has_other_mac {
+                Duration::ZERO
+            } else {
+                DETECTION_DELAY
+            };
+            tenure.since <= at + tolerance
         };
-        sender.or_else(|| tenures.iter().filter(had_begun).find(was_there))
+        sender.or_else(|| tenures.iter().filter(had_begun).find(had_not_ended))
     }
 
     fn describe(&self, Tenure { holder, names, .. }: &Tenure) -> End {
@@ -303,12 +345,14 @@ impl Directory {
             end.dns_names = named.dns_names;
             let is_better = holder.is_bare || end.name.is_empty() || !named.containers.is_empty();
             if !named.name.is_empty() && is_better {
-                (end.name, end.containers) = (named.name, named.containers);
+                end.name = named.name;
+                end.containers = named.containers;
             }
         }
         end
     }
 
+    /// Describes an address that no container of this host has.
     fn remote(&self, address: IpAddr) -> End {
         if address.is_unspecified() {
             return End {
@@ -323,10 +367,10 @@ impl Directory {
         let names = self
             .families
             .allocation_of(address)
-            .and_then(|it| self.names.get(&it));
-        let names = names.map(|it| match &it.former {
-            Some((former, _)) if it.live.is_empty() => former,
-            Some(_) | None => &it.live,
+            .and_then(|allocation| self.names.get(&allocation));
+        let names = names.map(|names| match &names.former {
+            Some((former, _)) if names.live.is_empty() => former,
+            Some(_) | None => &names.live,
         });
         self.named(names.map_or(&[], Vec::as_slice), "")
     }
@@ -337,7 +381,7 @@ impl Directory {
         let suffix = format!(".{}", self.domain);
         let names = names
             .iter()
-            .map(|it| (it.strip_suffix(&suffix).unwrap_or(it), it));
+            .map(|full| (full.strip_suffix(&suffix).unwrap_or(full), full));
 
         if let Some((service, container)) =
             compose_service(&Vec::from_iter(names.clone().map(|(short, _)| short)))
@@ -352,7 +396,8 @@ impl Directory {
         }
 
         let best = names.min_by_key(|(short, _)| {
-            let is_id = short.len() == 12 && short.bytes().all(|it| it.is_ascii_hexdigit());
+            let is_id = short.len() == SHORT_ID_DIGITS
+                && short.bytes().all(|byte| byte.is_ascii_hexdigit());
             (!short.eq_ignore_ascii_case(own), is_id, short.len(), *short)
         });
         best.map_or_else(End::default, |(short, full)| End {

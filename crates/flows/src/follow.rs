@@ -24,14 +24,24 @@ pub struct Update<'a> {
     pub new_bytes: u64,
 }
 
-type Key = ([(Kind, String); 2], String, Option<u16>, Verdict);
+/// What identifies a flow from one response to the next.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Key {
+    client: (Kind, String),
+    server: (Kind, String),
+    protocol: String,
+    port: Option<u16>,
+    verdict: Verdict,
+}
 
 /// What has been reported of a flow.
 #[derive(Debug)]
 struct Reported {
-    totals: [u64; 2],
-    addresses: [BTreeSet<IpAddr>; 2],
-    /// When a response last had it.
+    connections: u64,
+    bytes: u64,
+    client_addresses: BTreeSet<IpAddr>,
+    server_addresses: BTreeSet<IpAddr>,
+    /// When a response last contained the flow.
     seen: Duration,
 }
 
@@ -44,70 +54,74 @@ pub struct Follower {
 }
 
 fn key_of(flow: &Flow) -> Key {
-    let ends = [&flow.from, &flow.to].map(|it| (it.kind, it.name.clone()));
-    (ends, flow.protocol.clone(), flow.port, flow.verdict)
+    Key {
+        client: (flow.from.kind, flow.from.name.clone()),
+        server: (flow.to.kind, flow.to.name.clone()),
+        protocol: flow.protocol.clone(),
+        port: flow.port,
+        verdict: flow.verdict,
+    }
 }
 
 impl Follower {
-    /// Returns the flows that have grown. Those of the first response all have. The times are those of the request and of the
-    /// response.
+    /// Returns the flows that have grown. In the first response, every flow counts as grown. The times are those of the
+    /// request and of the response.
     pub fn updates<'a>(
         &mut self,
         flows: &'a Flows,
         [asked, answered]: [Duration; 2],
     ) -> Vec<Update<'a>> {
-        let is_heard = |it: &&Host| [HostState::Answered, HostState::Off].contains(&it.state);
         // While a host is missing, totals are too low. They must not count again when it returns.
-        let is_complete = flows
-            .hosts
-            .iter()
-            .all(|it| is_heard(&it) || !self.hosts.contains(&it.name));
-        self.hosts.extend(
-            flows
-                .hosts
-                .iter()
-                .filter(is_heard)
-                .map(|it| it.name.clone()),
-        );
+        let is_complete = self.record_hosts(&flows.hosts);
+
+        // Flows with an unchanged key are taken out first, so that only vanished ones remain to be matched by address.
         let mut earlier = std::mem::take(&mut self.reported);
-        let known = Vec::from_iter(flows.flows.iter().map(|it| earlier.remove(&key_of(it))));
+        let known = Vec::from_iter(flows.flows.iter().map(|flow| earlier.remove(&key_of(flow))));
+
         let mut updates = Vec::new();
         for (flow, known) in flows.flows.iter().zip(known) {
-            // Otherwise all its connections are newer than the report, as after a restart of its hosts.
-            let covers = |it: &Reported| asked.saturating_sub(it.seen).as_secs() <= flow.first_secs;
-            let addresses = [&flow.from, &flow.to].map(|it| it.addresses.clone());
+            // A report does not count if all connections of the flow are newer, as after a restart of its hosts.
+            let is_continued =
+                |report: &Reported| asked.saturating_sub(report.seen).as_secs() <= flow.first_secs;
             // A flow that has vanished may be this one under other names.
-            let is_renamed = |key: &Key, it: &mut Reported| {
-                let shares_addresses =
-                    (0..2).all(|at| !it.addresses[at].is_disjoint(&addresses[at]));
-                (&key.1, key.2) == (&flow.protocol, flow.port) && shares_addresses && covers(it)
+            let is_renamed = |key: &Key, report: &mut Reported| {
+                let shares_addresses = !report.client_addresses.is_disjoint(&flow.from.addresses)
+                    && !report.server_addresses.is_disjoint(&flow.to.addresses);
+                key.protocol == flow.protocol
+                    && key.port == flow.port
+                    && shares_addresses
+                    && is_continued(report)
             };
-            let before = match known {
-                Some(known) => vec![known],
-                None => earlier.extract_if(.., is_renamed).map(|it| it.1).collect(),
+            let reports = match known {
+                Some(report) => vec![report],
+                None => earlier
+                    .extract_if(.., is_renamed)
+                    .map(|(_, report)| report)
+                    .collect(),
             };
-            let before = before.iter().filter(|it| covers(it));
-            let before = [0, 1].map(|at| {
-                before
-                    .clone()
-                    .map(|it| it.totals[at])
-                    .fold(0, u64::saturating_add)
-            });
-            let now = [flow.connections, flow.bytes];
-            let [new_connections, new_bytes] = [0, 1].map(|at| now[at].saturating_sub(before[at]));
-            let totals = if is_complete {
-                now
-            } else {
-                [0, 1].map(|at| now[at].max(before[at]))
+
+            let mut old_connections = 0_u64;
+            let mut old_bytes = 0_u64;
+            for report in reports.iter().filter(|report| is_continued(report)) {
+                old_connections = old_connections.saturating_add(report.connections);
+                old_bytes = old_bytes.saturating_add(report.bytes);
+            }
+
+            let mut report = Reported {
+                connections: flow.connections,
+                bytes: flow.bytes,
+                client_addresses: flow.from.addresses.clone(),
+                server_addresses: flow.to.addresses.clone(),
+                seen: answered,
             };
-            self.reported.insert(
-                key_of(flow),
-                Reported {
-                    totals,
-                    addresses,
-                    seen: answered,
-                },
-            );
+            if !is_complete {
+                report.connections = report.connections.max(old_connections);
+                report.bytes = report.bytes.max(old_bytes);
+            }
+            self.reported.insert(key_of(flow), report);
+
+            let new_connections = flow.connections.saturating_sub(old_connections);
+            let new_bytes = flow.bytes.saturating_sub(old_bytes);
             if new_connections > 0 || new_bytes > 0 {
                 updates.push(Update {
                     time: &flows.time,
@@ -117,9 +131,24 @@ impl Follower {
                 });
             }
         }
+
         if !is_complete {
             self.reported.extend(earlier.into_iter().take(VANISHED_MAX));
         }
         updates
+    }
+
+    /// Remembers the hosts that have responded. Returns `false` if a listed host that responded earlier has not done so now.
+    fn record_hosts(&mut self, hosts: &[Host]) -> bool {
+        let has_responded =
+            |host: &Host| [HostState::Answered, HostState::Off].contains(&host.state);
+        let is_complete = hosts
+            .iter()
+            .all(|host| has_responded(host) || !self.hosts.contains(&host.name));
+
+        for host in hosts.iter().filter(|host| has_responded(host)) {
+            self.hosts.insert(host.name.clone());
+        }
+        is_complete
     }
 }

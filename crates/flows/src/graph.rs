@@ -15,6 +15,8 @@ const ROW: usize = 24;
 const CHAR: usize = 8;
 const MARGIN: usize = 16;
 const GAP: usize = 440;
+/// How often each side is sorted by the positions on the other.
+const ORDERING_ROUNDS: usize = 6;
 const STYLE: &str = "text{font:13px monospace;fill:#1f2328;dominant-baseline:central}.end{text-anchor:end}.note{fill:#59636e}\
 rect{fill:#ddf4ff;stroke:#54aeff}rect.outside{fill:#f6f8fa;stroke:#afb8c1}\
 path{fill:none;stroke:#6e7781;stroke-width:1.3;opacity:.7}path.would-block{stroke:#d4860a;stroke-dasharray:9 4;stroke-width:2;opacity:1}\
@@ -29,14 +31,14 @@ fn node(end: &End) -> Node<'_> {
 }
 
 fn escaped(text: &str) -> String {
-    let one = |c: char| match c {
+    let escape = |c: char| match c {
         '&' | '<' | '>' | '"' | '\'' => format!("&#{};", u32::from(c)),
         // XML allows none of these.
         '\u{fffe}' | '\u{ffff}' => "?".to_owned(),
         c if c.is_control() => "?".to_owned(),
         c => c.to_string(),
     };
-    text.chars().map(one).collect()
+    text.chars().map(escape).collect()
 }
 
 /// Returns the label of a flow's row at its server.
@@ -51,19 +53,22 @@ fn label(flow: &Flow) -> String {
 
 /// Orders the nodes of both sides so that few lines cross: each goes to the mean position of its neighbours.
 fn order<'a>(flows: &[&'a Flow]) -> [Vec<Node<'a>>; 2] {
-    let edges = Vec::from_iter(flows.iter().map(|it| [node(&it.from), node(&it.to)]));
+    let edges = Vec::from_iter(flows.iter().map(|flow| [node(&flow.from), node(&flow.to)]));
     let mut sides = [0, 1].map(|side| {
-        let mut nodes = Vec::from_iter(edges.iter().map(|it| it[side]));
+        let mut nodes = Vec::from_iter(edges.iter().map(|edge| edge[side]));
         nodes.sort_unstable();
         nodes.dedup();
         nodes
     });
-    for side in [1, 0].repeat(6) {
+
+    for side in [1, 0].repeat(ORDERING_ROUNDS) {
         let positions = BTreeMap::from_iter(sides[1 - side].iter().copied().zip(0_usize..));
         sides[side].sort_by_cached_key(|node| {
-            let neighbours = edges.iter().filter(|it| it[side] == *node);
-            let found = Vec::from_iter(neighbours.map(|it| positions[&it[1 - side]]));
-            found.iter().sum::<usize>() * 1000 / found.len()
+            let neighbours = edges.iter().filter(|edge| edge[side] == *node);
+            let neighbour_positions =
+                Vec::from_iter(neighbours.map(|edge| positions[&edge[1 - side]]));
+            // The mean is in thousandths, so that it can be an integer.
+            neighbour_positions.iter().sum::<usize>() * 1000 / neighbour_positions.len()
         });
     }
     sides
@@ -71,9 +76,9 @@ fn order<'a>(flows: &[&'a Flow]) -> [Vec<Node<'a>>; 2] {
 
 /// Returns the labels of a server's rows.
 fn ports_of(server: Node<'_>, flows: &[&Flow]) -> Vec<(String, Verdict)> {
-    let own = flows.iter().filter(|it| node(&it.to) == server);
-    let mut ports = Vec::from_iter(own.map(|it| (label(it), it.verdict)));
-    ports.sort_by_key(|it| (it.0.len(), it.0.clone()));
+    let own = flows.iter().filter(|flow| node(&flow.to) == server);
+    let mut ports = Vec::from_iter(own.map(|flow| (label(flow), flow.verdict)));
+    ports.sort_by_key(|(label, _)| (label.len(), label.clone()));
     ports.dedup();
     ports
 }
@@ -85,12 +90,16 @@ fn draw_node((name, kind): Node<'_>, [x, y]: [usize; 2], [width, rows]: [usize; 
     } else {
         "outside"
     };
+
     let mut shown = String::from_iter(name.chars().take(NAME_CHARS_MAX));
     if shown.len() < name.len() {
         shown.pop();
         shown.push('…');
     }
-    let (top, height, right) = (y + 2 - ROW / 2, rows * ROW - 4, x + width - CHAR);
+
+    let top = y + 2 - ROW / 2;
+    let height = rows * ROW - 4;
+    let right = x + width - CHAR;
     format!(
         "<rect class=\"{class}\" x=\"{x}\" y=\"{top}\" width=\"{width}\" height=\"{height}\" rx=\"5\"><title>{}</title></rect>\
          <text class=\"end\" x=\"{right}\" y=\"{y}\">{}</text>\n",
@@ -100,12 +109,13 @@ fn draw_node((name, kind): Node<'_>, [x, y]: [usize; 2], [width, rows]: [usize; 
 }
 
 fn draw_line(flow: &Flow, [left, right]: [usize; 2], [from, to]: [usize; 2]) -> String {
-    let (middle, verdict) = (left.midpoint(right), text::verdict(flow.verdict));
-    let (names, port) = ([&flow.from.name, &flow.to.name], text::port(flow));
+    let middle = left.midpoint(right);
+    let verdict = text::verdict(flow.verdict);
+    let port = text::port(flow);
     let title = format!(
         "{} → {} {port}: {verdict}, {} connections, {}",
-        names[0],
-        names[1],
+        flow.from.name,
+        flow.to.name,
         flow.connections,
         text::size(flow.bytes)
     );
@@ -118,16 +128,16 @@ fn draw_line(flow: &Flow, [left, right]: [usize; 2], [from, to]: [usize; 2]) -> 
 /// Draws the legend and the notes, one row each after the first.
 fn draw_head(notes: &[String]) -> String {
     let mut svg = String::new();
-    for (at, verdict) in [Verdict::Allowed, Verdict::WouldBlock, Verdict::Blocked]
-        .into_iter()
-        .enumerate()
-    {
-        let (x, word) = (MARGIN + at * 170, text::verdict(verdict));
+    let verdicts = [Verdict::Allowed, Verdict::WouldBlock, Verdict::Blocked];
+    for (column, verdict) in verdicts.into_iter().enumerate() {
+        let x = MARGIN + column * 170;
+        let word = text::verdict(verdict);
         svg += &format!(
             "<path class=\"{word}\" d=\"M{x} {ROW}h44\"/><text x=\"{}\" y=\"{ROW}\">{word}</text>\n",
             x + 52
         );
     }
+
     for (row, note) in (2..).zip(notes) {
         svg += &format!(
             "<text class=\"note\" x=\"{MARGIN}\" y=\"{}\">{}</text>\n",
@@ -138,41 +148,57 @@ fn draw_head(notes: &[String]) -> String {
     svg
 }
 
-/// Returns the image, with these notes above it. Of too many flows it has the blocked and the busiest ones.
-pub fn svg(all: &[Flow], notes: &[String]) -> String {
-    let (mut flows, mut notes) = (Vec::from_iter(all), notes.to_vec());
-    flows.sort_by_key(|it| std::cmp::Reverse((it.verdict != Verdict::Allowed, it.connections)));
+/// Returns the flows to draw, in the order of drawing. If there are too many, it keeps the blocked and the busiest ones.
+fn select_flows(all: &[Flow]) -> Vec<&Flow> {
+    let mut flows = Vec::from_iter(all);
+    flows.sort_by_key(|flow| {
+        std::cmp::Reverse((flow.verdict != Verdict::Allowed, flow.connections))
+    });
     flows.truncate(FLOWS_MAX);
+    flows.sort_by_key(|flow| (flow.port, flow.verdict));
+    flows
+}
+
+/// Returns the number of characters that are shown of the longest name.
+fn longest_name(nodes: &[Node<'_>]) -> usize {
+    let lengths = nodes
+        .iter()
+        .map(|(name, _)| name.chars().count().min(NAME_CHARS_MAX));
+    lengths.max().unwrap_or(0)
+}
+
+/// Returns the image, with these notes above it.
+pub fn svg(all: &[Flow], notes: &[String]) -> String {
+    let flows = select_flows(all);
+    let [clients, servers] = order(&flows);
+
+    let mut notes = notes.to_vec();
     if flows.len() < all.len() {
         notes.push(format!(
             "Only {FLOWS_MAX} of {} flows are drawn; select others by a name.",
             all.len()
         ));
     }
-    flows.sort_by_key(|it| (it.port, it.verdict));
     notes.push("Clients are on the left, and servers with their ports on the right. Point at a client or a line.".to_owned());
-    let [clients, servers] = order(&flows);
-    let chars = |nodes: &[Node<'_>]| {
-        nodes
-            .iter()
-            .map(|it| it.0.chars().count().min(NAME_CHARS_MAX))
-            .max()
-            .unwrap_or(0)
-    };
-    let labels = flows.iter().map(|it| label(it).len()).max().unwrap_or(0);
-    let widths = [chars(&clients) + 2, chars(&servers) + labels + 4].map(|it| it * CHAR);
-    let (left, top) = (MARGIN + widths[0], (notes.len() + 3) * ROW);
+
+    let longest_label = flows.iter().map(|flow| label(flow).len()).max();
+    let client_width = (longest_name(&clients) + 2) * CHAR;
+    let server_width = (longest_name(&servers) + longest_label.unwrap_or(0) + 4) * CHAR;
+    let top = (notes.len() + 3) * ROW;
+    let left = MARGIN + client_width;
     let right = left + GAP;
 
     // Each port of a server has a row. The shorter side is spread over the height of the longer.
-    let ports = Vec::from_iter(servers.iter().map(|it| ports_of(*it, &flows)));
+    let ports = Vec::from_iter(servers.iter().map(|server| ports_of(*server, &flows)));
     let rows = ports.iter().map(Vec::len).sum::<usize>();
     let height = rows.max(clients.len()) * (ROW + 4);
-    let (mut body, mut targets) = (String::new(), BTreeMap::new());
     let space = (height - rows * ROW) / servers.len().max(1);
+
+    let mut body = String::new();
+    let mut port_positions = BTreeMap::new();
     let mut y = top + space / 2;
     for (server, ports) in servers.iter().zip(ports) {
-        body += &draw_node(*server, [right, y], [widths[1], ports.len()]);
+        body += &draw_node(*server, [right, y], [server_width, ports.len()]);
         for (label, verdict) in ports {
             let class = text::verdict(verdict);
             body += &format!(
@@ -180,30 +206,31 @@ pub fn svg(all: &[Flow], notes: &[String]) -> String {
                 right + CHAR,
                 escaped(&label)
             );
-            targets.insert((*server, label), y);
+            port_positions.insert((*server, label), y);
             y += ROW;
         }
         y += space;
     }
-    for (at, client) in clients.iter().enumerate() {
-        let y = top + (2 * at + 1) * height / (2 * clients.len()) - ROW / 2;
-        let lines = flows.iter().filter(|it| node(&it.from) == *client);
-        let lines =
-            lines.map(|it| draw_line(it, [left, right], [y, targets[&(node(&it.to), label(it))]]));
+
+    for (index, client) in clients.iter().enumerate() {
+        let y = top + (2 * index + 1) * height / (2 * clients.len()) - ROW / 2;
+        let outgoing = flows.iter().filter(|flow| node(&flow.from) == *client);
+        let lines = outgoing.map(|flow| {
+            let port_y = port_positions[&(node(&flow.to), label(flow))];
+            draw_line(flow, [left, right], [y, port_y])
+        });
         body += &format!(
             "<g>{}{}</g>\n",
-            draw_node(*client, [MARGIN, y], [widths[0], 1]),
+            draw_node(*client, [MARGIN, y], [client_width, 1]),
             String::from_iter(lines)
         );
     }
-    let longest = notes
+
+    let note_widths = notes
         .iter()
-        .map(|it| it.chars().count() * CHAR + MARGIN)
-        .max();
-    let (width, height) = (
-        longest.unwrap_or(0).max(right + widths[1]) + MARGIN,
-        top + height,
-    );
+        .map(|note| note.chars().count() * CHAR + MARGIN);
+    let width = note_widths.max().unwrap_or(0).max(right + server_width) + MARGIN;
+    let height = top + height;
     format!(
         "<svg xmlns=\"http://www.w3.org/2000/svg\" width=\"{width}\" height=\"{height}\" viewBox=\"0 0 {width} {height}\" style=\"background:#fff\">\n\
          <title>Weft flows</title>\n<style>{STYLE}</style>\n{}{body}</svg>\n",

@@ -47,26 +47,37 @@ impl Increments {
         if std::mem::replace(&mut self.table, table) != table {
             self.seen.clear();
         }
-        let mut all = Vec::new();
-        for &(key, count, age) in elements {
+
+        let mut increments = Vec::new();
+        for &(key, total, age) in elements {
             let tuple = Tuple(key.source, key.destination, key.protocol, key.port);
-            let (mac, at) = (key.mac.map(|it| it.0), now.saturating_sub(age));
-            let (before, then) = self
+            let mac = key.mac.map(|mac| mac.0);
+            let at = now.saturating_sub(age);
+            let (previous_total, previous_at) = self
                 .seen
-                .insert((tuple, mac), (count, at))
+                .insert((tuple, mac), (total, at))
                 .unwrap_or_default();
+
             // An element that has expired and returned counts from zero.
-            let is_new = count < before || count == before && at > then + ELEMENT_LIFETIME / 2;
-            let count = if is_new { count } else { count - before };
-            all.extend((count > 0).then_some(Increment {
-                tuple,
-                mac,
-                count,
-                at,
-            }));
+            let is_new = total < previous_total
+                || total == previous_total && at > previous_at + ELEMENT_LIFETIME / 2;
+            let count = if is_new {
+                total
+            } else {
+                total - previous_total
+            };
+            if count > 0 {
+                increments.push(Increment {
+                    tuple,
+                    mac,
+                    count,
+                    at,
+                });
+            }
         }
+
         self.seen
             .retain(|_, (_, at)| now < *at + ELEMENT_LIFETIME + TOLERANCE);
-        all
+        increments
     }
 }

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,27 +20,34 @@ const RETENTION: Duration = Duration::from_hours(8 * 24);
 const HOURS: u64 = 24;
 /// The size of a page as JSON. A reply may have 256 KiB, and the holders take up to a third of that.
 const PAGE_BYTES_MAX: usize = 128 << 10;
-/// A TCP port from which on Linux chooses those of clients.
+/// The start of Linux's default range of ephemeral ports.
 const EPHEMERAL_PORT: u16 = 32_768;
 
 /// What the four counters have gained between two readings.
 #[derive(Debug, Default)]
 pub struct Change {
-    /// See [`policy::counters::Counter`].
+    /// The bytes in both directions. See [`policy::counters::Counter`] for all four.
     pub bytes: Vec<Increment>,
-    /// The same.
+    /// The connections that have passed the host's rules.
     pub passed: Vec<Increment>,
-    /// The same.
+    /// The connections that passed only because policy is audited.
     pub audited: Vec<Increment>,
-    /// The same.
+    /// The attempts that policy has dropped.
     pub blocked: Vec<Increment>,
 }
 
-/// A container's address and MAC address, and whether the rows are those of its lookups, which have their own limit.
-type Client = Option<(IpAddr, Option<[u8; 6]>, bool)>;
+/// A container whose number of rows is limited. Where it is optional, `None` stands for all outside clients.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Client {
+    address: IpAddr,
+    mac: Option<[u8; 6]>,
+    /// Whether the rows are those of its DNS lookups, which have their own limit.
+    is_for_lookups: bool,
+}
 
 #[derive(Debug, Serialize, Deserialize)]
 struct Row {
+    /// The client and the server.
     ends: [Arc<Party>; 2],
     verdict: Verdict,
     first: Duration,
@@ -61,8 +69,9 @@ pub struct Ledger {
     /// The audited connections of the last reading that had not been counted as passed yet.
     #[serde(with = "crate::as_pairs")]
     unmatched: BTreeMap<(Tuple, Option<[u8; 6]>), u64>,
+    /// The number of rows of each client.
     #[serde(skip)]
-    clients: BTreeMap<Client, usize>,
+    clients: BTreeMap<Option<Client>, usize>,
     /// One copy of each party.
     #[serde(skip)]
     parties: BTreeSet<Arc<Party>>,
@@ -71,8 +80,13 @@ pub struct Ledger {
 }
 
 /// Returns whose limit a row counts against.
-fn client_of(tuple: Tuple, from: &Party) -> Client {
-    (from.is_local || from.mac.is_some()).then_some((tuple.0, from.mac, tuple.is_of_lookups()))
+fn client_of(tuple: Tuple, from: &Party) -> Option<Client> {
+    let is_container = from.is_local || from.mac.is_some();
+    is_container.then_some(Client {
+        address: tuple.0,
+        mac: from.mac,
+        is_for_lookups: tuple.is_of_lookups(),
+    })
 }
 
 const fn unspecified(like: IpAddr) -> IpAddr {
@@ -94,8 +108,10 @@ fn others(is_local: bool) -> Party {
     }
 }
 
-fn add(sum: &mut [u64; 2], counts: [u64; 2]) {
-    *sum = [0, 1].map(|at| sum[at].saturating_add(counts[at]));
+fn add_counts(sum: &mut [u64; 2], counts: [u64; 2]) {
+    for (total, count) in sum.iter_mut().zip(counts) {
+        *total = total.saturating_add(count);
+    }
 }
 
 impl Ledger {
@@ -114,36 +130,45 @@ impl Ledger {
         if self.sweep_at <= now {
             self.sweep(now);
         }
-        let mut fresh = BTreeMap::<_, u64>::new();
-        for it in &change.audited {
-            *fresh.entry((it.tuple, it.mac)).or_default() += it.count;
+
+        // An audited connection is also counted as passed, in this reading or in the next.
+        let mut audited_now = BTreeMap::<_, u64>::new();
+        for increment in &change.audited {
+            *audited_now
+                .entry((increment.tuple, increment.mac))
+                .or_default() += increment.count;
         }
-        let mut earlier = std::mem::take(&mut self.unmatched);
-        let mut count = |it: &Increment, verdict, connections| {
-            let ends = parties(it).filter(|_| connections > 0);
-            ends.map(|ends| self.add(it, ends, verdict, [connections, 0]))
-        };
-        for it in &change.passed {
-            let mut allowed = it.count;
-            for audited in [&mut earlier, &mut fresh]
-                .map(|all| all.get_mut(&(it.tuple, it.mac)))
-                .into_iter()
-                .flatten()
+        let mut audited_earlier = std::mem::take(&mut self.unmatched);
+
+        let mut add_connections = |increment: &Increment, verdict, connections| {
+            if let Some(ends) = parties(increment)
+                && connections > 0
             {
-                let taken = allowed.min(*audited);
-                (allowed, *audited) = (allowed - taken, *audited - taken);
+                self.add(increment, ends, verdict, [connections, 0]);
             }
-            count(it, Verdict::Allowed, allowed);
-            count(it, Verdict::WouldBlock, it.count - allowed);
+        };
+        for increment in &change.passed {
+            let mut allowed = increment.count;
+            for unmatched in [&mut audited_earlier, &mut audited_now] {
+                if let Some(audited) = unmatched.get_mut(&(increment.tuple, increment.mac)) {
+                    let matched = allowed.min(*audited);
+                    allowed -= matched;
+                    *audited -= matched;
+                }
+            }
+            add_connections(increment, Verdict::Allowed, allowed);
+            add_connections(increment, Verdict::WouldBlock, increment.count - allowed);
         }
-        for it in &change.blocked {
-            count(it, Verdict::Blocked, it.count);
+        for increment in &change.blocked {
+            add_connections(increment, Verdict::Blocked, increment.count);
         }
-        fresh.retain(|_, count| *count > 0);
-        self.unmatched = fresh;
-        for it in &change.bytes {
-            if let Some(ends) = parties(it) {
-                self.add_bytes(it, ends);
+
+        audited_now.retain(|_, count| *count > 0);
+        self.unmatched = audited_now;
+
+        for increment in &change.bytes {
+            if let Some(ends) = parties(increment) {
+                self.add_bytes(increment, ends);
             }
         }
     }
@@ -153,101 +178,134 @@ impl Ledger {
         self.add(increment, ends, verdict, [increment.count, 0]);
     }
 
-    /// Adds bytes to the row whose connection was the last with their tuple. One from before the observation gets a row.
-    fn add_bytes(&mut self, it: &Increment, ends: [Party; 2]) {
-        let Tuple(client, server, protocol, port) = it.tuple;
-        let rows = self.rows.range_mut((it.tuple, 0)..=(it.tuple, u64::MAX));
+    /// Adds bytes to the latest unblocked row with their tuple. A connection that is older than the observation gets a new row.
+    fn add_bytes(&mut self, increment: &Increment, ends: [Party; 2]) {
+        let tuple = increment.tuple;
+        let rows = self.rows.range_mut((tuple, 0)..=(tuple, u64::MAX));
         let passed = rows
-            .map(|it| it.1)
-            .filter(|it| it.verdict != Verdict::Blocked);
-        if let Some(row) = passed.max_by_key(|it| it.last) {
-            return row.count([0, it.count], it.at);
+            .map(|(_, row)| row)
+            .filter(|row| row.verdict != Verdict::Blocked);
+        if let Some(row) = passed.max_by_key(|row| row.last) {
+            return row.count([0, increment.count], increment.at);
         }
-        // Conntrack can take the server of such a connection for its client.
-        let [first, last] = [0, u16::MAX].map(|port| (Tuple(server, client, protocol, port), 0));
-        if port < EPHEMERAL_PORT || self.rows.range(first..=last).next().is_none() {
-            self.add(it, ends, Verdict::Allowed, [0, it.count]);
+
+        // Conntrack can mistake the server of an older connection for its client. An ephemeral port and a row in the opposite
+        // direction are the signs of that.
+        let Tuple(client, server, protocol, port) = tuple;
+        let reversed = |port| (Tuple(server, client, protocol, port), 0);
+        if port < EPHEMERAL_PORT
+            || self
+                .rows
+                .range(reversed(0)..=reversed(u16::MAX))
+                .next()
+                .is_none()
+        {
+            self.add(increment, ends, Verdict::Allowed, [0, increment.count]);
         }
     }
 
+    /// Adds connections and bytes to the row with these ends and this verdict, which is created if necessary.
     fn add(
         &mut self,
-        it: &Increment,
+        increment: &Increment,
         [from, mut to]: [Party; 2],
         verdict: Verdict,
         counts: [u64; 2],
     ) {
         // The kernel's merged key says nothing of the server. If the client is elsewhere, the server is here.
         to.is_local |= to.end.kind == Kind::Others && !from.is_local;
+
         // The bridge floods some frames to hosts that have neither end.
         if !from.is_local && !to.is_local {
             return;
         }
-        let (mut tuple, mut ends) = (it.tuple, [from, to]);
+
+        let mut tuple = increment.tuple;
+        let mut ends = [from, to];
         let client = client_of(tuple, &ends[0]);
-        let is_over = self
+
+        // Beyond the limit, a container's further servers share one row, and so do the outside clients of a server.
+        let is_at_limit = self
             .clients
             .get(&client)
-            .is_some_and(|it| *it >= CLIENT_ROWS_MAX);
-        if is_over && self.find(tuple, &ends, verdict).is_none() {
+            .is_some_and(|rows| *rows >= CLIENT_ROWS_MAX);
+        if is_at_limit && self.find(tuple, &ends, verdict).is_none() {
             let any = unspecified(tuple.0);
             if client.is_some() {
-                (tuple, ends[1]) = (Tuple(tuple.0, any, 0, 0), others(ends[1].is_local));
+                tuple = Tuple(tuple.0, any, 0, 0);
+                ends[1] = others(ends[1].is_local);
             } else {
-                (tuple, ends[0]) = (Tuple(any, tuple.1, 0, 0), others(false));
+                tuple = Tuple(any, tuple.1, 0, 0);
+                ends[0] = others(false);
             }
         }
+
         if let Some(row) = self.find(tuple, &ends, verdict) {
-            return row.count(counts, it.at);
+            return row.count(counts, increment.at);
         }
+
         if self.rows.len() >= ROWS_MAX {
             self.evict();
         }
         *self.clients.entry(client).or_default() += 1;
         let mut row = Row {
-            ends: ends.map(|it| share(&mut self.parties, Arc::new(it))),
+            ends: ends.map(|party| intern(&mut self.parties, Arc::new(party))),
             verdict,
-            first: it.at,
-            last: it.at,
+            first: increment.at,
+            last: increment.at,
             total: [0; 2],
             hours: Vec::with_capacity(1),
         };
-        row.count(counts, it.at);
+        row.count(counts, increment.at);
         self.serial += 1;
         self.rows.insert((tuple, self.serial), row);
     }
 
     fn find(&mut self, tuple: Tuple, ends: &[Party; 2], verdict: Verdict) -> Option<&mut Row> {
         let rows = self.rows.range_mut((tuple, 0)..=(tuple, u64::MAX));
-        let mut rows = rows.rev().map(|it| it.1);
-        rows.find(|it| it.verdict == verdict && *it.ends[0] == ends[0] && *it.ends[1] == ends[1])
+        let mut newest_first = rows.rev().map(|(_, row)| row);
+        newest_first.find(|row| {
+            row.verdict == verdict && *row.ends[0] == ends[0] && *row.ends[1] == ends[1]
+        })
     }
 
     /// Removes the sixteenth of the rows that have been idle longest.
     fn evict(&mut self) {
-        let mut times = Vec::from_iter(self.rows.iter().map(|(key, row)| (row.last, key.1)));
-        let newest = *times.select_nth_unstable(ROWS_MAX / 16).1;
-        self.rows.retain(|key, row| (row.last, key.1) > newest);
-        self.mark_gap(newest.0);
-        self.index();
+        // The serial number breaks ties between rows with the same time.
+        let mut times = Vec::from_iter(
+            self.rows
+                .iter()
+                .map(|((_, serial), row)| (row.last, *serial)),
+        );
+        let (_, &mut cutoff, _) = times.select_nth_unstable(ROWS_MAX / 16);
+        self.rows
+            .retain(|(_, serial), row| (row.last, *serial) > cutoff);
+
+        let (last_evicted, _) = cutoff;
+        self.mark_gap(last_evicted);
+        self.reindex();
     }
 
+    /// Removes the rows that have been idle for the retention time.
     fn sweep(&mut self, now: Duration) {
         self.sweep_at = now + Duration::from_hours(1);
         self.rows.retain(|_, row| now < row.last + RETENTION);
         self.mark_gap(now.saturating_sub(RETENTION));
-        self.index();
+        self.reindex();
     }
 
     /// Rebuilds what is derived from the rows.
-    fn index(&mut self) {
-        (self.clients, self.parties) = Default::default();
+    fn reindex(&mut self) {
+        self.clients.clear();
+        self.parties.clear();
+
         for ((tuple, _), row) in &mut self.rows {
-            *self
-                .clients
-                .entry(client_of(*tuple, &row.ends[0]))
-                .or_default() += 1;
-            row.ends = row.ends.clone().map(|it| share(&mut self.parties, it));
+            let client = client_of(*tuple, &row.ends[0]);
+            *self.clients.entry(client).or_default() += 1;
+            row.ends = row
+                .ends
+                .clone()
+                .map(|party| intern(&mut self.parties, party));
         }
     }
 
@@ -255,22 +313,26 @@ impl Ledger {
     pub fn page(&self, request: PageRequest, now: Duration) -> Page {
         let since = request
             .since_secs
-            .map(|it| now.saturating_sub(Duration::from_secs(it)));
+            .map(|secs| now.saturating_sub(Duration::from_secs(secs)));
         let age = |at: Duration| now.saturating_sub(at).as_secs();
         let mut page = Page {
             observed_secs: age(self.complete_since),
             ..Page::default()
         };
-        let (mut positions, mut bytes) = (BTreeMap::<&Party, usize>::new(), 0);
-        let start = request
-            .from
-            .map_or(std::ops::Bound::Unbounded, std::ops::Bound::Included);
-        let rows = self.rows.range((start, std::ops::Bound::Unbounded));
-        for (key, row) in rows.filter(|it| since.is_none_or(|since| since <= it.1.last)) {
+
+        let start = request.from.map_or(Bound::Unbounded, Bound::Included);
+        let rows = self.rows.range((start, Bound::Unbounded));
+        let recent = rows.filter(|(_, row)| since.is_none_or(|since| since <= row.last));
+
+        let mut positions = BTreeMap::<&Party, usize>::new();
+        let mut bytes = 0;
+        for (key, row) in recent {
             if bytes > PAGE_BYTES_MAX {
                 page.next = Some(*key);
                 break;
             }
+
+            // A page lists each party once, and its rows refer to the parties by position.
             let ends = row.ends.each_ref().map(|party| {
                 *positions.entry(party).or_insert_with(|| {
                     bytes += api::json::compact(&**party).len();
@@ -278,6 +340,7 @@ impl Ledger {
                     page.parties.len() - 1
                 })
             });
+
             let row = v1::Row {
                 tuple: key.0,
                 ends,
@@ -292,7 +355,8 @@ impl Ledger {
     }
 }
 
-fn share(all: &mut BTreeSet<Arc<Party>>, party: Arc<Party>) -> Arc<Party> {
+/// Returns the one shared copy of a party.
+fn intern(all: &mut BTreeSet<Arc<Party>>, party: Arc<Party>) -> Arc<Party> {
     if let Some(known) = all.get(&party) {
         return Arc::clone(known);
     }
@@ -307,12 +371,13 @@ const fn hour_of(at: Duration) -> u64 {
 impl Row {
     fn count(&mut self, counts: [u64; 2], at: Duration) {
         self.last = self.last.max(at);
-        add(&mut self.total, counts);
+        add_counts(&mut self.total, counts);
+
         let hour = hour_of(self.last);
-        match self.hours.last_mut().filter(|it| it.0 == hour) {
-            Some((_, sum)) => add(sum, counts),
-            None => {
-                self.hours.retain(|it| hour <= it.0 + HOURS);
+        match self.hours.last_mut() {
+            Some((last_hour, sum)) if *last_hour == hour => add_counts(sum, counts),
+            Some(_) | None => {
+                self.hours.retain(|(earlier, _)| hour <= earlier + HOURS);
                 self.hours.reserve_exact(1);
                 self.hours.push((hour, counts));
             }
@@ -321,12 +386,19 @@ impl Row {
 
     /// Returns the counts of the whole hours from a time on, or the total if that time is more than a day ago.
     fn counts_since(&self, since: Option<Duration>, now: Duration) -> [u64; 2] {
-        let Some(first) = since.map(hour_of).filter(|it| hour_of(now) <= it + HOURS) else {
+        let Some(first_hour) = since
+            .map(hour_of)
+            .filter(|hour| hour_of(now) <= hour + HOURS)
+        else {
             return self.total;
         };
+
         let mut sum = [0; 2];
-        let hours = self.hours.iter().filter(|it| it.0 >= first);
-        hours.for_each(|it| add(&mut sum, it.1));
+        for &(hour, counts) in &self.hours {
+            if hour >= first_hour {
+                add_counts(&mut sum, counts);
+            }
+        }
         sum
     }
 }

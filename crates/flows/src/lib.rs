@@ -3,7 +3,7 @@
 //! ```text
 //!  on each host:     the kernel's counters ─► increments ─► ledger ─► pages
 //!                    containers, DNS names ─► directory ────┘
-//!  on the asker:     the pages of all hosts ─► merge ─► flows ─► text, follow, suggest, graph
+//!  on the requester: the pages of all hosts ─► merge ─► flows ─► text, follow, suggest, graph
 //! ```
 
 #![forbid(unsafe_code)]

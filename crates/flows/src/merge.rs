@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use api::v1::flows::{End, Flow, Kind, LOOKUP, Page, Party, Tuple, Verdict};
+use wire::ethernet::protocol::{ICMP, ICMPV6, TCP, UDP};
 
 use crate::Nodes;
 
@@ -16,43 +17,71 @@ const ADDRESSES_MAX: usize = 256;
 const NAMES_MAX: usize = 64;
 const TEXT_BYTES_MAX: usize = 320;
 
+/// The IP protocol number of SCTP.
+const SCTP: u8 = 132;
+
+/// The positions in an array that has something for both ends of a connection.
+const CLIENT: usize = 0;
+const SERVER: usize = 1;
+
 type Mac = [u8; 6];
 
+/// What one host has counted for one tuple, pair of ends and verdict.
 #[derive(Clone)]
 struct Row {
     ends: [Arc<Party>; 2],
     verdict: Verdict,
-    counts: [u64; 2],
-    ages_secs: [u64; 2],
+    connections: u64,
+    bytes: u64,
+    /// The time since the first packet.
+    first_secs: u64,
+    /// The time since the last packet.
+    last_secs: u64,
     /// For how long its host has counted.
     observed_secs: u64,
 }
 
 impl Row {
+    fn client(&self) -> &Party {
+        &self.ends[CLIENT]
+    }
+
+    fn server(&self) -> &Party {
+        &self.ends[SERVER]
+    }
+
+    /// Subtracts the connections that other rows have counted too, and reduces `duplicates` by as many.
+    fn subtract_duplicates(&mut self, duplicates: &mut u64) {
+        let subtracted = self.connections.min(*duplicates);
+        self.connections -= subtracted;
+        *duplicates -= subtracted;
+    }
+
     /// Returns whether the client's host has let these connections leave.
     fn was_sent(&self) -> bool {
-        !self.ends[1].is_local && self.verdict != Verdict::Blocked
+        !self.server().is_local && self.verdict != Verdict::Blocked
     }
 
     /// Returns whether the server's host has received these connections from elsewhere.
     fn has_arrived(&self) -> bool {
-        self.ends[1].is_local && !self.ends[0].is_local
+        self.server().is_local && !self.client().is_local
     }
 
     /// Takes the bytes and the time of the last packet from the client's host. It reads its counters when a container ends,
     /// so it tells the holders of an address apart better than the server's host.
     fn take_traffic_from_sender(&mut self, rows: &[&Self]) {
-        let mut sent = rows.iter().filter(|it| it.was_sent());
-        if let (Some(sent), None) = (sent.next(), sent.next())
+        let mut sent_rows = rows.iter().filter(|row| row.was_sent());
+        if let (Some(sent), None) = (sent_rows.next(), sent_rows.next())
             && self.verdict != Verdict::Blocked
         {
-            (self.counts[1], self.ages_secs[1]) = (sent.counts[1], sent.ages_secs[1]);
+            self.bytes = sent.bytes;
+            self.last_secs = sent.last_secs;
         }
     }
 }
 
 fn connections<'a>(rows: impl Iterator<Item = &'a Row>) -> u64 {
-    rows.map(|it| it.counts[0]).fold(0, u64::saturating_add)
+    rows.map(|row| row.connections).fold(0, u64::saturating_add)
 }
 
 /// Each host decides for itself when a client has too many rows. These connections have a separate row on only one host,
@@ -69,6 +98,7 @@ pub struct Merger {
     rows: BTreeMap<Tuple, Vec<Row>>,
     /// The ends that their own hosts have named, by address and MAC address.
     owners: BTreeMap<(IpAddr, Mac), Arc<Party>>,
+    /// The current holder of each address, with the seconds for which it has had the address.
     holders: BTreeMap<IpAddr, (Arc<Party>, u64)>,
     nodes: BTreeMap<IpAddr, End>,
     items: usize,
@@ -80,6 +110,7 @@ fn bounded(mut end: End) -> End {
     end.name
         .truncate(end.name.floor_char_boundary(TEXT_BYTES_MAX));
     end.name = end.name.replace(char::is_control, "?");
+
     end.addresses.clear();
     end.dns_names = end
         .dns_names
@@ -93,8 +124,14 @@ fn bounded(mut end: End) -> End {
         .filter(fits)
         .take(NAMES_MAX)
         .collect();
+
     // A part of the labels would select more pods.
-    if end.labels.len() > NAMES_MAX || !end.labels.iter().all(|it| fits(it.0) && fits(it.1)) {
+    if end.labels.len() > NAMES_MAX
+        || !end
+            .labels
+            .iter()
+            .all(|(key, value)| fits(key) && fits(value))
+    {
         end.labels.clear();
     }
     end
@@ -113,6 +150,7 @@ impl Merger {
             return false;
         }
         self.items = items;
+
         let share = |party: Party| {
             Arc::new(Party {
                 end: bounded(party.end),
@@ -120,45 +158,59 @@ impl Merger {
             })
         };
         let parties = Vec::from_iter(page.parties.into_iter().map(share));
+
         for row in page.rows {
-            let [Some(from), Some(to)] = row.ends.map(|at| parties.get(at).cloned()) else {
+            let [Some(from), Some(to)] = row.ends.map(|index| parties.get(index).cloned()) else {
                 continue;
             };
-            for (address, party) in [(row.tuple.0, &from), (row.tuple.1, &to)] {
-                if let Some(mac) = party.mac.filter(|_| party.is_local) {
-                    // A container can connect before its names are known.
-                    let rank = |it: &Party| (!it.end.name.is_empty(), it.end.dns_names.len());
-                    let known = self
-                        .owners
-                        .entry((address, mac))
-                        .or_insert_with(|| Arc::clone(party));
-                    if rank(known) < rank(party) {
-                        *known = Arc::clone(party);
-                    }
-                }
-            }
+            let Tuple(client_address, server_address, ..) = row.tuple;
+            self.record_owner(client_address, &from);
+            self.record_owner(server_address, &to);
+
+            let [connections, bytes] = row.counts;
+            let [first_secs, last_secs] = row.ages_secs;
             self.rows.entry(row.tuple).or_default().push(Row {
                 ends: [from, to],
                 verdict: row.verdict,
-                counts: row.counts,
-                ages_secs: row.ages_secs,
+                connections,
+                bytes,
+                first_secs,
+                last_secs,
                 observed_secs: page.observed_secs,
             });
         }
+
         for (end, held_secs) in page.holders.into_iter().take(HOLDERS_MAX) {
+            // A holder has at most one address in each family.
             let addresses = Vec::from_iter(end.addresses.iter().copied().take(2));
             let party = share(Party {
                 mac: None,
                 is_local: true,
                 end,
             });
-            self.holders.extend(
-                addresses
-                    .into_iter()
-                    .map(|it| (it, (Arc::clone(&party), held_secs))),
-            );
+            for address in addresses {
+                self.holders
+                    .insert(address, (Arc::clone(&party), held_secs));
+            }
         }
         true
+    }
+
+    /// Records how a party is named by its own host. Parties that are not local to the reporting host are ignored.
+    fn record_owner(&mut self, address: IpAddr, party: &Arc<Party>) {
+        let Some(mac) = party.mac.filter(|_| party.is_local) else {
+            return;
+        };
+
+        // A container can connect before its names are known, so the party with the most names wins.
+        let rank = |party: &Party| (!party.end.name.is_empty(), party.end.dns_names.len());
+        let known = self
+            .owners
+            .entry((address, mac))
+            .or_insert_with(|| Arc::clone(party));
+        if rank(known) < rank(party) {
+            *known = Arc::clone(party);
+        }
     }
 
     /// Returns the flows, in which each connection counts once.
@@ -166,16 +218,18 @@ impl Merger {
         let mut flows = BTreeMap::new();
         for (&tuple, rows) in &self.rows {
             // The names come first, because the choice below drops rows that know them.
-            let witnesses = [0, 1].map(|side| {
+            let witnesses = [CLIENT, SERVER].map(|side| {
                 let local = rows
                     .iter()
-                    .filter(|it| it.ends[side].is_local && !it.ends[1 - side].is_local);
-                BTreeMap::from_iter(local.map(|it| (it.ages_secs[1], &it.ends[side])))
+                    .filter(|row| row.ends[side].is_local && !row.ends[1 - side].is_local);
+                BTreeMap::from_iter(local.map(|row| (row.last_secs, &row.ends[side])))
             });
+
             let clients = self.by_client(tuple, rows);
             for (&mac, rows) in &clients {
                 let named = rows.iter().map(|&row| {
-                    let ends = [0, 1].map(|side| self.name(tuple, row, side, &witnesses[side]));
+                    let ends =
+                        [CLIENT, SERVER].map(|side| self.name(tuple, row, side, &witnesses[side]));
                     (ends, row.clone())
                 });
                 let mut kept = if tuple.1.is_unspecified() {
@@ -183,16 +237,19 @@ impl Merger {
                 } else {
                     once_each(named.collect())
                 };
+
                 if let [(_, only)] = &mut kept[..]
                     && clients.len() > 1
                 {
                     only.take_traffic_from_sender(rows);
                 }
+
                 for (ends, row) in kept {
                     add_to(&mut flows, tuple, ends, &row);
                 }
             }
         }
+
         without_implied_lookups(flows.into_values().collect())
     }
 
@@ -202,14 +259,16 @@ impl Merger {
         let is_client = |mac| self.owners.contains_key(&(tuple.0, mac));
         let mut counted = rows
             .iter()
-            .filter(|it| it.has_arrived() && it.counts[0] > 0);
-        let is_bridged = counted.all(|it| it.ends[0].mac.is_some_and(is_client));
+            .filter(|row| row.has_arrived() && row.connections > 0);
+        let is_bridged = counted.all(|row| row.client().mac.is_some_and(is_client));
+
         // A row with only bytes has no MAC address.
-        let known = rows.iter().filter(|it| it.ends[0].mac.is_some());
-        let latest = known.min_by_key(|it| it.ages_secs[1]);
+        let known = rows.iter().filter(|row| row.client().mac.is_some());
+        let latest = known.min_by_key(|row| row.last_secs);
+
         let mut clients = BTreeMap::<_, Vec<_>>::new();
         for row in rows {
-            let mac = row.ends[0].mac.or_else(|| latest?.ends[0].mac);
+            let mac = row.client().mac.or_else(|| latest?.client().mac);
             let client = clients.entry(mac.filter(|_| is_bridged));
             client.or_default().push(row);
         }
@@ -219,13 +278,14 @@ impl Merger {
     /// Compares the separate rows of a client on its own host and on those of its servers. They follow its `merged` tuple.
     fn overlap(&self, merged: Tuple, mac: Option<Mac>) -> Overlap {
         let mut overlap = Overlap::default();
-        let all = self.rows.range(merged..).skip(1);
-        for (tuple, rows) in all.take_while(|it| it.0.0 == merged.0) {
+        let following = self.rows.range(merged..).skip(1);
+        for (tuple, rows) in following.take_while(|(tuple, _)| tuple.0 == merged.0) {
             let own = rows
                 .iter()
-                .filter(|it| mac.is_none() || it.ends[0].mac == mac);
-            let sent = connections(own.clone().filter(|it| it.was_sent()));
-            let arrived = connections(own.filter(|it| it.has_arrived()));
+                .filter(|row| mac.is_none() || row.client().mac == mac);
+            let sent = connections(own.clone().filter(|row| row.was_sent()));
+            let arrived = connections(own.filter(|row| row.has_arrived()));
+
             if sent == 0 {
                 overlap.only_arrived = overlap.only_arrived.saturating_add(arrived);
             } else if arrived == 0 && self.holders.contains_key(&tuple.1) {
@@ -235,7 +295,8 @@ impl Merger {
         overlap
     }
 
-    /// Returns one end of a row as its own host names it, if that is known.
+    /// Returns one end of a row as its own host names it, if that is known. `witnesses` has that end from the rows of its
+    /// own host, by the age of their last packet.
     fn name<'a>(
         &'a self,
         tuple: Tuple,
@@ -243,27 +304,31 @@ impl Merger {
         side: usize,
         witnesses: &BTreeMap<u64, &'a Arc<Party>>,
     ) -> &'a End {
-        let (address, party, age) = ([tuple.0, tuple.1][side], &row.ends[side], row.ages_secs[1]);
+        let address = [tuple.0, tuple.1][side];
+        let party = &row.ends[side];
+        let age = row.last_secs;
+
         let owner = |party: &Party| self.owners.get(&(address, party.mac?));
-        let witness = || {
-            let near = [
-                witnesses.range(..=age).next_back(),
-                witnesses.range(age..).next(),
-            ];
-            let (_, &nearest) = near
-                .into_iter()
-                .flatten()
-                .min_by_key(|it| it.0.abs_diff(age))?;
+        let nearest_witness = || {
+            let newer = witnesses.range(..=age).next_back();
+            let older = witnesses.range(age..).next();
+            let candidates = newer.into_iter().chain(older);
+            let (_, &nearest) =
+                candidates.min_by_key(|(witness_age, _)| witness_age.abs_diff(age))?;
             owner(nearest).or(Some(nearest))
         };
+        // The current holder counts only if it already had the address at the row's last packet.
         let holder = || {
-            self.holders
-                .get(&address)
-                .filter(|it| age <= it.1)
-                .map(|it| &it.0)
+            let (holder, held_secs) = self.holders.get(&address)?;
+            (age <= *held_secs).then_some(holder)
         };
+
         let found = owner(party).or_else(|| party.is_local.then_some(party));
-        let end = &found.or_else(witness).or_else(holder).unwrap_or(party).end;
+        let end = &found
+            .or_else(nearest_witness)
+            .or_else(holder)
+            .unwrap_or(party)
+            .end;
 
         let is_unnamed = end.kind == Kind::Address && end.name.is_empty();
         let node = self.nodes.get(&address).filter(|_| is_unnamed);
@@ -274,13 +339,11 @@ impl Merger {
 /// Leaves out the lookups that a connection of the same client to that name shows already.
 fn without_implied_lookups(mut flows: Vec<Flow>) -> Vec<Flow> {
     let mut implied = BTreeSet::new();
-    for flow in flows.iter().filter(|flow| flow.protocol != LOOKUP) {
-        for name in flow
-            .to
-            .dns_names
-            .iter()
-            .filter(|_| flow.to.kind == Kind::Domain)
-        {
+    for flow in &flows {
+        if flow.protocol == LOOKUP || flow.to.kind != Kind::Domain {
+            continue;
+        }
+        for name in &flow.to.dns_names {
             let verdicts = [Verdict::Allowed, flow.verdict];
             implied.extend(verdicts.map(|verdict| (flow.from.name.clone(), name.clone(), verdict)));
         }
@@ -293,24 +356,30 @@ fn without_implied_lookups(mut flows: Vec<Flow>) -> Vec<Flow> {
     flows
 }
 
+/// A row with the best names of its client and its server.
 type Named<'a> = ([&'a End; 2], Row);
 
 /// Chooses among the rows of one tuple. The server's host has the last word on a connection, so its rows count. Those of the
 /// client's host count if there are no others or if it blocked the connection, and they say what its own audit found.
 fn once_each(rows: Vec<Named<'_>>) -> Vec<Named<'_>> {
-    let (sent, kept): (Vec<_>, Vec<_>) = rows.into_iter().partition(|it| it.1.was_sent());
-    let mut arrived = kept.iter().map(|it| &it.1).filter(|it| it.has_arrived());
-    // A restarted server's host has forgotten the earlier ones. If it blocks now, it may have blocked those too.
-    // If it has counted only bytes, the client's host supplies the connections too.
-    let oldest = sent.iter().map(|it| it.1.ages_secs[0]).max();
-    let reported = connections(arrived.clone());
+    let (sent, kept): (Vec<_>, Vec<_>) = rows.into_iter().partition(|(_, row)| row.was_sent());
+    let mut arrived = kept
+        .iter()
+        .map(|(_, row)| row)
+        .filter(|row| row.has_arrived());
     if arrived.clone().next().is_none() {
-        [kept, sent].concat()
-    } else if reported == 0
-        || arrived.all(|row| {
-            row.verdict != Verdict::Blocked && Some(row.observed_secs.saturating_add(1)) < oldest
-        })
-    {
+        return [kept, sent].concat();
+    }
+
+    // A restarted server's host has forgotten the earlier connections. If it blocks now, it may have blocked those too.
+    let oldest_secs = sent.iter().map(|(_, row)| row.first_secs).max();
+    let may_have_forgotten = |row: &Row| {
+        row.verdict != Verdict::Blocked && Some(row.observed_secs.saturating_add(1)) < oldest_secs
+    };
+
+    // If the server's host has counted only bytes, the client's host supplies the connections too.
+    let reported = connections(arrived.clone());
+    if reported == 0 || arrived.all(may_have_forgotten) {
         add_unreported(kept, sent, reported)
     } else {
         apply_audits(kept, &sent)
@@ -319,17 +388,23 @@ fn once_each(rows: Vec<Named<'_>>) -> Vec<Named<'_>> {
 
 /// Chooses among the merged rows of one client. Their connections went to many servers, of which only some may have reported them.
 fn merged_once_each(rows: Vec<Named<'_>>, overlap: Overlap) -> Vec<Named<'_>> {
-    let (sent, mut kept): (Vec<_>, Vec<_>) = rows.into_iter().partition(|it| it.1.was_sent());
-    let mut listed = overlap.only_sent;
+    let (sent, mut kept): (Vec<_>, Vec<_>) = rows.into_iter().partition(|(_, row)| row.was_sent());
+
+    // The connections that the client's host lists separately must not count again in a server's merged row.
+    let mut listed_separately = overlap.only_sent;
     kept.retain_mut(|(_, row)| {
         if !row.has_arrived() {
             return true;
         }
-        let twice = listed.min(row.counts[0]);
-        (listed, row.counts[0]) = (listed - twice, row.counts[0] - twice);
-        row.counts[0] > 0
+        row.subtract_duplicates(&mut listed_separately);
+        row.connections > 0
     });
-    let arrived = connections(kept.iter().map(|it| &it.1).filter(|it| it.has_arrived()));
+
+    let arrived = connections(
+        kept.iter()
+            .map(|(_, row)| row)
+            .filter(|row| row.has_arrived()),
+    );
     add_unreported(kept, sent, arrived.saturating_add(overlap.only_arrived))
 }
 
@@ -339,13 +414,17 @@ fn add_unreported<'a>(
     sent: Vec<Named<'a>>,
     mut reported: u64,
 ) -> Vec<Named<'a>> {
-    let bytes = kept.iter().map(|it| it.1.counts[1]);
-    let bytes = bytes.fold(0, u64::saturating_add);
+    let reported_bytes = kept
+        .iter()
+        .map(|(_, row)| row.bytes)
+        .fold(0, u64::saturating_add);
+
     for (ends, mut row) in sent {
-        let twice = reported.min(row.counts[0]);
-        (reported, row.counts[0]) = (reported - twice, row.counts[0] - twice);
-        row.counts[1] = row.counts[1].saturating_sub(bytes);
-        kept.extend((row.counts[0] > 0).then_some((ends, row)));
+        row.subtract_duplicates(&mut reported);
+        row.bytes = row.bytes.saturating_sub(reported_bytes);
+        if row.connections > 0 {
+            kept.push((ends, row));
+        }
     }
     kept
 }
@@ -357,55 +436,63 @@ fn apply_audits<'a>(mut kept: Vec<Named<'a>>, sent: &[Named<'a>]) -> Vec<Named<'
     for ([from, _], row) in sent {
         let (has_allowed, audited) = clients.entry(&from.name).or_default();
         match row.verdict {
-            Verdict::WouldBlock => *audited = audited.saturating_add(row.counts[0]),
+            Verdict::WouldBlock => *audited = audited.saturating_add(row.connections),
             Verdict::Allowed | Verdict::Blocked => *has_allowed = true,
         }
     }
-    let mut moved = Vec::new();
+
+    // The connections that the server's host has audited too are subtracted first.
     kept.sort_by_key(|(_, row)| std::cmp::Reverse(row.verdict));
-    for (ends, row) in kept.iter_mut().filter(|(_, row)| !row.ends[0].is_local) {
-        match (clients.get_mut(&*ends[0].name), row.verdict) {
-            (Some((_, audited)), Verdict::WouldBlock) => {
-                *audited = audited.saturating_sub(row.counts[0])
+
+    let mut split_off = Vec::new();
+    for (ends, row) in kept.iter_mut().filter(|(_, row)| !row.client().is_local) {
+        let client_name = &ends[CLIENT].name;
+        let Some((has_allowed, audited)) = clients.get_mut(client_name.as_str()) else {
+            continue;
+        };
+
+        match row.verdict {
+            Verdict::WouldBlock => *audited = audited.saturating_sub(row.connections),
+            Verdict::Blocked => {}
+            Verdict::Allowed if *has_allowed && *audited == 0 => {}
+            Verdict::Allowed if !*has_allowed || *audited >= row.connections => {
+                *audited = audited.saturating_sub(row.connections);
+                row.verdict = Verdict::WouldBlock;
             }
-            (Some((has_allowed, audited)), Verdict::Allowed) if !*has_allowed || *audited > 0 => {
-                if !*has_allowed || *audited >= row.counts[0] {
-                    (*audited, row.verdict) =
-                        (audited.saturating_sub(row.counts[0]), Verdict::WouldBlock);
-                    continue;
-                }
-                let is_audit = |(ends_of, row): &&Named<'_>| {
-                    ends_of[0].name == ends[0].name && row.verdict == Verdict::WouldBlock
+            // Only some of the row's connections were audited. They get a row of their own, with their share of the bytes.
+            Verdict::Allowed => {
+                let audit = sent.iter().find(|(sent_ends, sent_row)| {
+                    sent_ends[CLIENT].name == *client_name
+                        && sent_row.verdict == Verdict::WouldBlock
+                });
+                let mut part = Row {
+                    verdict: Verdict::WouldBlock,
+                    connections: *audited,
+                    bytes: row.bytes / row.connections * *audited,
+                    ..row.clone()
                 };
-                let ages_secs = sent
-                    .iter()
-                    .find(is_audit)
-                    .map_or(row.ages_secs, |it| it.1.ages_secs);
-                let counts = [*audited, row.counts[1] / row.counts[0] * *audited];
-                moved.push((
-                    *ends,
-                    Row {
-                        verdict: Verdict::WouldBlock,
-                        counts,
-                        ages_secs,
-                        ..row.clone()
-                    },
-                ));
-                (*audited, row.counts) =
-                    (0, [row.counts[0] - counts[0], row.counts[1] - counts[1]]);
+                if let Some((_, audit)) = audit {
+                    part.first_secs = audit.first_secs;
+                    part.last_secs = audit.last_secs;
+                }
+
+                row.connections -= part.connections;
+                row.bytes -= part.bytes;
+                *audited = 0;
+                split_off.push((*ends, part));
             }
-            _ => {}
         }
     }
-    [kept, moved].concat()
+    [kept, split_off].concat()
 }
 
+/// The names and kinds of both ends, the port, the protocol and the verdict. Flows are listed in this order.
 type FlowKey = ([(String, Kind); 2], Option<u16>, String, Verdict);
 
 /// Adds a row to the flow with its names, which can have several addresses and both families.
 fn add_to(flows: &mut BTreeMap<FlowKey, Flow>, tuple: Tuple, ends: [&End; 2], row: &Row) {
     let addresses = [tuple.0, tuple.1];
-    let names = [0, 1].map(|side| match ends[side] {
+    let names = [CLIENT, SERVER].map(|side| match ends[side] {
         _ if addresses[side].is_unspecified() => ("(others)".to_owned(), Kind::Others),
         End { name, kind, .. } if !name.is_empty() => (name.clone(), *kind),
         // A container can end before its runtime has reported its name.
@@ -415,16 +502,19 @@ fn add_to(flows: &mut BTreeMap<FlowKey, Flow>, tuple: Tuple, ends: [&End; 2], ro
         } => (addresses[side].to_string(), Kind::Container),
         _ => (addresses[side].to_string(), Kind::Address),
     });
-    let (protocol, has_port) = match tuple.2 {
+
+    let Tuple(_, _, protocol_number, port) = tuple;
+    let (protocol, has_port) = match protocol_number {
         _ if addresses.iter().any(IpAddr::is_unspecified) => ("any".to_owned(), false),
         _ if tuple.is_of_lookups() => (LOOKUP.to_owned(), false),
-        1 | 58 => ("icmp".to_owned(), false),
-        6 => ("tcp".to_owned(), true),
-        17 => ("udp".to_owned(), true),
-        132 => ("sctp".to_owned(), true),
+        ICMP | ICMPV6 => ("icmp".to_owned(), false),
+        TCP => ("tcp".to_owned(), true),
+        UDP => ("udp".to_owned(), true),
+        SCTP => ("sctp".to_owned(), true),
         other => (other.to_string(), false),
     };
-    let key = (names, has_port.then_some(tuple.3), protocol, row.verdict);
+
+    let key = (names, has_port.then_some(port), protocol, row.verdict);
     let flow = flows
         .entry(key)
         .or_insert_with_key(|(names, port, protocol, verdict)| {
@@ -445,13 +535,15 @@ fn add_to(flows: &mut BTreeMap<FlowKey, Flow>, tuple: Tuple, ends: [&End; 2], ro
                 last_secs: u64::MAX,
             }
         });
-    let is_latest = row.ages_secs[1] <= flow.last_secs;
-    flow.connections = flow.connections.saturating_add(row.counts[0]);
-    flow.bytes = flow.bytes.saturating_add(row.counts[1]);
-    flow.first_secs = flow.first_secs.max(row.ages_secs[0]);
-    flow.last_secs = flow.last_secs.min(row.ages_secs[1]);
+
+    let is_latest = row.last_secs <= flow.last_secs;
+    flow.connections = flow.connections.saturating_add(row.connections);
+    flow.bytes = flow.bytes.saturating_add(row.bytes);
+    flow.first_secs = flow.first_secs.max(row.first_secs);
+    flow.last_secs = flow.last_secs.min(row.last_secs);
+
     for (side, end) in [&mut flow.from, &mut flow.to].into_iter().enumerate() {
-        let has_address = end.kind != Kind::Others && !(side == 1 && tuple.is_of_lookups());
+        let has_address = end.kind != Kind::Others && !(side == SERVER && tuple.is_of_lookups());
         if has_address && end.addresses.len() < ADDRESSES_MAX {
             end.addresses.insert(addresses[side]);
         }

@@ -37,12 +37,15 @@ impl Nodes {
     pub(crate) fn ends(&self) -> BTreeMap<IpAddr, End> {
         let mut claims = BTreeMap::<IpAddr, BTreeSet<&String>>::new();
         for (name, node) in &self.addresses {
-            let derived = node.bridge.zip(self.families.prefix());
-            let on_bridge = [
-                node.bridge.map(IpAddr::V4),
-                derived.map(|(bridge, prefix)| prefix.address(bridge).into()),
-            ];
-            for address in status_addresses(node).chain(on_bridge.into_iter().flatten()) {
+            let mut addresses = Vec::from_iter(status_addresses(node));
+            if let Some(bridge) = node.bridge {
+                addresses.push(bridge.into());
+                if let Some(prefix) = self.families.prefix() {
+                    addresses.push(prefix.address(bridge).into());
+                }
+            }
+
+            for address in addresses {
                 claims.entry(address).or_default().insert(name);
             }
         }

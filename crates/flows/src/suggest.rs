@@ -36,7 +36,7 @@ type Observed<'a> = (&'a End, (Protocol, u16));
 impl Suggestion {
     /// Returns it with the notes as comments, which YAML and Docker's `--label-file` both skip.
     pub fn text(&self) -> String {
-        let notes = self.notes.iter().map(|it| format!("# {it}\n"));
+        let notes = self.notes.iter().map(|note| format!("# {note}\n"));
         let options = self
             .options
             .iter()
@@ -49,39 +49,48 @@ impl Suggestion {
     }
 }
 
+/// Returns the one container or pod that a user's word means. The error is for the user.
+fn find_subject<'a>(flows: &'a Flows, word: &str) -> Result<&'a End, String> {
+    let ends = flows.flows.iter().flat_map(|flow| [&flow.from, &flow.to]);
+    let ends = ends.filter(|end| {
+        [Kind::Container, Kind::Pod].contains(&end.kind) && text::is_called(end, word)
+    });
+
+    // Of several ends with one name, one with labels is kept.
+    let mut found = Vec::from_iter(ends);
+    found.sort_by_key(|end| (&end.name, end.labels.is_empty()));
+    found.dedup_by_key(|end| &end.name);
+
+    let shown = printable(word);
+    match found[..] {
+        [subject] => Ok(subject),
+        [] => Err(format!(
+            "no flow has a container or pod called {shown}: give a name as 'weft flows' shows it"
+        )),
+        _ => Err(format!(
+            "{shown} means {} containers or pods: give one name as 'weft flows' shows it",
+            found.len()
+        )),
+    }
+}
+
 /// Returns the suggestion for the container or pod that a user's word means. The error is for the user.
 pub fn suggest(flows: &Flows, word: &str, since_secs: Option<u64>) -> Result<Suggestion, String> {
-    let ends = flows.flows.iter().flat_map(|it| [&it.from, &it.to]);
-    let ends = ends
-        .filter(|it| [Kind::Container, Kind::Pod].contains(&it.kind) && text::is_called(it, word));
-    let mut found = Vec::from_iter(ends);
-    found.sort_by_key(|it| (&it.name, it.labels.is_empty()));
-    found.dedup_by_key(|it| &it.name);
-    let shown = printable(word);
-    let subject = match found[..] {
-        [one] => one,
-        [] => {
-            return Err(format!(
-                "no flow has a container or pod called {shown}: give a name as 'weft flows' shows it"
-            ));
-        }
-        _ => {
-            return Err(format!(
-                "{shown} means {} containers or pods: give one name as 'weft flows' shows it",
-                found.len()
-            ));
-        }
-    };
+    let subject = find_subject(flows, word)?;
+
     let mut suggestion = Suggestion {
         notes: text::coverage(flows, since_secs),
         ..Suggestion::default()
     };
     let notes = &mut suggestion.notes;
+    // Every note after the first names missing hosts.
     if notes.len() > 1 {
         notes.push("A missing host may have blocked connections that are allowed here.".to_owned());
     }
+
     if subject.kind == Kind::Pod {
         let selector = pods::Selector::of(subject).ok_or_else(|| {
+            let shown = printable(word);
             format!("no labels of the pod {shown} are known, and a NetworkPolicy needs them: label it, and observe it again")
         })?;
         let observed = observed(&flows.flows, &|end| selector.selects(end), notes);
@@ -95,6 +104,7 @@ pub fn suggest(flows: &Flows, word: &str, since_secs: Option<u64>) -> Result<Sug
             notes,
         );
         notes.push(OTHER_INTERFACES.to_owned());
+
         let lookups = flows.flows.iter().filter(|flow| {
             flow.protocol == LOOKUP
                 && flow.verdict != Verdict::Blocked
@@ -104,6 +114,7 @@ pub fn suggest(flows: &Flows, word: &str, since_secs: Option<u64>) -> Result<Sug
         suggestion.options =
             containers::options(&observed, &lookups, flows.domain.as_deref(), notes);
     }
+
     // YAML ends a comment at more characters than a terminal does.
     let plain = |note: &String| note.replace(|c: char| !c.is_ascii() || c.is_ascii_control(), "?");
     suggestion.notes = suggestion.notes.iter().map(plain).collect();
@@ -116,8 +127,11 @@ fn observed<'a>(
     is_subject: &dyn Fn(&End) -> bool,
     notes: &mut Vec<String>,
 ) -> [(Direction, Vec<Observed<'a>>); 2] {
-    let [mut blocked, mut portless, mut merged] = [(); 3].map(|()| BTreeSet::new());
-    let all = Direction::BOTH.map(|direction| {
+    let mut blocked = BTreeSet::new();
+    let mut portless = BTreeSet::new();
+    let mut merged = BTreeSet::new();
+
+    let by_direction = Direction::BOTH.map(|direction| {
         let mut found = Vec::new();
         for flow in flows {
             let (own, other) = match direction {
@@ -132,19 +146,35 @@ fn observed<'a>(
                     text::port(flow)
                 )
             };
+
             // A client's merged flow may hide connections to this server.
             let is_hidden = direction == Direction::Ingress && own.kind == Kind::Others;
-            match Protocol::named(&flow.protocol).zip(flow.port.filter(|it| *it > 0)) {
-                _ if !is_subject(own) && !is_hidden => {}
-                _ if flow.verdict == Verdict::Blocked => blocked.extend((!is_hidden).then(line)),
-                _ if flow.protocol == LOOKUP => {}
-                _ if is_hidden || other.kind == Kind::Others => merged.extend([line()]),
-                Some(port) => found.push((other, port)),
-                None => portless.extend([line()]),
+            if !is_subject(own) && !is_hidden {
+                continue;
+            }
+            if flow.verdict == Verdict::Blocked {
+                if !is_hidden {
+                    blocked.insert(line());
+                }
+                continue;
+            }
+            if flow.protocol == LOOKUP {
+                continue;
+            }
+
+            if is_hidden || other.kind == Kind::Others {
+                merged.insert(line());
+            } else if let Some(protocol) = Protocol::named(&flow.protocol)
+                && let Some(port @ 1..) = flow.port
+            {
+                found.push((other, (protocol, port)));
+            } else {
+                portless.insert(line());
             }
         }
         (direction, found)
     });
+
     note(notes, "Left out, because they were blocked", &blocked);
     note(
         notes,
@@ -156,21 +186,28 @@ fn observed<'a>(
         "Connections may be missing, because these were too many to list",
         &merged,
     );
-    all
+    by_direction
 }
 
+/// Adds a note that names the first few items, unless there are none.
 fn note(notes: &mut Vec<String>, what: &str, items: &BTreeSet<String>) {
+    if items.is_empty() {
+        return;
+    }
+
     let named = Vec::from_iter(items.iter().map(String::as_str).take(NAMED_MAX)).join(", ");
     let more = (items.len() > NAMED_MAX).then(|| format!(" and {} more", items.len() - NAMED_MAX));
-    notes.extend(
-        (!items.is_empty()).then(|| format!("{what}: {named}{}", more.unwrap_or_default())),
-    );
+    notes.push(format!("{what}: {named}{}", more.unwrap_or_default()));
 }
 
-/// Joins consecutive ports into ranges.
+/// Joins consecutive ports into ranges, each with its first and its last port.
 fn ranges(ports: &BTreeSet<(Protocol, u16)>) -> Vec<(Protocol, u16, u16)> {
-    let ports = Vec::from_iter(ports);
-    let runs = ports.chunk_by(|one, other| one.0 == other.0 && one.1 + 1 == other.1);
-    runs.map(|run| (run[0].0, run[0].1, run[run.len() - 1].1))
-        .collect()
+    let mut ranges = Vec::new();
+    for &(protocol, port) in ports {
+        match ranges.last_mut() {
+            Some((previous, _, last)) if *previous == protocol && *last + 1 == port => *last = port,
+            Some(_) | None => ranges.push((protocol, port, port)),
+        }
+    }
+    ranges
 }

@@ -69,11 +69,12 @@ impl Station {
     }
 
     fn record(&mut self, change: &Change, now: Duration) {
-        let parties = |it: &Increment| {
-            Some(
-                self.directory
-                    .parties([it.tuple.0, it.tuple.1], it.mac, it.at),
-            )
+        let parties = |increment: &Increment| {
+            Some(self.directory.parties(
+                [increment.tuple.0, increment.tuple.1],
+                increment.mac,
+                increment.at,
+            ))
         };
         self.ledger.record(change, &parties, now);
     }
@@ -123,9 +124,13 @@ fn an_element_counts_once_across_readings_expiry_and_a_new_table() {
     };
     let mut increments = Increments::default();
     let mut read = |table, counts: &[u64], age, secs| -> u64 {
-        let elements = Vec::from_iter(counts.iter().map(|it| (key, *it, Duration::from_secs(age))));
+        let elements = Vec::from_iter(
+            counts
+                .iter()
+                .map(|count| (key, *count, Duration::from_secs(age))),
+        );
         let found = increments.update(Some(table), &elements, NOW + Duration::from_secs(secs));
-        found.iter().map(|it| it.count).sum()
+        found.iter().map(|increment| increment.count).sum()
     };
     let lifetime = ELEMENT_LIFETIME.as_secs();
     assert_eq!(read(1, &[3, 3], 0, 0), 3, "listed twice");
@@ -141,17 +146,17 @@ fn each_connection_is_listed_once_with_the_strictest_verdict_of_its_hosts() {
     let verdicts = [Verdict::Allowed, Verdict::WouldBlock, Verdict::Blocked];
     for seed in 0..200 {
         let mut random = StdRng::seed_from_u64(seed);
-        let mut stations = [[0, 3], [1, 4], [2, 5]].map(|it| Station::new(&it));
+        let mut stations = [[0, 3], [1, 4], [2, 5]].map(|numbers| Station::new(&numbers));
         let mut expected = BTreeMap::<_, u64>::new();
         for (from, to) in (0..6)
             .flat_map(|from| (0..6).map(move |to| (from, to)))
-            .filter(|it| it.0 != it.1)
+            .filter(|(from, to)| from != to)
         {
             let [egress, ingress] = [(); 2].map(|()| verdicts[random.random_range(0..3)]);
             for _ in 0..random.random_range(0..3) {
                 let one = connections(from, to, 80, random.random_range(1..9));
                 let mut changes = [(); 3].map(|()| Change::default());
-                let [source, target] = [from, to].map(|it| it as usize % 3);
+                let [source, target] = [from, to].map(|number| number as usize % 3);
                 for (host, verdict, is_last) in
                     [(source, egress, source != target), (target, ingress, true)]
                 {
@@ -165,12 +170,12 @@ fn each_connection_is_listed_once_with_the_strictest_verdict_of_its_hosts() {
                     changes[host].passed.extend(is_last.then_some(one));
                 }
                 // A flooded frame passes the third host too.
-                let third = (0..3).find(|it| ![source, target].contains(it));
+                let third = (0..3).find(|host| ![source, target].contains(host));
                 changes[third.expect("there are three")].passed.push(one);
                 stations
                     .iter_mut()
                     .zip(&changes)
-                    .for_each(|(it, change)| it.record(change, NOW));
+                    .for_each(|(station, change)| station.record(change, NOW));
                 *expected
                     .entry((format!("c{from} c{to}"), egress.max(ingress)))
                     .or_default() += one.count;
@@ -178,19 +183,19 @@ fn each_connection_is_listed_once_with_the_strictest_verdict_of_its_hosts() {
         }
         let found = merge(&stations.each_ref(), None, NOW)
             .into_iter()
-            .map(|it| {
+            .map(|flow| {
                 // A host that blocked a packet has only the server's address.
-                let to = it
+                let to = flow
                     .to
                     .addresses
                     .first()
-                    .map(|it| wire::embedded_ipv4(*it).octets()[3]);
+                    .map(|address| wire::embedded_ipv4(*address).octets()[3]);
                 (
                     (
-                        format!("{} c{}", it.from.name, to.expect("an address")),
-                        it.verdict,
+                        format!("{} c{}", flow.from.name, to.expect("an address")),
+                        flow.verdict,
                     ),
-                    it.connections,
+                    flow.connections,
                 )
             });
         assert_eq!(BTreeMap::from_iter(found), expected, "seed {seed}");
@@ -205,7 +210,7 @@ fn rows_are_bounded_for_one_client_and_in_all() {
     ));
     let scan = merge(&[&station], None, NOW);
     assert_eq!(
-        (scan.len(), scan.iter().map(|it| it.connections).sum()),
+        (scan.len(), scan.iter().map(|flow| flow.connections).sum()),
         (CLIENT_ROWS_MAX + 1, 5000_u64)
     );
     let at = NOW + Duration::from_secs(9);
@@ -245,7 +250,7 @@ fn since_selects_rows_and_their_hours_also_after_a_handover() {
         Vec::from_iter(
             merge(&[&station], since, later)
                 .iter()
-                .map(|it| it.connections),
+                .map(|flow| flow.connections),
         )
     };
     assert_eq!(
@@ -261,7 +266,7 @@ fn end(kind: Kind, name: &str, dns_name: &str, address: &str) -> End {
         addresses: [address.parse::<IpAddr>().expect("an address")].into(),
         dns_names: [dns_name.to_owned()]
             .into_iter()
-            .filter(|it| !it.is_empty())
+            .filter(|name| !name.is_empty())
             .collect(),
         ..End::default()
     }
@@ -317,12 +322,15 @@ fn a_suggestion_uses_a_name_only_if_a_rule_means_just_that() {
         .text();
     let egress = "weft.egress=10.32.0.4:443 192.168.0.1:443 198.18.0.2:443 [2001:db8::1]:443 any.weave.local:443 api.example.com:443 db:443 lan.example.com:lookup";
     assert_eq!(
-        Vec::from_iter(text.lines().filter(|it| !it.starts_with('#'))),
+        Vec::from_iter(text.lines().filter(|line| !line.starts_with('#'))),
         ["weft.ingress=none", egress]
     );
 
-    let many = (0..300).map(|it| Ipv4Addr::from_bits(0xc612_0000 + it).to_string());
-    let flows = flows_to(many.map(|it| end(Kind::Address, &it, "", &it)).collect());
+    let many = (0..300).map(|offset| Ipv4Addr::from_bits(0xc612_0000 + offset).to_string());
+    let flows = flows_to(
+        many.map(|address| end(Kind::Address, &address, "", &address))
+            .collect(),
+    );
     let text = suggest::suggest(&flows, "job", None)
         .expect("it has flows")
         .text();
@@ -336,10 +344,11 @@ fn a_suggestion_uses_a_name_only_if_a_rule_means_just_that() {
 fn following_reports_each_connection_once_while_hosts_go_restart_and_rename() {
     let (mut follower, mut now) = (follow::Follower::default(), NOW);
     let mut step = |state, flow: Option<(&str, u64, u64)>| -> u64 {
-        let server = flow.map(|it| end(Kind::Container, it.0, "", "10.32.0.2"));
+        let server = flow.map(|(name, ..)| end(Kind::Container, name, "", "10.32.0.2"));
         let mut flows = flows_to(Vec::from_iter(server));
-        for (it, (_, total, first_secs)) in flows.flows.iter_mut().zip(flow) {
-            (it.connections, it.first_secs) = (total, first_secs);
+        for (listed, (_, total, first_secs)) in flows.flows.iter_mut().zip(flow) {
+            listed.connections = total;
+            listed.first_secs = first_secs;
         }
         flows.hosts.push(Host {
             name: "b".to_owned(),
@@ -351,7 +360,7 @@ fn following_reports_each_connection_once_while_hosts_go_restart_and_rename() {
         follower
             .updates(&flows, [now; 2])
             .iter()
-            .map(|it| it.new_connections)
+            .map(|update| update.new_connections)
             .sum()
     };
     let [here, silent] = [HostState::Answered, HostState::NoAnswer];
@@ -376,7 +385,10 @@ fn the_clients_host_makes_up_for_what_a_restarted_server_has_forgotten() {
         }]);
     }
     let flows = merge(&[&client, &server], None, at);
-    assert_eq!(Vec::from_iter(flows.iter().map(|it| it.connections)), [115]);
+    assert_eq!(
+        Vec::from_iter(flows.iter().map(|flow| flow.connections)),
+        [115]
+    );
 }
 
 #[test]
@@ -393,7 +405,7 @@ fn a_scan_counts_once_although_its_hosts_begin_to_merge_at_different_ports() {
         successor.address = address(1);
         stations[2].directory.set_holders(vec![successor], NOW);
         for (client, mac, separate) in [(0, mac(1), first), (2, mac(3), second)] {
-            let from = |it| Increment { mac, ..it };
+            let from = |increment| Increment { mac, ..increment };
             for (station, ports) in [client, 1].into_iter().zip(separate) {
                 let rows = (0..ports).map(|port| connections(1, 2, port, 1));
                 let rows = rows.chain([merged(300 - u64::from(ports))]);
@@ -414,8 +426,8 @@ fn a_scan_counts_once_although_its_hosts_begin_to_merge_at_different_ports() {
         }
         let flows = merge(&stations.each_ref(), None, NOW);
         let totals = ["c1", "c3"].map(|name| {
-            let own = flows.iter().filter(|it| it.from.name == name);
-            own.map(|it| it.connections).sum::<u64>()
+            let own = flows.iter().filter(|flow| flow.from.name == name);
+            own.map(|flow| flow.connections).sum::<u64>()
         });
         assert_eq!(totals, [327; 2], "{first:?} {second:?}");
     }

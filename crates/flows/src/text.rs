@@ -21,7 +21,9 @@ const HEAD: [&str; 7] = [
 pub fn is_called(end: &End, word: &str) -> bool {
     let is_in_namespace =
         end.kind == Kind::Pod && word.ends_with('/') && end.name.starts_with(word);
-    let has_address = word.parse().is_ok_and(|it| end.addresses.contains(&it));
+    let has_address = word
+        .parse()
+        .is_ok_and(|address| end.addresses.contains(&address));
     let service = end
         .name
         .rsplit_once('.')
@@ -52,7 +54,7 @@ pub const fn verdict(verdict: Verdict) -> &'static str {
     }
 }
 
-/// Formats a number of bytes with a decimal unit.
+/// Formats a number of bytes with the largest decimal unit that leaves at least two digits.
 pub(crate) fn size(bytes: u64) -> String {
     let units = [
         (1_000_000_000_000, "TB"),
@@ -62,7 +64,7 @@ pub(crate) fn size(bytes: u64) -> String {
     ];
     let (factor, unit) = units
         .into_iter()
-        .find(|it| bytes / 10 >= it.0)
+        .find(|(factor, _)| bytes / 10 >= *factor)
         .unwrap_or((1, "B"));
     format!("{} {unit}", bytes / factor)
 }
@@ -98,6 +100,7 @@ pub fn missing_hosts(flows: &Flows) -> Vec<String> {
         };
         hosts.entry(host.state).or_default().push(name.as_str());
     }
+
     let sentences = hosts.into_iter().filter_map(|(state, names)| {
         let reason = match state {
             HostState::Answered => return None,
@@ -117,13 +120,13 @@ pub fn missing_hosts(flows: &Flows) -> Vec<String> {
 
 /// Returns the sentences that say for how long all hosts have counted, and which are missing.
 pub fn coverage(flows: &Flows, since_secs: Option<u64>) -> Vec<String> {
-    let times = Vec::from_iter(flows.hosts.iter().filter_map(|it| it.observed_secs));
-    let shortest = times
-        .iter()
-        .copied()
-        .chain(since_secs)
-        .min()
-        .filter(|_| !times.is_empty());
+    let times = Vec::from_iter(flows.hosts.iter().filter_map(|host| host.observed_secs));
+    let shortest = if times.is_empty() {
+        None
+    } else {
+        times.iter().copied().chain(since_secs).min()
+    };
+
     let observed = format!(
         "Observed for {} on {} of {} host{}.",
         duration(shortest.unwrap_or_default()),

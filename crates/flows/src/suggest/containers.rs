@@ -16,61 +16,64 @@ pub(super) fn options(
     domain: Option<&str>,
     notes: &mut Vec<String>,
 ) -> BTreeMap<&'static str, String> {
-    let (mut options, mut unnamed) = (BTreeMap::new(), BTreeSet::new());
+    let mut options = BTreeMap::new();
+    let mut unnamed = BTreeSet::new();
     let mut unwritable = BTreeSet::new();
+
     for (direction, connections) in observed {
-        let key = if *direction == Direction::Ingress {
-            INGRESS
-        } else {
-            EGRESS
+        let key = match direction {
+            Direction::Ingress => INGRESS,
+            Direction::Egress => EGRESS,
         };
-        let mut write = |joins_public| {
+
+        // With `joins_public`, the peer `internet` replaces all public addresses and domain names.
+        let mut write_rules = |joins_public| {
             let mut peers = BTreeMap::<String, BTreeSet<_>>::new();
             for (end, port) in connections {
                 for peer in peers_of(end, domain, joins_public, &mut unnamed) {
                     peers.entry(peer).or_default().insert(*port);
                 }
             }
-            let rules = peers
-                .iter()
-                .flat_map(|(peer, ports)| ranges(ports).into_iter().map(|it| rule(peer, it)));
-            let mut rules = Vec::from_iter(rules);
+
+            let mut rules = Vec::new();
+            for (peer, ports) in &peers {
+                rules.extend(ranges(ports).into_iter().map(|range| rule(peer, range)));
+            }
+
+            // The peer `internet` allows every lookup. Without it, each name that has no rule yet needs one.
             if *direction == Direction::Egress && !peers.contains_key("internet") {
-                let of_connections = connections
-                    .iter()
-                    .filter(|(end, _)| end.kind == Kind::Domain);
-                let names = of_connections
-                    .flat_map(|(end, _)| &end.dns_names)
-                    .map(String::as_str);
-                let names = BTreeSet::from_iter(names.chain(lookups.iter().copied()));
+                let names = looked_up_names(connections, lookups);
                 for name in names.into_iter().filter(|name| !peers.contains_key(*name)) {
-                    match peer_for_name(name, true, domain) {
-                        Some(peer) => rules.push(format!("{peer}:{LOOKUP}")),
-                        None => drop(unwritable.insert(name.to_owned())),
+                    if let Some(peer) = peer_for_name(name, true, domain) {
+                        rules.push(format!("{peer}:{LOOKUP}"));
+                    } else {
+                        unwritable.insert(name.to_owned());
                     }
                 }
             }
             rules
         };
-        let mut rules = write(false);
+
+        let mut rules = write_rules(false);
         if rules.len() > RULES_MAX {
-            let fewer = write(true);
-            let (count, is_shorter) = (rules.len(), fewer.len() < rules.len());
-            notes.extend(is_shorter.then(|| format!("{key} would need {count} rules, so it has the peer internet, which allows more than was observed.")));
-            rules = fewer;
+            let count = rules.len();
+            rules = write_rules(true);
+            if rules.len() < count {
+                notes.push(format!("{key} would need {count} rules, so it has the peer internet, which allows more than was observed."));
+            }
         }
         if rules.len() > RULES_MAX {
             notes.push(format!("{key} has {} rules, and the limit is {RULES_MAX}: join some by wildcards or ranges.", rules.len()));
         }
-        options.insert(
-            key,
-            if rules.is_empty() {
-                "none".to_owned()
-            } else {
-                rules.join(" ")
-            },
-        );
+
+        let value = if rules.is_empty() {
+            "none".to_owned()
+        } else {
+            rules.join(" ")
+        };
+        options.insert(key, value);
     }
+
     note(
         notes,
         "These have no name that a rule can use, so whoever has their address is allowed",
@@ -84,6 +87,17 @@ pub(super) fn options(
     options
 }
 
+/// Returns the outside names of these connections, together with those that were only looked up.
+fn looked_up_names<'a>(connections: &[Observed<'a>], lookups: &[&'a str]) -> BTreeSet<&'a str> {
+    let mut names = BTreeSet::from_iter(lookups.iter().copied());
+    for (end, _) in connections {
+        if end.kind == Kind::Domain {
+            names.extend(end.dns_names.iter().map(String::as_str));
+        }
+    }
+    names
+}
+
 /// Returns the peers that stand for an end. A name is used only if a rule means exactly that name by it.
 fn peers_of(
     end: &End,
@@ -95,17 +109,23 @@ fn peers_of(
     let names = end
         .dns_names
         .iter()
-        .map(|it| peer_for_name(it, is_outside, domain));
+        .map(|name| peer_for_name(name, is_outside, domain));
     let mut peers = names.collect::<Option<Vec<_>>>().unwrap_or_default();
     let is_named = !peers.is_empty();
     if !is_named && !is_outside {
         unnamed.insert(end.name.clone());
     }
+
     // A domain rule allows only public addresses.
-    if is_outside && (joins_public || !end.addresses.iter().any(|it| is_public(*it))) {
+    if is_outside && (joins_public || !end.addresses.iter().any(|address| is_public(*address))) {
         peers.clear();
     }
-    for &address in end.addresses.iter().filter(|_| is_outside || !is_named) {
+
+    // A container's names cover all its addresses.
+    if is_named && !is_outside {
+        return peers;
+    }
+    for &address in &end.addresses {
         let is_public = is_outside && is_public(address);
         match address {
             _ if is_public && joins_public => peers.push("internet".to_owned()),

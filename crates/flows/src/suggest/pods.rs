@@ -23,6 +23,9 @@ const VOLATILE_LABELS: [&str; 10] = [
     "statefulset.kubernetes.io/pod-name",
 ];
 
+/// The length to which the name of a policy is cut.
+const NAME_BYTES_MAX: usize = 200;
+
 /// The pods of one workload.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Selector<'a> {
@@ -53,7 +56,11 @@ impl<'a> Selector<'a> {
         let all = BTreeMap::from_iter(end.labels.iter().map(|(key, value)| (&**key, &**value)));
         let mut labels = all.clone();
         labels.retain(|key, _| !VOLATILE_LABELS.contains(key));
-        let labels = [labels, all].into_iter().find(|it| !it.is_empty())?;
+
+        // Volatile labels are used only if the pod has no others.
+        let labels = [labels, all]
+            .into_iter()
+            .find(|labels| !labels.is_empty())?;
         Some(Self { namespace, labels })
     }
 
@@ -62,9 +69,11 @@ impl<'a> Selector<'a> {
             .name
             .split_once('/')
             .filter(|_| end.kind == Kind::Pod)
-            .map(|it| it.0);
-        let has = |(key, value): (&&str, &&str)| end.labels.get(*key).is_some_and(|it| it == value);
-        namespace == Some(self.namespace) && self.labels.iter().all(has)
+            .map(|(namespace, _)| namespace);
+        let has_label = |(key, value): (&&str, &&str)| {
+            end.labels.get(*key).is_some_and(|actual| actual == value)
+        };
+        namespace == Some(self.namespace) && self.labels.iter().all(has_label)
     }
 
     fn yaml(&self) -> String {
@@ -78,11 +87,11 @@ impl<'a> Selector<'a> {
 
 /// Returns a YAML string, in which everything but plain ASCII is escaped.
 fn quoted(text: &str) -> String {
-    let one = |c: char| match c {
+    let escape = |c: char| match c {
         ' '..='~' if !"\"\\".contains(c) => c.to_string(),
         other => format!("\\U{:08x}", u32::from(other)),
     };
-    format!("\"{}\"", String::from_iter(text.chars().map(one)))
+    format!("\"{}\"", String::from_iter(text.chars().map(escape)))
 }
 
 /// Returns the NetworkPolicy for the pods of the subject's workload.
@@ -97,7 +106,7 @@ pub(super) fn policy(
     let name = format!("observed-{name}");
     let mut yaml = format!(
         "apiVersion: networking.k8s.io/v1\nkind: NetworkPolicy\nmetadata:\n  name: {}\n  namespace: {}\nspec:\n  podSelector: {}\n  policyTypes: [Ingress, Egress]\n",
-        quoted(name[..name.floor_char_boundary(200)].trim_end_matches(['-', '.'])),
+        quoted(name[..name.floor_char_boundary(NAME_BYTES_MAX)].trim_end_matches(['-', '.'])),
         quoted(selector.namespace),
         selector.yaml(),
     );
@@ -105,15 +114,15 @@ pub(super) fn policy(
     let mut caveats = Caveats::default();
     for (direction, connections) in observed {
         let peers = ports_by_peer(connections, *direction, node_blocks, &mut caveats);
-        let field = if *direction == Direction::Ingress {
-            "from"
-        } else {
-            "to"
+        let field = match direction {
+            Direction::Ingress => "from",
+            Direction::Egress => "to",
         };
         yaml += &format!(
             "  {direction}:{}\n",
             if peers.is_empty() { " []" } else { "" }
         );
+
         for (peer, ports) in peers {
             let items = match peer {
                 Peer::Nodes => node_blocks.yaml(*direction),
@@ -130,6 +139,7 @@ pub(super) fn policy(
                     pods.yaml()
                 ),
             };
+
             yaml += &format!("  - {field}:\n{items}    ports:\n");
             for (protocol, first, last) in ranges(&ports) {
                 let end = (first < last).then(|| format!(", endPort: {last}"));
