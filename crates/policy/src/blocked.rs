@@ -3,6 +3,10 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
+use wire::ethernet::protocol::{TCP, UDP};
+use wire::ethernet::tcp_flag::{ACK, SYN};
+use wire::ethernet::{IPV4_HEADER_BYTES, IPV6_HEADER_BYTES};
+
 use crate::local::LocalPod;
 use crate::object::Protocol;
 use crate::spec::Direction;
@@ -17,6 +21,14 @@ pub(crate) const PACKETS_PER_SECOND_MAX: u32 = 100;
 const SERIES_MAX: usize = 256;
 /// How many policies a log line names.
 const POLICIES_SHOWN: usize = 3;
+
+const SCTP: u8 = Protocol::Sctp.number();
+/// The offsets of fields in their headers. The destination address follows the source address.
+const IPV4_PROTOCOL_AT: usize = 9;
+const IPV4_SOURCE_AT: usize = 12;
+const IPV6_NEXT_HEADER_AT: usize = 6;
+const IPV6_SOURCE_AT: usize = 8;
+const TCP_FLAGS_AT: usize = 13;
 
 pub(crate) fn isolated_prefix(direction: Direction, is_audited: bool) -> String {
     let mode = if is_audited { " audit" } else { "" };
@@ -53,18 +65,22 @@ impl Blocked {
         if let Some(port) = prefix.strip_prefix(&forged_prefix("")) {
             return Some(Self::Frame(port.to_owned()));
         }
+
         let mut kinds = Direction::BOTH
             .into_iter()
-            .flat_map(|it| [(it, false), (it, true)]);
-        let (direction, is_audited) = kinds.find(|it| isolated_prefix(it.0, it.1) == prefix)?;
+            .flat_map(|direction| [(direction, false), (direction, true)]);
+        let (direction, is_audited) = kinds
+            .find(|&(direction, is_audited)| isolated_prefix(direction, is_audited) == prefix)?;
+
         let (addresses, number, transport) = split(packet)?;
         let protocol = match number {
-            // Of SYN and ACK, only SYN is set.
-            6 if transport.get(13)? & 0x12 == 0x02 => Protocol::Tcp,
-            17 => Protocol::Udp,
-            132 => Protocol::Sctp,
+            TCP if transport.get(TCP_FLAGS_AT)? & (SYN | ACK) == SYN => Protocol::Tcp,
+            UDP => Protocol::Udp,
+            SCTP => Protocol::Sctp,
             _ => return None,
         };
+
+        // All three protocols begin with the source port and the destination port.
         let ports = transport.first_chunk::<4>()?.as_chunks().0;
         let [from, to] =
             [0, 1].map(|end| SocketAddr::new(addresses[end], u16::from_be_bytes(ports[end])));
@@ -77,17 +93,17 @@ impl Blocked {
         })
     }
 
-    /// Returns its log line. A connection's begins with the sentence of Weave Net.
+    /// Returns its log line. For a connection, the line begins with the sentence that Weave Net logs.
     pub fn describe<'a>(&self, pods: impl IntoIterator<Item = &'a LocalPod>) -> String {
         let mut pods = pods.into_iter();
-        let (direction, protocol, from, to) = match self {
+        let (direction, is_audited, protocol, from, to) = match self {
             Self::Connection {
                 direction,
+                is_audited,
                 protocol,
                 from,
                 to,
-                ..
-            } => (direction, protocol, from, to),
+            } => (direction, is_audited, protocol, from, to),
             Self::Frame(port) => {
                 let name = pods
                     .find(|pod| pod.interface.port == *port)
@@ -99,18 +115,15 @@ impl Blocked {
                 );
             }
         };
-        let verdict = if matches!(
-            self,
-            Self::Connection {
-                is_audited: true,
-                ..
-            }
-        ) {
+
+        let verdict = if *is_audited {
             "would be blocked, but the policies are audited"
         } else {
             "blocked by Weave NPC"
         };
         let line = format!("{protocol} connection from {from} to {to} {verdict}.");
+
+        // The rest of the line is about the local pod whose isolation applied.
         let own = if *direction == Direction::Egress {
             from
         } else {
@@ -120,11 +133,12 @@ impl Blocked {
             pod.interface
                 .addresses
                 .iter()
-                .any(|it| it.address() == wire::embedded_ipv4(own.ip()))
+                .any(|cidr| cidr.address() == wire::embedded_ipv4(own.ip()))
         };
         let Some(pod) = pods.find(has_address) else {
             return line;
         };
+
         let policies = pod.isolation.get(direction).map_or(&[][..], Vec::as_slice);
         if !pod.is_known || policies.is_empty() {
             return format!(
@@ -132,6 +146,7 @@ impl Blocked {
                 pod.name()
             );
         }
+
         let (shown, rest) = policies.split_at(policies.len().min(POLICIES_SHOWN));
         let more = (!rest.is_empty()).then(|| format!(" and {} more", rest.len()));
         format!(
@@ -145,17 +160,20 @@ impl Blocked {
 
 /// Returns a packet's source and destination, the protocol of its payload, and that payload.
 fn split(packet: &[u8]) -> Option<([IpAddr; 2], u8, &[u8])> {
-    if packet.first()? >> 4 == 6 {
-        let (header, payload) = packet.split_first_chunk::<40>()?;
-        let addresses = header[8..].as_chunks::<16>().0;
-        return Some(([0, 1].map(|end| addresses[end].into()), header[6], payload));
+    let version = packet.first()? >> 4;
+    if version == 6 {
+        let (header, payload) = packet.split_first_chunk::<IPV6_HEADER_BYTES>()?;
+        let (addresses, _) = header[IPV6_SOURCE_AT..].as_chunks::<16>();
+        let addresses = [addresses[0], addresses[1]].map(IpAddr::from);
+        return Some((addresses, header[IPV6_NEXT_HEADER_AT], payload));
     }
-    let header: &[u8; 20] = packet.first_chunk()?;
-    let (addresses, payload) = (
-        header.as_chunks::<4>().0,
-        packet.get(usize::from(header[0] & 0xf) * 4..)?,
-    );
-    Some(([3, 4].map(|at| addresses[at].into()), header[9], payload))
+
+    let header: &[u8; IPV4_HEADER_BYTES] = packet.first_chunk()?;
+    let bytes_with_options = usize::from(header[0] & 0xf) * 4;
+    let payload = packet.get(bytes_with_options..)?;
+    let (addresses, _) = header[IPV4_SOURCE_AT..].as_chunks::<4>();
+    let addresses = [addresses[0], addresses[1]].map(IpAddr::from);
+    Some((addresses, header[IPV4_PROTOCOL_AT], payload))
 }
 
 /// The number of blocked connections, by protocol and destination port. Ports beyond the limit count under `None`.
@@ -174,10 +192,8 @@ impl Counters {
         {
             let has_room =
                 self.0.len() < SERIES_MAX || self.0.contains_key(&(*protocol, Some(to.port())));
-            *self
-                .0
-                .entry((*protocol, has_room.then_some(to.port())))
-                .or_default() += 1;
+            let port = has_room.then_some(to.port());
+            *self.0.entry((*protocol, port)).or_default() += 1;
         }
     }
 }

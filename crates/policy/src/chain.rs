@@ -47,6 +47,7 @@ impl PolicyChain {
             blocks: BTreeMap::new(),
             prefix,
         };
+
         let mut rules = Vec::new();
         for rule in policy.rules(direction)? {
             let peers = match &rule.peers {
@@ -56,6 +57,7 @@ impl PolicyChain {
             if peers.is_empty() {
                 continue;
             }
+
             let ports = rule.ports.iter().flat_map(|ports| {
                 let text = match ports {
                     Ports::All(protocol) => format!("meta l4proto {} ", protocol.keyword()),
@@ -80,13 +82,16 @@ impl PolicyChain {
                 };
                 vec![(text, None)]
             });
-            for (port, family) in ports.chain(rule.ports.is_empty().then(Match::default)) {
-                let peers = peers.iter().filter(|(_, other)| {
-                    family.zip(*other).is_none_or(|(one, other)| one == other)
+
+            for (port, port_family) in ports.chain(rule.ports.is_empty().then(Match::default)) {
+                // A rule cannot match addresses of both families.
+                let peers = peers.iter().filter(|(_, peer_family)| {
+                    port_family.is_none() || peer_family.is_none() || port_family == *peer_family
                 });
                 rules.extend(peers.map(|(peer, _)| format!("{port}{peer}accept")));
             }
         }
+
         chain.rules = Arc::new(rules);
         (!chain.rules.is_empty()).then_some(chain)
     }
@@ -107,16 +112,20 @@ impl PolicyChain {
             let peers = Some(peers.pods.clone());
             matches = self.match_group(Group { peers, port: None }, field);
         }
+
+        // The blocks of IPv4 come first, and then those of IPv6 if the pods have it.
         for prefix in [None].into_iter().chain(self.prefix.map(Some)) {
             let is_ipv6 = prefix.is_some();
             let mut blocks = peers.blocks(is_ipv6).to_vec();
             if blocks.is_empty() {
                 continue;
             }
+
+            // A node connects from its bridge address, so a block that admits its Node admits that address too.
             if direction == Direction::Ingress {
                 let is_admitted = |node: &NodeAddresses| {
                     node.of_family(is_ipv6)
-                        .is_some_and(|it| peers.has_address(it))
+                        .is_some_and(|address| peers.has_address(address))
                 };
                 for (&bridge, _) in bridges.iter().filter(|(_, node)| is_admitted(node)) {
                     let number = number_of(in_family(bridge, prefix));
@@ -124,6 +133,7 @@ impl PolicyChain {
                 }
                 blocks = merged(blocks);
             }
+
             let (name, set) = block_set(&blocks, is_ipv6);
             matches.push(lookup(field, &name, is_ipv6));
             self.blocks.insert(name, set);
@@ -134,11 +144,11 @@ impl PolicyChain {
     /// Returns one match for each address family.
     fn match_group(&mut self, group: Group, field: &str) -> Vec<Match> {
         let name = self.add(group);
-        let ipv6 = self.prefix.map(|_| lookup(field, &ipv6_name(&name), true));
-        [lookup(field, &name, false)]
-            .into_iter()
-            .chain(ipv6)
-            .collect()
+        let mut matches = vec![lookup(field, &name, false)];
+        if self.prefix.is_some() {
+            matches.push(lookup(field, &ipv6_name(&name), true));
+        }
+        matches
     }
 
     fn add(&mut self, group: Group) -> Name {

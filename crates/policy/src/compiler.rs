@@ -19,6 +19,10 @@ use crate::settings::Settings;
 use crate::spec::{Direction, Policy};
 use crate::tables::Layout;
 
+/// The positions in [`Compiler::pods`].
+const REMOTE: usize = 0;
+const LOCAL: usize = 1;
+
 /// The objects of a cluster. Changes are cheap, and [`compile`](Self::compile) repeats no work that grows with the pods.
 #[derive(Debug)]
 pub struct Compiler {
@@ -169,18 +173,20 @@ impl Compiler {
 
     /// Sets or removes a pod among those of this node, or among those of the others. One of the other kind counts as absent.
     pub fn set_pod_among(&mut self, is_local: bool, key: &str, pod: Option<Arc<Pod>>) {
-        let pods = &mut self.pods[usize::from(is_local)];
+        let pods = &mut self.pods[if is_local { LOCAL } else { REMOTE }];
+
         if let Some(ByKey(old)) = pods.take(key)
             && let Some(address) = old.address(self.settings.families)
         {
             let claims = self.claims.entry(address).or_default();
-            claims.retain(|it| !Arc::ptr_eq(it, &old));
+            claims.retain(|claimant| !Arc::ptr_eq(claimant, &old));
             if claims.is_empty() {
                 self.claims.remove(&address);
             }
             self.stale.insert(address);
         }
-        let Some(pod) = pod.filter(|it| it.is_on(&self.settings.node) == is_local) else {
+
+        let Some(pod) = pod.filter(|pod| pod.is_on(&self.settings.node) == is_local) else {
             return;
         };
         if let Some(address) = pod.address(self.settings.families) {
@@ -195,10 +201,8 @@ impl Compiler {
 
     /// Removes the pods of all other nodes.
     pub fn forget_other_pods(&mut self) {
-        while let Some(pod) = self.pods[usize::from(false)]
-            .last()
-            .map(|it| Arc::clone(&it.0))
-        {
+        while let Some(ByKey(pod)) = self.pods[REMOTE].last() {
+            let pod = Arc::clone(pod);
             self.set_pod_among(false, pod.key(), None);
         }
     }
@@ -234,9 +238,11 @@ impl Compiler {
     /// Sets or removes the policy `NAMESPACE/NAME`.
     pub fn set_policy(&mut self, key: &str, policy: Option<Arc<Policy>>) {
         self.policies.remove(key);
-        let chains = Default::default();
-        self.policies
-            .extend(policy.map(|policy| (key.to_owned(), Entry { policy, chains })));
+        if let Some(policy) = policy {
+            let chains = Default::default();
+            self.policies
+                .insert(key.to_owned(), Entry { policy, chains });
+        }
     }
 
     /// Returns whether the API server has sent this pod and its namespace. If so, it also returns whether the pod has had
@@ -252,27 +258,40 @@ impl Compiler {
         interfaces: &BTreeMap<String, Interface>,
         has_bridge_netfilter: bool,
     ) -> Compiled {
-        let found = Vec::from_iter(interfaces.values().map(|it| self.pod_of(it).cloned()));
+        let found = Vec::from_iter(
+            interfaces
+                .values()
+                .map(|interface| self.pod_of(interface).cloned()),
+        );
         let vacated = self.update_holders(interfaces.values().zip(&found));
         self.update_bridges();
+
+        // An interface whose pod has left the API keeps its last known pod, if the UID is the same.
         let known = interfaces
             .iter()
             .zip(found)
             .filter_map(|((key, interface), pod)| {
-                let uid = interface.pod.as_ref().and_then(|it| it.uid.as_deref());
-                let last = self.last_known.get(key).filter(|it| Some(it.uid()) == uid);
+                let uid = interface.pod.as_ref().and_then(|name| name.uid.as_deref());
+                let last = self
+                    .last_known
+                    .get(key)
+                    .filter(|last| Some(last.uid()) == uid);
                 Some((key.clone(), pod.or_else(|| last.cloned())?))
             });
         self.last_known = known.collect();
-        let pods = interfaces.iter().map(|(key, interface)| {
-            let pod = self.last_known.get(key).map(|it| &**it);
-            (key.clone(), self.local(interface, pod))
-        });
-        let pods = BTreeMap::from_iter(pods);
+
+        let mut pods = BTreeMap::new();
+        for (key, interface) in interfaces {
+            let pod = self.last_known.get(key).map(Arc::as_ref);
+            pods.insert(key.clone(), self.local(interface, pod));
+        }
+
+        // The chains of the policies come first, because a pod can call only those that fit.
         let mut layout = Layout::new(&self.settings, has_bridge_netfilter);
         let prefix = self.settings.families.prefix();
         let (demands, mut problems) = demands(&self.policies, &pods, &self.bridges, prefix);
         let crowded_out = add_policies(&mut layout.ruleset, &mut self.directory, demands);
+
         for pod in pods.values() {
             layout.add_pod(pod, &pod.addresses_among(pods.values()), |direction| {
                 let keys = pod.isolation[&direction].iter();
@@ -282,6 +301,7 @@ impl Compiler {
                 chains.map(|chain| chain.call.clone()).collect()
             });
         }
+
         problems.extend(crowded_out.iter().map(|key| (key.clone(), no_room())));
         self.crowded_out = crowded_out;
         Compiled {
@@ -299,14 +319,16 @@ impl Compiler {
 
     /// Returns the policies of one namespace, or of all.
     pub(crate) fn policies_of(&self, namespace: Option<&str>) -> impl Iterator<Item = &Policy> {
-        let prefix = namespace.map(|it| format!("{it}/")).unwrap_or_default();
+        let prefix = namespace
+            .map(|namespace| format!("{namespace}/"))
+            .unwrap_or_default();
         let from = self.policies.range(prefix.clone()..);
         let within = from.take_while(move |(key, _)| key.starts_with(&prefix));
         within.map(|(_, entry)| &*entry.policy)
     }
 
     fn named(&self, name: &PodName) -> Option<&Arc<Pod>> {
-        let ByKey(pod) = self.pods[usize::from(true)].get(&*name.to_string())?;
+        let ByKey(pod) = self.pods[LOCAL].get(&*name.to_string())?;
         name.uid
             .as_ref()
             .is_none_or(|uid| uid == pod.uid())
@@ -327,14 +349,16 @@ impl Compiler {
             return self.claimant(address, false);
         }
         let name = self.reported.get(&address)?;
-        let ByKey(pod) = self.pods[usize::from(false)].get(&*name.to_string())?;
+        let ByKey(pod) = self.pods[REMOTE].get(&*name.to_string())?;
         (name.uid.as_deref() == Some(pod.uid())).then_some(pod)
     }
 
     /// Returns an address that a pod has according to its node.
     pub(crate) fn reported_address(&self, pod: &Pod) -> Option<Ipv4Addr> {
-        let is_held =
-            |address: &Ipv4Addr| self.remote_holder(*address).is_some_and(|it| **it == *pod);
+        let is_held = |address: &Ipv4Addr| {
+            self.remote_holder(*address)
+                .is_some_and(|holder| **holder == *pod)
+        };
         self.reported.keys().copied().find(is_held)
     }
 
@@ -350,8 +374,10 @@ impl Compiler {
         let bridges = nodes::bridges(&self.nodes, is_free);
         if bridges != self.bridges {
             self.bridges = bridges;
+
+            // Ingress blocks contain bridge addresses, so those chains are built again when they are needed.
             let entries = self.policies.values_mut();
-            for entry in entries.filter(|it| it.policy.has_ingress_block()) {
+            for entry in entries.filter(|entry| entry.policy.has_ingress_block()) {
                 entry.chains[Direction::Ingress as usize].take();
             }
         }
@@ -388,23 +414,23 @@ impl Compiler {
                 .map(|cidr| (cidr.address(), pod.clone()))
         });
         let before = std::mem::replace(&mut self.own, own.collect());
+
         let mut stale = std::mem::take(&mut self.stale);
-        stale.extend(
-            before
-                .keys()
-                .chain(self.own.keys())
-                .chain(self.reported.keys()),
-        );
+        stale.extend(before.keys());
+        stale.extend(self.own.keys());
+        stale.extend(self.reported.keys());
+
         let mut vacated = BTreeSet::new();
         for address in stale {
-            let own = self.own.get(&address).cloned();
-            let holder = own.unwrap_or_else(|| self.remote_holder(address).cloned());
-            let former = self
-                .directory
-                .holder_of(address)
-                .filter(|it| !it.is_on(&self.settings.node));
-            if former
-                .is_some_and(|former| holder.as_ref().is_none_or(|it| it.uid() != former.uid()))
+            let holder = match self.own.get(&address) {
+                Some(own) => own.clone(),
+                None => self.remote_holder(address).cloned(),
+            };
+            if let Some(former) = self.directory.holder_of(address)
+                && !former.is_on(&self.settings.node)
+                && holder
+                    .as_ref()
+                    .is_none_or(|holder| holder.uid() != former.uid())
             {
                 vacated.insert(address);
             }
@@ -413,6 +439,7 @@ impl Compiler {
         vacated
     }
 
+    /// Works out how the pod of an interface is isolated.
     fn local(&self, interface: &Interface, pod: Option<&Pod>) -> LocalPod {
         let mut interface = interface.clone();
         if let Some(pod) = pod {
@@ -422,13 +449,16 @@ impl Compiler {
                 uid: Some(pod.uid().to_owned()),
             });
         }
+
+        // An unknown pod is isolated by every policy that could select it.
+        let namespace = interface.pod.as_ref().map(|name| name.namespace.as_str());
         let mut isolation = BTreeMap::<_, Vec<_>>::new();
-        for policy in self.policies_of(interface.pod.as_ref().map(|it| it.namespace.as_str())) {
-            if pod.is_none_or(|pod| policy.pods.matches(&pod.labels)) {
-                for direction in Direction::BOTH
-                    .into_iter()
-                    .filter(|it| policy.rules(*it).is_some())
-                {
+        for policy in self.policies_of(namespace) {
+            if pod.is_some_and(|pod| !policy.pods.matches(&pod.labels)) {
+                continue;
+            }
+            for direction in Direction::BOTH {
+                if policy.rules(direction).is_some() {
                     isolation
                         .entry(direction)
                         .or_default()
@@ -436,15 +466,19 @@ impl Compiler {
                 }
             }
         }
-        let is_audited =
-            |keys: &[String]| keys.iter().all(|it| self.policies[it].policy.is_audited);
-        let audited = isolation.iter().filter(|(_, keys)| is_audited(keys));
-        let audited = audited.map(|(direction, _)| *direction).collect();
+
+        let mut audited = BTreeSet::new();
+        for (&direction, keys) in &isolation {
+            if keys.iter().all(|key| self.policies[key].policy.is_audited) {
+                audited.insert(direction);
+            }
+        }
+
         let mut exemptions = self.settings.exemptions.iter();
         LocalPod {
             interface,
             is_known: pod.is_some(),
-            is_exempt: pod.is_some_and(|pod| exemptions.any(|it| it.covers(pod))),
+            is_exempt: pod.is_some_and(|pod| exemptions.any(|exemption| exemption.covers(pod))),
             audited,
             isolation,
         }
@@ -465,50 +499,57 @@ fn demands<'a>(
     bridges: &Bridges,
     prefix: Option<Ipv6Prefix>,
 ) -> (Vec<Demand<'a>>, BTreeMap<String, String>) {
+    // For each policy, the number of pods that call its chain in each direction.
     let mut calls = BTreeMap::<&str, [usize; 2]>::new();
-    for (&direction, keys) in pods
-        .values()
-        .filter(|pod| pod.is_known)
-        .flat_map(|pod| &pod.isolation)
-    {
-        keys.iter()
-            .for_each(|key| calls.entry(key).or_default()[direction as usize] += 1);
+    for pod in pods.values().filter(|pod| pod.is_known) {
+        for (&direction, keys) in &pod.isolation {
+            for key in keys {
+                calls.entry(key).or_default()[direction as usize] += 1;
+            }
+        }
     }
+
+    let mut demands = Vec::new();
     let mut problems = BTreeMap::new();
-    let demands = calls.into_iter().map(|(key, calls)| {
+    for (key, calls) in calls {
         let entry = &policies[key];
-        problems.extend(
-            entry
-                .policy
-                .problem
-                .clone()
-                .map(|why| (key.to_owned(), why)),
-        );
+        if let Some(problem) = &entry.policy.problem {
+            problems.insert(key.to_owned(), problem.clone());
+        }
+
         let called = Direction::BOTH
             .into_iter()
-            .filter(|it| calls[*it as usize] > 0);
-        Demand {
-            key,
-            chains: called
-                .filter_map(|direction| entry.chain(direction, bridges, prefix))
-                .collect(),
-            calls: calls.iter().sum(),
+            .filter(|direction| calls[*direction as usize] > 0);
+        let chains =
+            Vec::from_iter(called.filter_map(|direction| entry.chain(direction, bridges, prefix)));
+        if !chains.is_empty() {
+            let calls = calls.iter().sum();
+            demands.push(Demand { key, chains, calls });
         }
-    });
-    (
-        demands.filter(|it| !it.chains.is_empty()).collect(),
-        problems,
-    )
+    }
+    (demands, problems)
 }
 
 impl Demand<'_> {
     fn rules(&self) -> usize {
-        self.calls
-            + self
-                .chains
-                .iter()
-                .map(|chain| chain.rules.len())
-                .sum::<usize>()
+        let in_chains: usize = self.chains.iter().map(|chain| chain.rules.len()).sum();
+        self.calls + in_chains
+    }
+}
+
+/// What policies take of the limits of a node.
+#[derive(Default)]
+struct Usage {
+    rules: usize,
+    sets: usize,
+    elements: usize,
+}
+
+impl Usage {
+    const fn exceeds_limits(&self) -> bool {
+        self.rules > NODE_RULES_MAX
+            || self.sets > NODE_SETS_MAX
+            || self.elements > NODE_ELEMENTS_MAX
     }
 }
 
@@ -519,51 +560,55 @@ pub(crate) fn add_policies(
     directory: &mut Directory,
     demands: Vec<Demand<'_>>,
 ) -> BTreeSet<String> {
-    let (mut room, mut counted) = (NODE_ELEMENTS_MAX, BTreeSet::new());
-    let mut sized = Vec::from_iter(demands.into_iter().map(|demand| {
+    // Each demand is paired with the number of elements in each of its sets.
+    let mut room = NODE_ELEMENTS_MAX;
+    let mut counted = BTreeSet::new();
+    let mut sized = Vec::new();
+    for demand in demands {
         let mut sets = BTreeMap::<&Name, usize>::new();
         for chain in &demand.chains {
-            sets.extend(
-                chain
-                    .blocks
-                    .iter()
-                    .map(|(name, set)| (name, set.elements.len())),
-            );
-            sets.extend(
-                chain
-                    .groups
-                    .iter()
-                    .map(|(name, group)| (name, directory.count(name, group, &mut room))),
-            );
-            counted.extend(chain.groups.keys());
+            for (name, set) in &chain.blocks {
+                sets.insert(name, set.elements.len());
+            }
+            for (name, group) in &chain.groups {
+                sets.insert(name, directory.count(name, group, &mut room));
+                counted.insert(name);
+            }
         }
-        (demand, sets)
-    }));
-    // Each size is in millionths of its limit.
-    let share = |count: usize, most: usize| count.saturating_mul(1_000_000 / most);
+        sized.push((demand, sets));
+    }
+
+    // The size of a policy is the largest share that it takes of any limit, in millionths.
+    let share = |count: usize, limit: usize| count.saturating_mul(1_000_000 / limit);
     sized.sort_by_cached_key(|(demand, sets)| {
-        let of_sets =
-            share(sets.len(), NODE_SETS_MAX).max(share(sets.values().sum(), NODE_ELEMENTS_MAX));
-        share(demand.rules(), NODE_RULES_MAX).max(of_sets)
+        let rule_share = share(demand.rules(), NODE_RULES_MAX);
+        let set_share = share(sets.len(), NODE_SETS_MAX);
+        let element_share = share(sets.values().sum(), NODE_ELEMENTS_MAX);
+        rule_share.max(set_share).max(element_share)
     });
-    let (table, mut used, mut crowded_out) = (&mut ruleset.inet, [0; 3], BTreeSet::new());
+
+    let table = &mut ruleset.inet;
+    let mut used = Usage::default();
+    let mut crowded_out = BTreeSet::new();
     for (demand, mut sets) in sized {
+        // A set that an earlier policy has added takes no more room.
         sets.retain(|name, _| !table.sets.contains_key(*name));
-        let total = [
-            used[0] + demand.rules(),
-            used[1] + sets.len(),
-            used[2] + sets.values().sum::<usize>(),
-        ];
-        if total[0] > NODE_RULES_MAX || total[1] > NODE_SETS_MAX || total[2] > NODE_ELEMENTS_MAX {
+        let total = Usage {
+            rules: used.rules + demand.rules(),
+            sets: used.sets + sets.len(),
+            elements: used.elements + sets.values().sum::<usize>(),
+        };
+        if total.exceeds_limits() {
             crowded_out.insert(demand.key.to_owned());
             continue;
         }
+
         used = total;
-        demand
-            .chains
-            .iter()
-            .for_each(|chain| add_chain(table, directory, chain));
+        for chain in &demand.chains {
+            add_chain(table, directory, chain);
+        }
     }
+
     directory.retain(&counted, |name| table.sets.contains_key(name));
     crowded_out
 }
@@ -575,14 +620,19 @@ fn add_chain(table: &mut Table, directory: &mut Directory, chain: &PolicyChain) 
         .chains
         .insert(Arc::clone(&chain.name), Chain { hook: None, rules });
     table.sets.extend(chain.blocks.clone());
+
     for (name, group) in &chain.groups {
         let elements = directory.elements(name, group);
-        let twin = chain
-            .prefix
-            .map(|prefix| (ipv6_name(name), group.ipv6_kind(prefix)));
-        for (name, kind) in [(Arc::clone(name), group.kind())].into_iter().chain(twin) {
-            let elements = Arc::clone(&elements);
-            table.sets.insert(name, Set { kind, elements });
+        let set = |kind| Set {
+            kind,
+            elements: Arc::clone(&elements),
+        };
+
+        table.sets.insert(Arc::clone(name), set(group.kind()));
+        if let Some(prefix) = chain.prefix {
+            table
+                .sets
+                .insert(ipv6_name(name), set(group.ipv6_kind(prefix)));
         }
     }
 }

@@ -18,6 +18,8 @@ pub const ELEMENTS_MAX: usize = 32_768;
 const SOURCE_LIMIT: &str = "10/second burst 1000 packets";
 const OUTSIDE_LIMIT: &str = "50/second burst 4000 packets";
 const NO_MAC: &str = "00:00:00:00:00:00";
+/// The size of a MAC address in a key.
+const PADDED_MAC_BYTES: usize = 8;
 /// Conntrack takes the first packet that it sees of an older connection for the client's. This one looks like the server's.
 const FROM_SERVER: &str = "tcp flags & syn == 0 tcp dport >= 32768 tcp sport < 32768";
 /// The first packet of a connection. Unlike `ct state new` alone, it does not match a retransmission.
@@ -91,15 +93,20 @@ impl Counter {
 impl Key {
     /// Parses a key of any set. Each of its fields is padded to four bytes.
     pub fn parse(bytes: &[u8]) -> Option<Self> {
+        // Every key ends with the protocol and the port.
         let (rest, &[protocol, .., high, low, _, _]) = bytes.split_last_chunk::<8>()?;
-        let (mac, addresses) = rest.split_at(if [16, 40].contains(&rest.len()) { 8 } else { 0 });
+
+        // Before them are two addresses of one family, and in some sets a MAC address before those.
+        let has_mac = [PADDED_MAC_BYTES + 2 * 4, PADDED_MAC_BYTES + 2 * 16].contains(&rest.len());
+        let (mac, addresses) = rest.split_at(if has_mac { PADDED_MAC_BYTES } else { 0 });
         let [source, destination] = match (addresses.as_chunks::<4>(), addresses.as_chunks::<16>())
         {
-            ((&[one, other], []), _) => [one, other].map(IpAddr::from),
-            (_, (&[one, other], [])) => [one, other].map(IpAddr::from),
+            ((&[source, destination], []), _) => [source, destination].map(IpAddr::from),
+            (_, (&[source, destination], [])) => [source, destination].map(IpAddr::from),
             _ => return None,
         };
-        let mac = mac.first_chunk().filter(|it| **it != [0; 6]);
+
+        let mac = mac.first_chunk().filter(|mac| **mac != MacAddr::ZERO.0);
         Some(Self {
             source,
             destination,
@@ -145,12 +152,14 @@ impl Family {
 
     /// Returns the keys without a MAC address, for a packet of the client or of the server.
     fn variants(self, is_of_server: bool) -> [Variant; 2] {
-        let (ip, version) = (self.words().0, if self.0 { 6 } else { 4 });
+        let (ip, _) = self.words();
+        let version = if self.0 { 6 } else { 4 };
         let [client, server, port] = if is_of_server {
             ["daddr", "saddr", "sport"]
         } else {
             ["saddr", "daddr", "dport"]
         };
+
         let head = format!("{ip} {client} . {ip} {server} . meta l4proto");
         let condition = |operator| {
             format!("meta nfproto ipv{version} meta l4proto {operator} {{ tcp, udp, sctp }}")
@@ -171,12 +180,13 @@ impl Family {
 
     /// Returns the statement that matches if the packet's source has exceeded its limit.
     fn over_limit(self) -> String {
-        let (set, ip) = (self.set("flows_sources"), self.words().0);
+        let set = self.set("flows_sources");
+        let (ip, _) = self.words();
         format!("update @{set} {{ {ip} saddr limit rate over {SOURCE_LIMIT} }}")
     }
 }
 
-fn add_set(table: &mut Table, name: &str, has_ipv6: bool, (fields, size): (Fields, usize)) {
+fn add_set(table: &mut Table, name: &str, has_ipv6: bool, fields: Fields, size: usize) {
     for family in Family::all(has_ipv6) {
         let is_ipv6 = family.0;
         let kind = SetKind::Dynamic {
@@ -193,44 +203,56 @@ fn add_set(table: &mut Table, name: &str, has_ipv6: bool, (fields, size): (Field
 pub(crate) fn add_connection_counter(
     table: &mut Table,
     counter: Counter,
-    (bridge, has_ipv6): (&str, bool),
+    bridge: &str,
+    has_ipv6: bool,
 ) {
     let name = counter.chain();
-    add_set(table, name, has_ipv6, (Fields::MacAndFlow, ELEMENTS_MAX));
+    add_set(table, name, has_ipv6, Fields::MacAndFlow, ELEMENTS_MAX);
     add_set(
         table,
         "flows_known",
         has_ipv6,
-        (Fields::Flow, 2 * ELEMENTS_MAX),
+        Fields::Flow,
+        2 * ELEMENTS_MAX,
     );
     add_set(
         table,
         "flows_sources",
         has_ipv6,
-        (Fields::Address, ELEMENTS_MAX),
+        Fields::Address,
+        ELEMENTS_MAX,
     );
+
+    // IGMP, which is protocol 2, is not counted.
     let mut inside = vec!["meta l4proto 2 return".to_owned()];
-    let mut outside = Vec::new();
-    for family in Family::all(has_ipv6).filter(|_| counter == Counter::Passed) {
-        let [Variant { condition, key, .. }, _] = family.variants(true);
-        let (set, (condition, _)) = (
-            family.set(name),
-            condition.split_at("meta nfproto ipv4".len()),
-        );
-        inside.push(format!(
-            "{condition} {FROM_SERVER} limit rate {OUTSIDE_LIMIT} update @{set} {{ {NO_MAC} . {key} counter }}"
-        ));
+
+    // A server's packet that conntrack took for the first is counted with its ends swapped, and only as passed.
+    if counter == Counter::Passed {
+        for family in Family::all(has_ipv6) {
+            let set = family.set(name);
+            let [Variant { condition, key, .. }, _] = family.variants(true);
+            // Only the test of the address family is kept, because `FROM_SERVER` matches the protocol.
+            let condition = &condition[.."meta nfproto ipv4".len()];
+            inside.push(format!(
+                "{condition} {FROM_SERVER} limit rate {OUTSIDE_LIMIT} update @{set} {{ {NO_MAC} . {key} counter }}"
+            ));
+        }
     }
     inside.push(format!("{FROM_SERVER} return"));
     inside.push(format!("iifname != \"{bridge}\" goto {name}_outside"));
+
+    let mut outside = Vec::new();
     for family in Family::all(has_ipv6) {
-        let (set, known, (ip, any)) = (family.set(name), family.set("flows_known"), family.words());
+        let set = family.set(name);
+        let known = family.set("flows_known");
+        let (ip, any) = family.words();
         for Variant {
             condition,
             key,
             lookup,
         } in family.variants(false)
         {
+            // The first rule counts an unknown key beyond the limit under the merged key, and the second all others.
             let rules = |mac: &str, over_limit: &str, merged: &str| {
                 [
                     format!(
@@ -250,6 +272,7 @@ pub(crate) fn add_connection_counter(
             outside.extend(rules(NO_MAC, &over_limit, &format!("{any} . {ip} daddr")));
         }
     }
+
     table.chain(name, None, inside);
     table.chain(&format!("{name}_outside"), None, outside);
 }
@@ -257,10 +280,13 @@ pub(crate) fn add_connection_counter(
 /// Adds the set and the chain that count bytes. A connection without a reply needs a known key, or room in its source's limit.
 fn add_byte_counter(table: &mut Table, has_ipv6: bool) {
     let name = Counter::Bytes.chain();
-    add_set(table, name, has_ipv6, (Fields::Flow, ELEMENTS_MAX));
-    let (mut assured, mut others) = (Vec::new(), vec!["meta l4proto 2 return".to_owned()]);
+    add_set(table, name, has_ipv6, Fields::Flow, ELEMENTS_MAX);
+
+    let mut assured = Vec::new();
+    let mut unassured = vec!["meta l4proto 2 return".to_owned()];
     for family in Family::all(has_ipv6) {
-        let (set, known) = (family.set(name), family.set("flows_known"));
+        let set = family.set(name);
+        let known = family.set("flows_known");
         for (direction, is_of_server) in [("original", false), ("reply", true)] {
             for Variant {
                 condition,
@@ -271,29 +297,31 @@ fn add_byte_counter(table: &mut Table, has_ipv6: bool) {
                 let condition = format!("ct direction {direction} {condition}");
                 let count = format!("update @{set} {{ {key} counter }}");
                 assured.push(format!("{condition} {count} return"));
-                others.push(format!(
+                unassured.push(format!(
                     "{condition} {lookup} @{known} {count} update @{known} {{ {key} }} return"
                 ));
+
                 if !is_of_server {
                     let over_limit = family.over_limit();
                     let later = "ct status confirmed";
-                    others.push(format!("{later} {condition} {over_limit} return"));
-                    others.push(format!(
+                    unassured.push(format!("{later} {condition} {over_limit} return"));
+                    unassured.push(format!(
                         "{later} {condition} {count} update @{known} {{ {key} }} return"
                     ));
                 }
             }
         }
     }
+
     let first = format!("ct status & assured == 0 goto {name}_unassured");
     table.chain(name, None, [first].into_iter().chain(assured));
-    table.chain(&format!("{name}_unassured"), None, others);
+    table.chain(&format!("{name}_unassured"), None, unassured);
 }
 
 /// Returns the transaction that replaces the table of flows. Its chains drop nothing, and come after those of firewalls and IPVS.
 pub fn flows_table(bridge: &str, has_ipv6: bool) -> String {
     let mut table = Table::default();
-    add_connection_counter(&mut table, Counter::Passed, (bridge, has_ipv6));
+    add_connection_counter(&mut table, Counter::Passed, bridge, has_ipv6);
     add_byte_counter(&mut table, has_ipv6);
     table.chain(
         // `nft` 0.9.8 takes `count` for a keyword.
@@ -301,7 +329,8 @@ pub fn flows_table(bridge: &str, has_ipv6: bool) -> String {
         None,
         [Counter::Passed.call(), Counter::Bytes.call()],
     );
-    let [from, to] = ["iifname", "oifname"].map(|it| format!("{it} \"{bridge}\""));
+
+    let [from, to] = ["iifname", "oifname"].map(|field| format!("{field} \"{bridge}\""));
     table.chain(
         "forward",
         Some("filter hook forward priority 150"),
@@ -315,6 +344,7 @@ pub fn flows_table(bridge: &str, has_ipv6: bool) -> String {
         Some("filter hook input priority 150"),
         [format!("{from} ct direction original goto flows_count")],
     );
+
     // The host's own connections are left out. IPVS sends those of Services through this hook.
     table.chain(
         "output",
@@ -324,6 +354,7 @@ pub fn flows_table(bridge: &str, has_ipv6: bool) -> String {
             format!("{to} fib saddr type != local goto flows_count"),
         ],
     );
+
     let name = format!("inet {FLOWS_TABLE}");
     format!("add table {name}\ndelete table {name}\nadd table {name}\n")
         + &table.commands(&Table::default(), &name)

@@ -43,18 +43,22 @@ impl Group {
         mut take: impl FnMut(Element),
     ) {
         let peers = self.peers.iter().flatten();
-        let peers = Vec::from_iter(peers.filter(|it| it.namespaces.contain(namespace, labels)));
+        let peers = Vec::from_iter(peers.filter(|peer| peer.namespaces.contain(namespace, labels)));
         if self.peers.is_some() && peers.is_empty() {
             return;
         }
+
         for (&address, pod) in pods {
-            if self.peers.is_some() && !peers.iter().any(|it| it.pods.matches(&pod.labels)) {
+            if self.peers.is_some() && !peers.iter().any(|peer| peer.pods.matches(&pod.labels)) {
                 continue;
             }
             match &self.port {
-                Some(port) => BTreeSet::from_iter(pod.numbers_of(port))
-                    .into_iter()
-                    .for_each(|number| take(Element::Service(address, number))),
+                Some(port) => {
+                    // Two containers can give the name to the same number, which must count once.
+                    for number in BTreeSet::from_iter(pod.numbers_of(port)) {
+                        take(Element::Service(address, number));
+                    }
+                }
                 None => take(Element::Address(address)),
             }
         }
@@ -118,13 +122,22 @@ impl Directory {
         let Some(pods) = self.by_namespace.get(namespace) else {
             return;
         };
+
+        // Only a group that now selects the namespace differently has to be updated.
+        let old = old.as_ref();
         let new = self.labels.get(namespace);
         for tracked in self.groups.values_mut() {
-            let (group, old) = (Arc::clone(&tracked.group), old.as_ref());
-            let mut selectors = group.peers.iter().flatten().map(|it| &it.namespaces);
-            if selectors.any(|it| it.contain(namespace, old) != it.contain(namespace, new)) {
-                group.select((namespace, old), pods, |it| tracked.apply(it, false));
-                group.select((namespace, new), pods, |it| tracked.apply(it, true));
+            let group = Arc::clone(&tracked.group);
+            let mut selectors = group.peers.iter().flatten().map(|peer| &peer.namespaces);
+            if selectors.any(|selector| {
+                selector.contain(namespace, old) != selector.contain(namespace, new)
+            }) {
+                group.select((namespace, old), pods, |element| {
+                    tracked.apply(element, false)
+                });
+                group.select((namespace, new), pods, |element| {
+                    tracked.apply(element, true)
+                });
             }
         }
     }
@@ -133,6 +146,7 @@ impl Directory {
         if self.holders.get(&address) == pod.as_ref() {
             return;
         }
+
         let old = self.holders.remove(&address);
         if let Some(old) = &old
             && let Some(pods) = self.by_namespace.get_mut(old.namespace())
@@ -142,6 +156,8 @@ impl Directory {
                 self.by_namespace.remove(old.namespace());
             }
         }
+
+        // Each group swaps the elements of the old holder for those of the new one.
         let [from, to] = [&old, &pod].map(|pod| {
             let pod = pod.as_ref()?;
             Some((pod, (pod.namespace(), self.labels.get(pod.namespace()))))
@@ -152,15 +168,22 @@ impl Directory {
                 if let Some((pod, namespace)) = side {
                     tracked
                         .group
-                        .select(namespace, [(&address, pod)], |it| elements.push(it));
+                        .select(namespace, [(&address, pod)], |element| {
+                            elements.push(element)
+                        });
                 }
                 elements
             });
             if before != after {
-                before.into_iter().for_each(|it| tracked.apply(it, false));
-                after.into_iter().for_each(|it| tracked.apply(it, true));
+                for element in before {
+                    tracked.apply(element, false);
+                }
+                for element in after {
+                    tracked.apply(element, true);
+                }
             }
         }
+
         if let Some(pod) = pod {
             let pods = self
                 .by_namespace
@@ -177,12 +200,16 @@ impl Directory {
         if let Some(tracked) = self.groups.get(name) {
             return tracked.count;
         }
-        let elements = self.scan(group);
-        let (count, group) = (elements.len(), Arc::clone(group));
-        let elements = room.checked_sub(count).map(|left| {
-            *room = left;
-            Arc::new(BTreeSet::from_iter(elements))
-        });
+
+        let found = self.scan(group);
+        let count = found.len();
+        let mut elements = None;
+        if count <= *room {
+            *room -= count;
+            elements = Some(Arc::new(BTreeSet::from_iter(found)));
+        }
+
+        let group = Arc::clone(group);
         self.groups.insert(
             Arc::clone(name),
             Tracked {
@@ -196,9 +223,14 @@ impl Directory {
 
     /// Returns the elements of a group that has been counted.
     pub(crate) fn elements(&mut self, name: &Name, group: &Group) -> Elements {
-        if let Some(elements) = self.groups.get(name).and_then(|it| it.elements.clone()) {
+        if let Some(elements) = self
+            .groups
+            .get(name)
+            .and_then(|tracked| tracked.elements.clone())
+        {
             return elements;
         }
+
         let elements = Arc::new(BTreeSet::from_iter(self.scan(group)));
         if let Some(tracked) = self.groups.get_mut(name) {
             tracked.elements = Some(Arc::clone(&elements));
@@ -218,7 +250,7 @@ impl Directory {
         let mut elements = Vec::new();
         for (namespace, pods) in &self.by_namespace {
             let namespace = (namespace.as_str(), self.labels.get(namespace));
-            group.select(namespace, pods, |it| elements.push(it));
+            group.select(namespace, pods, |element| elements.push(element));
         }
         elements
     }

@@ -81,21 +81,23 @@ impl Compiler {
         port: Option<&str>,
     ) -> Result<Explanation, String> {
         let prefix = self.prefix_for([from, to])?;
-        let (from, to) = (self.end(from, more, prefix)?, self.end(to, more, prefix)?);
+        let from = self.end(from, more, prefix)?;
+        let to = self.end(to, more, prefix)?;
         let port = port.map(|text| parse_port(text, to.pod)).transpose()?;
         let asked = match port {
             Some((protocol, number)) => vec![(Some(protocol), number..=number)],
             None => everything(),
         };
+
         let (egress, open) = self.side(Direction::Egress, [from, to], &asked);
         let (ingress, reachable) = self.side(Direction::Ingress, [from, to], &asked);
+
         let is_to_itself = from.address == to.address;
-        let hosts = |node: End<'_>, pod: End<'_>| {
-            node.node
-                .zip(pod.pod)
-                .is_some_and(|(node, pod)| pod.is_on(node))
+        let is_node_of = |node: End<'_>, pod: End<'_>| match (node.node, pod.pod) {
+            (Some(node), Some(pod)) => pod.is_on(node),
+            _ => false,
         };
-        let is_own_node = hosts(from, to) || hosts(to, from);
+        let is_own_node = is_node_of(from, to) || is_node_of(to, from);
         let is_open = |span: &Span| overlaps(span, &reachable);
         Ok(Explanation {
             port: port.map(|(protocol, number)| format!("{number}/{protocol}")),
@@ -108,9 +110,11 @@ impl Compiler {
 
     /// Returns whether the rules of this node, as last compiled, drop a new connection between a client and a server.
     pub fn forbids(&self, addresses: [IpAddr; 2], protocol_number: u8, port: u16) -> bool {
-        if addresses[1].is_multicast() {
+        let [_, server] = addresses;
+        if server.is_multicast() {
             return false;
         }
+
         let ends = addresses.map(|address| self.end_at(address, &[]));
         let protocol = PROTOCOLS
             .into_iter()
@@ -128,7 +132,7 @@ impl Compiler {
     /// Returns the pods' IPv6 prefix if a connection between these ends uses IPv6.
     fn prefix_for(&self, ends: [&str; 2]) -> Result<Option<Ipv6Prefix>, String> {
         let families = self.settings().families;
-        let given = Vec::from_iter(ends.iter().filter_map(|it| it.parse::<IpAddr>().ok()));
+        let given = Vec::from_iter(ends.iter().filter_map(|end| end.parse::<IpAddr>().ok()));
         match (
             given.iter().any(IpAddr::is_ipv4),
             given.iter().any(IpAddr::is_ipv6),
@@ -159,36 +163,38 @@ impl Compiler {
                     "policies do not decide about multicast: see 'weft status policy'".to_owned(),
                 );
             }
-            if allocation.is_some_and(|it| self.own.get(&it) == Some(&None)) {
+            if allocation.is_some_and(|address| self.own.get(&address) == Some(&None)) {
                 return Err(format!(
                     "the API server does not have the pod with the address {address}: see 'weft status policy'"
                 ));
             }
             return Ok(self.end_at(address, more));
         }
+
         let (namespace, name) = pod_name(text);
         let key = format!("{namespace}/{name}");
         let pod = self.pod(&key).map(|pod| &**pod);
-        let pod = pod.or_else(|| more.iter().find(|it| it.key() == key));
+        let pod = pod.or_else(|| more.iter().find(|pod| pod.key() == key));
         let pod = pod.ok_or_else(|| {
             format!(
                 "there is no running pod {key:?} in the pod network: use NAMESPACE/NAME or an IPv4 address; \
                  policies do not apply to pods with hostNetwork"
             )
         })?;
+
+        // The address comes from the API, or else from this node's interfaces or from the pod's node.
         let mut own = self
             .own
             .iter()
             .filter(|(_, holder)| holder.as_deref() == Some(pod));
         let address = pod.address(families).or_else(|| Some(*own.next()?.0));
         let address = address.or_else(|| self.reported_address(pod));
+        let address = address.ok_or_else(|| format!("the pod {key} has no address yet"))?;
+
         Ok(End {
             pod: Some(pod),
             node: None,
-            address: in_family(
-                address.ok_or_else(|| format!("the pod {key} has no address yet"))?,
-                prefix,
-            ),
+            address: in_family(address, prefix),
         })
     }
 
@@ -200,13 +206,14 @@ impl Compiler {
             let known = self.directory.holder_of(allocation).map(|pod| &**pod);
             known.or_else(|| {
                 more.iter()
-                    .find(|it| it.address(families) == Some(allocation))
+                    .find(|pod| pod.address(families) == Some(allocation))
             })
         });
-        let of_bridge = allocation.and_then(|it| self.bridges.get(&it));
+
+        let bridge_node = allocation.and_then(|address| self.bridges.get(&address));
         let mut nodes = self.nodes.iter().filter(|_| pod.is_none());
-        let node = nodes.find(|(_, it)| {
-            Some(*it) == of_bridge || it.of_family(address.is_ipv6()) == Some(address)
+        let node = nodes.find(|(_, node)| {
+            Some(*node) == bridge_node || node.of_family(address.is_ipv6()) == Some(address)
         });
         let node = node.map(|(name, _)| name.as_str());
         End { pod, node, address }
@@ -227,10 +234,12 @@ impl Compiler {
             let all = self.policies_of(Some(pod.namespace()));
             all.filter(move |policy| policy.isolates(pod, direction))
         });
-        let (mut policies, mut open) = (Vec::new(), Vec::new());
-        let mut is_audited = None;
+
+        let mut policies = Vec::new();
+        let mut open = Vec::new();
+        let mut is_enforced = false;
         for policy in isolating {
-            *is_audited.get_or_insert(true) &= policy.is_audited;
+            is_enforced |= !policy.is_audited;
             let is_crowded_out = self.own.contains_key(&wire::embedded_ipv4(own.address))
                 && self.crowded_out.contains(&policy.key);
             let problem = policy
@@ -241,6 +250,7 @@ impl Compiler {
                 Some(_) => Default::default(),
                 None => self.allowed(policy, direction, other, to),
             };
+
             spans.retain(|span| overlaps(span, asked));
             policies.push(Finding {
                 policy: policy.key.clone(),
@@ -250,21 +260,20 @@ impl Compiler {
             });
             open.extend(spans);
         }
-        let (pod, address) = (own.pod.map(|it| it.key().to_owned()), own.address);
-        // Where one port is asked for, only that port counts.
-        if is_audited != Some(false) || asked.len() == 1 && !open.is_empty() {
+
+        // Without an enforced policy, everything passes. Where one port is asked for, only that port counts.
+        if !is_enforced || asked.len() == 1 && !open.is_empty() {
             open = asked.to_vec();
         }
-        (
-            Side {
-                pod,
-                node: own.node.map(str::to_owned),
-                address,
-                policies,
-                is_audited: is_audited == Some(true),
-            },
-            open,
-        )
+
+        let side = Side {
+            pod: own.pod.map(|pod| pod.key().to_owned()),
+            node: own.node.map(str::to_owned),
+            address: own.address,
+            is_audited: !policies.is_empty() && !is_enforced,
+            policies,
+        };
+        (side, open)
     }
 
     /// Returns the ports that a policy allows with this peer, as text and as numbers.
@@ -275,16 +284,18 @@ impl Compiler {
         peer: End<'_>,
         to: End<'_>,
     ) -> (BTreeSet<String>, Vec<Span>) {
-        let (mut texts, mut spans) = (BTreeSet::new(), Vec::new());
-        let rules = policy.rules(direction).into_iter().flatten();
-        for rule in rules.filter(|rule| {
-            rule.peers
-                .as_ref()
-                .is_none_or(|it| self.is_among(peer, it, direction))
-        }) {
+        let mut texts = BTreeSet::new();
+        let mut spans = Vec::new();
+        for rule in policy.rules(direction).unwrap_or_default() {
+            if let Some(peers) = &rule.peers
+                && !self.is_among(peer, peers, direction)
+            {
+                continue;
+            }
             if rule.ports.is_empty() {
                 return (["all ports".to_owned()].into(), everything());
             }
+
             for ports in &rule.ports {
                 let before = spans.len();
                 match ports {
@@ -295,7 +306,10 @@ impl Compiler {
                         spans.extend(numbers.map(|number| (Some(port.protocol), number..=number)));
                     }
                 }
-                texts.extend((spans.len() > before).then(|| ports.to_string()));
+                // A named port that the destination lacks is not listed.
+                if spans.len() > before {
+                    texts.insert(ports.to_string());
+                }
             }
         }
         (texts, spans)
@@ -305,29 +319,37 @@ impl Compiler {
         let is_selected = |pod: &Pod| {
             let labels = self.directory.labels_of(pod.namespace());
             let mut all = peers.pods.iter();
-            all.any(|it| {
-                it.namespaces.contain(pod.namespace(), labels) && it.pods.matches(&pod.labels)
+            all.any(|peer| {
+                peer.namespaces.contain(pod.namespace(), labels) && peer.pods.matches(&pod.labels)
             })
         };
         let Some(node) = end.node.filter(|_| direction == Direction::Ingress) else {
             return peers.has_address(end.address) || end.pod.is_some_and(is_selected);
         };
-        let (node, range) = (&self.nodes[node], self.settings().range);
+
+        // A node connects to pods from its address on the bridge.
+        let node = &self.nodes[node];
+        let range = self.settings().range;
         let prefix = self
             .settings()
             .families
             .prefix()
             .filter(|_| end.address.is_ipv6());
-        match node.bridge.filter(|it| self.bridges.contains_key(it)) {
+        match node
+            .bridge
+            .filter(|bridge| self.bridges.contains_key(bridge))
+        {
             Some(bridge) => {
                 let mut addresses = node
                     .of_family(prefix.is_some())
                     .into_iter()
                     .chain([in_family(bridge, prefix)]);
-                addresses.any(|it| peers.has_address(it))
+                addresses.any(|address| peers.has_address(address))
             }
-            // It connects from some address of the pod range.
-            None => peers.has_subnet(prefix.map_or_else(|| range.into(), |it| it.cidr(range))),
+            // That address is unknown, so it can be any in the pod range.
+            None => {
+                peers.has_subnet(prefix.map_or_else(|| range.into(), |prefix| prefix.cidr(range)))
+            }
         }
     }
 }
@@ -358,15 +380,18 @@ fn parse_port(text: &str, destination: Option<&Pod>) -> Result<(Protocol, u16), 
         Some((port, protocol)) => (port, Some(Protocol::named(protocol).ok_or_else(invalid)?)),
         None => (text, None),
     };
+
     if !port.contains(|c: char| c.is_ascii_alphabetic()) {
         let number = port.parse().ok().filter(|number| *number != 0);
         return Ok((protocol.unwrap_or_default(), number.ok_or_else(invalid)?));
     }
-    let is_meant =
-        |it: &NamedPort| it.name == port && protocol.is_none_or(|given| given == it.protocol);
+
+    let is_meant = |named: &NamedPort| {
+        named.name == port && protocol.is_none_or(|given| given == named.protocol)
+    };
     let mut named = destination.into_iter().flat_map(|pod| &pod.named_ports);
     let found = named
-        .find(|it| is_meant(&it.0))
+        .find(|(named, _)| is_meant(named))
         .map(|(port, number)| (port.protocol, *number));
     found.ok_or_else(|| format!("the destination has no port named {text:?}: give its number"))
 }

@@ -16,7 +16,7 @@ impl PackedLabels {
         let part = |start: u32, end: u32| self.text[start as usize..end as usize].to_owned();
         let pairs = self.offsets.iter();
         pairs
-            .map(|it| (part(it[0], it[1]), part(it[1], it[2])))
+            .map(|&[key, value, end]| (part(key, value), part(value, end)))
             .collect()
     }
 
@@ -24,7 +24,7 @@ impl PackedLabels {
         let part = |start: u32, end: u32| self.text.get(start as usize..end as usize);
         let found = self
             .offsets
-            .binary_search_by(|it| part(it[0], it[1]).cmp(&Some(key)));
+            .binary_search_by(|&[key_start, key_end, _]| part(key_start, key_end).cmp(&Some(key)));
         let [_, start, end] = self.offsets[found.ok()?];
         part(start, end)
     }
@@ -34,6 +34,8 @@ impl From<BTreeMap<String, String>> for PackedLabels {
     fn from(labels: BTreeMap<String, String>) -> Self {
         let bytes = labels.iter().map(|(key, value)| key.len() + value.len());
         let mut text = String::with_capacity(bytes.sum());
+
+        // Each offset is the length of the text after a part. The empty part yields the start of the key.
         let offsets = labels.iter().map(|(key, value)| {
             ["", key, value].map(|part| {
                 text.push_str(part);

@@ -25,7 +25,7 @@ impl PodName {
     pub fn is_static(&self) -> bool {
         self.uid
             .as_ref()
-            .is_some_and(|uid| uid.len() == 32 && uid.bytes().all(|it| it.is_ascii_hexdigit()))
+            .is_some_and(|uid| uid.len() == 32 && uid.bytes().all(|byte| byte.is_ascii_hexdigit()))
     }
 }
 
@@ -76,11 +76,15 @@ impl LocalPod {
         &'a self,
         all: impl Iterator<Item = &'a Self>,
     ) -> BTreeSet<Ipv4Addr> {
-        let name = self.interface.pod.as_ref().filter(|it| it.uid.is_some());
-        let siblings = all.filter(|it| name.is_some() && it.interface.pod.as_ref() == name);
+        let name = self
+            .interface
+            .pod
+            .as_ref()
+            .filter(|name| name.uid.is_some());
+        let siblings = all.filter(|other| name.is_some() && other.interface.pod.as_ref() == name);
         let cidrs = siblings
             .chain([self])
-            .flat_map(|it| &it.interface.addresses);
+            .flat_map(|pod| &pod.interface.addresses);
         cidrs.map(|cidr| cidr.address()).collect()
     }
 

@@ -61,11 +61,14 @@ impl Lookups {
 
     /// Returns the addresses to ask about now: first those whose answers are in use, and then the longest waiting.
     pub fn take_round(&mut self, now: Instant) -> Vec<Ipv4Addr> {
-        let is_due = |it: &Lookup| it.due <= now && (it.is_wanted || it.answer.is_some());
-        let mut due = Vec::from_iter(self.0.iter_mut().filter(|(_, it)| is_due(it)));
-        due.sort_by_key(|(_, it)| (it.answer.is_none(), it.due));
+        let is_due =
+            |lookup: &Lookup| lookup.due <= now && (lookup.is_wanted || lookup.answer.is_some());
+        let mut due = Vec::from_iter(self.0.iter_mut().filter(|(_, lookup)| is_due(lookup)));
+        due.sort_by_key(|(_, lookup)| (lookup.answer.is_none(), lookup.due));
+
         let round = due.into_iter().take(ROUND_MAX).map(|(address, lookup)| {
-            (lookup.due, lookup.is_wanted) = (now + PERIOD, false);
+            lookup.due = now + PERIOD;
+            lookup.is_wanted = false;
             *address
         });
         round.collect()
@@ -80,9 +83,11 @@ impl Lookups {
 
     /// Returns the answers that hold.
     pub fn answers(&self) -> BTreeMap<Ipv4Addr, PodName> {
-        let all = self.0.iter();
-        all.filter_map(|(address, it)| Some((*address, it.answer.clone()?.0)))
-            .collect()
+        let answers = self.0.iter().filter_map(|(address, lookup)| {
+            let (pod, _) = lookup.answer.as_ref()?;
+            Some((*address, pod.clone()))
+        });
+        answers.collect()
     }
 }
 
@@ -139,8 +144,10 @@ mod tests {
         assert_eq!(lookups.0.len(), ADDRESSES_MAX);
         let round = lookups.take_round(at(2));
         assert_eq!((round.len(), round[0]), (ROUND_MAX, ADDRESS));
-        round.iter().for_each(|it| lookups.notice(*it, at(3)));
+        round
+            .iter()
+            .for_each(|address| lookups.notice(*address, at(3)));
         let next = lookups.take_round(at(3));
-        assert!(next.iter().all(|it| !round.contains(it)));
+        assert!(next.iter().all(|address| !round.contains(address)));
     }
 }

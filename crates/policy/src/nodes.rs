@@ -35,18 +35,22 @@ pub(crate) fn bridges(
     nodes: &BTreeMap<String, NodeAddresses>,
     is_free: impl Fn(Ipv4Addr) -> bool,
 ) -> Bridges {
-    let mut all = BTreeMap::new();
+    // The entry of an address that two Nodes have is `None`.
+    let mut claims = BTreeMap::new();
     for node in nodes.values() {
-        if let Some(bridge) = node.bridge.filter(|it| is_free(*it)) {
-            all.entry(bridge)
-                .and_modify(|address| *address = None)
-                .or_insert_with(|| {
-                    Some(node.clone())
-                        .filter(|it| it.address.is_some() || it.ipv6_address.is_some())
-                });
+        if let Some(bridge) = node.bridge
+            && is_free(bridge)
+        {
+            let has_address = node.address.is_some() || node.ipv6_address.is_some();
+            claims
+                .entry(bridge)
+                .and_modify(|claim| *claim = None)
+                .or_insert_with(|| has_address.then(|| node.clone()));
         }
     }
-    let all = all.into_iter();
-    all.filter_map(|(bridge, address)| Some((bridge, address?)))
+
+    claims
+        .into_iter()
+        .filter_map(|(bridge, node)| Some((bridge, node?)))
         .collect()
 }

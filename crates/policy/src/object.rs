@@ -30,7 +30,7 @@ impl Protocol {
     /// Parses its name, in either case.
     pub fn named(name: &str) -> Option<Self> {
         let mut all = [Self::Tcp, Self::Udp, Self::Sctp].into_iter();
-        all.find(|it| it.keyword().eq_ignore_ascii_case(name))
+        all.find(|protocol| protocol.keyword().eq_ignore_ascii_case(name))
     }
 
     /// Returns its number in an IP header.
@@ -64,7 +64,9 @@ pub struct Pod {
     /// `NAMESPACE/NAME`, the UID and the Node in one allocation, because a node may keep every pod of the cluster.
     names: Box<str>,
     /// Where the namespace, the name and the UID end.
-    ends: [u32; 3],
+    namespace_end: u32,
+    name_end: u32,
+    uid_end: u32,
     pub(crate) labels: PackedLabels,
     /// Its IPv4 address, or its IPv6 address if it has no other.
     address: Option<IpAddr>,
@@ -85,7 +87,9 @@ impl Pod {
     pub(crate) fn with_labels(labels: Labels) -> Self {
         Self {
             names: "/".into(),
-            ends: [0, 1, 1],
+            namespace_end: 0,
+            name_end: 1,
+            uid_end: 1,
             labels: labels.into(),
             address: None,
             is_terminating: false,
@@ -96,7 +100,7 @@ impl Pod {
 
     /// Returns `NAMESPACE/NAME`.
     pub fn key(&self) -> &str {
-        &self.names[..self.ends[1] as usize]
+        &self.names[..self.name_end as usize]
     }
 
     /// Returns its labels.
@@ -105,20 +109,20 @@ impl Pod {
     }
 
     pub(crate) fn namespace(&self) -> &str {
-        &self.names[..self.ends[0] as usize]
+        &self.names[..self.namespace_end as usize]
     }
 
     pub(crate) fn name(&self) -> &str {
-        &self.key()[self.ends[0] as usize + 1..]
+        &self.key()[self.namespace_end as usize + 1..]
     }
 
     /// Returns the UID that the kubelet gives to the CNI plugin. For a static pod, that is not the UID of its mirror in the API.
     pub(crate) fn uid(&self) -> &str {
-        &self.names[self.ends[1] as usize..self.ends[2] as usize]
+        &self.names[self.name_end as usize..self.uid_end as usize]
     }
 
     pub(crate) fn is_on(&self, node: &str) -> bool {
-        self.names[self.ends[2] as usize..] == *node
+        self.names[self.uid_end as usize..] == *node
     }
 
     /// Returns its IPv4 address, or the one from which its IPv6 address is derived.
@@ -146,8 +150,11 @@ impl Pod {
 
     /// Returns the numbers of a named port. Each container can give the name to another one.
     pub(crate) fn numbers_of(&self, port: &NamedPort) -> impl Iterator<Item = u16> {
-        let named = self.named_ports.iter().filter(move |it| it.0 == *port);
-        named.map(|it| it.1)
+        let named = self
+            .named_ports
+            .iter()
+            .filter(move |(name, _)| name == port);
+        named.map(|(_, number)| *number)
     }
 }
 
@@ -183,7 +190,10 @@ impl Metadata {
     /// Returns whether it has the annotation `weft.audit: "true"`. That counts only on a NetworkPolicy: on a pod it would let
     /// the pod's author switch off the administrator's policies.
     pub(crate) fn is_audited(&self) -> bool {
-        let audit = self.annotations.as_ref().and_then(|it| it.audit.as_deref());
+        let audit = self
+            .annotations
+            .as_ref()
+            .and_then(|annotations| annotations.audit.as_deref());
         audit == Some("true")
     }
 }
@@ -274,19 +284,26 @@ impl PodObject {
         if spec.host_network || ["Succeeded", "Failed"].contains(&status.phase.as_str()) {
             return None;
         }
+
+        // Of the init containers, only the sidecars keep running.
         let sidecars = spec.init_containers.into_iter().flatten();
-        let sidecars = sidecars.filter(|it| it.restart_policy == "Always");
+        let sidecars = sidecars.filter(|container| container.restart_policy == "Always");
         let containers = spec.containers.into_iter().flatten().chain(sidecars);
-        let ports = containers.flat_map(|it| it.ports).flatten();
+        let ports = containers.flat_map(|container| container.ports).flatten();
         let named_ports = ports.filter_map(|port| {
             let protocol = Protocol::named(port.protocol.as_deref().unwrap_or("TCP"))?;
-            let (name, number) = (port.name?, port.container_port.try_into().ok()?);
+            let name = port.name?;
+            let number = port.container_port.try_into().ok()?;
             Some((NamedPort { protocol, name }, number))
         });
+
         let has_bandwidth_limit = metadata.annotations.as_ref().is_some_and(|annotations| {
             annotations.ingress_bandwidth.is_some() || annotations.egress_bandwidth.is_some()
         });
-        let static_uid = metadata.annotations.and_then(|it| it.static_uid);
+
+        let static_uid = metadata
+            .annotations
+            .and_then(|annotations| annotations.static_uid);
         let uid = static_uid.unwrap_or(metadata.uid);
         let parts = [
             &*metadata.namespace,
@@ -295,15 +312,19 @@ impl PodObject {
             &uid,
             &spec.node_name,
         ];
-        let end = |count: usize| parts[..count].iter().map(|it| it.len()).sum::<usize>() as u32;
+        let end = |count: usize| parts[..count].iter().map(|part| part.len()).sum::<usize>() as u32;
+
         let addresses = status
             .ip
             .into_iter()
-            .chain(status.ips.into_iter().flatten().map(|it| it.ip));
+            .chain(status.ips.into_iter().flatten().map(|entry| entry.ip));
         let addresses = addresses.filter_map(|text| text.parse::<IpAddr>().ok());
+
         Some(Pod {
             names: parts.concat().into(),
-            ends: [end(1), end(3), end(4)],
+            namespace_end: end(1),
+            name_end: end(3),
+            uid_end: end(4),
             labels: metadata.labels.unwrap_or_default().into(),
             address: addresses.min_by_key(IpAddr::is_ipv6),
             is_terminating: metadata.deletion_timestamp.is_some(),

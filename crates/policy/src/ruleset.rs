@@ -110,20 +110,21 @@ pub struct TimedElement {
 impl TimedElement {
     /// Returns the commands that add elements to the table of this name.
     pub fn commands(all: &[Self], table: &str) -> String {
-        let commands = all
-            .chunk_by(|one, other| one.set == other.set)
-            .map(|elements| {
-                let texts = elements.iter().map(|it| {
-                    let address = match it.address {
-                        IpAddr::V4(address) => address.to_string(),
-                        IpAddr::V6(address) => plain(address),
-                    };
-                    format!("{address} timeout {}s", it.timeout.as_secs())
-                });
-                let (set, list) = (&elements[0].set, Vec::from_iter(texts).join(", "));
-                format!("add element inet {table} {set} {{ {list} }}\n")
+        let mut commands = String::new();
+        for elements in all.chunk_by(|one, other| one.set == other.set) {
+            let texts = elements.iter().map(|element| {
+                let address = match element.address {
+                    IpAddr::V4(address) => address.to_string(),
+                    IpAddr::V6(address) => plain(address),
+                };
+                format!("{address} timeout {}s", element.timeout.as_secs())
             });
-        commands.collect()
+
+            let set = &elements[0].set;
+            let list = Vec::from_iter(texts).join(", ");
+            commands += &format!("add element inet {table} {set} {{ {list} }}\n");
+        }
+        commands
     }
 }
 
@@ -161,7 +162,10 @@ impl Element {
 
 /// Formats an address as eight groups. `nft` does not read every short form, such as that of an IPv4-mapped address.
 fn plain(address: Ipv6Addr) -> String {
-    address.segments().map(|it| format!("{it:x}")).join(":")
+    address
+        .segments()
+        .map(|group| format!("{group:x}"))
+        .join(":")
 }
 
 impl SetKind {
@@ -235,9 +239,10 @@ impl Ruleset {
 
     fn render(&self, old: &Self, table: &str) -> String {
         let inet = self.inet.commands(&old.inet, &format!("inet {table}"));
-        inet + &self
+        let bridge = self
             .bridge
-            .commands(&old.bridge, &format!("bridge {table}"))
+            .commands(&old.bridge, &format!("bridge {table}"));
+        inet + &bridge
     }
 }
 
@@ -254,7 +259,7 @@ impl Table {
     /// Emits the commands in an order in which nothing refers to what does not exist.
     fn render(&self, old: &Self, emit: &mut dyn FnMut(&str, fmt::Arguments<'_>)) {
         for (name, chain) in missing(&self.chains, &old.chains) {
-            let hook = chain.hook.map(|it| format!(" {{ type {it}; }}"));
+            let hook = chain.hook.map(|hook| format!(" {{ type {hook}; }}"));
             emit(
                 "add chain",
                 format_args!("{name}{}", hook.unwrap_or_default()),
@@ -267,6 +272,8 @@ impl Table {
                 format_args!("{name} {{ {declaration} }}"),
             );
         }
+
+        // Sets change element by element.
         let none = Elements::default();
         for (name, Set { kind, elements }) in &self.sets {
             let before = old.sets.get(name).map_or(&none, |set| &set.elements);
@@ -277,12 +284,14 @@ impl Table {
                 ("delete element", before, elements),
                 ("add element", elements, before),
             ] {
-                let list = Vec::from_iter(from.difference(to).map(|it| it.text(*kind)));
+                let list = Vec::from_iter(from.difference(to).map(|element| element.text(*kind)));
                 if !list.is_empty() {
                     emit(command, format_args!("{name} {{ {} }}", list.join(", ")));
                 }
             }
         }
+
+        // A chain that has changed is written anew.
         for (name, chain) in &self.chains {
             match old.chains.get(name) {
                 Some(before) if before == chain => continue,
@@ -293,12 +302,16 @@ impl Table {
                 emit("add rule", format_args!("{name} {rule}"));
             }
         }
+
+        // Obsolete chains can refer to each other, so all are flushed before any is deleted.
         for command in ["flush chain", "delete chain"] {
-            missing(&old.chains, &self.chains)
-                .for_each(|(name, _)| emit(command, format_args!("{name}")));
+            for (name, _) in missing(&old.chains, &self.chains) {
+                emit(command, format_args!("{name}"));
+            }
         }
-        missing(&old.sets, &self.sets)
-            .for_each(|(name, _)| emit("delete set", format_args!("{name}")));
+        for (name, _) in missing(&old.sets, &self.sets) {
+            emit("delete set", format_args!("{name}"));
+        }
     }
 }
 

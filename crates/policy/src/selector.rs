@@ -51,13 +51,18 @@ impl From<SelectorSpec> for Selector {
             values: Some([value].into()),
             is_negated: false,
         });
+
         let expressions = spec.match_expressions.into_iter().flatten();
-        let expressions = expressions.map(|it| Requirement {
-            key: it.key,
-            values: matches!(it.operator, Operator::In | Operator::NotIn)
-                .then(|| it.values.unwrap_or_default()),
-            is_negated: matches!(it.operator, Operator::NotIn | Operator::DoesNotExist),
+        let expressions = expressions.map(|expression| Requirement {
+            key: expression.key,
+            values: matches!(expression.operator, Operator::In | Operator::NotIn)
+                .then(|| expression.values.unwrap_or_default()),
+            is_negated: matches!(
+                expression.operator,
+                Operator::NotIn | Operator::DoesNotExist
+            ),
         });
+
         // Sorting lets equal selectors share a set.
         Self(Vec::from_iter(BTreeSet::from_iter(
             labels.chain(expressions),
@@ -76,14 +81,23 @@ impl Selector {
     }
 
     pub(crate) fn matches(&self, labels: &PackedLabels) -> bool {
-        self.0.iter().all(|it| {
-            let is_listed = |value: &str| it.values.as_ref().is_none_or(|all| all.contains(value));
-            labels.get(&it.key).is_some_and(is_listed) != it.is_negated
+        self.0.iter().all(|requirement| {
+            let is_listed = |value: &str| {
+                requirement
+                    .values
+                    .as_ref()
+                    .is_none_or(|all| all.contains(value))
+            };
+            labels.get(&requirement.key).is_some_and(is_listed) != requirement.is_negated
         })
     }
 
     pub(crate) fn check_size(&self) -> Result<(), String> {
-        let values = self.0.iter().flat_map(|it| &it.values).map(BTreeSet::len);
+        let values = self
+            .0
+            .iter()
+            .flat_map(|requirement| &requirement.values)
+            .map(BTreeSet::len);
         if self.0.len() > REQUIREMENTS_MAX || values.sum::<usize>() > VALUES_MAX {
             return Err(format!(
                 "a selector has more than {REQUIREMENTS_MAX} requirements or {VALUES_MAX} values"

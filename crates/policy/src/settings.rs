@@ -57,15 +57,19 @@ impl FromStr for Exemption {
             Some((namespace, label)) => (namespace, Some(label.split_once('=').ok_or(FORM)?)),
             None => (text, None),
         };
-        let is_of_name = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
-        let is_of_label = |c: char| c.is_ascii_alphanumeric() || "-_./".contains(c);
+
+        let is_name_char = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
+        let is_label_char = |c: char| c.is_ascii_alphanumeric() || "-_./".contains(c);
         let is_label = |(key, value): (&str, &str)| {
-            !key.is_empty() && key.chars().chain(value.chars()).all(is_of_label)
+            !key.is_empty() && key.chars().chain(value.chars()).all(is_label_char)
         };
-        if namespace.is_empty() || !namespace.chars().all(is_of_name) || !label.is_none_or(is_label)
+        if namespace.is_empty()
+            || !namespace.chars().all(is_name_char)
+            || !label.is_none_or(is_label)
         {
             return Err(FORM);
         }
+
         Ok(Self {
             namespace: namespace.to_owned(),
             label: label.map(|(key, value)| (key.to_owned(), value.to_owned())),

@@ -117,7 +117,7 @@ impl Peers {
     }
 
     pub(crate) fn has_blocks(&self) -> bool {
-        self.blocks.iter().any(|it| !it.is_empty())
+        self.blocks.iter().any(|blocks| !blocks.is_empty())
     }
 
     /// Returns whether one of the blocks contains a whole subnet.
@@ -135,10 +135,10 @@ impl Peers {
 
     fn has_block_with(&self, is_ipv6: bool, addresses: &Addresses) -> bool {
         let blocks = self.blocks(is_ipv6);
-        let at = blocks.partition_point(|it| it.end() < addresses.end());
+        let at = blocks.partition_point(|block| block.end() < addresses.end());
         blocks
             .get(at)
-            .is_some_and(|it| it.start() <= addresses.start())
+            .is_some_and(|block| block.start() <= addresses.start())
     }
 }
 
@@ -230,12 +230,15 @@ impl Policy {
     pub(crate) fn new(namespace: String, name: &str, spec: &Value) -> Self {
         // What the policy isolates is read apart from its rules. If in doubt, it isolates more.
         let pods = SelectorSpec::deserialize(&spec["podSelector"]).unwrap_or_default();
-        let has_egress = spec["egress"].as_array().is_some_and(|it| !it.is_empty());
+        let has_egress = spec["egress"]
+            .as_array()
+            .is_some_and(|rules| !rules.is_empty());
         let types = match Option::<Vec<Direction>>::deserialize(&spec["policyTypes"]) {
             Ok(Some(types)) if !types.is_empty() => types,
             Ok(_) if !has_egress => vec![Direction::Ingress],
             Ok(_) | Err(_) => Direction::BOTH.into(),
         };
+
         let (rules, problem) = match parse_rules(&namespace, spec) {
             Ok(rules) => (rules, None),
             Err(why) => (
@@ -299,9 +302,11 @@ fn parse_rules(namespace: &str, spec: &Value) -> Result<[Vec<Rule>; 2], String> 
     let Some(spec) = spec else {
         return Ok(Default::default());
     };
+
     Selector::from(spec.pod_selector.unwrap_or_default()).check_size()?;
     let both = [spec.ingress, spec.egress].map(Option::unwrap_or_default);
     check_size(&both)?;
+
     let [ingress, egress] = both.map(|rules| {
         let parsed = rules.into_iter().map(|rule| rule.parse(namespace));
         parsed.collect::<Result<Vec<Rule>, String>>()
@@ -316,6 +321,7 @@ fn check_size(rules: &[Vec<RuleSpec>; 2]) -> Result<(), String> {
     let blocks = peers().flat_map(|peer| &peer.ip_block);
     let blocks = blocks.map(|block| 1 + block.except.as_ref().map_or(0, Vec::len));
     let selectors = peers().filter(|peer| peer.ip_block.is_none());
+
     for (count, most, what) in [
         (ports.sum(), PORTS_MAX, "rules and ports"),
         (blocks.sum(), BLOCKS_MAX, "CIDRs"),
@@ -333,7 +339,9 @@ impl RuleSpec {
         let peers = self.from.filter(|peers| !peers.is_empty());
         let ports = self.ports.into_iter().flatten().map(PortSpec::parse);
         Ok(Rule {
-            peers: peers.map(|it| parse_peers(it, namespace)).transpose()?,
+            peers: peers
+                .map(|peers| parse_peers(peers, namespace))
+                .transpose()?,
             ports: ports.collect::<Result<_, _>>()?,
         })
     }
@@ -345,11 +353,13 @@ fn parse_peers(specs: Vec<PeerSpec>, namespace: &str) -> Result<Peers, String> {
         let selector = Selector::from(spec);
         selector.check_size().map(|()| selector)
     };
+
     for spec in specs {
         let has_selector = spec.pod_selector.is_some() || spec.namespace_selector.is_some();
         if has_selector == spec.ip_block.is_some() {
             return Err("a peer must have either selectors or an ipBlock".to_owned());
         }
+
         if let Some(block) = spec.ip_block {
             let (is_ipv6, ranges) = block.parse()?;
             peers.blocks[usize::from(is_ipv6)].extend(ranges);
@@ -363,6 +373,7 @@ fn parse_peers(specs: Vec<PeerSpec>, namespace: &str) -> Result<Peers, String> {
             pods: checked(spec.pod_selector.unwrap_or_default())?,
         });
     }
+
     peers.blocks = peers.blocks.map(merged);
     Ok(peers)
 }
@@ -381,19 +392,24 @@ impl BlockSpec {
             .map(parse)
             .collect::<Result<_, _>>()?;
         let cidr = parse(&self.cidr)?;
-        holes.retain(|it| it.is_ipv6() == cidr.is_ipv6());
-        let (whole, holes) = (
-            addresses_of(cidr),
-            merged(holes.into_iter().map(addresses_of).collect()),
-        );
-        let (mut ranges, mut next) = (Vec::new(), Some(*whole.start()));
+        holes.retain(|hole| hole.is_ipv6() == cidr.is_ipv6());
+        let holes = merged(holes.into_iter().map(addresses_of).collect());
+        let whole = addresses_of(cidr);
+
+        // `next` is the first address behind the holes so far, or `None` if they reach the end of the address space.
+        let mut ranges = Vec::new();
+        let mut next = Some(*whole.start());
         for hole in holes {
             let Some(start) = next else { break };
-            let before = hole.start().checked_sub(1);
-            ranges.extend(before.map(|end| start..=end.min(*whole.end())));
+            if let Some(end) = hole.start().checked_sub(1) {
+                ranges.push(start..=end.min(*whole.end()));
+            }
             next = hole.end().checked_add(1).map(|after| after.max(start));
         }
-        ranges.extend(next.map(|start| start..=*whole.end()));
+        if let Some(start) = next {
+            ranges.push(start..=*whole.end());
+        }
+
         ranges.retain(|range| !range.is_empty());
         Ok((cidr.is_ipv6(), ranges))
     }
@@ -407,11 +423,9 @@ pub(crate) fn addresses_of(cidr: impl Into<Cidr>) -> Addresses {
     } else {
         u32::MAX.into()
     };
-    let (address, hosts) = (
-        number_of(cidr.address()),
-        all.unbounded_shr(cidr.prefix_len().into()),
-    );
-    address & !hosts..=address | hosts
+    let host_mask = all.unbounded_shr(cidr.prefix_len().into());
+    let address = number_of(cidr.address());
+    address & !host_mask..=address | host_mask
 }
 
 pub(crate) fn number_of(address: IpAddr) -> u128 {
@@ -421,6 +435,7 @@ pub(crate) fn number_of(address: IpAddr) -> u128 {
     }
 }
 
+/// Sorts ranges, and joins those that overlap or touch.
 pub(crate) fn merged(mut ranges: Vec<Addresses>) -> Vec<Addresses> {
     ranges.sort_by_key(|range| *range.start());
     ranges.dedup_by(|next, last| {

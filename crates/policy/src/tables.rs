@@ -34,6 +34,13 @@ pub fn closed<'a>(
     layout.ruleset
 }
 
+/// One of the two tables.
+#[derive(Clone, Copy)]
+enum TableFamily {
+    Inet,
+    Bridge,
+}
+
 /// A ruleset under construction.
 pub(crate) struct Layout {
     pub(crate) ruleset: Ruleset,
@@ -47,8 +54,10 @@ pub(crate) struct Layout {
 impl Layout {
     /// Returns the verdict maps, and the bridge's base chains that use them.
     pub(crate) fn empty(prefix: Option<Ipv6Prefix>, has_bridge_netfilter: bool) -> Self {
-        let (mut inet, mut bridge) = (Table::default(), Table::default());
+        let mut inet = Table::default();
         add_verdict_maps(&mut inet, "", prefix.is_some());
+
+        let mut bridge = Table::default();
         for (chain, hook, map, field) in [
             (
                 "prerouting",
@@ -78,12 +87,13 @@ impl Layout {
     /// Makes the chains of the interfaces count what they block or audit.
     pub(crate) fn count_flows_if(&mut self, is_on: bool, bridge: &str) {
         self.counts_flows = is_on;
-        for counter in [Counter::Audited, Counter::Blocked]
-            .into_iter()
-            .filter(|_| is_on)
-        {
-            let host = (bridge, self.prefix.is_some());
-            add_connection_counter(&mut self.ruleset.inet, counter, host);
+        if !is_on {
+            return;
+        }
+
+        let has_ipv6 = self.prefix.is_some();
+        for counter in [Counter::Audited, Counter::Blocked] {
+            add_connection_counter(&mut self.ruleset.inet, counter, bridge, has_ipv6);
         }
     }
 
@@ -92,6 +102,8 @@ impl Layout {
         let prefix = settings.families.prefix();
         let mut layout = Self::empty(prefix, has_bridge_netfilter);
         layout.count_flows_if(settings.counts_flows, &settings.bridge);
+
+        // Both tables get the same chain for broadcasts and multicasts.
         let Ruleset { inet, bridge } = &mut layout.ruleset;
         let verdict = if settings.allows_multicast {
             "accept"
@@ -109,6 +121,7 @@ impl Layout {
             None,
             rules.map(|(family, rule)| format!("ether type {family} {rule}")),
         );
+
         add_base_chains(inet, settings);
         for table in [inet, bridge] {
             table.set("broadcasts".into(), SetKind::Addresses);
@@ -125,22 +138,22 @@ impl Layout {
         own: &BTreeSet<Ipv4Addr>,
         calls: impl Fn(Direction) -> Vec<String>,
     ) {
-        for cidr in pod
-            .interface
-            .addresses
-            .iter()
-            .filter(|cidr| cidr.prefix_len() < 31)
-        {
+        // Subnets of one or two addresses have no broadcast address.
+        let subnets = pod.interface.addresses.iter();
+        for cidr in subnets.filter(|cidr| cidr.prefix_len() < 31) {
             let broadcast = Element::Address(Ipv4Addr::from(*addresses_of(*cidr).end() as u32));
             self.ruleset.inet.insert("broadcasts", broadcast.clone());
             self.ruleset.bridge.insert("broadcasts", broadcast);
         }
+
         let to_many = ["jump to_many".to_owned()];
         let calls = |direction| {
-            let first = to_many
-                .iter()
-                .filter(|_| direction == Direction::Egress && pod.is_isolated(direction));
-            first.cloned().chain(calls(direction)).collect()
+            let mut rules = Vec::new();
+            if direction == Direction::Egress && pod.is_isolated(direction) {
+                rules.extend_from_slice(&to_many);
+            }
+            rules.extend(calls(direction));
+            rules
         };
         self.add_interface(pod, own, calls, &to_many);
     }
@@ -156,34 +169,37 @@ impl Layout {
     ) {
         self.add_isolation(pod, own, calls, "");
 
-        let port = &pod.interface.port;
-        let derived = self
-            .prefix
-            .map(|prefix| Vec::from_iter(own.iter().map(|it| prefix.address(*it))));
+        let derived = self.derived_addresses(own);
         let derived = derived.as_deref();
-        let name = |prefix: &str| chain_name(prefix, pod.interface.pod.as_ref(), port);
+
         // Without br_netfilter, bridged packets would pass no policy.
-        let (from, to) = if self.has_bridge_netfilter || pod.isolation.is_empty() {
-            (
-                if pod.is_exempt {
-                    pod.is_isolated(Direction::Egress).then(|| match derived {
-                        Some(_) => ipv6::without_link_local_traffic(),
-                        None => vec![format!("ether type ip6 {DROP}")],
-                    })
-                } else {
-                    Some(sender_rules(pod, own, derived))
-                },
-                pod.is_isolated(Direction::Ingress)
-                    .then(|| receiver_rules(pod, (own, derived), to_many)),
-            )
+        let is_cut_off = !self.has_bridge_netfilter && !pod.isolation.is_empty();
+        let from_pod = if is_cut_off {
+            Some(vec![DROP.to_owned()])
+        } else if !pod.is_exempt {
+            Some(sender_rules(pod, own, derived))
+        } else if pod.is_isolated(Direction::Egress) {
+            Some(match derived {
+                Some(_) => ipv6::without_link_local_traffic(),
+                None => vec![format!("ether type ip6 {DROP}")],
+            })
         } else {
-            (Some(vec![DROP.to_owned()]), Some(vec![DROP.to_owned()]))
+            None
         };
-        for (map, rules) in [("from_pod", from), ("to_pod", to)] {
+        let to_pod = if is_cut_off {
+            Some(vec![DROP.to_owned()])
+        } else if pod.is_isolated(Direction::Ingress) {
+            Some(receiver_rules(pod, own, derived, to_many))
+        } else {
+            None
+        };
+
+        let port = &pod.interface.port;
+        for (map, rules) in [("from_pod", from_pod), ("to_pod", to_pod)] {
             if let Some(rules) = rules {
-                let chain = name(map);
+                let chain = chain_name(map, pod.interface.pod.as_ref(), port);
                 self.ruleset.bridge.own_chain(&chain, rules);
-                self.map(true, map, quoted(port), &chain);
+                self.add_map_entry(TableFamily::Bridge, map, quoted(port), &chain);
             }
         }
     }
@@ -196,39 +212,57 @@ impl Layout {
         calls: impl Fn(Direction) -> Vec<String>,
         stage: &str,
     ) {
-        let Interface {
-            port, addresses, ..
-        } = &pod.interface;
-        let derived = self
-            .prefix
-            .map(|prefix| Vec::from_iter(own.iter().map(|it| prefix.address(*it))));
-        let derived = derived.as_deref();
-        let name = |prefix: &str| chain_name(prefix, pod.interface.pod.as_ref(), port);
+        let interface = &pod.interface;
+        let derived = self.derived_addresses(own);
+
         for &direction in pod.isolation.keys() {
-            let map = format!("{stage}{direction}");
-            let chain = name(&format!("{map}_pod"));
             let mut calls = calls(direction);
-            let counter = if pod.is_isolated(direction) {
-                Counter::Blocked
-            } else {
-                Counter::Audited
-            };
-            calls.extend(self.counts_flows.then(|| counter.call()));
-            let rules = policy_rules(pod, (own, derived), direction, calls);
+            if self.counts_flows {
+                let counter = if pod.is_isolated(direction) {
+                    Counter::Blocked
+                } else {
+                    Counter::Audited
+                };
+                calls.push(counter.call());
+            }
+
+            let map = format!("{stage}{direction}");
+            let chain = chain_name(
+                &format!("{map}_pod"),
+                interface.pod.as_ref(),
+                &interface.port,
+            );
+            let rules = policy_rules(pod, own, derived.as_deref(), direction, calls);
             self.ruleset.inet.own_chain(&chain, rules);
-            for cidr in addresses {
-                self.map(false, &map, cidr.address().to_string(), &chain);
-                if let Some(address) = self.prefix.map(|it| it.address(cidr.address())) {
-                    self.map(false, &ipv6_name(&map), address.to_string(), &chain);
+
+            for cidr in &interface.addresses {
+                self.add_map_entry(TableFamily::Inet, &map, cidr.address().to_string(), &chain);
+                if let Some(prefix) = self.prefix {
+                    let address = prefix.address(cidr.address());
+                    self.add_map_entry(
+                        TableFamily::Inet,
+                        &ipv6_name(&map),
+                        address.to_string(),
+                        &chain,
+                    );
                 }
             }
         }
     }
 
-    fn map(&mut self, is_of_bridge: bool, map: &str, key: String, chain: &Name) {
-        let Ruleset { inet, bridge } = &mut self.ruleset;
+    /// Returns the IPv6 addresses that belong to these allocations, or `None` if IPv6 is off.
+    fn derived_addresses(&self, own: &BTreeSet<Ipv4Addr>) -> Option<Vec<Ipv6Addr>> {
+        let prefix = self.prefix?;
+        Some(own.iter().map(|address| prefix.address(*address)).collect())
+    }
+
+    /// Makes a verdict map lead from a key to a chain, unless it has that key already.
+    fn add_map_entry(&mut self, family: TableFamily, map: &str, key: String, chain: &Name) {
         if self.keys.insert((map.to_owned(), key.clone())) {
-            let table = if is_of_bridge { bridge } else { inet };
+            let table = match family {
+                TableFamily::Inet => &mut self.ruleset.inet,
+                TableFamily::Bridge => &mut self.ruleset.bridge,
+            };
             table.insert(map, Element::Goto(Arc::new((key, Arc::clone(chain)))));
         }
     }
@@ -247,24 +281,22 @@ pub(crate) fn add_verdict_maps(inet: &mut Table, stage: &str, has_ipv6: bool) {
 
 /// Returns the name of one of the chains of an interface.
 pub(crate) fn chain_name(prefix: &str, pod: Option<&PodName>, port: &str) -> Name {
-    name_of(prefix, &(pod.map(|it| &it.uid), port))
+    name_of(prefix, &(pod.map(|pod| &pod.uid), port))
 }
 
 /// Returns the rules that lead new connections to the chains of their pods.
 pub(crate) fn dispatch(condition: &str, field: &str, map: &str, has_ipv6: bool) -> Vec<String> {
     // An ICMP error is related to any flow that it quotes, so the sender's chain decides about it.
     let related = if field == "daddr" { ",related" } else { "" };
-    let ipv4 = [
+    let mut rules = vec![
         format!("ct state established{related} accept"),
         format!("{condition}ip {field} vmap @{map}"),
     ];
-    let ipv6 = [
-        ipv6::NEIGHBOUR_DISCOVERY.to_owned(),
-        format!("{condition}ip6 {field} vmap @{}", ipv6_name(map)),
-    ];
-    ipv4.into_iter()
-        .chain(ipv6.into_iter().filter(|_| has_ipv6))
-        .collect()
+    if has_ipv6 {
+        rules.push(ipv6::NEIGHBOUR_DISCOVERY.to_owned());
+        rules.push(format!("{condition}ip6 {field} vmap @{}", ipv6_name(map)));
+    }
+    rules
 }
 
 /// Adds the base chains for packets between two interfaces, beginning with the rules that drop `forged` ones. Each direction
@@ -285,19 +317,20 @@ pub(crate) fn add_forward_chains(inet: &mut Table, forged: Vec<String>, has_ipv6
 }
 
 fn add_base_chains(inet: &mut Table, settings: &Settings) {
-    let (name, range) = (&settings.bridge, Cidr::from(settings.range).network());
-    let forged = |family, range: Cidr| {
+    let name = &settings.bridge;
+    let prefix = settings.families.prefix();
+    let has_ipv6 = prefix.is_some();
+
+    // A packet from the pods' range that enters the bridge from another interface is forged.
+    let drop_forged = |family, range: Cidr| {
         format!("iifname != \"{name}\" oifname \"{name}\" {family} saddr {range} {DROP}")
     };
-    let ipv6_range = settings
-        .families
-        .prefix()
-        .map(|it| it.cidr(settings.range).network());
-    let forged = [forged("ip", range)]
-        .into_iter()
-        .chain(ipv6_range.map(|it| forged("ip6", it)));
-    let has_ipv6 = ipv6_range.is_some();
-    add_forward_chains(inet, forged.collect(), has_ipv6);
+    let mut forged = vec![drop_forged("ip", Cidr::from(settings.range).network())];
+    if let Some(prefix) = prefix {
+        forged.push(drop_forged("ip6", prefix.cidr(settings.range).network()));
+    }
+    add_forward_chains(inet, forged, has_ipv6);
+
     // IPVS sends the packets of Services through the output hook, with their sender's address.
     let relayed = format!("oifname \"{name}\" fib saddr type != local ");
     inet.chain(
@@ -315,7 +348,8 @@ fn add_base_chains(inet: &mut Table, settings: &Settings) {
 /// Returns the rules for the new connections of an isolated pod.
 fn policy_rules(
     pod: &LocalPod,
-    (addresses, derived): (&BTreeSet<Ipv4Addr>, Option<&[Ipv6Addr]>),
+    addresses: &BTreeSet<Ipv4Addr>,
+    derived: Option<&[Ipv6Addr]>,
     direction: Direction,
     calls: Vec<String>,
 ) -> Vec<String> {
@@ -323,10 +357,11 @@ fn policy_rules(
         Direction::Ingress => "saddr",
         Direction::Egress => "daddr",
     };
-    let ipv4 = addresses.iter().map(|it| ("ip", it.to_string()));
+
+    let ipv4 = addresses.iter().map(|address| ("ip", address.to_string()));
     let ipv6 = derived.into_iter().flatten();
     let mut own = Vec::new();
-    for (family, address) in ipv4.chain(ipv6.map(|it| ("ip6", it.to_string()))) {
+    for (family, address) in ipv4.chain(ipv6.map(|address| ("ip6", address.to_string()))) {
         // A pod always reaches itself, also through a Service.
         own.push(format!("{family} {other_end} {address} accept"));
         if direction == Direction::Egress && !pod.is_exempt {
@@ -338,6 +373,7 @@ fn policy_rules(
     if direction == Direction::Egress && pod.is_exempt {
         own.push("ct state related accept".to_owned());
     }
+
     let log = format!(
         "limit rate {PACKETS_PER_SECOND_MAX}/second burst {PACKETS_PER_SECOND_MAX} packets log prefix {} group {LOG_GROUP}",
         quoted(&isolated_prefix(direction, !pod.is_isolated(direction)))
@@ -359,7 +395,8 @@ fn sender_rules(
 ) -> Vec<String> {
     let Interface { port, mac, .. } = &pod.interface;
     let own = |field: &str| mac.map(|mac| format!("{field} {mac} ")).unwrap_or_default();
-    let (frame, arp) = (own("ether saddr"), own("arp saddr ether"));
+    let frame = own("ether saddr");
+    let arp = own("arp saddr ether");
     let mut rules = Vec::new();
     for address in addresses {
         rules.push(format!("{frame}ether type ip ip saddr {address} accept"));
@@ -367,8 +404,10 @@ fn sender_rules(
             "{frame}ether type arp {arp}arp saddr ip {address} accept"
         ));
     }
+
     // Docker 28 sends such ARP requests for every new container, so they are not worth a warning.
     rules.push("ether type arp arp saddr ip 0.0.0.0 drop".to_owned());
+
     let verdict = if pod.is_isolated(Direction::Egress) {
         "drop"
     } else {
@@ -378,6 +417,7 @@ fn sender_rules(
         Some(derived) => rules.extend(ipv6::sender_rules(pod, derived, &frame)),
         None => rules.push(format!("{frame}ether type ip6 {verdict}")),
     }
+
     rules.push(format!(
         "limit rate 1/minute burst 1 packets log prefix {} group {LOG_GROUP}",
         quoted(&forged_prefix(port))
@@ -389,23 +429,30 @@ fn sender_rules(
 /// Returns the rules that give a pod with ingress isolation only the packets that its policies have seen.
 fn receiver_rules(
     pod: &LocalPod,
-    (addresses, derived): (&BTreeSet<Ipv4Addr>, Option<&[Ipv6Addr]>),
+    addresses: &BTreeSet<Ipv4Addr>,
+    derived: Option<&[Ipv6Addr]>,
     to_many: &[String],
 ) -> Vec<String> {
-    let own = addresses
-        .iter()
-        .map(|address| format!("ether type ip ip daddr {address} accept"));
-    let own = own.chain(derived.into_iter().flat_map(ipv6::receiver_rules));
-    let others = ["ether type ip accept"]
-        .into_iter()
-        .chain(derived.map(|_| "ether type ip6 accept"));
-    let others = others.filter(|_| pod.is_exempt);
-    let rest = ["ether type arp accept"]
-        .into_iter()
-        .chain(to_many.iter().map(String::as_str))
-        .chain(others);
-    let drop = format!("{DROP} comment {}", quoted(&pod.name()));
-    own.chain(rest.map(str::to_owned)).chain([drop]).collect()
+    let mut rules = Vec::new();
+    for address in addresses {
+        rules.push(format!("ether type ip ip daddr {address} accept"));
+    }
+    if let Some(derived) = derived {
+        rules.extend(ipv6::receiver_rules(derived));
+    }
+    rules.push("ether type arp accept".to_owned());
+    rules.extend_from_slice(to_many);
+
+    // An exempt pod may also receive packets for other addresses than its own.
+    if pod.is_exempt {
+        rules.push("ether type ip accept".to_owned());
+        if derived.is_some() {
+            rules.push("ether type ip6 accept".to_owned());
+        }
+    }
+
+    rules.push(format!("{DROP} comment {}", quoted(&pod.name())));
+    rules
 }
 
 impl Table {
@@ -420,7 +467,7 @@ impl Table {
         hook: Option<&'static str>,
         rules: impl IntoIterator<Item = impl ToString>,
     ) {
-        let rules = Arc::new(rules.into_iter().map(|it| it.to_string()).collect());
+        let rules = Arc::new(rules.into_iter().map(|rule| rule.to_string()).collect());
         self.chains.insert(name.into(), Chain { hook, rules });
     }
 

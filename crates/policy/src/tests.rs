@@ -399,11 +399,15 @@ fn users_text_never_becomes_a_command() {
             "{line}"
         );
         assert!(
-            parts.iter().step_by(2).all(|it| !it.contains("flush")),
+            parts.iter().step_by(2).all(|part| !part.contains("flush")),
             "{line}"
         );
         assert!(
-            parts.iter().skip(1).step_by(2).all(|it| it.len() <= 128),
+            parts
+                .iter()
+                .skip(1)
+                .step_by(2)
+                .all(|part| part.len() <= 128),
             "{line}"
         );
     }
@@ -425,7 +429,7 @@ fn only_the_named_pods_are_exempt() {
     }
     node.load();
     assert_eq!(
-        Vec::from_iter(node.compiled.pods.values().map(|it| it.is_exempt)),
+        Vec::from_iter(node.compiled.pods.values().map(|pod| pod.is_exempt)),
         [false, true, false]
     );
     for text in ["", ":a=b", "x:", "x:a", "x:=b", "x/pod", "X", "x:a=b,c=d"] {

@@ -89,7 +89,9 @@ impl Member {
     /// Returns the sets of its domain rules.
     pub fn learned_sets(&self) -> BTreeSet<LearnedSet> {
         let patterns = self.options.all_rules().filter_map(Rule::domain);
-        patterns.map(|it| LearnedSet::new(self, it)).collect()
+        patterns
+            .map(|pattern| LearnedSet::new(self, pattern))
+            .collect()
     }
 
     /// Returns the patterns of the container names in its rules, each with the name of its set in nftables.
@@ -123,7 +125,9 @@ impl Member {
         for direction in Direction::BOTH {
             if let Some(list) = self.list(direction, nth) {
                 pod.isolation.insert(direction, Vec::new());
-                pod.audited.extend(list.is_audited.then_some(direction));
+                if list.is_audited {
+                    pod.audited.insert(direction);
+                }
             }
         }
         pod
@@ -139,7 +143,8 @@ impl Compiler {
     /// Returns a compiler that knows no name.
     pub fn new(settings: Settings) -> Self {
         let own = settings.range.into_iter().map(Into::into);
-        let own = Vec::from_iter(own.chain(settings.families.prefix().map(|it| it.network())));
+        let own =
+            Vec::from_iter(own.chain(settings.families.prefix().map(|prefix| prefix.network())));
         Self {
             internet: Internet::without(&own),
             settings,
@@ -165,23 +170,30 @@ impl Compiler {
         &mut self,
         members: impl Iterator<Item = &'a Member>,
     ) -> (bool, BTreeSet<Ipv4Addr>) {
-        let (changed, mut vacated) = (self.names.take_changed(), BTreeSet::new());
-        let rules = members
-            .take_while(|_| !changed.is_empty())
-            .flat_map(|it| it.options.all_rules());
+        let changed = self.names.take_changed();
+        if changed.is_empty() {
+            return (false, BTreeSet::new());
+        }
+
+        let rules = members.flat_map(|member| member.options.all_rules());
         let patterns = BTreeSet::from_iter(rules.filter_map(Rule::name));
+
         let mut is_relevant = false;
+        let mut vacated = BTreeSet::new();
         for (address, lost) in changed {
             let labels = labels_of(self.names.of(address));
             let before = self.directory.holder_of(address);
             for pattern in &patterns {
-                let had = before.is_some_and(|it| it.labels.get(pattern.as_str()).is_some());
+                let had =
+                    before.is_some_and(|holder| holder.labels.get(pattern.as_str()).is_some());
                 let has = labels.contains_key(pattern.as_str());
                 is_relevant |= had != has;
                 if !has && lost.iter().any(|name| pattern.matches(name)) {
                     vacated.insert(address);
                 }
             }
+
+            // The directory tracks an address as a pod whose labels are the patterns that match its names.
             let holder = (!labels.is_empty()).then(|| Arc::new(Pod::with_labels(labels)));
             self.directory.set_holder(address, holder);
         }
@@ -210,7 +222,8 @@ impl Compiler {
 
         let chains = chains_of(members, prefix);
         let demands = chains.iter().filter_map(|(key, (chain, calls))| {
-            let (chains, calls) = (vec![chain.as_ref()?], *calls);
+            let chains = vec![chain.as_ref()?];
+            let calls = *calls;
             Some(Demand { key, chains, calls })
         });
         let no_room = add_policies(&mut layout.ruleset, &mut self.directory, demands.collect());
@@ -227,11 +240,13 @@ impl Compiler {
                 let call = chain
                     .filter(|_| !no_room.contains(&key))
                     .map(|chain| chain.call.clone());
+
                 let public = rules
                     .iter()
                     .flat_map(|rule| self.public_rules(member, direction, rule));
                 call.into_iter().chain(public).collect()
             };
+
             let own = own_addresses(member, members);
             let first = member.as_local(0);
             layout.add_interface(
@@ -259,7 +274,7 @@ impl Compiler {
             hooks::add_second_stage(&mut layout.ruleset.inet, &self.settings, dns_addresses);
         }
 
-        let publishers = Vec::from_iter(members.iter().filter_map(|it| publisher(it)));
+        let publishers = Vec::from_iter(members.iter().filter_map(|member| publisher(member)));
         published::add_chains(
             &mut layout.ruleset.inet,
             &self.settings.bridge,
@@ -274,7 +289,8 @@ impl Compiler {
 
     /// Returns the nftables rules for a rule that allows only public addresses.
     fn public_rules(&self, member: &Member, direction: Direction, rule: &Rule) -> Vec<String> {
-        let (ports, jump) = (rule.port_match(), hooks::public_chain(direction));
+        let ports = rule.port_match();
+        let jump = hooks::public_chain(direction);
         match &rule.peer {
             Peer::Internet => vec![format!("{ports}jump {jump}")],
             Peer::Domain(pattern) => {
@@ -305,7 +321,8 @@ fn chains_of(
             let chain = PolicyChain::new(&policy, direction, &Bridges::new(), prefix);
             (chain, 0)
         };
-        chains.entry(key).or_insert_with_key(new).1 += 1;
+        let (_, callers) = chains.entry(key).or_insert_with_key(new);
+        *callers += 1;
     }
     chains
 }
@@ -336,7 +353,7 @@ fn labels_of<'a>(names: impl Iterator<Item = &'a str>) -> Labels {
             .map(|(at, _)| format!("*{}", &name[at..]));
         wildcards.chain([name.to_owned()])
     });
-    patterns.map(|it| (it, String::new())).collect()
+    patterns.map(|pattern| (pattern, String::new())).collect()
 }
 
 fn peer_of(pattern: &Pattern) -> PodPeer {
@@ -360,7 +377,7 @@ fn policy_of(key: &str, direction: Direction, rules: &[Rule]) -> Policy {
             Peer::Name(pattern) => Some(Peers::of_pods(peer_of(pattern))),
             Peer::Block(cidr) => Some(Peers::of_blocks([*cidr])),
             Peer::Multicast if direction == Direction::Egress => Some(Peers::of_blocks(
-                MULTICAST.iter().filter_map(|it| it.parse().ok()),
+                MULTICAST.iter().filter_map(|group| group.parse().ok()),
             )),
             Peer::Multicast | Peer::Internet | Peer::Domain(_) | Peer::Lookup(_) => return None,
         };
@@ -422,10 +439,11 @@ fn span_match((protocol, first, last): Span) -> String {
 }
 
 fn own_addresses(member: &Member, all: &[&Member]) -> BTreeSet<Ipv4Addr> {
-    let is_sibling = |it: &&&Member| member.netns_id.is_some() && it.netns_id == member.netns_id;
+    let is_sibling =
+        |other: &&&Member| member.netns_id.is_some() && other.netns_id == member.netns_id;
     let siblings = all.iter().filter(is_sibling).copied().chain([member]);
     siblings
-        .flat_map(|it| &it.addresses)
+        .flat_map(|sibling| &sibling.addresses)
         .map(Ipv4Cidr::address)
         .collect()
 }

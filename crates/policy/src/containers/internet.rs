@@ -32,11 +32,15 @@ impl Internet {
                 .into_iter()
                 .chain(own.iter().copied()),
         );
+
+        // In IPv6, only global unicast addresses can be public.
         Self(["0.0.0.0/0", "2000::/3"].map(subnet).map(|all| {
-            let holes = excluded.iter().filter(|it| it.is_ipv6() == all.is_ipv6());
+            let holes = excluded
+                .iter()
+                .filter(|subnet| subnet.is_ipv6() == all.is_ipv6());
             subtract(
                 addresses_of(all),
-                &merged(holes.map(|it| addresses_of(*it)).collect()),
+                &merged(holes.map(|subnet| addresses_of(*subnet)).collect()),
             )
         }))
     }
@@ -47,7 +51,7 @@ impl Internet {
 
     pub(super) fn contains(&self, address: IpAddr) -> bool {
         let mut ranges = self.ranges(address.is_ipv6()).iter();
-        ranges.any(|it| it.contains(&number_of(address)))
+        ranges.any(|range| range.contains(&number_of(address)))
     }
 }
 
@@ -59,13 +63,17 @@ pub fn is_public(address: IpAddr) -> bool {
 
 /// Returns the parts of a range that are in none of the ascending `holes`.
 fn subtract(all: Addresses, holes: &[Addresses]) -> Vec<Addresses> {
-    let (mut parts, mut next) = (Vec::new(), *all.start());
-    for hole in holes.iter().filter(|it| it.start() <= all.end()) {
+    let mut parts = Vec::new();
+    let mut next = *all.start();
+    for hole in holes.iter().filter(|hole| hole.start() <= all.end()) {
         if *hole.start() > next {
             parts.push(next..=hole.start() - 1);
         }
         next = next.max(hole.end().saturating_add(1));
     }
-    parts.extend((next <= *all.end()).then_some(next..=*all.end()));
+
+    if next <= *all.end() {
+        parts.push(next..=*all.end());
+    }
     parts
 }

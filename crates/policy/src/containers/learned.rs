@@ -68,21 +68,21 @@ impl Learned {
         now: Instant,
     ) -> Result<(Vec<(LearnedSet, IpAddr)>, Duration), TooManyAddresses> {
         let lifetime = ttl.clamp(LIFETIME_MIN, LIFETIME_MAX);
-        let (mut missing, mut added) = (BTreeSet::new(), 0);
-        for set in member
-            .options
-            .domains_of(name)
-            .map(|it| LearnedSet::new(member, it))
-        {
+
+        // `added` counts the missing elements that are new or have expired, as opposed to those that only need more time.
+        let mut missing = BTreeSet::new();
+        let mut added = 0;
+        for pattern in member.options.domains_of(name) {
+            let set = LearnedSet::new(member, pattern);
             for address in addresses {
-                let expiry = self.0.get(&set).and_then(|it| it.get(address));
-                if expiry.is_none_or(|it| *it < now + lifetime)
-                    && missing.insert((set.clone(), *address))
-                {
-                    added += usize::from(expiry.is_none_or(|it| *it <= now));
+                let expiry = self.0.get(&set).and_then(|elements| elements.get(address));
+                let ends_too_soon = expiry.is_none_or(|expiry| *expiry < now + lifetime);
+                if ends_too_soon && missing.insert((set.clone(), *address)) {
+                    added += usize::from(expiry.is_none_or(|expiry| *expiry <= now));
                 }
             }
         }
+
         if added > 0 {
             for set in member.learned_sets() {
                 self.0
@@ -94,6 +94,7 @@ impl Learned {
                 return Err(TooManyAddresses);
             }
         }
+
         Ok((Vec::from_iter(missing), lifetime + MARGIN))
     }
 
@@ -125,14 +126,16 @@ impl Learned {
 
     /// Returns whether an element was written before. The kernel may have it a moment longer than its expiry says.
     pub fn was_written(&self, set: &LearnedSet, address: IpAddr) -> bool {
-        self.0.get(set).is_some_and(|it| it.contains_key(&address))
+        self.0
+            .get(set)
+            .is_some_and(|elements| elements.contains_key(&address))
     }
 
     /// Returns whether a container has learned an address for one of its patterns.
     pub fn has(&self, member: &Member, pattern: &Pattern, address: IpAddr, now: Instant) -> bool {
         let set = self.0.get(&LearnedSet::new(member, pattern));
-        set.and_then(|it| it.get(&address))
-            .is_some_and(|it| *it > now)
+        set.and_then(|elements| elements.get(&address))
+            .is_some_and(|expiry| *expiry > now)
     }
 
     /// Returns how many addresses a container has learned.
@@ -140,9 +143,9 @@ impl Learned {
         let sets = member
             .learned_sets()
             .into_iter()
-            .filter_map(|it| self.0.get(&it));
+            .filter_map(|set| self.0.get(&set));
         sets.flat_map(BTreeMap::values)
-            .filter(|it| **it > now)
+            .filter(|expiry| **expiry > now)
             .count()
     }
 
@@ -161,6 +164,7 @@ impl Learned {
                 timeout: expiry.saturating_duration_since(now),
             })
         });
-        all.filter(|it| it.timeout.as_secs() > 0).collect()
+        all.filter(|element| element.timeout.as_secs() > 0)
+            .collect()
     }
 }

@@ -25,6 +25,7 @@ pub struct Names {
     changed: BTreeMap<Ipv4Addr, BTreeSet<String>>,
 }
 
+/// The names that an address had when its host became unreachable.
 #[derive(Debug)]
 struct Hidden {
     names: BTreeSet<String>,
@@ -36,8 +37,11 @@ struct Hidden {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Phase {
+    /// The names still count, for [`GRACE`].
     Counting,
+    /// They no longer count, and are kept for [`REMEMBERED_FOR`].
     Remembered,
+    /// The address has a live name again. The hidden names that are not back within [`RETURN_TIME`] are lost.
     Returning,
 }
 
@@ -77,7 +81,7 @@ impl Names {
         }
         self.keep(address, name, now);
         let hidden = self.hidden.entry(address);
-        hidden.and_modify(|it| it.is_inherited = true);
+        hidden.and_modify(|hidden| hidden.is_inherited = true);
     }
 
     /// Returns when [`handle_timeout`](Self::handle_timeout) has something to do.
@@ -94,9 +98,10 @@ impl Names {
                 self.changed.entry(address).or_default();
                 continue;
             }
+
             self.deadlines.remove(&(at, address));
             let hidden = self.hidden.remove(&address);
-            if let Some(hidden) = hidden.filter(|it| it.phase != Phase::Remembered) {
+            if let Some(hidden) = hidden.filter(|hidden| hidden.phase != Phase::Remembered) {
                 self.changed
                     .entry(address)
                     .or_default()
@@ -110,9 +115,9 @@ impl Names {
         let hidden = self
             .hidden
             .get(&address)
-            .filter(|it| it.phase == Phase::Counting);
+            .filter(|hidden| hidden.phase == Phase::Counting);
         let live = self.live.get(&address).into_iter().flatten();
-        live.chain(hidden.into_iter().flat_map(|it| &it.names))
+        live.chain(hidden.into_iter().flat_map(|hidden| &hidden.names))
             .map(String::as_str)
     }
 
@@ -121,7 +126,7 @@ impl Names {
         let named = self
             .live
             .iter()
-            .filter(move |(_, all)| all.iter().any(|it| it == name));
+            .filter(move |(_, all)| all.iter().any(|live| live == name));
         named.map(|(address, _)| *address)
     }
 
@@ -130,13 +135,14 @@ impl Names {
         std::mem::take(&mut self.changed)
     }
 
+    /// Removes one registration of a live name. Returns whether there was one.
     fn take(&mut self, address: Ipv4Addr, name: &str) -> bool {
         let Some(names) = self.live.get_mut(&address) else {
             return false;
         };
         let taken = names
             .iter()
-            .position(|it| it == name)
+            .position(|live| live == name)
             .map(|at| names.remove(at));
         if names.is_empty() {
             self.live.remove(&address);
@@ -144,6 +150,7 @@ impl Names {
         taken.is_some()
     }
 
+    /// Adds a hidden name, and restarts the grace period of its address.
     fn keep(&mut self, address: Ipv4Addr, name: &str, now: Instant) {
         let hidden = self.hidden.entry(address).or_insert(Hidden {
             names: BTreeSet::new(),
@@ -155,6 +162,7 @@ impl Names {
             hidden.names.clear();
             hidden.is_inherited = false;
         }
+
         hidden.names.insert(name.to_owned());
         self.changed.entry(address).or_default();
         self.enter(address, Phase::Counting, now + GRACE);
@@ -163,7 +171,8 @@ impl Names {
     fn enter(&mut self, address: Ipv4Addr, phase: Phase, until: Instant) {
         if let Some(hidden) = self.hidden.get_mut(&address) {
             self.deadlines.remove(&(hidden.until, address));
-            (hidden.phase, hidden.until) = (phase, until);
+            hidden.phase = phase;
+            hidden.until = until;
             self.deadlines.insert((until, address));
         }
     }

@@ -67,8 +67,8 @@ impl Options {
     pub fn parse(keys: &Keys, domain: Option<&str>) -> Result<Self, String> {
         let mut options = Self::default();
         for (stored_key, value) in keys {
-            let is_of_network = is_network_key(stored_key);
-            let layer = if is_of_network {
+            let is_from_network = is_network_key(stored_key);
+            let layer = if is_from_network {
                 &mut options.of_network
             } else {
                 &mut options.own
@@ -81,7 +81,7 @@ impl Options {
                 EGRESS => layer.egress = rules(Direction::Egress)?,
                 AUDIT => layer.is_audited = parse_switch(key, value)?,
                 OTHER_NETWORKS => layer.allows_other_networks = parse_switch(key, value)?,
-                UNBOUND if !is_of_network => options.is_unbound = parse_switch(key, value)?,
+                UNBOUND if !is_from_network => options.is_unbound = parse_switch(key, value)?,
                 _ => return Err(unknown(stored_key)),
             }
         }
@@ -164,7 +164,7 @@ impl Options {
     /// Returns the patterns of its domain rules that stand for a name, which must be in lower case and without the final dot.
     pub fn domains_of<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a Pattern> {
         let domains = self.all_rules().filter_map(Rule::domain);
-        domains.filter(|it| it.matches(name))
+        domains.filter(|pattern| pattern.matches(name))
     }
 
     /// Returns whether its egress rules, enforced or audited, forbid it to look some outside names up.
@@ -231,6 +231,7 @@ fn parse_rules(
     if value.trim().eq_ignore_ascii_case("none") {
         return Ok(Vec::new());
     }
+
     let parse = |text| {
         Rule::parse(text, direction, domain)
             .map_err(|why| format!("invalid rule {} in {key}: {why}", shown(text)))

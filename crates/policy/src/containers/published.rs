@@ -33,13 +33,12 @@ impl fmt::Display for PublishedPort {
             Some(IpAddr::V6(address)) => write!(f, "[{address}]:")?,
             None => {}
         }
+
         let last = self
             .port
             .saturating_add(self.host_ports.end() - self.host_ports.start());
-        let (outer, inner) = (
-            range_text(&self.host_ports),
-            range_text(&(self.port..=last)),
-        );
+        let outer = range_text(&self.host_ports);
+        let inner = range_text(&(self.port..=last));
         write!(f, "{outer}->{inner}/{}", self.protocol.keyword())
     }
 }
@@ -47,7 +46,8 @@ impl fmt::Display for PublishedPort {
 /// Checks that ports are valid, and few enough for one container.
 pub fn check_published(all: &[PublishedPort]) -> Result<(), String> {
     for port in all {
-        let (first, last) = (*port.host_ports.start(), *port.host_ports.end());
+        let first = *port.host_ports.start();
+        let last = *port.host_ports.end();
         if first == 0
             || first > last
             || port.port == 0
@@ -56,7 +56,7 @@ pub fn check_published(all: &[PublishedPort]) -> Result<(), String> {
             return Err("a published port must be from 1 to 65535".to_owned());
         }
     }
-    if all.iter().map(|it| it.host_ports.len()).sum::<usize>() > PORTS_MAX {
+    if all.iter().map(|port| port.host_ports.len()).sum::<usize>() > PORTS_MAX {
         return Err(format!("a container can publish at most {PORTS_MAX} ports"));
     }
     Ok(())
@@ -65,14 +65,14 @@ pub fn check_published(all: &[PublishedPort]) -> Result<(), String> {
 impl PublishedPort {
     /// Returns whether a connection could be meant for both.
     pub fn overlaps(&self, other: &Self) -> bool {
-        let shares_address =
-            self.host_address
-                .zip(other.host_address)
-                .is_none_or(|(one, other)| {
-                    one == other
-                        || one.is_ipv6() == other.is_ipv6()
-                            && (one.is_unspecified() || other.is_unspecified())
-                });
+        let shares_address = match (self.host_address, other.host_address) {
+            (Some(one), Some(other)) => {
+                let has_wildcard = one.is_unspecified() || other.is_unspecified();
+                one == other || one.is_ipv6() == other.is_ipv6() && has_wildcard
+            }
+            _ => true,
+        };
+
         self.protocol == other.protocol
             && shares_address
             && self.host_ports.start() <= other.host_ports.end()
@@ -114,9 +114,14 @@ impl PublishedPort {
             Some(address) if !address.is_unspecified() => format!("{family} daddr {address} "),
             Some(_) | None => String::new(),
         };
+
         let rules = self.translations().into_iter().map(|(ports, inner)| {
-            let (protocol, ports) = (self.protocol.keyword(), range_text(&ports));
-            let target = inner.map_or_else(|| container.to_string(), |it| format!("{target}:{it}"));
+            let protocol = self.protocol.keyword();
+            let ports = range_text(&ports);
+            let target = match inner {
+                Some(port) => format!("{target}:{port}"),
+                None => container.to_string(),
+            };
             format!("{destination}{protocol} dport {ports} dnat {family} to {target}")
         });
         rules.collect()
@@ -141,22 +146,28 @@ pub(super) fn add_chains(
     if publishers.is_empty() {
         return;
     }
-    let (mut destinations, mut sources) = (Vec::new(), Vec::new());
+
+    let mut destinations = Vec::new();
+    let mut sources = Vec::new();
     for publisher in publishers {
-        let derived = prefix.map(|it| IpAddr::V6(it.address(publisher.address)));
+        let derived = prefix.map(|prefix| IpAddr::V6(prefix.address(publisher.address)));
         for address in [publisher.address.into()].into_iter().chain(derived) {
-            destinations.extend(publisher.ports.iter().flat_map(|it| it.rules(address)));
+            destinations.extend(publisher.ports.iter().flat_map(|port| port.rules(address)));
+
             let family = if address.is_ipv6() { "ip6" } else { "ip" };
             let to = format!("{family} daddr {address}");
             sources.push(format!("{to} {family} saddr {address} masquerade"));
             sources.push(format!("{to} fib saddr type local masquerade"));
             // Only the first translation counts, so this one keeps the client's address from being masqueraded.
-            let kept = format!("{to} snat {family} to {family} saddr");
-            sources.extend(publisher.has_default_route.then_some(kept));
+            if publisher.has_default_route {
+                sources.push(format!("{to} snat {family} to {family} saddr"));
+            }
         }
     }
+
     table.chain("published", None, destinations);
     table.chain("published_sources", None, sources);
+
     // Packets from ::1 cannot be routed, and other machines must not reach a port that is published on 127.0.0.1.
     let local = "fib daddr type local jump published";
     table.chain(
@@ -174,6 +185,7 @@ pub(super) fn add_chains(
         Some("nat hook postrouting priority 98"),
         ["ct status dnat jump published_sources"],
     );
+
     // Connections to 127.0.0.1 need `route_localnet` on the bridge, which would also let containers use such addresses.
     table.chain(
         "loopback_guard",

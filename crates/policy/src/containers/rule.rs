@@ -85,6 +85,7 @@ impl Rule {
                 "write a name and a port instead of a URL, such as github.com:443".to_owned(),
             );
         }
+
         let (peer, ports) = match text.strip_prefix('[') {
             Some(rest) => {
                 let (block, rest) = rest.split_once(']').ok_or("the closing ] is missing")?;
@@ -97,13 +98,12 @@ impl Rule {
                 );
             }
             None => {
-                let (peer, ports) = text
-                    .split_once(':')
-                    .map_or((text, None), |it| (it.0, Some(it.1)));
-                (
-                    parse_peer(&peer.to_ascii_lowercase(), direction, domain)?,
-                    ports,
-                )
+                let (peer, ports) = match text.split_once(':') {
+                    Some((peer, ports)) => (peer, Some(ports)),
+                    None => (text, None),
+                };
+                let peer = parse_peer(&peer.to_ascii_lowercase(), direction, domain)?;
+                (peer, ports)
             }
         };
 
@@ -164,9 +164,10 @@ pub fn peer_for_name(name: &str, is_outside: bool, domain: Option<&str>) -> Opti
     } else {
         Peer::Name(pattern)
     };
+
     let short = name.split('.').next().unwrap_or(name);
-    let means_it = |text: &&str| parse_peer(text, Direction::Egress, domain).as_ref() == Ok(&meant);
-    let found = [short, name].into_iter().find(means_it);
+    let is_exact = |text: &&str| parse_peer(text, Direction::Egress, domain).as_ref() == Ok(&meant);
+    let found = [short, name].into_iter().find(is_exact);
     found.filter(|_| !name.contains('*')).map(str::to_owned)
 }
 
@@ -199,38 +200,46 @@ fn parse_peer(text: &str, direction: Direction, domain: Option<&str>) -> Result<
         "" | "*" => return Err("name the peer, such as db:5432 or *.example.com:443".to_owned()),
         _ => {}
     }
+
     if text
         .bytes()
-        .all(|it| it.is_ascii_digit() || b"./".contains(&it))
+        .all(|byte| byte.is_ascii_digit() || b"./".contains(&byte))
     {
         return parse_ipv4_block(text);
     }
     if text.contains('/') {
         return Err("write PEER or PEER:PORT[/udp], such as db:5432".to_owned());
     }
+
     let name = text.strip_suffix('.').unwrap_or(text);
     let bare = name.strip_prefix("*.").unwrap_or(name);
-    let is_of_label = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
-    let is_label =
-        |it: &str| (1..=LABEL_BYTES_MAX).contains(&it.len()) && it.bytes().all(is_of_label);
+    let is_label_byte = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
+    let is_label = |label: &str| {
+        (1..=LABEL_BYTES_MAX).contains(&label.len()) && label.bytes().all(is_label_byte)
+    };
     if name.len() > NAME_BYTES_MAX || !bare.split('.').all(is_label) {
         return Err(
             "a name has only letters, digits, - and _ between its dots, and may begin with *."
                 .to_owned(),
         );
     }
+
+    // A name in Weft's domain is that of a container.
     let domain = domain.ok_or("names need Weft's DNS, which is off: launch without --no-dns")?;
     if domain == ANY_DOMAIN
         || bare
             .strip_suffix(domain)
-            .is_some_and(|it| it.is_empty() || it.ends_with('.'))
+            .is_some_and(|host| host.is_empty() || host.ends_with('.'))
     {
         return Ok(Peer::Name(Pattern(name.to_owned())));
     }
-    match (bare.contains('.'), bare == name, direction) {
-        (false, true, _) => Ok(Peer::Name(Pattern(format!("{name}.{domain}")))),
+
+    let has_dot = bare.contains('.');
+    let has_wildcard = bare != name;
+    match (has_dot, has_wildcard, direction) {
+        (false, false, _) => Ok(Peer::Name(Pattern(format!("{name}.{domain}")))),
         (true, _, Direction::Egress) => Ok(Peer::Domain(Pattern(name.to_owned()))),
-        (false, false, _) => Err(format!(
+        (false, true, _) => Err(format!(
             "a wildcard needs two labels behind it; for containers write {name}.{domain}"
         )),
         (true, _, Direction::Ingress) => Err(format!(
@@ -243,7 +252,7 @@ fn parse_ipv4_block(text: &str) -> Result<Peer, String> {
     let whole = text
         .parse::<Ipv4Addr>()
         .ok()
-        .and_then(|it| Cidr::new(it.into(), 32));
+        .and_then(|address| Cidr::new(address.into(), 32));
     let cidr = whole.or_else(|| text.parse().ok());
     block(cidr.ok_or("write a peer, such as db:5432, 192.0.2.7 or 192.0.2.0/24")?)
 }
@@ -252,7 +261,7 @@ fn parse_ipv6_block(text: &str) -> Result<Peer, String> {
     let whole = text
         .parse::<Ipv6Addr>()
         .ok()
-        .and_then(|it| Cidr::new(it.into(), 128));
+        .and_then(|address| Cidr::new(address.into(), 128));
     let cidr = whole.or_else(|| text.parse().ok()).filter(Cidr::is_ipv6);
     block(cidr.ok_or("brackets are for an IPv6 address or subnet, as in [2001:db8::/32]")?)
 }
@@ -260,7 +269,8 @@ fn parse_ipv6_block(text: &str) -> Result<Peer, String> {
 /// Refuses an address with a prefix length, because it may have been meant as one address.
 fn block(cidr: Cidr) -> Result<Peer, String> {
     if cidr.network() != cidr {
-        let (subnet, address) = (cidr.network(), cidr.address());
+        let subnet = cidr.network();
+        let address = cidr.address();
         return Err(format!(
             "write {subnet} for the subnet, or {address} for one address"
         ));
@@ -272,9 +282,12 @@ pub(super) fn parse_ports(text: &str) -> Result<(Protocol, RangeInclusive<u16>),
     let (numbers, protocol) = text.split_once('/').unwrap_or((text, "tcp"));
     let protocol = Protocol::named(protocol).ok_or("the protocol must be tcp, udp or sctp")?;
     let (first, last) = numbers.split_once('-').unwrap_or((numbers, numbers));
+
     let number = |text: &str| {
-        let is_plain = text.bytes().all(|it| it.is_ascii_digit());
-        text.parse::<u16>().ok().filter(|it| is_plain && *it > 0)
+        let is_plain = text.bytes().all(|byte| byte.is_ascii_digit());
+        text.parse::<u16>()
+            .ok()
+            .filter(|port| is_plain && *port > 0)
     };
     match (number(first), number(last)) {
         (Some(first), Some(last)) if first <= last => Ok((protocol, first..=last)),

@@ -96,7 +96,7 @@ fn a_mistake_is_refused_with_its_fix() {
 #[test]
 fn a_name_that_resembles_a_key_is_not_ignored() {
     let select = |name: &str, value: &str, are_labels| {
-        select_keys([(name.to_owned(), value.to_owned())], are_labels).map(|it| it.len())
+        select_keys([(name.to_owned(), value.to_owned())], are_labels).map(|keys| keys.len())
     };
     for name in [
         "weft.egres",
@@ -262,7 +262,7 @@ fn random_text_is_refused_or_stays_text() {
             .compile(&[&member(parsed)], &[], true)
             .ruleset
             .replacement(TABLE);
-        for line in script.lines().filter(|it| it.starts_with("add rule")) {
+        for line in script.lines().filter(|line| line.starts_with("add rule")) {
             assert!(
                 line.is_ascii() && !line.contains([';', '#']) && line.matches('"').count() % 2 == 0,
                 "{text:?}: {line}"
@@ -319,7 +319,7 @@ fn hidden_names_count_for_ten_seconds_and_only_a_new_holder_ends_connections() {
         assert_eq!(step(&mut compiler, 0), (true, false));
         compiler.names.hide(WEB, "web.weave.local", start);
         assert_eq!(
-            [9, 10].map(|it| step(&mut compiler, it)),
+            [9, 10].map(|secs| step(&mut compiler, secs)),
             [(true, false), (false, false)]
         );
         // The names of a container can return one by one.

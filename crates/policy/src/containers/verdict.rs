@@ -11,7 +11,9 @@ use super::rule::{Peer, Rule, Span, parse_ports};
 use crate::object::Protocol;
 use crate::spec::Direction;
 
-const EVERYTHING: Span = (0, 0, u16::MAX);
+/// The protocol number of a span that covers all protocols.
+const ANY_PROTOCOL: u8 = 0;
+const EVERYTHING: Span = (ANY_PROTOCOL, 0, u16::MAX);
 
 /// The other end of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -60,16 +62,20 @@ pub fn parse_port(text: &str) -> Result<(Protocol, u16), String> {
 
 /// Returns the ports that are in both lists.
 pub fn shared_ports(one: &[Span], other: &[Span]) -> Vec<Span> {
-    let pairs = one
-        .iter()
-        .flat_map(|one| other.iter().map(move |other| (one, other)));
-    let shared = pairs.filter_map(|(one, other)| {
-        let has_protocol = one.0 == other.0 || one.0 == 0 || other.0 == 0;
-        let first = one.1.max(other.1);
-        let last = one.2.min(other.2);
-        (has_protocol && first <= last).then_some((one.0.max(other.0), first, last))
-    });
-    let mut shared = Vec::from_iter(shared);
+    let mut shared = Vec::new();
+    for &(protocol, first, last) in one {
+        for &(other_protocol, other_first, other_last) in other {
+            let protocols_overlap =
+                protocol == other_protocol || [protocol, other_protocol].contains(&ANY_PROTOCOL);
+            let first = first.max(other_first);
+            let last = last.min(other_last);
+            if protocols_overlap && first <= last {
+                // The larger number is the specific protocol, if only one span has one.
+                shared.push((protocol.max(other_protocol), first, last));
+            }
+        }
+    }
+
     shared.sort_unstable();
     shared.dedup();
     shared
@@ -81,7 +87,8 @@ impl Verdict {
         let has_port = |spans: &[Span]| {
             let mut spans = spans.iter();
             spans.any(|&(protocol, first, last)| {
-                [0, protocol_number].contains(&protocol) && (first..=last).contains(&port)
+                [ANY_PROTOCOL, protocol_number].contains(&protocol)
+                    && (first..=last).contains(&port)
             })
         };
         match (has_port(&self.allowed), has_port(&self.passing)) {
@@ -148,11 +155,11 @@ impl Options {
 }
 
 fn allows_lookup(list: &RuleList<'_>, name: Option<&str>) -> bool {
-    let names_it = |rule: &Rule| match (&rule.peer, name) {
+    let matches_name = |rule: &Rule| match (&rule.peer, name) {
         (Peer::Domain(pattern) | Peer::Lookup(pattern), Some(name)) => pattern.matches(name),
         _ => false,
     };
-    list.resolves_all_names() || list.rules.iter().any(names_it)
+    list.resolves_all_names() || list.rules.iter().any(matches_name)
 }
 
 impl Compiler {

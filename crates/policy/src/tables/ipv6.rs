@@ -43,6 +43,8 @@ pub(super) fn sender_rules(pod: &LocalPod, global: &[Ipv6Addr], frame: &str) -> 
             "{frame}ether type ip6 ip6 saddr {source} {condition} accept"
         ));
     };
+
+    // Ordinary traffic is everything except the ICMPv6 messages of neighbour discovery, types 133 to 137.
     for (source, destination) in &for_traffic {
         for condition in [
             "meta l4proto != 58",
@@ -52,6 +54,8 @@ pub(super) fn sender_rules(pod: &LocalPod, global: &[Ipv6Addr], frame: &str) -> 
             accept(source, &format!("{destination}{condition}"));
         }
     }
+
+    // A pod may send neighbour solicitations (135), and advertisements (136) for its own addresses.
     for source in &all {
         accept(source, "icmpv6 type 135");
         for target in &all {
@@ -62,6 +66,7 @@ pub(super) fn sender_rules(pod: &LocalPod, global: &[Ipv6Addr], frame: &str) -> 
             );
         }
     }
+
     // Every kernel sends listener reports and duplicate address detection, which are no reason for a log line.
     rules.extend(
         ["::", "fe80::/10"].map(|source| format!("ether type ip6 ip6 saddr {source} {DROP}")),

@@ -37,11 +37,12 @@ impl Kernel {
                     self.chains.get_mut(&name).unwrap().push(rest.to_owned());
                     self.has_all(family, rest)
                 }
-                ("add", "element") => elements().all(|it| {
-                    self.has_all(family, &it) && self.sets.get_mut(&name).unwrap().insert(it)
+                ("add", "element") => elements().all(|element| {
+                    self.has_all(family, &element)
+                        && self.sets.get_mut(&name).unwrap().insert(element)
                 }),
                 ("delete", "element") => {
-                    elements().all(|it| self.sets.get_mut(&name).unwrap().remove(&it))
+                    elements().all(|element| self.sets.get_mut(&name).unwrap().remove(&element))
                 }
                 ("flush", "chain") => self.chains.get_mut(&name).map(Vec::clear).is_some(),
                 ("delete", "chain") => self.chains.remove(&name).is_some() && !self.uses(words[4]),
@@ -104,7 +105,9 @@ impl Kernel {
             ["ip", field, "vmap", map] => {
                 let key = format!("{} : goto ", address(field));
                 return self.verdict(
-                    set(map).iter().find_map(|it| it.strip_prefix(&key))?,
+                    set(map)
+                        .iter()
+                        .find_map(|element| element.strip_prefix(&key))?,
                     packet,
                 );
             }
@@ -115,9 +118,12 @@ impl Kernel {
                     rest,
                 )
             }
-            ["ip", field, name, rest @ ..] if name.starts_with('@') => {
-                (set(name).iter().any(|it| covers(it, address(field))), rest)
-            }
+            ["ip", field, name, rest @ ..] if name.starts_with('@') => (
+                set(name)
+                    .iter()
+                    .any(|element| covers(element, address(field))),
+                rest,
+            ),
             ["ip", field, one, rest @ ..] => (covers(one, address(field)), rest),
             ["meta", "l4proto", protocol, rest @ ..] => (*protocol == packet.protocol, rest),
             [protocol, "dport", ports, rest @ ..] => (

@@ -47,22 +47,24 @@ fn is_within(address: Ipv4Addr, cidr: &Value) -> bool {
 }
 
 fn has_port(port: &Value, packet: &Packet, destination: Option<&Value>) -> bool {
-    let is_of_packet = |it: &Value| {
-        it["protocol"]
+    let has_packet_protocol = |port: &Value| {
+        port["protocol"]
             .as_str()
             .unwrap_or("TCP")
             .eq_ignore_ascii_case(packet.protocol)
     };
-    is_of_packet(port)
+    has_packet_protocol(port)
         && match &port["port"] {
             Value::Null => true,
             name @ Value::String(_) => {
                 let containers = destination
                     .into_iter()
                     .flat_map(|pod| list(&pod["spec"]["containers"]));
-                let mut ports = containers.flat_map(|it| list(&it["ports"]));
-                ports.any(|it| {
-                    it["name"] == *name && is_of_packet(it) && it["containerPort"] == packet.port
+                let mut ports = containers.flat_map(|container| list(&container["ports"]));
+                ports.any(|declared| {
+                    declared["name"] == *name
+                        && has_packet_protocol(declared)
+                        && declared["containerPort"] == packet.port
                 })
             }
             number @ (Value::Number(_) | Value::Bool(_) | Value::Array(_) | Value::Object(_)) => {
@@ -105,7 +107,7 @@ impl Cluster {
             let spec = &policy["spec"];
             let applies = match list(&spec["policyTypes"]) {
                 [] => kind == "Ingress" || !list(&spec["egress"]).is_empty(),
-                types => types.iter().any(|it| it == kind),
+                types => types.iter().any(|listed| listed == kind),
             };
             applies
                 && policy["metadata"]["namespace"] == pod["namespace"]
@@ -133,7 +135,7 @@ impl Cluster {
             return is_within(address, &block["cidr"])
                 && !list(&block["except"])
                     .iter()
-                    .any(|it| is_within(address, it));
+                    .any(|cidr| is_within(address, cidr));
         }
         self.pod_at(address)
             .map(|pod| &pod["metadata"])

@@ -22,13 +22,16 @@ pub(super) const fn public_chain(direction: Direction) -> &'static str {
     }
 }
 
+/// Adds the chains and maps that exist whichever containers there are.
 pub(super) fn add(
     inet: &mut Table,
     settings: &Settings,
     internet: &Internet,
     dns_addresses: &[SocketAddr],
 ) {
-    let (name, prefix) = (&settings.bridge, settings.families.prefix());
+    let name = &settings.bridge;
+    let prefix = settings.families.prefix();
+
     add_source_guard(inet, name);
     add_forward_chains(inet, Vec::new(), prefix.is_some());
     inet.chain(
@@ -37,13 +40,17 @@ pub(super) fn add(
         input_rules(settings, dns_addresses, "egress"),
     );
     add_verdict_maps(inet, SECOND_STAGE, prefix.is_some());
+
     // The bridge hands frames for the reserved addresses 01:80:c2:00:00:0x to the host on the port itself, past all its hooks.
     inet.chain(
         "port_guard",
         Some("filter hook prerouting priority -300"),
         ["vethwepl*", "vethwl*"].map(|ports| format!("iifname \"{ports}\" {DROP}")),
     );
-    let (mut from, mut to) = (Vec::new(), Vec::new());
+
+    // These two chains accept a connection whose other end is on the internet.
+    let mut from = Vec::new();
+    let mut to = Vec::new();
     for (family, is_ipv6) in [("ip", false)]
         .into_iter()
         .chain(prefix.map(|_| ("ip6", true)))
