@@ -9,6 +9,9 @@ use crate::health::{Kind, Severity};
 
 /// The results, in the order of their exit statuses.
 const RESULTS: [&str; 3] = ["healthy", "warnings", "broken"];
+const HEALTHY: u8 = 0;
+const WARNINGS: u8 = 1;
+const BROKEN: u8 = 2;
 
 /// Returns a finding with the id and the remedy of the catalogue.
 pub fn finding(kind: Kind, evidence: String) -> Trouble {
@@ -24,8 +27,13 @@ pub fn finding(kind: Kind, evidence: String) -> Trouble {
     }
 }
 
+/// Returns the exit status that a finding causes.
 fn level(finding: &Trouble) -> u8 {
-    1 + u8::from(finding.severity.as_deref() == Some(Severity::Critical.name()))
+    if finding.severity.as_deref() == Some(Severity::Critical.name()) {
+        BROKEN
+    } else {
+        WARNINGS
+    }
 }
 
 /// Returns the diagnosis and its exit status. A finding that an earlier check has made too is left out.
@@ -34,22 +42,17 @@ pub fn diagnose(mut checks: Vec<Check>) -> (Diagnosis, u8) {
     for check in &mut checks {
         check
             .findings
-            .retain(|it| seen.insert((it.id.clone(), it.what.clone())));
+            .retain(|finding| seen.insert((finding.id.clone(), finding.what.clone())));
     }
-    let status = checks
-        .iter()
-        .flat_map(|it| &it.findings)
-        .map(level)
-        .max()
-        .unwrap_or(0);
-    (
-        Diagnosis {
-            result: RESULTS[usize::from(status)].to_owned(),
-            checks,
-            hosts: Vec::new(),
-        },
-        status,
-    )
+
+    let findings = checks.iter().flat_map(|check| &check.findings);
+    let status = findings.map(level).max().unwrap_or(HEALTHY);
+    let diagnosis = Diagnosis {
+        result: RESULTS[usize::from(status)].to_owned(),
+        checks,
+        hosts: Vec::new(),
+    };
+    (diagnosis, status)
 }
 
 /// Returns a line for each check without findings, two for each finding, and the result.
@@ -66,12 +69,16 @@ pub fn text(diagnosis: &Diagnosis) -> String {
             let mark = if *skipped { "skipped" } else { "ok" };
             let _ = writeln!(text, "{mark:<8} {name:<9} {note}");
         }
-        for it in findings {
-            let mark = if level(it) == 2 { "BROKEN" } else { "WARNING" };
+        for finding in findings {
+            let mark = if level(finding) == BROKEN {
+                "BROKEN"
+            } else {
+                "WARNING"
+            };
             let _ = writeln!(
                 text,
                 "{mark:<8} {name:<9} [{}] {}\n{:19}{}",
-                it.id, it.what, "", it.remedy
+                finding.id, finding.what, "", finding.remedy
             );
         }
     }

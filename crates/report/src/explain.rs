@@ -12,10 +12,10 @@ mod steps;
 use std::fmt::Write as _;
 
 use api::v1::explain::{Explanation, Port, Step, Verdict};
-use api::v1::query::{Hop, Interface, Packet, Place, Probed, Recorded};
+use api::v1::query::{Hop, Interface, Packet, Place, Probed, Recorded, Route};
 use api::v1::status::Trouble;
 
-/// All that the peers have said.
+/// Everything that the peers have reported about a path.
 #[derive(Debug, Clone, Default)]
 pub struct Evidence {
     /// The source and the destination.
@@ -75,18 +75,41 @@ pub enum Next {
     Unknown,
 }
 
+/// The positions in [`Evidence::ends`].
+const SOURCE: usize = 0;
+const DESTINATION: usize = 1;
+
 /// The points at which probes are recorded: the end, the place there, and whether it is the reply. The source's socket is the last.
 const POINTS: [(usize, Place, bool); 8] = [
-    (0, Place::Container, false),
-    (0, Place::Tunnels, false),
-    (1, Place::Tunnels, false),
-    (1, Place::Container, false),
-    (1, Place::Container, true),
-    (1, Place::Tunnels, true),
-    (0, Place::Tunnels, true),
-    (0, Place::Container, true),
+    (SOURCE, Place::Container, false),
+    (SOURCE, Place::Tunnels, false),
+    (DESTINATION, Place::Tunnels, false),
+    (DESTINATION, Place::Container, false),
+    (DESTINATION, Place::Container, true),
+    (DESTINATION, Place::Tunnels, true),
+    (SOURCE, Place::Tunnels, true),
+    (SOURCE, Place::Container, true),
 ];
+
+/// The positions of these points in a [`Track`].
+const LEAVES_SOURCE: usize = 0;
+const LEAVES_SOURCE_HOST: usize = 1;
+const AT_DESTINATION_HOST: usize = 2;
+const AT_DESTINATION: usize = 3;
+const REPLY_LEAVES_DESTINATION: usize = 4;
+const REPLY_LEAVES_DESTINATION_HOST: usize = 5;
+const REPLY_AT_SOURCE_HOST: usize = 6;
+const REPLY_AT_SOURCE: usize = 7;
 const SOCKET: usize = POINTS.len();
+
+/// Returns the first point of what an end sends: the probe for the source, and the reply for the destination.
+const fn first_point_of(end: usize) -> usize {
+    if end == SOURCE {
+        LEAVES_SOURCE
+    } else {
+        REPLY_LEAVES_DESTINATION
+    }
+}
 
 /// Whether a probe was seen at each point; `None` where nobody has recorded.
 type Track = [Option<bool>; SOCKET + 1];
@@ -105,6 +128,11 @@ impl Evidence {
         self.legs.iter().flatten().filter_map(steps::loss)
     }
 
+    fn is_refused(&self) -> bool {
+        self.probed.as_ref().is_some_and(|probed| probed.is_refused)
+    }
+
+    /// Returns the points at which one kind of probe was seen.
     fn track(&self, packet: Packet) -> Track {
         let mut track = [None; SOCKET + 1];
         for (seen, (end, place, is_reply)) in track.iter_mut().zip(POINTS) {
@@ -112,32 +140,39 @@ impl Evidence {
                 .recorded
                 .as_ref()
                 .filter(|_| !self.is_local || place == Place::Container);
-            *seen = recorded.map(|it| {
-                it.sightings
-                    .iter()
-                    .any(|it| (it.packet, it.place, it.is_reply) == (packet, place, is_reply))
+            *seen = recorded.map(|recorded| {
+                recorded.sightings.iter().any(|sighting| {
+                    (sighting.packet, sighting.place, sighting.is_reply)
+                        == (packet, place, is_reply)
+                })
             });
         }
-        track[SOCKET] = self.probed.as_ref().map(|it| it.answered.contains(&packet));
+        track[SOCKET] = self
+            .probed
+            .as_ref()
+            .map(|probed| probed.answered.contains(&packet));
         track
     }
 
     /// Returns the track that decides: that of the main probe, or of ARP where the probe had to wait for that.
     fn deciding_track(&self) -> Track {
         let mut track = self.track(self.main_probe());
-        if self.probed.as_ref().is_some_and(|it| it.is_refused) {
+
+        if self.is_refused() {
             // A refusal can come from any firewall on the way, so only the way there counts.
-            let at_destination = track[3].filter(|is_seen| *is_seen).map(|_| false);
-            track[4..SOCKET].fill(at_destination);
+            let has_arrived = track[AT_DESTINATION] == Some(true);
+            track[REPLY_LEAVES_DESTINATION..SOCKET].fill(has_arrived.then_some(false));
             track[SOCKET] = Some(false);
         } else if track[SOCKET] == Some(false) {
             let arp = self.track(Packet::Arp);
-            if track[0] == Some(false) && arp[7] != Some(true) {
+            if track[LEAVES_SOURCE] == Some(false) && arp[REPLY_AT_SOURCE] != Some(true) {
                 return arp;
             }
+
             // A frame for another MAC address is flooded, so it gets far and is useless.
-            if let Some(end) = (0..2).find(|end| self.wrong_mac(*end).is_some()) {
-                track[4 * end..].fill(Some(false));
+            let mut ends = [SOURCE, DESTINATION].into_iter();
+            if let Some(end) = ends.find(|end| self.wrong_mac(*end).is_some()) {
+                track[first_point_of(end)..].fill(Some(false));
             }
         }
         track
@@ -145,62 +180,84 @@ impl Evidence {
 
     /// Returns the MAC address to which an end sends, if the other end has a different one.
     fn wrong_mac(&self, end: usize) -> Option<&str> {
-        let right = &self.ends[1 - end].interface.as_ref()?.mac;
-        let all = self.ends[end].recorded.as_ref()?.sightings.iter();
-        let sent = all.filter(|it| {
-            (it.packet, it.place, it.is_reply) == (self.main_probe(), Place::Container, end == 1)
+        let right_mac = &self.ends[1 - end].interface.as_ref()?.mac;
+        // With a gateway, frames rightly go to another MAC address.
+        if self.ends[end].interface.as_ref()?.route != Route::Direct {
+            return None;
+        }
+
+        let sightings = self.ends[end].recorded.as_ref()?.sightings.iter();
+        let sent = sightings.filter(|sighting| {
+            sighting.packet == self.main_probe()
+                && sighting.place == Place::Container
+                && sighting.is_reply == (end == DESTINATION)
         });
-        let macs = Vec::from_iter(sent.map(|it| it.to_mac.as_str()));
-        let is_direct = self.ends[end].interface.as_ref()?.route == api::v1::query::Route::Direct;
-        macs.first()
-            .copied()
-            .filter(|_| is_direct && !macs.contains(&right.as_str()))
+        let macs = Vec::from_iter(sent.map(|sighting| sighting.to_mac.as_str()));
+        if macs.contains(&right_mac.as_str()) {
+            return None;
+        }
+        macs.first().copied()
     }
 
     /// Returns whether a datagram has arrived and got no reply, which says nothing about its receiver.
     fn is_silent_udp(&self, track: &Track) -> bool {
         self.port.is_some_and(|port| port.is_udp)
-            && self.probed.as_ref().is_some_and(|it| !it.is_refused)
-            && self.track(Packet::Port)[3] == Some(true)
-            && track[3] == Some(true)
-            && track[4] == Some(false)
+            && self
+                .probed
+                .as_ref()
+                .is_some_and(|probed| !probed.is_refused)
+            && self.track(Packet::Port)[AT_DESTINATION] == Some(true)
+            && track[AT_DESTINATION] == Some(true)
+            && track[REPLY_LEAVES_DESTINATION] == Some(false)
+    }
+}
+
+/// Returns the index of the step to blame, if there is one. `first` is the point after the last at which a probe was seen.
+fn find_stop(
+    evidence: &Evidence,
+    drafts: &[steps::Draft],
+    track: &Track,
+    first: usize,
+) -> Option<usize> {
+    if let Some(fatal) = drafts.iter().position(|draft| draft.is_fatal) {
+        return Some(fatal);
+    }
+
+    // The probes may have vanished in any stretch from `first` to `last`, the next point that is known to have missed them.
+    let last = (first..=SOCKET).find(|point| track[*point] == Some(false));
+    let drafts_up_to = |end: usize| {
+        let all = drafts.iter().enumerate();
+        all.filter(move |(_, draft)| (first..=end).contains(&draft.stretch))
+    };
+
+    let reach = match last {
+        // Without a route, frames need not get as far as the tunnels.
+        Some(LEAVES_SOURCE_HOST) => AT_DESTINATION,
+        Some(last) => last,
+        None => SOCKET,
+    };
+    if let Some((faulty, _)) = drafts_up_to(reach).find(|(_, draft)| draft.fault.is_some()) {
+        return Some(faulty);
+    }
+
+    // Without a fault, a step is blamed only if no other can have lost the probes.
+    let last = last?;
+    let is_observed = evidence.is_local || last == first;
+    let suspects = Vec::from_iter(drafts_up_to(last).filter(|(_, draft)| draft.loss.is_some()));
+    match suspects[..] {
+        [(index, _)] if is_observed && !evidence.is_silent_udp(track) => Some(index),
+        _ => None,
     }
 }
 
 /// Finds where the probes have stopped.
 pub fn judge(evidence: &Evidence) -> Explanation {
-    let (drafts, track) = (steps::all(evidence), evidence.deciding_track());
-    // The stretches in which the probes may have vanished.
-    let first = track
-        .iter()
-        .rposition(|it| *it == Some(true))
-        .map_or(0, |last| last + 1);
-    let last = (first..=SOCKET).find(|point| track[*point] == Some(false));
-    // Without a route, frames need not get as far as the tunnels.
-    let reach = last.map_or(SOCKET, |last| if last == 1 { 3 } else { last });
-    let within = |end: usize| {
-        drafts
-            .iter()
-            .enumerate()
-            .filter(move |(_, it)| (first..=end).contains(&it.stretch))
-    };
-    let faulty = drafts.iter().position(|it| it.is_fatal);
-    let faulty = faulty.or_else(|| Some(within(reach).find(|(_, it)| it.fault.is_some())?.0));
-    let suspects = Vec::from_iter(
-        last.into_iter()
-            .flat_map(within)
-            .filter(|(_, it)| it.loss.is_some()),
-    );
-    let is_observed = |last: &usize| evidence.is_local || *last == first;
-    let alone = match suspects[..] {
-        [(index, _)]
-            if last.as_ref().is_some_and(is_observed) && !evidence.is_silent_udp(&track) =>
-        {
-            Some(index)
-        }
-        _ => None,
-    };
-    let stop = faulty.or(alone);
+    let drafts = steps::all(evidence);
+    let track = evidence.deciding_track();
+    let last_seen = track.iter().rposition(|seen| *seen == Some(true));
+    let first = last_seen.map_or(0, |point| point + 1);
+    let stop = find_stop(evidence, &drafts, &track, first);
+
     let step = |(index, draft): (usize, &steps::Draft)| {
         let mut step = draft.step.clone();
         step.result = match stop {
@@ -210,24 +267,26 @@ pub fn judge(evidence: &Evidence) -> Explanation {
             _ if draft.stretch < first || draft.is_verified => Verdict::Passed,
             _ => Verdict::Unknown,
         };
-        if let Some((detail, guess)) = draft
-            .fault
-            .as_ref()
-            .or(draft.loss.as_ref())
-            .filter(|_| stop == Some(index))
+        if stop == Some(index)
+            && let Some((detail, guess)) = draft.fault.as_ref().or(draft.loss.as_ref())
         {
-            (step.detail, step.guess) = (detail.clone(), guess.clone());
+            step.detail = detail.clone();
+            step.guess = guess.clone();
         }
         step
     };
     let mut steps = Vec::from_iter(drafts.iter().enumerate().map(step));
+
+    // Large packets are examined only if the probes got there and back.
     if stop.is_none() && first > SOCKET {
         steps.extend(steps::mtu(evidence));
     }
+
     let (result, mut summary) = summarise(evidence, &steps, &track, first);
     for remark in evidence.losses() {
         let _ = write!(summary, " The {remark}.");
     }
+
     let [from, to] = evidence.ends.each_ref().map(|end| end.address.clone());
     Explanation {
         from,
@@ -245,7 +304,7 @@ fn summarise(
     track: &Track,
     first: usize,
 ) -> (Verdict, String) {
-    if let Some(step) = steps.iter().find(|it| it.result == Verdict::Stopped) {
+    if let Some(step) = steps.iter().find(|step| step.result == Verdict::Stopped) {
         if step.kind == "mtu" {
             return (Verdict::Stopped, format!("Stopped: {}.", step.detail));
         }
@@ -257,9 +316,10 @@ fn summarise(
     if first > SOCKET {
         return (Verdict::Passed, "The probes get there and back.".to_owned());
     }
+
     let summary = if evidence.probed.is_none() {
         "Unknown: no probes could be sent from the source.".to_owned()
-    } else if evidence.probed.as_ref().is_some_and(|it| it.is_refused) {
+    } else if evidence.is_refused() {
         format!(
             "Unknown: the port is refused, by the destination or a firewall; the probes were last seen {}.",
             steps::last_seen(evidence, track)
@@ -285,15 +345,17 @@ pub fn text(explanation: &Explanation) -> String {
         summary,
         ..
     } = explanation;
+
     let probe = port.map_or_else(|| "ICMP echo".to_owned(), |port| format!("port {port}"));
     let mut text = format!("{from} -> {to}, {probe}\n");
+
     let width = steps
         .iter()
         .map(|step| step.at.chars().count())
         .max()
         .unwrap_or(0);
     for (index, step) in steps.iter().enumerate() {
-        if step.back && !steps[..index].iter().any(|it| it.back) {
+        if step.back && !steps[..index].iter().any(|earlier| earlier.back) {
             let _ = writeln!(text, "{to} -> {from}, the reply");
         }
         let mark = match step.result {
@@ -309,6 +371,7 @@ pub fn text(explanation: &Explanation) -> String {
             step.kind, step.at, step.detail
         );
     }
+
     let _ = writeln!(text, "{summary}");
     let mut guesses = Vec::from_iter(steps.iter().filter_map(|step| step.guess.as_ref()));
     guesses.dedup();

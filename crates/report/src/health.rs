@@ -111,7 +111,7 @@ mod tests {
         let (_, tables) = document
             .split_once("## Health conditions")
             .expect("the section");
-        let (monitored, of_doctor) = tables.split_once("\n### ").expect("two tables");
+        let (monitored, doctor_only) = tables.split_once("\n### ").expect("two tables");
         let monitored = rows(monitored);
         assert_eq!(monitored.len(), Kind::monitored().count());
         for (row, kind) in monitored.iter().zip(Kind::monitored()) {
@@ -120,12 +120,12 @@ mod tests {
         }
 
         let has_id = |row: &[&str], kind: &Kind| row[0] == format!("| `{}`", kind.id());
-        let of_doctor = rows(of_doctor);
-        for row in &of_doctor {
+        let doctor_only = rows(doctor_only);
+        for row in &doctor_only {
             assert!(Kind::ALL.iter().any(|kind| has_id(row, kind)), "{row:?}");
         }
         for kind in Kind::ALL {
-            let is_listed = of_doctor.iter().any(|row| has_id(row, kind));
+            let is_listed = doctor_only.iter().any(|row| has_id(row, kind));
             assert!(is_listed || kind.severity() != Severity::Notice, "{kind:?}");
         }
     }
@@ -151,8 +151,11 @@ mod tests {
         let blocked = (0..5).map(|peer| Condition::new(Kind::UdpBlocked, peer));
         let found = blocked.chain([Condition::new(Kind::NameClash, "twins")]);
         let conditions = listed(found.collect());
-        let said: Vec<&str> = conditions.iter().map(|it| it.evidence.as_str()).collect();
-        assert_eq!(said, ["twins", "0", "1", "2", "2 more of this kind"]);
+        let evidence: Vec<&str> = conditions
+            .iter()
+            .map(|condition| condition.evidence.as_str())
+            .collect();
+        assert_eq!(evidence, ["twins", "0", "1", "2", "2 more of this kind"]);
         let instead = instead_of_ready(&conditions);
         assert_eq!(instead.as_deref(), Some("refusing - see [name-clash]"));
         assert_eq!(instead_of_ready(&conditions[1..]), None);

@@ -46,13 +46,21 @@ pub fn some_of(names: &[&str]) -> String {
 
 /// Returns the checks for all hosts. The first host is this one, whose conditions another check shows.
 pub fn checks(hosts: &[Host]) -> Vec<Check> {
-    let answered = Vec::from_iter(hosts.iter().filter(|it| it.state == HostState::Answered));
+    let answered = Vec::from_iter(
+        hosts
+            .iter()
+            .filter(|host| host.state == HostState::Answered),
+    );
     let mut all = versions(&answered);
+
     let findings = findings(hosts);
-    all.extend((!findings.is_empty()).then(|| Check {
-        findings,
-        ..check("hosts", String::new())
-    }));
+    if !findings.is_empty() {
+        all.push(Check {
+            findings,
+            ..check("hosts", String::new())
+        });
+    }
+
     for (state, one, several) in [
         (
             HostState::WeaveNet,
@@ -61,13 +69,16 @@ pub fn checks(hosts: &[Host]) -> Vec<Check> {
         ),
         (HostState::Stopped, "was stopped", "were stopped"),
     ] {
-        let names = Vec::from_iter(hosts.iter().filter(|it| it.state == state).map(label));
-        let verb = if names.len() == 1 { one } else { several };
-        all.extend((!names.is_empty()).then(|| Check {
-            skipped: true,
-            ..check("hosts", format!("{} {verb}", some_of(&names)))
-        }));
+        let names = Vec::from_iter(hosts.iter().filter(|host| host.state == state).map(label));
+        if !names.is_empty() {
+            let verb = if names.len() == 1 { one } else { several };
+            all.push(Check {
+                skipped: true,
+                ..check("hosts", format!("{} {verb}", some_of(&names)))
+            });
+        }
     }
+
     all.extend(settings(&answered));
     all
 }
@@ -82,7 +93,7 @@ fn check(name: &str, note: String) -> Check {
 
 fn versions(answered: &[&Host]) -> Vec<Check> {
     if answered.len() > LISTED_MAX {
-        let groups = group(answered, |it| Some(version(it))).into_iter();
+        let groups = group(answered, |host| Some(version(host))).into_iter();
         let line = |(version, names): (&str, Vec<&str>)| {
             check(
                 "hosts",
@@ -91,11 +102,15 @@ fn versions(answered: &[&Host]) -> Vec<Check> {
         };
         return groups.map(line).collect();
     }
+
     let line = |host: &&Host| {
-        let acknowledged = BTreeSet::from_iter(host.acknowledged.iter().map(|it| it.id.as_str()));
+        let acknowledged =
+            BTreeSet::from_iter(host.acknowledged.iter().map(|trouble| trouble.id.as_str()));
         let acknowledged = Vec::from_iter(acknowledged).join(", ");
         let remark = (!acknowledged.is_empty()).then(|| format!("; acknowledged: {acknowledged}"));
-        let (name, version, remark) = (label(host), version(host), remark.unwrap_or_default());
+        let remark = remark.unwrap_or_default();
+        let name = label(host);
+        let version = version(host);
         check(
             "hosts",
             format!("{name} answers and runs version {version}{remark}"),
@@ -109,16 +124,24 @@ fn findings(hosts: &[Host]) -> Vec<Trouble> {
     let Some((own, others)) = hosts.split_first() else {
         return Vec::new();
     };
+
     let mut by_id = BTreeMap::<String, Vec<(&str, Trouble)>>::new();
     for host in others {
-        let reported = host.troubles.iter().map(|it| Trouble {
-            what: format!("on {}: {}", label(host), it.what),
-            ..it.clone()
+        let reported = host.troubles.iter().map(|trouble| Trouble {
+            what: format!("on {}: {}", label(host), trouble.what),
+            ..trouble.clone()
         });
         let silence = match host.state {
             HostState::NoAnswer => Some("did not answer".to_owned()),
             // Unless this host reports the loss, the operator has acknowledged it.
-            HostState::Lost if !own.troubles.iter().any(|it| it.id == Kind::PeerLost.id()) => None,
+            HostState::Lost
+                if !own
+                    .troubles
+                    .iter()
+                    .any(|trouble| trouble.id == Kind::PeerLost.id()) =>
+            {
+                None
+            }
             HostState::Lost => {
                 let time = duration(host.absent_secs.unwrap_or_default());
                 Some(format!(
@@ -131,40 +154,47 @@ fn findings(hosts: &[Host]) -> Vec<Trouble> {
             | HostState::Stopped => None,
         };
         let silence =
-            silence.map(|it| finding(Kind::HostNotAnswering, format!("{} {it}", label(host))));
+            silence.map(|what| finding(Kind::HostNotAnswering, format!("{} {what}", label(host))));
+
         for trouble in reported.chain(silence) {
             let alike = by_id.entry(trouble.id.clone()).or_default();
             alike.push((label(host), trouble));
         }
     }
     let mut all = Vec::new();
+
+    // Of each kind, the first few are shown, and one more finding counts the rest.
     for mut alike in by_id.into_values() {
         let rest = alike.split_off(alike.len().min(NAMED_MAX));
         all.extend(alike.into_iter().map(|(_, trouble)| trouble));
-        let mut names = Vec::from_iter(rest.iter().map(|(name, _)| *name));
-        names.dedup();
-        all.extend(rest.first().map(|(_, first)| Trouble {
-            what: format!("{} more of this kind, on {}", rest.len(), some_of(&names)),
-            ..first.clone()
-        }));
+
+        if let Some((_, first)) = rest.first() {
+            let mut names = Vec::from_iter(rest.iter().map(|(name, _)| *name));
+            names.dedup();
+            all.push(Trouble {
+                what: format!("{} more of this kind, on {}", rest.len(), some_of(&names)),
+                ..first.clone()
+            });
+        }
     }
     all
 }
 
 /// Returns a check for each setting that differs between hosts. It is a finding if the setting must match.
 fn settings(answered: &[&Host]) -> Vec<Check> {
-    let names = BTreeSet::from_iter(answered.iter().flat_map(|it| it.settings.keys()));
+    let names = BTreeSet::from_iter(answered.iter().flat_map(|host| host.settings.keys()));
     let mut all = Vec::new();
     for name in names {
         let groups = group(answered, |host| setting(host, name));
         if groups.len() < 2 {
             continue;
         }
+
         let values = groups.iter().take(NAMED_MAX);
         let values = values.map(|(value, hosts)| format!("{value} on {}", some_of(hosts)));
         let text = format!("{name} is {}", Vec::from_iter(values).join("; "));
         let is_conflict = SharedSetting::required().any(|flag| flag == name)
-            && groups.keys().filter(|it| **it != OFF).count() > 1;
+            && groups.keys().filter(|value| **value != OFF).count() > 1;
         all.push(if is_conflict {
             Check {
                 findings: vec![finding(Kind::SettingsDiffer, text)],
@@ -174,7 +204,11 @@ fn settings(answered: &[&Host]) -> Vec<Check> {
             check("compare", format!("{text}; it may differ"))
         });
     }
-    let compared = answered.iter().filter(|it| !it.settings.is_empty()).count();
+
+    let compared = answered
+        .iter()
+        .filter(|host| !host.settings.is_empty())
+        .count();
     if all.is_empty() && compared > 1 {
         let note =
             format!("the settings that concern other hosts are the same on {compared} hosts");
@@ -190,13 +224,16 @@ fn setting<'a>(host: &'a Host, name: &str) -> Option<&'a str> {
     host.settings.get(name).map(String::as_str).or(omitted)
 }
 
+/// Returns the labels of the hosts by a key. Hosts without a key are left out.
 fn group<'a>(
     hosts: &[&'a Host],
     key: impl Fn(&'a Host) -> Option<&'a str>,
 ) -> BTreeMap<&'a str, Vec<&'a str>> {
     let mut groups = BTreeMap::<_, Vec<_>>::new();
-    for (key, host) in hosts.iter().filter_map(|it| Some((key(it)?, it))) {
-        groups.entry(key).or_default().push(label(host));
+    for host in hosts {
+        if let Some(key) = key(host) {
+            groups.entry(key).or_default().push(label(host));
+        }
     }
     groups
 }
@@ -221,9 +258,9 @@ pub(crate) mod tests {
 
     #[test]
     fn a_thousand_hosts_fit_a_screen_and_every_kind_of_problem_is_named() {
-        let mut hosts = Vec::from_iter((1..=1000).map(|it| host(it, HostState::Answered)));
-        for it in &mut hosts {
-            it.troubles
+        let mut hosts = Vec::from_iter((1..=1000).map(|number| host(number, HostState::Answered)));
+        for host in &mut hosts {
+            host.troubles
                 .push(finding(Kind::PeerLost, "h0 is lost".to_owned()));
         }
         hosts[500].state = HostState::NoAnswer;

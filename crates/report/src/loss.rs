@@ -4,7 +4,10 @@ use api::ping::Loss;
 
 /// Returns the loss as `15%`. A loss that is not zero is never shown as `0%`.
 pub fn percent(loss: &Loss) -> String {
-    let (lost, sent) = (u64::from(loss.probes_lost), u64::from(loss.probes_sent));
+    let lost = u64::from(loss.probes_lost);
+    let sent = u64::from(loss.probes_sent);
+
+    // This is `100 * lost / sent`, rounded to the nearest integer.
     match (200 * lost + sent) / (2 * sent.max(1)) {
         0 if lost > 0 => "<1%".to_owned(),
         rounded => format!("{rounded}%"),
@@ -13,7 +16,8 @@ pub fn percent(loss: &Loss) -> String {
 
 /// Returns the loss as `15% (23 of 150 probes)`.
 pub fn counted(loss: &Loss) -> String {
-    let (lost, sent) = (loss.probes_lost, loss.probes_sent);
+    let lost = loss.probes_lost;
+    let sent = loss.probes_sent;
     format!("{} ({lost} of {sent} probes)", percent(loss))
 }
 

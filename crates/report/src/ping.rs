@@ -4,12 +4,13 @@ use std::fmt::Write;
 
 use api::ping::{Container, Ping, Tunnel};
 
-/// One line for each thing that is known, from here outwards.
+/// Returns one line for each thing that is known, from this host outwards.
 pub fn text(ping: &Ping) -> String {
     let mut text = String::new();
     let mut line = |label: &str, words: String| {
         let _ = writeln!(text, "{label:<10} {words}");
     };
+
     if let Some(peer) = &ping.peer {
         let here = if ping.local { ", this host" } else { "" };
         line("peer", format!("{peer}{here}"));
@@ -23,12 +24,15 @@ pub fn text(ping: &Ping) -> String {
     if let Some(word) = &ping.relay_reason {
         line("why", format!("{word}: {}", crate::relays::explain(word)));
     }
+
     if let Some(link) = &ping.link {
         let [least, smoothed] = [link.rtt_min_us, link.rtt_smoothed_us].map(millis);
-        let (address, mtu) = (&link.address, link.mtu_bytes);
+        let address = &link.address;
+        let mtu = link.mtu_bytes;
         let words = format!("{address} rtt={least} mtu={mtu} smoothed={smoothed}");
         line("link", words);
     }
+
     if let Some(tunnel) = &ping.tunnel {
         line("tunnel", tunnel_words(tunnel));
         if let Some(loss) = tunnel.loss.as_ref().filter(|_| tunnel.answered) {
@@ -41,19 +45,20 @@ pub fn text(ping: &Ping) -> String {
             line("loss", format!("{counted} in the last minute{remark}"));
         }
     }
+
     if let Some(container) = &ping.container {
         line("container", container_words(container));
     }
     text
 }
 
-/// Microseconds as `0.21ms`.
+/// Formats microseconds as `0.21ms`.
 pub(crate) fn millis(micros: u64) -> String {
     let hundredths = micros.div_ceil(10);
     format!("{}.{:02}ms", hundredths / 100, hundredths % 100)
 }
 
-/// The two largest units of a time.
+/// Formats a time in its two largest units.
 pub fn duration(secs: u64) -> String {
     match (secs / 86_400, secs / 3600 % 24, secs / 60 % 60, secs % 60) {
         (0, 0, 0, secs) => format!("{secs}s"),
@@ -64,19 +69,23 @@ pub fn duration(secs: u64) -> String {
 }
 
 fn tunnel_words(tunnel: &Tunnel) -> String {
-    let sealed = if tunnel.encrypted { " encrypted" } else { "" };
-    let (kind, mtu) = (&tunnel.kind, tunnel.mtu_bytes);
+    let encrypted = if tunnel.encrypted { " encrypted" } else { "" };
+    let kind = &tunnel.kind;
+    let mtu = tunnel.mtu_bytes;
+
     let Some(test) = &tunnel.test else {
         return if tunnel.answered {
             format!(
-                "{kind}{sealed} mtu={mtu}; small probes were answered, but a full-size probe was not"
+                "{kind}{encrypted} mtu={mtu}; small probes were answered, but a full-size probe was not"
             )
         } else {
-            format!("{kind}{sealed}; no answer")
+            format!("{kind}{encrypted}; no answer")
         };
     };
-    let (rtt, packet) = (millis(test.rtt_us), test.packet_bytes);
-    let mut words = format!("{kind}{sealed} rtt={rtt} mtu={mtu} packet={packet}");
+
+    let rtt = millis(test.rtt_us);
+    let packet = test.packet_bytes;
+    let mut words = format!("{kind}{encrypted} rtt={rtt} mtu={mtu} packet={packet}");
     if test.tested_by != *kind {
         let _ = write!(words, " tested_by={}", test.tested_by);
     }
@@ -85,7 +94,8 @@ fn tunnel_words(tunnel: &Tunnel) -> String {
 
 fn container_words(container: &Container) -> String {
     let Container { address, mac, .. } = container;
-    let (rtt, mtu) = (millis(container.rtt_us), container.mtu_bytes);
+    let rtt = millis(container.rtt_us);
+    let mtu = container.mtu_bytes;
     let doubt = if container.mtu_confirmed {
         ""
     } else {

@@ -24,6 +24,7 @@ pub fn status(status: &Status, width_max: usize) -> String {
     } else {
         "blocked for isolated pods"
     };
+
     let everywhere =
         (!status.own_pods_only).then(|| format!("{} in the cluster, ", status.cluster_pods));
     let mut lines = vec![
@@ -44,12 +45,18 @@ pub fn status(status: &Status, width_max: usize) -> String {
     ];
     if !status.current && status.cluster_pods == 0 && status.cluster_policies == 0 {
         let pods = status.pods.len();
+        // This replaces the lines about policies, pods and rules.
         lines.splice(1..4, [format!("        Pods: {pods} on this node; the cluster's pods and policies are not known yet")]);
     }
+
     let problems = status.problems.iter();
-    lines.extend(
-        problems.map(|it| format!("Not enforced: {} allows nothing: {}", it.policy, it.reason)),
-    );
+    lines.extend(problems.map(|problem| {
+        format!(
+            "Not enforced: {} allows nothing: {}",
+            problem.policy, problem.reason
+        )
+    }));
+
     let summary = lines.join("\n");
     if status.pods.is_empty() {
         return format!("{summary}\n");
@@ -67,22 +74,32 @@ fn row(pod: &Pod) -> Vec<String> {
         None => "open".to_owned(),
         Some(_) if !pod.known => "closed".to_owned(),
         // A pod's policies are in its own namespace.
-        Some(policies) => {
-            Vec::from_iter(policies.iter().filter_map(|it| it.rsplit('/').next())).join(",")
-        }
+        Some(policies) => Vec::from_iter(
+            policies
+                .iter()
+                .filter_map(|policy| policy.rsplit('/').next()),
+        )
+        .join(","),
     };
-    let note = [(!pod.known, "not in the API"), (pod.exempt, "exempt")]
-        .into_iter()
-        .find(|it| it.0);
-    let audited = pod.audited.iter().map(|it| format!("{it} audited"));
-    let notes = note.map(|it| it.1.to_owned()).into_iter().chain(audited);
-    let note = Vec::from_iter(notes).join(", ");
+
+    let mut notes = Vec::new();
+    if !pod.known {
+        notes.push("not in the API".to_owned());
+    } else if pod.exempt {
+        notes.push("exempt".to_owned());
+    }
+    notes.extend(
+        pod.audited
+            .iter()
+            .map(|direction| format!("{direction} audited")),
+    );
+
     vec![
         pod.name.clone(),
         pod.addresses.join(","),
         isolation(&pod.ingress),
         isolation(&pod.egress),
-        note,
+        notes.join(", "),
     ]
 }
 
@@ -108,11 +125,13 @@ pub fn explanation(explanation: &Explanation) -> String {
         (None, true) => ": allowed on at least one port".to_owned(),
         (None, false) => ": blocked on all ports".to_owned(),
     };
+
     let mut lines = vec![format!("{} -> {}{verdict}", name(from), name(to))];
     if explanation.of_containers {
         lines.extend(policy_containers::reasons(explanation));
         return lines.join("\n") + "\n";
     }
+
     if from.address == to.address {
         lines.push("  no policy keeps a pod from reaching itself".to_owned());
     } else if *own_node {
@@ -121,10 +140,11 @@ pub fn explanation(explanation: &Explanation) -> String {
         lines.extend(side("egress", from));
         lines.extend(side("ingress", to));
     }
+
     if !allowed
         && [from, to]
             .iter()
-            .any(|it| it.pod.is_none() && it.node.is_none())
+            .any(|end| end.pod.is_none() && end.node.is_none())
     {
         lines.push("This does not hold for an address of the pod's own node, which is always allowed. For a Service, ask about its pods.".to_owned());
     }
@@ -148,8 +168,12 @@ fn side(direction: &str, end: &End) -> Vec<String> {
             "  {direction}: open, because no policy isolates {pod}"
         )];
     }
-    let is_allowed = end.policies.iter().any(|it| it.allows);
-    let shown = end.policies.iter().filter(|it| it.allows == is_allowed);
+
+    let is_allowed = end.policies.iter().any(|finding| finding.allows);
+    let shown = end
+        .policies
+        .iter()
+        .filter(|finding| finding.allows == is_allowed);
     let head = if is_allowed {
         "allowed".to_owned()
     } else if end.audit {

@@ -6,13 +6,13 @@ use crate::table::table;
 
 /// Formats the summary of a host, and its containers as a table whose lines have at most `width_max` characters.
 pub(crate) fn status(status: &Status, containers: &[Container], width_max: usize) -> String {
-    let state = status
-        .error
-        .as_ref()
-        .map_or_else(|| "enforcing".to_owned(), |it| format!("failing: {it}"));
+    let state = match &status.error {
+        Some(error) => format!("failing: {error}"),
+        None => "enforcing".to_owned(),
+    };
     let isolated = containers
         .iter()
-        .filter(|it| it.ingress.is_some() || it.egress.is_some());
+        .filter(|container| container.ingress.is_some() || container.egress.is_some());
     let summary = [
         format!("    Status: {state}\n"),
         format!(
@@ -29,6 +29,7 @@ pub(crate) fn status(status: &Status, containers: &[Container], width_max: usize
     if containers.is_empty() {
         return summary.concat();
     }
+
     let head = [
         "CONTAINER",
         "ADDRESS",
@@ -59,11 +60,12 @@ fn row(container: &Container) -> Vec<String> {
                 format!("{direction} within its network's {}", rules(of_network))
             })
         };
+
     let notes = [
         container
             .bypasses
             .first()
-            .map(|it| format!("bypassed by {it}")),
+            .map(|bypass| format!("bypassed by {bypass}")),
         within_network("ingress", &container.ingress, &container.network_ingress),
         within_network("egress", &container.egress, &container.network_egress),
         container.audit.then(|| "audit".to_owned()),
@@ -113,7 +115,9 @@ pub(crate) fn side(end: &End) -> String {
     let Some(finding) = end.policies.first() else {
         return format!("open, because {name} has no rules in this direction");
     };
-    let (rules, matching) = (&finding.policy, finding.ports.join(" "));
+
+    let rules = &finding.policy;
+    let matching = finding.ports.join(" ");
     let verdict = if end.audit {
         "allowed and logged, because of weft.audit"
     } else {

@@ -33,12 +33,13 @@ pub(crate) fn summary(router: &Router) -> Vec<String> {
     let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
     let all = router.connections.iter().chain(&router.relayed);
     // A peer can have several targets.
-    let by_peer = all.filter_map(|it| {
+    let by_peer = all.filter_map(|connection| {
         Some((
-            it.peer.as_ref().unwrap_or(&it.address),
-            it.relay_reason.as_deref()?,
+            connection.peer.as_ref().unwrap_or(&connection.address),
+            connection.relay_reason.as_deref()?,
         ))
     });
+
     for word in BTreeMap::from_iter(by_peer).into_values() {
         *counts.entry(word).or_default() += 1;
     }

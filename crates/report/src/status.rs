@@ -32,11 +32,13 @@ const STATES: [&str; 6] = [
     "waiting",
 ];
 
-/// The summary: labels right-aligned to column 15. What is wrong comes first, what Weave Net does not tell last.
+/// Returns the summary, with its labels right-aligned to column 15. Health conditions come first, and the lines that Weave Net does
+/// not have come last.
 pub fn summary(report: &Report) -> String {
     let mut text = troubles(&report.troubles);
     text.push_str(&services(report));
     text.push_str(&network_remarks(report));
+
     if let Some(host) = &report.host {
         let udp: Vec<String> = host.udp_ports.iter().map(u16::to_string).collect();
         let ports = format!("tcp={} udp={}", report.router.port, udp.join(","));
@@ -55,13 +57,16 @@ pub fn summary(report: &Report) -> String {
 fn network_remarks(report: &Report) -> String {
     let mut text = String::new();
     let relayed = relays::summary(&report.router);
-    text.extend((report.router.sparse || !relayed.is_empty()).then_some('\n'));
+    if report.router.sparse || !relayed.is_empty() {
+        text.push('\n');
+    }
     if report.router.sparse {
         line(&mut text, "Mesh", &sparse_mesh(&report.router));
     }
     for sentence in &relayed {
         line(&mut text, "Relayed", sentence);
     }
+
     if let Some(change) = &report.passphrase_change {
         text.push('\n');
         line(&mut text, "Passphrase", &stages(change));
@@ -83,8 +88,13 @@ pub fn details(summary: &str, status_page: Option<&str>) -> String {
 
 /// Counts the two kinds of connections in a sparse mesh.
 fn sparse_mesh(router: &Router) -> String {
-    let live = || router.connections.iter().filter(|it| it.attrs.is_some());
-    let on_demand = live().filter(|it| it.on_demand).count();
+    let live = || {
+        router
+            .connections
+            .iter()
+            .filter(|connection| connection.attrs.is_some())
+    };
+    let on_demand = live().filter(|connection| connection.on_demand).count();
     let backbone = live().count() - on_demand;
     let plural = if backbone == 1 { "" } else { "s" };
     format!("sparse; {backbone} backbone connection{plural}, {on_demand} on demand")
@@ -106,7 +116,7 @@ fn stages(change: &api::passphrase::Change) -> String {
     }
 }
 
-/// The lines that a summary begins with; none if nothing is wrong.
+/// Returns the lines that a summary begins with. There are none if nothing is wrong.
 pub fn troubles(troubles: &[Trouble]) -> String {
     let mut text = String::new();
     for trouble in troubles {
@@ -118,7 +128,7 @@ pub fn troubles(troubles: &[Trouble]) -> String {
     text
 }
 
-/// The summary of Weave Net.
+/// Returns the part of the summary that Weave Net prints too.
 fn services(report: &Report) -> String {
     let router = &report.router;
     let mut text = String::new();
@@ -145,6 +155,7 @@ fn services(report: &Report) -> String {
     line(&mut text, "Connections", &connection_counts(router));
     line(&mut text, "Peers", &peer_counts(router));
     line(&mut text, "TrustedSubnets", &list(&router.trusted_subnets));
+
     if let Some(ipam) = &report.ipam {
         text.push('\n');
         line(&mut text, "Service", "ipam");
@@ -155,6 +166,7 @@ fn services(report: &Report) -> String {
             line(&mut text, "IPv6Range", range);
         }
     }
+
     if let Some(dns) = &report.dns {
         text.push('\n');
         line(&mut text, "Service", "dns");
@@ -163,11 +175,13 @@ fn services(report: &Report) -> String {
         line(&mut text, "TTL", &dns.ttl.to_string());
         line(&mut text, "Entries", &names::live(dns).count().to_string());
     }
+
     if let Some(proxy) = &report.proxy {
         text.push('\n');
         line(&mut text, "Service", "proxy");
         line(&mut text, "Address", &list(&proxy.addresses));
     }
+
     if let Some(plugin) = &report.plugin {
         text.push('\n');
         if plugin.config.enable_v2 {
@@ -196,7 +210,7 @@ pub fn targets(report: &Report) -> String {
 /// Those that would get a connection on demand share the last line.
 pub fn connections(report: &Report) -> String {
     let router = &report.router;
-    let is_idle = |it: &&Connection| it.relay_reason.as_deref() == Some(ON_DEMAND);
+    let is_idle = |connection: &&Connection| connection.relay_reason.as_deref() == Some(ON_DEMAND);
     let (idle, relayed): (Vec<_>, Vec<_>) = router.relayed.iter().partition(is_idle);
     let counted = idle.first().map(|&first| Connection {
         info: format!("peers={}", idle.len()),
@@ -204,6 +218,7 @@ pub fn connections(report: &Report) -> String {
         relay: None,
         ..first.clone()
     });
+
     let all = router.connections.iter().chain(relayed).chain(&counted);
     all.map(connection_line).collect()
 }
@@ -249,6 +264,7 @@ fn connection_line(connection: &Connection) -> String {
     if let Some(attrs) = &connection.attrs {
         text.push_str(&attributes(attrs));
     }
+
     for (key, value) in [
         ("link", &connection.on_demand.then(|| ON_DEMAND.to_owned())),
         ("why", &connection.relay_reason),
@@ -285,7 +301,8 @@ fn list(items: &[String]) -> String {
 }
 
 fn versions(router: &Router) -> String {
-    let (low, high) = (router.protocol_min_version, router.protocol_max_version);
+    let low = router.protocol_min_version;
+    let high = router.protocol_max_version;
     if low == high {
         low.to_string()
     } else if router.protocol_may_be_raised {
@@ -304,11 +321,12 @@ fn connection_counts(router: &Router) -> String {
             let count = router
                 .connections
                 .iter()
-                .filter(|c| c.state == *state)
+                .filter(|connection| connection.state == *state)
                 .count();
             (count > 0).then(|| format!("{count} {state}"))
         })
         .collect();
+
     let total = router.connections.len();
     if counts.is_empty() {
         total.to_string()
@@ -321,6 +339,7 @@ fn peer_counts(router: &Router) -> String {
     let all = || router.peers.iter().flat_map(|peer| &peer.connections);
     let established = all().filter(|connection| connection.established).count();
     let pending = all().count() - established;
+
     let mut counts = Vec::new();
     if established > 0 {
         counts.push(format!("{established} established"));
@@ -328,6 +347,7 @@ fn peer_counts(router: &Router) -> String {
     if pending > 0 {
         counts.push(format!("{pending} pending"));
     }
+
     let total = router.peers.len();
     if counts.is_empty() {
         total.to_string()

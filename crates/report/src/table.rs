@@ -19,17 +19,21 @@ pub fn table(
             cell.replace(char::is_control, "?")
         }
     };
+
     let header: Vec<String> = header.iter().map(|&title| title.to_owned()).collect();
     let mut widths = vec![0; header.len()];
     let rows = [header].into_iter().chain(rows);
     let rows: Vec<Vec<String>> = rows
         .map(|row| row.into_iter().map(shown).collect())
         .collect();
+
     for row in &rows {
         for (width, cell) in widths.iter_mut().zip(row) {
             *width = cell.width().max(*width);
         }
     }
+
+    // Each character of excess is taken from the column that is then the widest.
     let total = widths
         .iter()
         .map(|width| width + GAP)
@@ -40,6 +44,7 @@ pub fn table(
             *widest = widest.saturating_sub(1);
         }
     }
+
     let line = |row: &Vec<String>| {
         let cells: String = row
             .iter()
@@ -60,15 +65,12 @@ fn fit(cell: &str, width: usize) -> String {
             used <= room
         }))
     };
+
     let cell = if cell.width() > width {
-        let end = take(&mut cell.chars().rev(), width.saturating_sub(1) / 2)
-            .into_iter()
-            .rev();
-        take(&mut cell.chars(), width / 2)
-            .into_iter()
-            .chain(['…'])
-            .chain(end)
-            .collect()
+        let start = take(&mut cell.chars(), width / 2);
+        let mut end = take(&mut cell.chars().rev(), width.saturating_sub(1) / 2);
+        end.reverse();
+        start.into_iter().chain(['…']).chain(end).collect()
     } else {
         cell.to_owned()
     };

@@ -24,9 +24,9 @@ use value::{Entry, Value, entry, is_map};
 pub use budget::ExecError;
 pub use parse::ParseError;
 
-/// Largest report templates are rendered over, bytes of JSON: twice that of the largest mesh.
+/// The largest report that a template is rendered over, in bytes of JSON. It is twice the report of the largest mesh.
 const REPORT_BYTES_MAX: usize = 48 << 20;
-/// Sections a report has only while they are on. Templates find nothing there.
+/// The sections that a report omits while they are off. A template then finds them nil, as opposed to undefined.
 const OPTIONAL: [&str; 5] = ["IPAM", "DNS", "Proxy", "Plugin", "Troubles"];
 
 /// A parsed template.
@@ -45,10 +45,10 @@ impl Template {
 
     /// Renders the template over a report, unless `in_time` becomes false meanwhile.
     pub fn render(&self, report: Report, in_time: &dyn Fn() -> bool) -> Result<String, ExecError> {
-        let mut json = Json(Vec::new());
+        let mut json = BoundedJson(Vec::new());
         serde_json::to_writer(&mut json, &report)
             .map_err(|_| ExecError::new("the report is too large for templates"))?;
-        // A large one is not kept in two forms.
+        // A large report is not kept in memory in two forms.
         drop(report);
         self.render_json(&json.0, in_time)
     }
@@ -62,6 +62,7 @@ impl Template {
             let all: Vec<Entry<'_>> = entries.iter().cloned().chain(off).collect();
             *entries = all.into();
         }
+
         let budget = Budget::new(in_time);
         let mut run = Run {
             out: Text::new(&budget),
@@ -73,10 +74,10 @@ impl Template {
     }
 }
 
-/// JSON in the making, of bounded length.
-struct Json(Vec<u8>);
+/// A buffer for JSON that refuses to grow beyond the limit.
+struct BoundedJson(Vec<u8>);
 
-impl io::Write for Json {
+impl io::Write for BoundedJson {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if self.0.len() + bytes.len() > REPORT_BYTES_MAX {
             return Err(io::ErrorKind::FileTooLarge.into());
@@ -104,7 +105,7 @@ impl<'a> Run<'a> {
             match node {
                 Node::Text(text) => self.out.push(text)?,
                 Node::Action(pipeline) => {
-                    // What it declares is there for the nodes behind it.
+                    // A variable that it declares stays in scope for the following nodes.
                     self.action(pipeline, dot)?;
                     continue;
                 }
@@ -175,7 +176,7 @@ impl<'a> Run<'a> {
         Ok(())
     }
 
-    /// One round of a `range`.
+    /// Runs one iteration of a `range`.
     fn item(
         &mut self,
         pipeline: &'a Pipeline,
@@ -198,7 +199,7 @@ impl<'a> Run<'a> {
         Ok(())
     }
 
-    /// Evaluates and declares the pipeline's variable.
+    /// Evaluates a pipeline, and declares or assigns its variable.
     fn pipeline(
         &mut self,
         pipeline: &'a Pipeline,
@@ -244,6 +245,7 @@ impl<'a> Run<'a> {
                 self.operand(operand, dot)
             }
             Command::Call { name, arguments } if name == "and" || name == "or" => {
+                // These two evaluate their arguments only until the result is known.
                 let stop_at = name == "or";
                 let mut last = None;
                 for argument in arguments {
@@ -291,15 +293,16 @@ impl<'a> Run<'a> {
                 }
             }
         };
+
         let found = follow(value, path)?;
         found.map(|value| self.copy(value)).transpose()
     }
 
-    /// Where the newest variable of a name is.
+    /// Returns the position of the newest variable with a name.
     fn position(&self, name: &str) -> Result<usize, ExecError> {
         let found = self.variables.iter().rposition(|(known, _)| *known == name);
         let at = found.ok_or_else(|| ExecError::new(format!("undefined variable: {name}")))?;
-        // Each that was passed over counts a little.
+        // The search is charged to the budget, with one byte for each variable that it compared.
         self.budget.spend(self.variables.len() - at)?;
         Ok(at)
     }
@@ -316,11 +319,11 @@ fn follow<'v, 'a>(
     path: &[String],
 ) -> Result<Option<&'v Value<'a>>, ExecError> {
     for (index, name) in path.iter().enumerate() {
-        let last = index + 1 == path.len();
+        let is_last = index + 1 == path.len();
         value = match value {
             Value::Object(entries) => match entry(entries, name) {
                 Some(found) => found,
-                None if last && is_map(entries) => return Ok(None),
+                None if is_last && is_map(entries) => return Ok(None),
                 None => return Err(ExecError::new(format!("can't evaluate field {name}"))),
             },
             Value::Null => {

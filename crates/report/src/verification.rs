@@ -5,16 +5,18 @@ use std::fmt::Write;
 use api::v1::Failure;
 use api::verification::{Connection, Verdict, Verification};
 
-/// So many are named in an error.
+/// The most peers or leaks that an error names.
 const NAMED_MAX: usize = 8;
 
-/// One line for each connection. On-demand connections are only counted, unless they fail.
+/// Returns one line for each connection. On-demand connections are only counted, unless they fail.
 pub fn text(seen: &Verification) -> String {
     let mut text = String::new();
-    let is_verified =
-        |of: &Connection| of.on_demand && of.encrypted && of.verdict == Verdict::Sealed;
+    let is_verified = |connection: &Connection| {
+        connection.on_demand && connection.encrypted && connection.verdict == Verdict::Sealed
+    };
     let all = || seen.connections.iter();
-    for connection in all().filter(|of| !is_verified(of) && !is_idle(of)) {
+
+    for connection in all().filter(|connection| !is_verified(connection) && !is_idle(connection)) {
         let verdict = match connection.verdict {
             Verdict::Sealed => "encrypted",
             Verdict::Clear => "PLAINTEXT",
@@ -29,8 +31,9 @@ pub fn text(seen: &Verification) -> String {
         let Connection { peer, kind, .. } = connection;
         let _ = writeln!(text, "{verdict:<9}  {peer} by {kind}; {tried}");
     }
-    let verified = all().filter(|of| is_verified(of)).count();
-    let idle = all().filter(|of| is_idle(of)).count();
+
+    let verified = all().filter(|connection| is_verified(connection)).count();
+    let idle = all().filter(|connection| is_idle(connection)).count();
     for (verdict, count, tried) in [
         ("encrypted", verified, "unicast only"),
         ("skipped", idle, "no MAC address is known to send to"),
@@ -46,21 +49,31 @@ pub fn text(seen: &Verification) -> String {
     text
 }
 
-/// Whether an encrypted connection cannot be tested because no frame, marked or not, would take it.
-fn is_idle(of: &Connection) -> bool {
-    of.on_demand && !of.unicast && of.encrypted && of.verdict == Verdict::Unseen
+/// Returns whether an encrypted connection cannot be tested because no frame, marked or not, would take it.
+fn is_idle(connection: &Connection) -> bool {
+    connection.on_demand
+        && !connection.unicast
+        && connection.encrypted
+        && connection.verdict == Verdict::Unseen
 }
 
-/// Why it does not show that all is encrypted, the worst first; `None` if it does.
+/// Returns the most serious reason why the result does not prove that all traffic is encrypted, or `None` if it does.
 pub fn failure(seen: &Verification) -> Option<Failure> {
-    let is_unseen = |of: &&Connection| of.verdict != Verdict::Sealed && !is_idle(of);
+    let is_unseen =
+        |connection: &&Connection| connection.verdict != Verdict::Sealed && !is_idle(connection);
     let unseen = || seen.connections.iter().filter(is_unseen);
-    let plain = || seen.connections.iter().filter(|of| !of.encrypted);
+    let plain = || {
+        seen.connections
+            .iter()
+            .filter(|connection| !connection.encrypted)
+    };
+
     let why_clear = if plain().next().is_some() {
         "connections are encrypted only with a passphrase, and not between hosts that list each other in --trusted-subnets"
     } else {
         "this traffic should be encrypted: check the bridge for a network interface or tunnel that Weft did not add ('bridge link'); if there is none, report this as described in SECURITY.md"
     };
+
     let (code, error, hint) = if !seen.leaks.is_empty() {
         let places = some(seen.leaks.iter().map(|leak| match &leak.address {
             Some(address) => format!("to {address} by {}", leak.interface),
@@ -69,11 +82,11 @@ pub fn failure(seen: &Verification) -> Option<Failure> {
         let error = format!("NOT ENCRYPTED: marked frames were sent in plaintext {places}");
         ("in-clear", error, why_clear)
     } else if plain().next().is_some() {
-        let peers = some(plain().map(|of| of.peer.to_string()));
+        let peers = some(plain().map(|connection| connection.peer.to_string()));
         let error = format!("NOT ENCRYPTED: the tunnel to {peers} is unencrypted");
         ("in-clear", error, why_clear)
     } else if unseen().next().is_some() {
-        let peers = some(unseen().map(|of| of.peer.to_string()));
+        let peers = some(unseen().map(|connection| connection.peer.to_string()));
         let error = format!("not verified: no marked frames were seen leaving for {peers}");
         let hint = "check the tunnel with 'weft ping PEER'; if it is very busy, try again; packets that this host redirects are not recognised";
         ("not-seen", error, hint)
@@ -87,6 +100,7 @@ pub fn failure(seen: &Verification) -> Option<Failure> {
     } else {
         return None;
     };
+
     Some(Failure {
         error,
         code: Some(code.to_owned()),
@@ -133,9 +147,9 @@ mod tests {
     #[test]
     fn on_demand_connections_are_counted_unless_they_fail() {
         let mut seen = seen(&[Verdict::Sealed; 1024], 0, 0);
-        seen.connections
-            .iter_mut()
-            .for_each(|it| it.on_demand = true);
+        for connection in &mut seen.connections {
+            connection.on_demand = true;
+        }
         seen.connections[0].verdict = Verdict::Unseen;
         assert!(text(&seen).starts_with("NOT SEEN   00:00:00:00:00:0b(b)"));
         assert_eq!(failure(&seen).unwrap().code.unwrap(), "not-seen");

@@ -14,10 +14,8 @@ pub fn join(name: &str, mut paths: Vec<Explanation>, untried: usize) -> Explanat
     let main = paths
         .iter()
         .position(|path| has_stopped(path) && is_main_family(path));
-    let (count, failed) = (
-        paths.len(),
-        paths.iter().filter(|path| has_stopped(path)).count(),
-    );
+    let count = paths.len();
+    let failed = paths.iter().filter(|path| has_stopped(path)).count();
     let mut joined = paths.remove(main.unwrap_or(0));
 
     joined.steps.splice(0..0, paths.iter().map(step));

@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 use api::v1::explain::{Explanation, Port, Step, Verdict};
 use api::v1::reach::{Answer, Resolved};
 
-use super::{End, steps};
+use super::{End, LEAVES_SOURCE, steps};
 
 /// The most addresses or resolvers that a step lists.
 const LISTED_MAX: usize = 4;
@@ -24,7 +24,7 @@ pub struct NameTest {
 impl NameTest {
     /// Returns the addresses that the source has got.
     pub fn addresses(&self) -> &[Ipv4Addr] {
-        match self.resolved.as_ref().map(|it| &it.answer) {
+        match self.resolved.as_ref().map(|resolved| &resolved.answer) {
             Some(Answer::Addresses(all)) => all,
             Some(_) | None => &[],
         }
@@ -39,7 +39,8 @@ impl NameTest {
                 Verdict::Passed => format!("Stopped: packets pass, but {failure}."),
                 Verdict::Stopped => {
                     // The lookup may fail for the same reason.
-                    (step.result, step.guess) = (Verdict::Unknown, None);
+                    step.result = Verdict::Unknown;
+                    step.guess = None;
                     format!("{} Also, {failure}.", path.summary)
                 }
                 Verdict::Unknown | Verdict::NotReached => format!("Stopped: {failure}."),
@@ -61,7 +62,8 @@ impl NameTest {
                 self.name, step.at
             )
         };
-        let mut interface = steps::interface(0, source).without_probes();
+
+        let mut interface = steps::interface(LEAVES_SOURCE, source).without_probes();
         if interface.result == Verdict::Stopped {
             interface.result = Verdict::Unknown;
         }
@@ -99,6 +101,7 @@ impl NameTest {
                 "not tested, because no host has run the lookup; the source's host may run an older Weft".to_owned(),
             ),
         };
+
         let failed = self
             .resolved
             .as_ref()
@@ -109,12 +112,13 @@ impl NameTest {
             at: source.to_owned(),
             result,
             detail,
-            guess: failed.and_then(|it| self.guess(it)),
+            guess: failed.and_then(|resolved| self.guess(resolved)),
         }
     }
 
     fn observation(&self, resolved: &Resolved) -> (Verdict, String) {
-        let (name, server) = (&self.name, &resolved.resolver);
+        let name = &self.name;
+        let server = &resolved.resolver;
         let who = match (resolved.is_weft, resolved.is_configured) {
             (true, true) => format!("Weft's DNS server {server}"),
             (true, false) => {
@@ -123,13 +127,16 @@ impl NameTest {
             (false, _) if server.starts_with('/') => format!("its {server}"),
             (false, _) => format!("its resolver {server}"),
         };
+
         let failure = match &resolved.answer {
             Answer::Untested(why) => {
                 return (Verdict::Unknown, format!("not tested, because {why}"));
             }
             Answer::Addresses(all) => {
                 let detail = format!("{who} gives {} for {name}", list(all));
-                if self.registered.is_empty() || all.iter().any(|it| self.registered.contains(it)) {
+                if self.registered.is_empty()
+                    || all.iter().any(|address| self.registered.contains(address))
+                {
                     return (Verdict::Passed, detail);
                 }
                 format!("{detail}, but Weft has {}", list(&self.registered))
@@ -179,7 +186,8 @@ pub fn add_withheld(mut path: Explanation, name: &str, container: &str) -> Expla
         path.summary += &format!(" Also, {detail}.");
         Verdict::Unknown
     } else {
-        (path.result, path.summary) = (Verdict::Stopped, format!("Stopped: {detail}."));
+        path.result = Verdict::Stopped;
+        path.summary = format!("Stopped: {detail}.");
         Verdict::Stopped
     };
 
@@ -211,7 +219,7 @@ mod tests {
     fn only_an_observed_failure_changes_the_result_and_one_step_stops_at_most() {
         use Verdict::{Passed, Stopped, Unknown};
         let db = Ipv4Addr::new(10, 32, 0, 2);
-        for (answer, of_path, of_step, of_all) in [
+        for (answer, path_result, step_result, overall_result) in [
             (None, Passed, Unknown, Passed),
             (
                 Some(Answer::Untested(String::new())),
@@ -241,17 +249,17 @@ mod tests {
                 registered: vec![db],
                 resolved,
             };
-            let said = test.add_to(Explanation {
+            let explanation = test.add_to(Explanation {
                 from: "10.32.0.1".to_owned(),
                 to: db.to_string(),
                 port: None,
-                result: of_path,
+                result: path_result,
                 summary: String::new(),
                 steps: Vec::new(),
             });
             assert_eq!(
-                (said.steps[0].result, said.result),
-                (of_step, of_all),
+                (explanation.steps[0].result, explanation.result),
+                (step_result, overall_result),
                 "{test:?}"
             );
         }

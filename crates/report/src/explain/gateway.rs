@@ -9,7 +9,7 @@ use api::v1::explain::{Explanation, Step, Verdict};
 use api::v1::query::{Interface, Route};
 use api::v1::reach::{Forwarding, NextHop};
 
-use super::{End, Evidence, steps};
+use super::{DESTINATION, End, Evidence, LEAVES_SOURCE, LEAVES_SOURCE_HOST, SOURCE, steps};
 use crate::health::Kind;
 
 /// The conditions of a gateway's host that can keep forwarded packets or their replies from passing.
@@ -33,15 +33,22 @@ pub fn container_end(ends: &[End; 2]) -> Option<usize> {
     let is_outside = |interface: &Interface, other: &End| {
         interface.route != Route::Own && contains(&interface.cidr, &other.address) == Some(false)
     };
-    match ends.each_ref().map(|end| end.interface.as_ref()) {
+
+    let [source, destination] = ends;
+    match (&source.interface, &destination.interface) {
         // Without any route to another container, no gateway is involved.
-        [Some(it), _] if it.route == Route::Missing && ends[1].host.is_some() => None,
-        [Some(it), _] => is_outside(it, &ends[1]).then_some(0),
-        [None, Some(it)] => (ends[0].host.is_none() && is_outside(it, &ends[0])).then_some(1),
-        [None, None] => None,
+        (Some(interface), _) if interface.route == Route::Missing && destination.host.is_some() => {
+            None
+        }
+        (Some(interface), _) => is_outside(interface, destination).then_some(SOURCE),
+        (None, Some(interface)) => {
+            (source.host.is_none() && is_outside(interface, source)).then_some(DESTINATION)
+        }
+        (None, None) => None,
     }
 }
 
+/// Returns whether a subnet contains an address, or `None` if either is invalid or their families differ.
 pub(super) fn contains(cidr: &str, address: &str) -> Option<bool> {
     let (own, prefix_len) = cidr.split_once('/')?;
     let common_bits = match (own.parse().ok()?, address.parse().ok()?) {
@@ -54,37 +61,54 @@ pub(super) fn contains(cidr: &str, address: &str) -> Option<bool> {
 
 /// Explains a path of which `evidence.ends[end]` is the container, as [`container_end`] has found.
 pub fn judge(evidence: &Evidence, end: usize, gateway: &Gateway) -> Explanation {
-    let (near, far) = (&evidence.ends[end], &evidence.ends[1 - end]);
-    let interface = steps::interface(0, near).without_probes();
-    let mut onward = Vec::from_iter(near.interface.as_ref().map(|it| route(near, it, far)));
-    if end == 0 {
-        onward.extend(steps::policy(evidence, 1, 0).map(steps::Draft::without_probes));
+    let near = &evidence.ends[end];
+    let far = &evidence.ends[1 - end];
+    let interface = steps::interface(LEAVES_SOURCE, near).without_probes();
+
+    // The steps from the container to its gateway. If the container is the destination, they are the way of its reply.
+    let mut onward = Vec::new();
+    if let Some(interface) = &near.interface {
+        onward.push(route(near, interface, far));
+    }
+    if end == SOURCE {
+        onward.extend(
+            steps::policy(evidence, LEAVES_SOURCE_HOST, SOURCE).map(steps::Draft::without_probes),
+        );
         onward.extend(gateway.path.iter().flat_map(way_to_gateway));
     }
     onward.extend(at_gateway(near, far, gateway));
-    let mut steps = if end == 0 {
+
+    let mut steps = if end == SOURCE {
         [vec![interface], onward, vec![beyond(far)]].concat()
     } else {
         // The host may have replaced the source address with its own, so that the reply needs no gateway.
-        let reply = onward.into_iter().map(|it| Step {
+        let reply = onward.into_iter().map(|step| Step {
             back: true,
-            ..undecided(it)
+            ..undecided(step)
         });
         let detail = "no connected host has a container with this address, and explain cannot send probes from other machines";
         let source = step("outside", &far.address, Verdict::Unknown, detail.to_owned());
         [source, interface].into_iter().chain(reply).collect()
     };
-    let stop = steps.iter().position(|it| it.result == Verdict::Stopped);
-    for later in steps.iter_mut().skip(stop.map_or(usize::MAX, |at| at + 1)) {
-        (later.result, later.guess) = (Verdict::NotReached, None);
-    }
-    let (result, summary) = match stop.map(|at| &steps[at]) {
-        Some(it) => (
-            Verdict::Stopped,
-            format!("Stopped at {}: {}.", it.at, it.detail),
-        ),
+
+    let stop = steps
+        .iter()
+        .position(|step| step.result == Verdict::Stopped);
+    let (result, summary) = match stop {
+        Some(index) => {
+            for later in &mut steps[index + 1..] {
+                later.result = Verdict::NotReached;
+                later.guess = None;
+            }
+            let step = &steps[index];
+            (
+                Verdict::Stopped,
+                format!("Stopped at {}: {}.", step.at, step.detail),
+            )
+        }
         None => (Verdict::Unknown, how_far(near, far, end, gateway)),
     };
+
     let [from, to] = evidence.ends.each_ref().map(|end| end.address.clone());
     Explanation {
         from,
@@ -97,8 +121,9 @@ pub fn judge(evidence: &Evidence, end: usize, gateway: &Gateway) -> Explanation 
 }
 
 fn how_far(near: &End, far: &End, end: usize, gateway: &Gateway) -> String {
-    let (near, far) = (&near.address, &far.address);
-    if end == 1 {
+    let near = &near.address;
+    let far = &far.address;
+    if end == DESTINATION {
         format!(
             "Unknown: {far} is outside the subnet of {near}, and explain cannot follow packets that come from there."
         )
@@ -148,8 +173,10 @@ fn hop_in_words(
 
 /// Returns the step for the container's own route.
 fn route(near: &End, interface: &Interface, far: &End) -> Step {
-    let (other, cidr) = (&far.address, &interface.cidr);
+    let other = &far.address;
+    let cidr = &interface.cidr;
     let step = |result, detail| step("subnet", &near.address, result, detail);
+
     match &interface.next_hop {
         Some(hop) => {
             let detail = format!(
@@ -177,14 +204,16 @@ fn route(near: &End, interface: &Interface, far: &End) -> Step {
 /// Returns the steps of the probes to the gateway. A firewall may drop those and still pass what the gateway should forward, so
 /// only a tunnel can be blamed.
 fn way_to_gateway(path: &Evidence) -> Vec<Step> {
-    if path.ends[1].host.is_none() {
+    if path.ends[DESTINATION].host.is_none() {
         return Vec::new();
     }
+
     let all = super::judge(path).steps.into_iter();
-    let there = all.filter(|it| !it.back && ["send", "bridge", "tunnel"].contains(&&*it.kind));
-    let judged = there.map(|it| match (&*it.kind, it.result) {
-        ("tunnel", Verdict::Stopped) => it,
-        _ => undecided(it),
+    let there =
+        all.filter(|step| !step.back && ["send", "bridge", "tunnel"].contains(&&*step.kind));
+    let judged = there.map(|step| match (&*step.kind, step.result) {
+        ("tunnel", Verdict::Stopped) => step,
+        _ => undecided(step),
     });
     judged.collect()
 }
@@ -192,11 +221,16 @@ fn way_to_gateway(path: &Evidence) -> Vec<Step> {
 /// Returns the step at the gateway, if the route has one.
 fn at_gateway(near: &End, far: &End, gateway: &Gateway) -> Option<Step> {
     let address: IpAddr = near.interface.as_ref()?.next_hop.as_ref()?.gateway?;
-    let owner = gateway.path.as_ref().map_or(near, |path| &path.ends[1]);
-    let (host, to) = (owner.host.as_deref().unwrap_or_default(), &far.address);
+    let owner = gateway
+        .path
+        .as_ref()
+        .map_or(near, |path| &path.ends[DESTINATION]);
+    let host = owner.host.as_deref().unwrap_or_default();
+    let to = &far.address;
     let step = |result, detail| step("gateway", &address.to_string(), result, detail);
+
     if gateway.path.is_some() {
-        let found = steps::interface(0, owner).without_probes();
+        let found = steps::interface(LEAVES_SOURCE, owner).without_probes();
         if owner.is_absent {
             let detail =
                 "no connected host has this gateway address, and nothing answers ARP for it";
@@ -209,6 +243,7 @@ fn at_gateway(near: &End, far: &End, gateway: &Gateway) -> Option<Step> {
             return Some(step(found.result, found.detail));
         }
     }
+
     let (result, detail) = match &gateway.forwarding {
         Some(Forwarding::Local) => (
             Verdict::Passed,
@@ -238,13 +273,14 @@ fn at_gateway(near: &End, far: &End, gateway: &Gateway) -> Option<Step> {
             format!("not known to be an address of {host}, so explain cannot examine it"),
         ),
     };
+
     let mut troubles = owner
         .troubles
         .iter()
         .filter(|_| gateway.forwarding.is_some());
-    let hindrance = troubles.find(|it| HINDRANCES.iter().any(|kind| kind.id() == it.id));
+    let hindrance = troubles.find(|trouble| HINDRANCES.iter().any(|kind| kind.id() == trouble.id));
     Some(Step {
-        guess: hindrance.map(|it| format!("{host} reports [{}] {}", it.id, it.what)),
+        guess: hindrance.map(|trouble| format!("{host} reports [{}] {}", trouble.id, trouble.what)),
         ..step(result, detail)
     })
 }
@@ -287,7 +323,7 @@ mod tests {
                 .enumerate()
             {
                 assert_eq!(container_end(&ends), Some(end));
-                let said = judge(
+                let explanation = judge(
                     &Evidence {
                         ends,
                         ..Evidence::default()
@@ -295,8 +331,11 @@ mod tests {
                     end,
                     &Gateway::default(),
                 );
-                assert_eq!(said.result, Verdict::Unknown);
-                assert!(said.steps.iter().all(|it| it.guess.is_none()), "{said:?}");
+                assert_eq!(explanation.result, Verdict::Unknown);
+                assert!(
+                    explanation.steps.iter().all(|step| step.guess.is_none()),
+                    "{explanation:?}"
+                );
             }
         }
     }

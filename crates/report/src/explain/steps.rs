@@ -5,12 +5,16 @@ use std::net::IpAddr;
 use api::v1::explain::{Step, Verdict};
 use api::v1::query::{Packet, Route};
 
-use super::{End, Evidence, Leg, Next, SOCKET, Track};
+use super::{
+    AT_DESTINATION, AT_DESTINATION_HOST, DESTINATION, End, Evidence, LEAVES_SOURCE,
+    LEAVES_SOURCE_HOST, Leg, Next, REPLY_AT_SOURCE_HOST, REPLY_LEAVES_DESTINATION,
+    REPLY_LEAVES_DESTINATION_HOST, SOCKET, SOURCE, Track, first_point_of,
+};
 use crate::loss::counted;
 use crate::ping::millis;
 
 /// A tunnel gets a warning if it has lost one in so many probes.
-const LOSS_FELT: u32 = 25;
+const PROBES_PER_NOTICEABLE_LOSS: u32 = 25;
 
 /// An observation, and a guess at its cause.
 type Finding = (String, Option<String>);
@@ -34,7 +38,7 @@ pub(super) struct Draft {
 
 fn draft(stretch: usize, kind: &str, at: &str, detail: String) -> Draft {
     let step = Step {
-        back: stretch > 4,
+        back: stretch > REPLY_LEAVES_DESTINATION,
         kind: kind.to_owned(),
         at: at.to_owned(),
         result: Verdict::Unknown,
@@ -57,7 +61,9 @@ impl Draft {
     pub(super) fn without_probes(self) -> Step {
         let mut step = self.step;
         if let Some((detail, guess)) = self.fault {
-            (step.result, step.detail, step.guess) = (Verdict::Stopped, detail, guess);
+            step.result = Verdict::Stopped;
+            step.detail = detail;
+            step.guess = guess;
         } else if self.is_verified {
             step.result = Verdict::Passed;
         }
@@ -96,14 +102,16 @@ impl Draft {
 /// Returns the steps there and back.
 pub(super) fn all(evidence: &Evidence) -> Vec<Draft> {
     let [from, to] = &evidence.ends;
-    let mut steps = vec![interface(0, from)];
-    steps.extend(subnet(0, from, to));
+
+    let mut steps = vec![interface(LEAVES_SOURCE, from)];
+    steps.extend(subnet(LEAVES_SOURCE, from, to));
     steps.push(send(evidence));
-    steps.extend(between(evidence, 0));
-    steps.push(interface(3, to));
-    steps.extend(subnet(4, to, from));
+    steps.extend(between(evidence, SOURCE));
+    steps.push(interface(AT_DESTINATION, to));
+
+    steps.extend(subnet(REPLY_LEAVES_DESTINATION, to, from));
     steps.push(answer(evidence));
-    steps.extend(between(evidence, 1));
+    steps.extend(between(evidence, DESTINATION));
     let receive = draft(
         SOCKET,
         "receive",
@@ -116,14 +124,18 @@ pub(super) fn all(evidence: &Evidence) -> Vec<Draft> {
         observation,
         format!("a firewall inside {} drops it", from.address),
     ));
+
     // Any answer shows that the tunnels work, whatever the daemons at their ends say.
     if evidence
         .probed
         .as_ref()
-        .is_some_and(|it| !it.answered.is_empty())
+        .is_some_and(|probed| !probed.answered.is_empty())
     {
-        for it in steps.iter_mut().filter(|it| it.step.kind == "tunnel") {
-            it.is_unseen |= it.fault.take().is_some();
+        for draft in &mut steps {
+            if draft.step.kind == "tunnel" && draft.fault.is_some() {
+                draft.fault = None;
+                draft.is_unseen = true;
+            }
         }
     }
     steps
@@ -131,6 +143,7 @@ pub(super) fn all(evidence: &Evidence) -> Vec<Draft> {
 
 pub(super) fn interface(stretch: usize, end: &End) -> Draft {
     let step = |detail| draft(stretch, "interface", &end.address, detail);
+
     if let Some(absence) = &end.absence {
         return Draft {
             is_fatal: true,
@@ -148,6 +161,7 @@ pub(super) fn interface(stretch: usize, end: &End) -> Draft {
             ))
         };
     }
+
     let (Some(interface), Some(host)) = (&end.interface, &end.host) else {
         return match &end.host {
             Some(host) => step(format!(
@@ -163,6 +177,7 @@ pub(super) fn interface(stretch: usize, end: &End) -> Draft {
         }
         .unseen();
     };
+
     let name = &interface.name;
     match &end.duplicate_on {
         Some(other) => Draft {
@@ -183,9 +198,11 @@ pub(super) fn interface(stretch: usize, end: &End) -> Draft {
 
 fn subnet(stretch: usize, end: &End, other: &End) -> Option<Draft> {
     let interface = end.interface.as_ref()?;
-    let (other, cidr) = (&other.address, &interface.cidr);
+    let other = &other.address;
+    let cidr = &interface.cidr;
     let step = |detail| draft(stretch, "subnet", &end.address, detail);
     let is_neighbour = super::gateway::contains(cidr, other) == Some(true);
+
     Some(match interface.route {
         Route::Direct => step(format!("{other} is in the subnet of {cidr}")).verified(),
         Route::Own => step(format!("{other} is an address of the same interface")),
@@ -212,22 +229,34 @@ fn subnet(stretch: usize, end: &End, other: &End) -> Option<Draft> {
 
 /// Returns the step of an end that sends to a MAC address which the other end does not have.
 fn misdirected(evidence: &Evidence, end: usize, kind: &str) -> Option<Draft> {
-    let (wrong, other) = (evidence.wrong_mac(end)?, &evidence.ends[1 - end]);
+    let wrong = evidence.wrong_mac(end)?;
+    let other = &evidence.ends[1 - end];
     let detail = format!(
         "it sends to {wrong}, but {} has {}",
         other.address,
         other.interface.as_ref()?.mac
     );
     Some(
-        draft(4 * end, kind, &evidence.ends[end].address, detail)
-            .failing(Some("a stale entry in its ARP table (see 'ip neigh')")),
+        draft(
+            first_point_of(end),
+            kind,
+            &evidence.ends[end].address,
+            detail,
+        )
+        .failing(Some("a stale entry in its ARP table (see 'ip neigh')")),
     )
 }
 
 fn send(evidence: &Evidence) -> Draft {
-    let from = &evidence.ends[0].address;
-    misdirected(evidence, 0, "send").unwrap_or_else(|| {
-        draft(0, "send", from, "out of the container".to_owned()).losing(
+    let from = &evidence.ends[SOURCE].address;
+    misdirected(evidence, SOURCE, "send").unwrap_or_else(|| {
+        draft(
+            LEAVES_SOURCE,
+            "send",
+            from,
+            "out of the container".to_owned(),
+        )
+        .losing(
             "the probes do not leave the container".to_owned(),
             format!("a firewall inside {from} blocks them"),
         )
@@ -235,17 +264,18 @@ fn send(evidence: &Evidence) -> Draft {
 }
 
 fn answer(evidence: &Evidence) -> Draft {
-    let to = &evidence.ends[1].address;
+    let to = &evidence.ends[DESTINATION].address;
     let step = draft(
-        4,
+        REPLY_LEAVES_DESTINATION,
         "receive",
         to,
         "into the container, and the reply out of it".to_owned(),
     );
+
     match evidence.port {
-        Some(port) if evidence.probed.as_ref().is_some_and(|it| it.is_refused) => {
+        Some(port) if evidence.is_refused() => {
             let refused = format!("the probes arrive, and port {port} is refused");
-            match wrong_listener(&evidence.ends[1]) {
+            match wrong_listener(&evidence.ends[DESTINATION]) {
                 Some((place, remedy)) => step.losing(
                     format!("{refused}: the server listens only on {place}"),
                     remedy.to_owned(),
@@ -257,7 +287,7 @@ fn answer(evidence: &Evidence) -> Draft {
                 ),
             }
         }
-        _ => misdirected(evidence, 1, "receive").unwrap_or_else(|| {
+        _ => misdirected(evidence, DESTINATION, "receive").unwrap_or_else(|| {
             step.losing(
                 "the probes arrive, but no reply leaves the container".to_owned(),
                 format!("a firewall inside {to} drops the probes or the reply"),
@@ -301,27 +331,37 @@ fn wrong_listener(destination: &End) -> Option<(String, &'static str)> {
 
 /// Returns the steps from the interface of one end to that of the other.
 fn between(evidence: &Evidence, from: usize) -> Vec<Draft> {
-    let base = 4 * from;
+    let to = 1 - from;
+    // The reply passes the same kinds of points as the probe, in the same order.
+    let base = first_point_of(from);
+    // Policies decide only about the probe, not about its reply.
+    let policy = |stretch, side| policy(evidence, stretch, side).filter(|_| from == SOURCE);
+
     let mut steps = Vec::new();
-    let policy = |stretch, side| policy(evidence, stretch, side).filter(|_| from == 0);
     if evidence.is_local {
-        steps.extend(policy(3, 0));
+        steps.extend(policy(AT_DESTINATION, SOURCE));
     } else {
-        steps.extend(policy(1, 0));
+        steps.extend(policy(LEAVES_SOURCE_HOST, SOURCE));
         steps.extend(bridge(
             evidence,
-            base + 1,
+            base + LEAVES_SOURCE_HOST,
             from,
             "from the container to the tunnels",
         ));
-        let (legs, goal) = (
-            &evidence.legs[from],
-            evidence.ends[1 - from].host.as_deref().unwrap_or_default(),
-        );
-        steps.extend(legs.iter().map(|leg| tunnel(base + 2, leg, goal)));
+
+        let goal = evidence.ends[to].host.as_deref().unwrap_or_default();
+        for leg in &evidence.legs[from] {
+            steps.push(tunnel(base + AT_DESTINATION_HOST, leg, goal));
+        }
     }
-    steps.extend(policy(3, 1));
-    steps.extend(bridge(evidence, base + 3, 1 - from, "to the container"));
+
+    steps.extend(policy(AT_DESTINATION, DESTINATION));
+    steps.extend(bridge(
+        evidence,
+        base + AT_DESTINATION,
+        to,
+        "to the container",
+    ));
     steps
 }
 
@@ -329,8 +369,9 @@ pub(super) fn policy(evidence: &Evidence, stretch: usize, side: usize) -> Option
     let policy = evidence.policy.as_ref()?;
     let (end, direction) = [(&policy.from, "egress"), (&policy.to, "ingress")][side];
     let step = |detail| Some(draft(stretch, "policy", &end.address, detail));
+
     if end.container.is_some() && !policy.own_node {
-        let passes = end.audit || end.policies.iter().all(|it| it.allows);
+        let passes = end.audit || end.policies.iter().all(|finding| finding.allows);
         let step = step(format!(
             "{direction} is {}",
             crate::policy_containers::side(end)
@@ -341,12 +382,15 @@ pub(super) fn policy(evidence: &Evidence, stretch: usize, side: usize) -> Option
             step.failing(None)
         });
     }
+
     let pod = end.pod.as_ref()?;
     if policy.own_node {
         return step(format!("no policy separates {pod} from its own node")).map(Draft::verified);
     }
-    let names = Vec::from_iter(end.policies.iter().map(|it| it.policy.as_str())).join(", ");
-    match end.policies.iter().find(|it| it.allows) {
+
+    let names =
+        Vec::from_iter(end.policies.iter().map(|finding| finding.policy.as_str())).join(", ");
+    match end.policies.iter().find(|finding| finding.allows) {
         None if end.policies.is_empty() => {
             step(format!("no policy isolates the {direction} of {pod}")).map(Draft::verified)
         }
@@ -356,11 +400,11 @@ pub(super) fn policy(evidence: &Evidence, stretch: usize, side: usize) -> Option
         None => step(format!(
             "{names} isolates the {direction} of {pod}, and no policy allows this"
         ))
-        .map(|it| it.failing(None)),
-        Some(it) => step(format!(
+        .map(|draft| draft.failing(None)),
+        Some(finding) => step(format!(
             "{} allows {} for the {direction} of {pod}",
-            it.policy,
-            it.ports.join(", ")
+            finding.policy,
+            finding.ports.join(", ")
         ))
         .map(Draft::verified),
     }
@@ -369,9 +413,16 @@ pub(super) fn policy(evidence: &Evidence, stretch: usize, side: usize) -> Option
 fn bridge(evidence: &Evidence, stretch: usize, end: usize, way: &str) -> Option<Draft> {
     let End { host, troubles, .. } = &evidence.ends[end];
     let host = host.as_ref()?;
-    let mut sides = evidence.policy.iter().flat_map(|it| [&it.from, &it.to]);
+
+    let mut sides = evidence
+        .policy
+        .iter()
+        .flat_map(|policy| [&policy.from, &policy.to]);
     let guess = if evidence.port.is_none() && sides.any(|side| !side.policies.is_empty()) {
-        let is_of_containers = evidence.policy.as_ref().is_some_and(|it| it.of_containers);
+        let is_of_containers = evidence
+            .policy
+            .as_ref()
+            .is_some_and(|policy| policy.of_containers);
         let what = if is_of_containers {
             "a container's rule"
         } else {
@@ -380,36 +431,37 @@ fn bridge(evidence: &Evidence, stretch: usize, end: usize, way: &str) -> Option<
         format!("{what} allows only certain ports, and so no ICMP; use --port")
     } else if let Some(trouble) = troubles
         .iter()
-        .find(|it| it.id.starts_with("firewall-") || it.id.starts_with("bridge-"))
+        .find(|trouble| trouble.id.starts_with("firewall-") || trouble.id.starts_with("bridge-"))
     {
         format!("{host} reports [{}] {}", trouble.id, trouble.what)
     } else {
         format!("the firewall of {host} drops them; run 'weft doctor' there")
     };
+
     Some(draft(stretch, "bridge", host, way.to_owned()).losing(
         format!("the probes enter the bridge, and do not get {way}"),
         guess,
     ))
 }
 
-/// Describes the tunnel of a leg, if it is full or loses enough to be felt.
+/// Describes the tunnel of a leg, if it is full or loses enough to be noticed.
 pub(super) fn loss(leg: &Leg) -> Option<String> {
     let Next::Tunnel(hop, tested) = &leg.next else {
         return None;
     };
     let loss = tested.as_ref()?.loss.as_ref()?;
-    let (path, counted) = (
-        format!("from {} to {}", leg.host, label(&hop.peer)),
-        counted(loss),
-    );
+    let path = format!("from {} to {}", leg.host, label(&hop.peer));
+    let counted = counted(loss);
+
     if loss.is_full() {
         let queue = millis(loss.queue_delay_us);
         return Some(format!(
             "path {path} is full, with a loss of {counted} and a queue of {queue}"
         ));
     }
-    let is_felt = loss.probes_lost > 1 && loss.probes_lost >= loss.probes_sent / LOSS_FELT;
-    is_felt.then(|| format!("tunnel {path} has a loss of {counted}"))
+    let is_noticeable =
+        loss.probes_lost > 1 && loss.probes_lost >= loss.probes_sent / PROBES_PER_NOTICEABLE_LOSS;
+    is_noticeable.then(|| format!("tunnel {path} has a loss of {counted}"))
 }
 
 fn label(peer: &api::ping::Peer) -> &str {
@@ -437,31 +489,37 @@ fn tunnel(stretch: usize, leg: &Leg, goal: &str) -> Draft {
             );
         }
     };
+
     let next = label(&hop.peer);
-    let measured = tested.as_ref().and_then(|it| it.loss.as_ref());
-    let rtt = tested.as_ref().and_then(|it| it.test.as_ref());
+    let measured = tested.as_ref().and_then(|tunnel| tunnel.loss.as_ref());
+    let rtt = tested.as_ref().and_then(|tunnel| tunnel.test.as_ref());
     let words = [
         Some(format!("to {next} by {} ({})", hop.tunnel, hop.reason)),
         hop.encrypted.then(|| "encrypted".to_owned()),
         hop.mtu_bytes.map(|bytes| format!("mtu {bytes}")),
         rtt.map(|test| format!("rtt {}", millis(test.rtt_us))),
-        measured.map(|it| format!("loss {}", crate::loss::cell(it))),
+        measured.map(|loss| format!("loss {}", crate::loss::cell(loss))),
         hop.relay_reason
             .as_ref()
             .map(|why| format!("a relay ({why})")),
     ];
     let mut step = step(Vec::from_iter(words.into_iter().flatten()).join(", "));
-    step.step.guess = loss(leg).and(measured).map(|it| {
-        if it.is_full() {
+
+    // A guess on a step that has passed is shown as a warning.
+    if loss(leg).is_some()
+        && let Some(measured) = measured
+    {
+        step.step.guess = Some(if measured.is_full() {
             format!("bulk traffic from {host} to {next} takes all the bandwidth")
         } else {
             "the network between the hosts loses packets".to_owned()
-        }
-    });
+        });
+    }
+
     let guess = step.step.guess.clone().unwrap_or_else(|| {
         format!("{next} is down or overloaded, or a firewall between {host} and {next} drops the tunnel's packets")
     });
-    if tested.as_ref().is_some_and(|it| !it.answered) {
+    if tested.as_ref().is_some_and(|tunnel| !tunnel.answered) {
         step.fault = Some((
             format!("{next} does not answer probes of the {} tunnel", hop.tunnel),
             Some(guess.clone()),
@@ -479,10 +537,9 @@ fn tunnel(stretch: usize, leg: &Leg, goal: &str) -> Draft {
 /// Returns the step for large packets, if small echoes show that they can be tested.
 pub(super) fn mtu(evidence: &Evidence) -> Option<Step> {
     let answered = &evidence.probed.as_ref()?.answered;
-    let (from, bytes) = (
-        &evidence.ends[0].address,
-        evidence.ends[0].interface.as_ref()?.mtu_bytes,
-    );
+    let from = &evidence.ends[SOURCE].address;
+    let bytes = evidence.ends[SOURCE].interface.as_ref()?.mtu_bytes;
+
     let mut step = draft(
         SOCKET,
         "mtu",
@@ -490,16 +547,16 @@ pub(super) fn mtu(evidence: &Evidence) -> Option<Step> {
         format!("packets of {bytes} bytes get there and back"),
     )
     .step;
+
     if answered.contains(&Packet::Large) {
         step.result = Verdict::Passed;
     } else if evidence.losses().next().is_some() {
         step.detail = format!("packets of {bytes} bytes got no reply, which the loss can explain");
     } else if answered.contains(&Packet::Echo) {
         let seen = last_seen(evidence, &evidence.track(Packet::Large));
-        (step.result, step.detail) = (
-            Verdict::Stopped,
-            format!("small packets pass, but those of {bytes} bytes were last seen {seen}"),
-        );
+        step.result = Verdict::Stopped;
+        step.detail =
+            format!("small packets pass, but those of {bytes} bytes were last seen {seen}");
         step.guess = Some("a smaller MTU behind that point, or a firewall that drops large packets or ICMP errors".to_owned());
     } else {
         step.detail = "not tested, because ICMP echoes get no reply".to_owned();
@@ -514,15 +571,16 @@ pub(super) fn last_seen(evidence: &Evidence, track: &Track) -> String {
         .ends
         .each_ref()
         .map(|end| end.host.as_deref().unwrap_or_default());
-    match track.iter().rposition(|it| *it == Some(true)) {
+
+    match track.iter().rposition(|seen| *seen == Some(true)) {
         None => format!("inside {from}"),
-        Some(0) => format!("leaving {from}"),
-        Some(1) => format!("leaving {near}"),
-        Some(2) => format!("arriving at {far}"),
-        Some(3) => format!("arriving at {to}"),
-        Some(4) => format!("as a reply leaving {to}"),
-        Some(5) => format!("as a reply leaving {far}"),
-        Some(6) => format!("as a reply arriving at {near}"),
+        Some(LEAVES_SOURCE) => format!("leaving {from}"),
+        Some(LEAVES_SOURCE_HOST) => format!("leaving {near}"),
+        Some(AT_DESTINATION_HOST) => format!("arriving at {far}"),
+        Some(AT_DESTINATION) => format!("arriving at {to}"),
+        Some(REPLY_LEAVES_DESTINATION) => format!("as a reply leaving {to}"),
+        Some(REPLY_LEAVES_DESTINATION_HOST) => format!("as a reply leaving {far}"),
+        Some(REPLY_AT_SOURCE_HOST) => format!("as a reply arriving at {near}"),
         Some(_) => format!("as a reply arriving at {from}"),
     }
 }

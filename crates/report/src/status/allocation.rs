@@ -5,8 +5,8 @@ use std::fmt::Write;
 
 use api::report::{Ipam, Report};
 
-/// One line per owner, our own first, others by name. Behind them, in Weft only, what nobody may use
-/// at the moment and why. Empty while there is no ring.
+/// Returns one line for each owner: this peer first, and the others by name. Unlike Weave Net, it then lists the addresses that
+/// nobody may use at the moment, and why. The text is empty while there is no ring.
 pub fn ipam(report: &Report) -> String {
     let Some(ipam) = &report.ipam else {
         return String::new();
@@ -27,6 +27,7 @@ pub fn ipam(report: &Report) -> String {
             owner.addresses
         );
     }
+
     troubles(&mut text, ipam);
     text
 }
@@ -39,7 +40,7 @@ struct Owner<'a> {
     is_known: bool,
 }
 
-/// The ring by owner: `us` first, then by name.
+/// Sums up the ring by owner: `us` first, then by name.
 fn owners<'a>(ipam: &'a Ipam, us: &str) -> Vec<Owner<'a>> {
     let mut owners: BTreeMap<(bool, &str), Owner<'_>> = BTreeMap::new();
     for entry in ipam.entries.iter().flatten() {
@@ -83,7 +84,8 @@ pub(super) fn troubles(text: &mut String, ipam: &Ipam) {
         );
     }
     for displaced in &ipam.displaced {
-        let (address, ident) = (&displaced.address, &displaced.ident);
+        let address = &displaced.address;
+        let ident = &displaced.ident;
         let _ = match &displaced.clash {
             Some(clash) => writeln!(text, "clash: {address} of {ident}: {clash}"),
             None => writeln!(

@@ -2,7 +2,7 @@
 
 use api::report::Attrs;
 
-/// Attributes other than the name, in key order.
+/// Formats the attributes other than the name as `KEY=VALUE`, separated by spaces.
 pub(super) fn attributes(attrs: &Attrs) -> String {
     let mut words = Vec::new();
     if let Some(encrypted) = attrs.encrypted {
@@ -20,7 +20,9 @@ pub(super) fn attributes(attrs: &Attrs) -> String {
     if let Some(choice) = &attrs.choice {
         words.push(format!("choice={choice}"));
     }
-    if let Some((wireguard, sleeve)) = attrs.wireguard_cost_ns.zip(attrs.sleeve_cost_ns) {
+    if let Some(wireguard) = attrs.wireguard_cost_ns
+        && let Some(sleeve) = attrs.sleeve_cost_ns
+    {
         words.push(format!("costs=wireguard:{wireguard}ns,sleeve:{sleeve}ns"));
     }
     if let Some(endpoint) = &attrs.endpoint {
@@ -32,11 +34,14 @@ pub(super) fn attributes(attrs: &Attrs) -> String {
     if let Some(batches) = &attrs.batches {
         words.push(format!("batches={batches}"));
     }
+
+    // Byte counters are always shown, buffer counters never, and the others unless they are zero.
     let traffic = attrs.traffic.iter();
     let shown = traffic.filter(|(name, count)| {
         name.starts_with("bytes") || (**count > 0 && !name.starts_with("buffers"))
     });
     words.extend(shown.map(|(name, count)| format!("{name}={count}")));
+
     if let Some(secs) = attrs.key_age_secs {
         words.push(format!("key_age={secs}s"));
     }

@@ -7,12 +7,13 @@ use api::report::{Dns, DnsEntry, Report};
 /// Characters of a container's id that are shown.
 pub(super) const ID_CHARS: usize = 12;
 
-/// One line for each entry that lives: name without the domain, address, container, peer.
+/// Returns one line for each live entry: name without the domain, address, container, peer.
 pub fn dns(report: &Report) -> String {
     let mut text = String::new();
     let Some(dns) = &report.dns else {
         return text;
     };
+
     let domain = format!(".{}", dns.domain);
     for entry in live(dns) {
         let DnsEntry {
@@ -22,7 +23,7 @@ pub fn dns(report: &Report) -> String {
             origin,
             ..
         } = entry;
-        let name = without(hostname, &domain);
+        let name = without_domain(hostname, &domain);
         let id: String = container_id.chars().take(ID_CHARS).collect();
         for address in [address].into_iter().chain(&entry.ipv6_address) {
             let _ = writeln!(text, "{name:<12} {address:<15} {id:>12} {origin}");
@@ -31,13 +32,13 @@ pub fn dns(report: &Report) -> String {
     text
 }
 
-/// Entries that were not deleted.
+/// Returns the entries that were not deleted.
 pub(super) fn live(dns: &Dns) -> impl Iterator<Item = &DnsEntry> {
     dns.entries.iter().filter(|entry| entry.tombstone == 0)
 }
 
-/// A name without the domain at its end, however that is spelled.
-pub(super) fn without<'a>(hostname: &'a str, domain: &str) -> &'a str {
+/// Returns a name without the domain at its end, which is matched in either case.
+pub(super) fn without_domain<'a>(hostname: &'a str, domain: &str) -> &'a str {
     let at = hostname.len().saturating_sub(domain.len());
     match hostname.split_at_checked(at) {
         Some((name, end)) if end.eq_ignore_ascii_case(domain) => name,

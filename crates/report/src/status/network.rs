@@ -21,24 +21,30 @@ pub fn network(status: &Status, hosts: &[Host]) -> String {
         ("Trouble", &status.troubles),
         ("Acknowledged", &status.acknowledged),
     ] {
-        for it in troubles {
-            let _ = writeln!(text, "{mark}: [{}] {}", it.id, it.what);
+        for trouble in troubles {
+            let _ = writeln!(text, "{mark}: [{}] {}", trouble.id, trouble.what);
             if mark == "Trouble" {
-                let _ = writeln!(text, "         {}", it.remedy);
+                let _ = writeln!(text, "         {}", trouble.remedy);
             }
         }
-        text.extend((!troubles.is_empty()).then_some('\n'));
+        if !troubles.is_empty() {
+            text.push('\n');
+        }
     }
+
     // A peer can have several entries, of which that of its link is the first.
     let named = status.connections.iter().rev();
-    let links = BTreeMap::from_iter(named.filter_map(|it| Some((it.name.as_ref()?, it))));
+    let links = BTreeMap::from_iter(named.filter_map(|link| Some((link.name.as_ref()?, link))));
+
+    // This host comes first, then those with a problem. Hosts that are stopped or were not asked come last.
     let mut order = Vec::from_iter(hosts.iter().enumerate());
-    order.sort_by_key(|(index, it)| {
-        let is_last = matches!(it.state, HostState::NotAsked | HostState::Stopped);
-        (*index > 0, !has_problem(it), is_last, label(it))
+    order.sort_by_key(|(index, host)| {
+        let is_last = matches!(host.state, HostState::NotAsked | HostState::Stopped);
+        (*index > 0, !has_problem(host), is_last, label(host))
     });
+
     let shown = order.iter().take(ROWS_MAX);
-    let rows = shown.map(|(index, it)| row(it, links.get(&it.name).copied(), *index == 0));
+    let rows = shown.map(|(index, host)| row(host, links.get(&host.name).copied(), *index == 0));
     let header = [
         "HOST",
         "HEALTH",
@@ -49,7 +55,8 @@ pub fn network(status: &Status, hosts: &[Host]) -> String {
         "VERSION",
     ];
     text += &table(&header, rows, WIDTH_MAX + 20);
-    if let Some(more) = hosts.len().checked_sub(ROWS_MAX).filter(|it| *it > 0) {
+    if hosts.len() > ROWS_MAX {
+        let more = hosts.len() - ROWS_MAX;
         let _ = writeln!(text, "and {more} more");
     }
     text
@@ -61,19 +68,26 @@ fn has_problem(host: &Host) -> bool {
 
 /// Says "Healthy" only if every running host has said so.
 fn verdict(hosts: &[Host], is_own_fine: bool) -> String {
-    let with = |state| Vec::from_iter(hosts.iter().filter(|it| it.state == state).map(label));
-    let troubled = Vec::from_iter(hosts.iter().filter(|it| !it.troubles.is_empty()).map(label));
+    let with = |state| Vec::from_iter(hosts.iter().filter(|host| host.state == state).map(label));
+    let troubled = Vec::from_iter(
+        hosts
+            .iter()
+            .filter(|host| !host.troubles.is_empty())
+            .map(label),
+    );
     let answered = with(HostState::Answered).len();
     let unchecked = with(HostState::NotAsked).len() + with(HostState::WeaveNet).len();
+    let has_trouble = !is_own_fine || !troubled.is_empty();
+
     let parts = [
         (with(HostState::Lost), "lost"),
         (troubled, "health conditions on"),
         (with(HostState::NoAnswer), "no answer from"),
     ];
-    let has_trouble = !is_own_fine || !parts[1].0.is_empty();
     let parts = parts.iter().filter(|(names, _)| !names.is_empty());
     let parts =
         Vec::from_iter(parts.map(|(names, what)| format!("{what} {}", some_of(names)))).join("; ");
+
     let all = "Run 'weft doctor --all'";
     match (has_trouble, parts.is_empty(), unchecked, answered) {
         (true, true, ..) => "Not healthy: this host has health conditions.".to_owned(),
@@ -86,7 +100,8 @@ fn verdict(hosts: &[Host], is_own_fine: bool) -> String {
         (false, true, ..) => {
             let hint =
                 (!with(HostState::NotAsked).is_empty()).then(|| format!(" {all} to ask all."));
-            let (total, hint) = (answered + unchecked, hint.unwrap_or_default());
+            let hint = hint.unwrap_or_default();
+            let total = answered + unchecked;
             format!(
                 "No health condition on {answered} of {total} hosts; the others were not checked.{hint}"
             )
@@ -97,7 +112,7 @@ fn verdict(hosts: &[Host], is_own_fine: bool) -> String {
 fn row(host: &Host, link: Option<&Connection>, is_own: bool) -> Vec<String> {
     let time = duration(host.absent_secs.unwrap_or_default());
     let ids = Vec::from_iter(BTreeSet::from_iter(
-        host.troubles.iter().map(|it| it.id.as_str()),
+        host.troubles.iter().map(|trouble| trouble.id.as_str()),
     ));
     let health = match (host.state, &ids[..]) {
         (HostState::Answered, []) => "ok".to_owned(),
@@ -108,22 +123,24 @@ fn row(host: &Host, link: Option<&Connection>, is_own: bool) -> Vec<String> {
         (HostState::Stopped, _) => format!("stopped for {time}"),
         (HostState::NotAsked | HostState::WeaveNet, _) => String::new(),
     };
+
     let link = link.filter(|_| host.absent_secs.is_none());
     // The figures of a link say nothing about a route through a relay.
     let tunnel = link
-        .filter(|it| it.relay.is_none())
-        .and_then(|it| it.tunnel.as_ref());
+        .filter(|link| link.relay.is_none())
+        .and_then(|link| link.tunnel.as_ref());
+
     let cells = [
         Some(label(host).to_owned()),
         Some(health),
         is_own
             .then(|| "this host".to_owned())
             .or_else(|| link.map(path)),
-        tunnel.and_then(|it| it.rtt_us).map(millis),
+        tunnel.and_then(|tunnel| tunnel.rtt_us).map(millis),
         tunnel
-            .and_then(|it| it.loss.as_ref())
+            .and_then(|tunnel| tunnel.loss.as_ref())
             .map(crate::loss::cell),
-        host.attachments.map(|it| it.to_string()),
+        host.attachments.map(|count| count.to_string()),
         Some(version(host).to_owned()),
     ];
     cells.map(Option::unwrap_or_default).into()
@@ -153,10 +170,10 @@ mod tests {
         let mut other = host(2, HostState::Answered);
         let trouble = crate::doctor::finding(crate::health::Kind::ClockSkew, String::new());
         other.troubles.push(trouble);
-        let said = verdict(&[host(1, HostState::Answered), other], true);
+        let text = verdict(&[host(1, HostState::Answered), other], true);
         assert!(
-            said.starts_with("Not healthy: health conditions on h2."),
-            "{said}"
+            text.starts_with("Not healthy: health conditions on h2."),
+            "{text}"
         );
     }
 }

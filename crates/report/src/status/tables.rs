@@ -30,22 +30,32 @@ fn render(
 /// Returns one line for each peer, and for each address whose peer is unknown. `--wide` shows every attempt, and
 /// the peers that would get a connection on demand, which are otherwise only counted.
 pub fn connections(status: &Status, is_wide: bool) -> String {
-    let host = |it: &Connection| Some(it.address.as_ref()?.rsplit_once(':')?.0.to_owned());
+    let host =
+        |connection: &Connection| Some(connection.address.as_ref()?.rsplit_once(':')?.0.to_owned());
     let inbound = status
         .connections
         .iter()
-        .filter(|it| !it.outbound && it.tunnel.is_some());
+        .filter(|connection| !connection.outbound && connection.tunnel.is_some());
     let inbound: BTreeSet<_> = inbound.filter_map(host).collect();
+
+    // A peer gets only its first entry. An address without a peer is left out if that host has connected to this one.
     let mut seen = BTreeSet::new();
-    let rows = status.connections.iter().filter(|it| match &it.name {
-        _ if is_wide => true,
-        Some(name) => seen.insert(name),
-        None => host(it).is_none_or(|host| !inbound.contains(&host)),
-    });
-    let is_idle = |it: &&Connection| {
-        !is_wide && it.state == "relayed" && it.relay_reason.as_deref() == Some(ON_DEMAND)
+    let rows = status
+        .connections
+        .iter()
+        .filter(|connection| match &connection.name {
+            _ if is_wide => true,
+            Some(name) => seen.insert(name),
+            None => host(connection).is_none_or(|host| !inbound.contains(&host)),
+        });
+
+    let is_idle = |connection: &&Connection| {
+        !is_wide
+            && connection.state == "relayed"
+            && connection.relay_reason.as_deref() == Some(ON_DEMAND)
     };
     let (idle, rows): (Vec<_>, Vec<_>) = rows.partition(is_idle);
+
     let header = [
         "PEER",
         "ADDRESS",
@@ -106,16 +116,21 @@ pub(super) fn path(connection: &Connection) -> String {
 
 fn connection_row(connection: &Connection) -> Vec<String> {
     let text = |field: &Option<String>| field.clone().unwrap_or_default();
-    let (name, error) = (text(&connection.name), text(&connection.error));
-    let loss = connection.tunnel.as_ref().and_then(|it| it.loss.as_ref());
+    let name = text(&connection.name);
+    let error = text(&connection.error);
+    let loss = connection
+        .tunnel
+        .as_ref()
+        .and_then(|tunnel| tunnel.loss.as_ref());
     let direction = connection
         .address
         .as_ref()
         .map(|_| if connection.outbound { "out" } else { "in" });
-    let details = connection.deprecated.as_ref().map(|it| {
-        it.attrs
+    let details = connection.deprecated.as_ref().map(|legacy| {
+        legacy
+            .attrs
             .as_ref()
-            .map_or_else(|| it.info.clone(), attributes)
+            .map_or_else(|| legacy.info.clone(), attributes)
     });
     vec![
         label(&text(&connection.nickname), &name),
@@ -145,9 +160,10 @@ pub fn dns(status: &Status, dns: &Dns, is_wide: bool) -> String {
         .collect();
     let domain = format!(".{}", dns.domain);
     let id_chars = if is_wide { usize::MAX } else { names::ID_CHARS };
+
     let rows = dns.entries.iter().map(|entry| {
         vec![
-            names::without(&entry.hostname, &domain).to_owned(),
+            names::without_domain(&entry.hostname, &domain).to_owned(),
             entry.address.clone(),
             entry.container.chars().take(id_chars).collect(),
             label(
@@ -179,6 +195,7 @@ pub fn ipam(status: &Status, ipam: &Ipam, is_wide: bool) -> String {
         .iter()
         .map(|share| f64::from(share.address_count))
         .sum();
+
     let rows = owners.into_iter().map(|((is_other, name), shares)| {
         let count: f64 = shares
             .iter()
@@ -201,6 +218,7 @@ pub fn ipam(status: &Status, ipam: &Ipam, is_wide: bool) -> String {
             Vec::from_iter(ranges).join(" "),
         ]
     });
+
     let mut text = render(
         &["PEER", "NAME", "ADDRESSES", "SHARE", "STATE", "RANGES"],
         5,

@@ -1,17 +1,17 @@
-//! What one rendering may use, and texts in the making, which are counted piece by piece.
+//! What one rendering may use, and a string builder that charges each piece to that budget.
 
 use std::cell::Cell;
 
-/// Largest text a template may print or keep, bytes.
+/// The largest text that a template may print or keep.
 const TEXT_BYTES_MAX: usize = 1 << 20;
-/// Bytes one rendering may make and copy, whatever becomes of them. Without it a few words could double
-/// a text until memory is gone, or go round for ever without saying anything.
+/// The most bytes that one rendering may create and copy. Without this limit, a short template could double
+/// a text until memory is exhausted, or loop for a very long time without any output.
 const WORK_BYTES_MAX: usize = 16 << 20;
-/// What each step and each small value counts as, bytes.
+/// The cost of each step and of each small value.
 pub(super) const STEP_BYTES: usize = 16;
-/// Work between two looks at the time, bytes.
-const LOOK_BYTES: usize = 64 << 10;
-/// Longest text of an error, characters: it may quote the template or the value.
+/// The work between two checks of the deadline.
+const DEADLINE_CHECK_BYTES: usize = 64 << 10;
+/// The longest error message. It needs a limit because it may quote the template or the value.
 const ERROR_CHARS_MAX: usize = 200;
 
 /// The template does not fit the value, or does too much.
@@ -20,13 +20,13 @@ const ERROR_CHARS_MAX: usize = 200;
 pub struct ExecError(String);
 
 impl ExecError {
-    /// With a text that is cut if it is long.
+    /// Creates an error, and truncates a long message.
     pub(super) fn new(text: impl Into<String>) -> Self {
         Self(cut(text.into()))
     }
 }
 
-/// The beginning of a text for people.
+/// Truncates an error message.
 pub(super) fn cut(mut text: String) -> String {
     if let Some((end, _)) = text.char_indices().nth(ERROR_CHARS_MAX) {
         text.truncate(end);
@@ -49,12 +49,13 @@ impl<'a> Budget<'a> {
         }
     }
 
-    /// Counts work.
+    /// Charges work, and fails if the budget or the time is used up.
     pub(super) fn spend(&self, bytes: usize) -> Result<(), ExecError> {
         let before = self.left.get();
         let left = before.checked_sub(bytes);
         let left = left.ok_or_else(|| ExecError::new("template exceeds the execution limit"))?;
-        if left / LOOK_BYTES != before / LOOK_BYTES && !(self.in_time)() {
+
+        if left / DEADLINE_CHECK_BYTES != before / DEADLINE_CHECK_BYTES && !(self.in_time)() {
             return Err(ExecError::new("template takes too long"));
         }
         self.left.set(left);
@@ -62,7 +63,7 @@ impl<'a> Budget<'a> {
     }
 }
 
-/// A text in the making.
+/// A string builder of bounded length.
 pub(super) struct Text<'a> {
     budget: &'a Budget<'a>,
     text: String,
@@ -84,7 +85,7 @@ impl<'a> Text<'a> {
         Ok(())
     }
 
-    /// The text as it is now.
+    /// Returns the text.
     pub(super) fn finish(self) -> String {
         self.text
     }

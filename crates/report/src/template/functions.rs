@@ -5,10 +5,10 @@ use std::cmp::Ordering;
 use super::budget::{Budget, ExecError, Text};
 use super::value::{Value, entry, is_map};
 
-/// Widest padding `printf` applies, columns.
+/// The largest width or precision that `printf` applies.
 const WIDTH_MAX: usize = 4096;
 
-/// Whether templates may call this.
+/// Returns whether templates may call this function.
 pub(super) fn is_known(name: &str) -> bool {
     matches!(
         name,
@@ -68,7 +68,7 @@ pub(super) fn call<'a>(
     Ok(Value::text(text.finish()))
 }
 
-/// What counts as true: everything but false, zero, and what is empty.
+/// Returns whether a value counts as true. All do except false, zero and empty values.
 pub(super) fn truth(value: Option<&Value<'_>>) -> bool {
     match value {
         None | Some(Value::Null) => false,
@@ -108,7 +108,7 @@ pub(super) fn display(value: &Value<'_>, text: &mut Text<'_>) -> Result<(), Exec
     }
 }
 
-/// What an error says of a value.
+/// Describes a value for an error message.
 pub(super) fn brief(value: &Value<'_>) -> String {
     match value {
         Value::Text(s) => s.to_string(),
@@ -200,7 +200,7 @@ fn compare(a: &Value<'_>, b: &Value<'_>) -> Result<Ordering, ExecError> {
     ordering.ok_or_else(|| ExecError::new("incompatible types for comparison"))
 }
 
-/// Values side by side, with a blank between two neither of which is a text.
+/// Adds the values like Go's `print`: with a space between two of them only if neither is a string.
 fn print(values: &[Value<'_>], text: &mut Text<'_>) -> Result<(), ExecError> {
     let is_text = |value: &Value<'_>| matches!(value, Value::Text(_));
     for (index, value) in values.iter().enumerate() {
@@ -226,12 +226,15 @@ impl<'a> Verb<'a> {
         let is_flag = |c| "-0+ #".contains(c);
         let end = text.find(|c| !is_flag(c)).unwrap_or(text.len());
         let (flags, text) = text.split_at(end);
+
         let (width, mut text) = columns(text);
         let mut precision = None;
-        if let Some(behind) = text.strip_prefix('.') {
-            let (columns, behind) = columns(behind);
-            (precision, text) = (Some(columns), behind);
+        if let Some(after) = text.strip_prefix('.') {
+            let (columns, after) = columns(after);
+            precision = Some(columns);
+            text = after;
         }
+
         let mut chars = text.chars();
         let verb = Self {
             flags,
@@ -243,12 +246,12 @@ impl<'a> Verb<'a> {
     }
 }
 
-/// A number of columns, and what follows it.
+/// Parses a width or a precision, and returns it with the rest of the text.
 fn columns(text: &str) -> (usize, &str) {
     let end = text.find(|c: char| !c.is_ascii_digit());
-    let (digits, behind) = text.split_at(end.unwrap_or(text.len()));
+    let (digits, after) = text.split_at(end.unwrap_or(text.len()));
     let add = |sum: usize, digit| (sum * 10 + usize::from(digit - b'0')).min(WIDTH_MAX);
-    (digits.bytes().fold(0, add), behind)
+    (digits.bytes().fold(0, add), after)
 }
 
 fn printf(
@@ -259,10 +262,10 @@ fn printf(
 ) -> Result<(), ExecError> {
     let mut values = values.iter();
     let mut rest = format;
-    while let Some((before, behind)) = rest.split_once('%') {
+    while let Some((before, after)) = rest.split_once('%') {
         text.push(before)?;
-        let (verb, behind) = Verb::read(behind);
-        rest = behind;
+        let (verb, after) = Verb::read(after);
+        rest = after;
         match verb.letter {
             None => text.push("%!(NOVERB)")?,
             Some('%') => text.push("%")?,
@@ -273,6 +276,8 @@ fn printf(
         }
     }
     text.push(rest)?;
+
+    // Like Go, it reports the arguments that no verb has used.
     let has_extra = values.len() > 0;
     for (index, value) in values.enumerate() {
         text.push(if index > 0 { ", " } else { "%!(EXTRA " })?;
@@ -338,6 +343,7 @@ fn pad(piece: &str, verb: &Verb<'_>, text: &mut Text<'_>) -> Result<(), ExecErro
         " "
     };
     let filler = filler.repeat(missing);
+
     let (first, second) = if is_left {
         (piece, filler.as_str())
     } else {

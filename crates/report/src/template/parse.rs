@@ -1,4 +1,4 @@
-//! Template text to a tree.
+//! Parses the text of a template into a tree.
 
 use std::iter::Peekable;
 use std::str::CharIndices;
@@ -11,7 +11,7 @@ use super::value::Value;
 
 /// How deep actions and parentheses may nest.
 const DEPTH_MAX: usize = 64;
-/// Longest template, bytes. A node takes at least one, so their number is bounded as well.
+/// The longest template. A node takes at least one byte, so the number of nodes is bounded as well.
 const TEMPLATE_BYTES_MAX: usize = 16 << 10;
 
 /// The text is not a template we understand.
@@ -87,7 +87,7 @@ pub(super) fn parse(text: &str) -> Result<Vec<Node>, ParseError> {
     if text.len() > TEMPLATE_BYTES_MAX {
         return Err(ParseError("longer than 16 KiB".to_owned()));
     }
-    // Errors quote the template.
+    // An error can quote the template, so it is truncated.
     tree(text).map_err(|ParseError(error)| ParseError(cut(error)))
 }
 
@@ -156,6 +156,7 @@ fn split(text: &str) -> Result<Vec<Piece>, ParseError> {
             Some(at) => (&rest[..at], Some(&rest[at + 2..])),
             None => (rest, None),
         };
+
         let trims_before = action.is_some_and(trims_left);
         let mut literal = before;
         if trim_next {
@@ -167,6 +168,7 @@ fn split(text: &str) -> Result<Vec<Piece>, ParseError> {
         if !literal.is_empty() {
             pieces.push(Piece::Text(literal.to_owned()));
         }
+
         let Some(mut action) = action else {
             return Ok(pieces);
         };
@@ -182,14 +184,14 @@ fn split(text: &str) -> Result<Vec<Piece>, ParseError> {
     }
 }
 
-/// Whether an action begins with the left trim marker: a dash and white space.
+/// Returns whether an action begins with the left trim marker: a dash and white space.
 fn trims_left(action: &str) -> bool {
     action
         .strip_prefix('-')
         .is_some_and(|rest| rest.starts_with(char::is_whitespace))
 }
 
-/// Tokens of an action (`None` for a comment), the text behind it, and whether that is trimmed.
+/// Returns the tokens of an action (`None` for a comment), the text after it, and whether that is trimmed.
 fn tokens(action: &str) -> Result<(Option<Vec<Token>>, &str, bool), ParseError> {
     if let Some(comment) = action.trim_start().strip_prefix("/*") {
         let (_, rest) = comment
@@ -206,6 +208,7 @@ fn tokens(action: &str) -> Result<(Option<Vec<Token>>, &str, bool), ParseError> 
             "comment ends before closing delimiter".to_owned(),
         ));
     }
+
     let mut list = Vec::new();
     let mut chars = action.char_indices().peekable();
     while let Some(&(at, c)) = chars.peek() {
@@ -325,7 +328,7 @@ fn number(text: &str) -> Result<Token, ParseError> {
         .ok_or_else(|| ParseError(format!("bad number syntax: {text:?}")))
 }
 
-/// The rest of a string literal, after its opening quote.
+/// Parses the rest of a string literal, after its opening quote.
 fn quoted(chars: &mut Peekable<CharIndices<'_>>) -> Result<String, ParseError> {
     let unterminated = || ParseError("unterminated quoted string".to_owned());
     let mut text = String::new();
@@ -371,7 +374,7 @@ struct Parser {
 }
 
 impl Parser {
-    /// Nodes up to the end of text, `end` or `else`.
+    /// Parses nodes up to the end of text, `end` or `else`.
     fn nodes(&mut self) -> Result<(Vec<Node>, Option<End>), ParseError> {
         let mut nodes = Vec::new();
         while let Some(piece) = self.pieces.next() {
@@ -404,6 +407,7 @@ impl Parser {
         if self.depth > DEPTH_MAX {
             return Err(ParseError("nested too deeply".to_owned()));
         }
+
         let pipeline = pipeline(tokens, word == "range")?;
         let (then, end) = self.nodes()?;
         let otherwise = match end {
@@ -422,6 +426,7 @@ impl Parser {
             },
         };
         self.depth -= 1;
+
         Ok(match word {
             "if" => Node::If {
                 pipeline,
@@ -442,24 +447,27 @@ impl Parser {
     }
 }
 
-/// A pipeline with its optional variables; `range` may set two.
+/// Parses a pipeline with its optional variables; `range` may set two.
 fn pipeline(tokens: &[Token], is_range: bool) -> Result<Pipeline, ParseError> {
     let (variables, assigns, rest) = match tokens {
         [
-            Token::Variable(a, p),
+            Token::Variable(key, key_fields),
             Token::Comma,
-            Token::Variable(b, q),
+            Token::Variable(item, item_fields),
             Token::Declare,
             rest @ ..,
-        ] if is_range && p.is_empty() && q.is_empty() => (vec![a.clone(), b.clone()], false, rest),
-        [Token::Variable(a, p), Token::Declare, rest @ ..] if p.is_empty() => {
-            (vec![a.clone()], false, rest)
+        ] if is_range && key_fields.is_empty() && item_fields.is_empty() => {
+            (vec![key.clone(), item.clone()], false, rest)
         }
-        [Token::Variable(a, p), Token::Assign, rest @ ..] if p.is_empty() => {
-            (vec![a.clone()], true, rest)
+        [Token::Variable(name, fields), Token::Declare, rest @ ..] if fields.is_empty() => {
+            (vec![name.clone()], false, rest)
+        }
+        [Token::Variable(name, fields), Token::Assign, rest @ ..] if fields.is_empty() => {
+            (vec![name.clone()], true, rest)
         }
         _ => (Vec::new(), false, tokens),
     };
+
     let mut cursor = Cursor {
         tokens: rest,
         at: 0,
@@ -472,6 +480,7 @@ fn pipeline(tokens: &[Token], is_range: bool) -> Result<Pipeline, ParseError> {
             rest[cursor.at]
         )));
     }
+
     parsed.variables = variables;
     parsed.assigns = assigns;
     Ok(parsed)
@@ -514,6 +523,7 @@ impl Cursor<'_> {
             }
             return Ok(Command::Call { name, arguments });
         }
+
         let first = self
             .operand()?
             .ok_or_else(|| ParseError("missing value for command".into()))?;
@@ -567,6 +577,8 @@ impl Cursor<'_> {
         }
         self.at += 1;
         self.depth -= 1;
+
+        // Field names count as the group's only if they follow the parenthesis without a space.
         let mut path = Vec::new();
         if let Some(Token::Path { names, glued: true }) = self.tokens.get(self.at) {
             path = names.clone();

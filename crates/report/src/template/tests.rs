@@ -215,7 +215,7 @@ fn a_template_that_has_no_more_time_is_stopped() {
     assert_eq!(looks.get(), 10);
 }
 
-/// Some template for every way to do much by few words, and how each is stopped.
+/// Covers each way in which a short template can cause much work, and the limit that stops it.
 #[test]
 fn a_template_that_does_much_by_few_words_is_stopped() {
     const WORK: &str = "template exceeds the execution limit";
@@ -224,7 +224,7 @@ fn a_template_that_does_much_by_few_words_is_stopped() {
         let (open, close) = ("{{range $.Router.Peers}}", "{{end}}");
         open.repeat(depth) + inside + &close.repeat(depth)
     };
-    // So few that the steps alone are allowed: what is made in them has to count.
+    // There are too few iterations to exhaust the budget by themselves, so the work inside them must be charged.
     let rounds = |inside: &str| nested(10, inside);
     let megabyte = "{{$x := \"0123456789abcdef\"}}".to_owned() + &"{{$x = print $x $x}}".repeat(16);
     let cases = [

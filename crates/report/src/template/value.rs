@@ -1,7 +1,7 @@
 //! Values of templates: read from JSON whose texts they borrow, or made by functions.
 //!
-//! The report of a large network has a million of them. These take a third of what `serde_json`'s do, and copies
-//! share what is inside.
+//! The report of a large network has a million of them. They take a third of the memory of `serde_json`'s values, and
+//! clones share their contents.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -22,7 +22,7 @@ pub(super) enum Value<'a> {
     Object(Rc<[Entry<'a>]>),
 }
 
-/// A name and what is there.
+/// A key of an object, and its value.
 pub(super) type Entry<'a> = (Cow<'a, str>, Value<'a>);
 
 impl Value<'_> {
@@ -36,7 +36,7 @@ impl Value<'_> {
         Self::Text(Cow::Owned(text.into()))
     }
 
-    /// Bytes that copying it takes.
+    /// Returns the bytes that a clone allocates.
     pub(super) fn own_bytes(&self) -> usize {
         if let Self::Text(Cow::Owned(text)) = self {
             text.len()
@@ -46,13 +46,13 @@ impl Value<'_> {
     }
 }
 
-/// What an object has under a name.
+/// Returns the value that an object has under a name.
 pub(super) fn entry<'v, 'a>(entries: &'v [Entry<'a>], name: &str) -> Option<&'v Value<'a>> {
     let found = entries.iter().find(|(known, _)| known == name);
     found.map(|(_, value)| value)
 }
 
-/// Whether an object stands for a map of free keys rather than a struct.
+/// Returns whether an object stands for a map of free keys rather than a struct.
 pub(super) fn is_map(entries: &[Entry<'_>]) -> bool {
     !entries
         .iter()
@@ -61,14 +61,14 @@ pub(super) fn is_map(entries: &[Entry<'_>]) -> bool {
 
 impl<'de> Deserialize<'de> for Value<'de> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_any(Reader)
+        deserializer.deserialize_any(ValueVisitor)
     }
 }
 
-/// Takes values as they come.
-struct Reader;
+/// The serde visitor that accepts any JSON value.
+struct ValueVisitor;
 
-impl<'de> Visitor<'de> for Reader {
+impl<'de> Visitor<'de> for ValueVisitor {
     type Value = Value<'de>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -114,7 +114,7 @@ impl<'de> Visitor<'de> for Reader {
     fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<Value<'de>, A::Error> {
         let mut list = Vec::new();
         while let Some((key, value)) = entries.next_entry()? {
-            // Names are texts; read as values they are borrowed.
+            // Keys are always strings. They are read as values so that they borrow from the JSON.
             if let Value::Text(key) = key {
                 list.push((key, value));
             }
