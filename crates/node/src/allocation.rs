@@ -14,7 +14,7 @@ use crate::command::{Reply, RequestId};
 use crate::output::{Output, Record};
 use crate::turn::Turn;
 
-/// Most requests that wait; what comes beyond is refused.
+/// The limit on waiting requests. Further ones are refused.
 pub(crate) const WAITING_MAX: usize = 10_000;
 /// How soon a sparse mesh passes on a neighbour's ring that had new owners. Periodic gossip would take 30 s for each hop.
 const PASS_ON_DELAY: Duration = Duration::from_secs(1);
@@ -24,13 +24,13 @@ pub(crate) struct Allocation {
     ipam: Ipam,
     /// Requests that were not answered yet.
     waiting: BTreeSet<Ticket>,
-    /// Everybody the mesh reaches and their nicknames.
+    /// The reachable peers and their nicknames.
     known: BTreeMap<PeerName, String>,
-    /// Whether that may be outdated.
+    /// Whether `known` may be outdated.
     peers_stale: bool,
-    /// Whether the number of addresses to dial may be.
+    /// Whether the allocator's count of direct peers may be outdated.
     targets_stale: bool,
-    /// What it was told about another machine with our name.
+    /// The other machine with our peer name that the allocator was last told about.
     namesake: Option<DuplicatePeer>,
     /// Whether it was told to wait for a peer to accept our name.
     is_paused: bool,
@@ -97,7 +97,7 @@ impl Allocation {
         }
     }
 
-    /// Notes what in the mesh the allocator is to be told of.
+    /// Marks the allocator's view as outdated if this output of the mesh may affect it.
     pub(crate) fn watch(&mut self, output: &MeshOutput) {
         match output {
             MeshOutput::RoutesChanged | MeshOutput::PeersRemoved(_) => self.peers_stale = true,
@@ -116,17 +116,17 @@ impl Allocation {
         }
     }
 
-    /// Something happened to a container.
+    /// Handles an event in the life of a container.
     pub(crate) fn handle_container(&mut self, ident: &str, event: ContainerEvent, now: Instant) {
         self.ipam.handle_container(ident, event, now);
     }
 
-    /// At start: the containers that run.
+    /// Handles the list of containers that are running when the daemon starts.
     pub(crate) fn handle_running(&mut self, containers: BTreeSet<String>, now: Instant) {
         self.ipam.handle_running(containers, now);
     }
 
-    /// A request about addresses. Replied to at once when too many wait already.
+    /// Submits a request to the allocator. Returns a reply at once only if too many requests are waiting.
     pub(crate) fn ask(
         &mut self,
         mesh: &mut Mesh,
@@ -139,6 +139,7 @@ impl Allocation {
             let limit = WAITING_MAX;
             return Some(Reply::Ipam(Err(Refusal::TooManyWaiting { limit })));
         }
+
         let ticket = Ticket(id.0);
         let is_new = self.waiting.insert(ticket);
         assert!(is_new, "the shell uses each request id once");
@@ -146,45 +147,48 @@ impl Allocation {
         None
     }
 
-    /// Tells the allocator what changed in the mesh; whether anything did.
+    /// Updates the allocator's view of the mesh. Returns whether anything changed.
     pub(crate) fn tell(&mut self, mesh: &mut Mesh, now: Instant) -> bool {
-        let mut is_news = false;
+        let mut has_changed = false;
         if std::mem::take(&mut self.targets_stale) {
             self.ipam.handle_targets(mesh.direct_peer_count());
         }
+
         if std::mem::take(&mut self.peers_stale) {
             let known = self
                 .known
                 .iter()
                 .map(|(peer, nickname)| (*peer, nickname.as_str()));
-            if !known.eq(mesh
+            let reachable = mesh
                 .reachable_peers()
-                .map(|(peer, _, nickname)| (peer, nickname)))
-            {
+                .map(|(peer, _, nickname)| (peer, nickname));
+            if !known.eq(reachable) {
                 self.known = mesh
                     .reachable_peers()
                     .map(|(peer, _, nickname)| (peer, nickname.to_owned()))
                     .collect();
                 self.ipam.handle_peers(self.known.clone(), now);
-                is_news = true;
+                has_changed = true;
             }
         }
+
         let namesake = mesh.duplicate_peer();
         if namesake != self.namesake.as_ref() {
             self.namesake = namesake.cloned();
             self.ipam.handle_namesake(self.namesake.clone(), now);
-            is_news = true;
+            has_changed = true;
         }
-        // After the namesake, so that requests that waited are refused if the name is taken.
+
+        // This follows the check for a duplicate peer name, so that waiting requests are refused if the name is taken.
         if mesh.awaits_admission() != self.is_paused {
             self.is_paused = !self.is_paused;
             self.ipam.handle_pause(self.is_paused, now);
-            is_news = true;
+            has_changed = true;
         }
-        is_news
+        has_changed
     }
 
-    /// Gossip of one of our channels.
+    /// Handles gossip on one of the allocator's channels, and relays it if it is a broadcast.
     pub(crate) fn receive(
         &mut self,
         mesh: &mut Mesh,
@@ -195,10 +199,11 @@ impl Allocation {
     ) {
         let from = delivery.sender();
         if !self.known.contains_key(&from) {
-            // It may have come faster than the routes to it.
+            // The message may have arrived before the routes to its sender were updated.
             self.peers_stale = true;
             self.tell(mesh, now);
         }
+
         // A ring is relayed as our merged state, if that is durable. Anything else is relayed as it came.
         let content = match channel {
             AllocationChannel::Ring => {
@@ -208,6 +213,7 @@ impl Allocation {
                 if before.is_some_and(|before| before != self.ipam.ownership()) {
                     self.pass_on_at.get_or_insert(now + PASS_ON_DELAY);
                 }
+
                 if self.ipam.is_unsaved() {
                     GossipContent::Payload(payload.to_vec())
                 } else {
@@ -219,19 +225,20 @@ impl Allocation {
                 GossipContent::Payload(payload.to_vec())
             }
         };
+
         if let Delivery::Broadcast(origin) = delivery {
             mesh.gossip_broadcast(channel.name(), origin, content, now);
         }
     }
 
-    /// The mesh wants the state of one of our channels. It gets it once that is durable.
+    /// Records that the mesh wants the state of a channel. It gets the state once that is durable.
     pub(crate) fn want_state(&mut self, channel: AllocationChannel) {
         if !self.states_wanted.contains(&channel) {
             self.states_wanted.push(channel);
         }
     }
 
-    /// Returns whether the mesh waited for a state.
+    /// Gives the mesh one state that it is waiting for. Returns whether it was waiting for any.
     fn provide_state(&mut self, mesh: &mut Mesh, now: Instant) -> bool {
         let Some(channel) = self.states_wanted.pop() else {
             return false;
@@ -248,7 +255,7 @@ impl Allocation {
         self.awaits_write
     }
 
-    /// The rows that came after those in the turn.
+    /// Takes the rows that the allocator has produced since those in the turn.
     pub(crate) fn take_rows(&mut self) -> Option<Record> {
         let rows = self.ipam.take_rows();
         (!rows.is_empty()).then_some(Record::Rows(rows))
@@ -267,7 +274,7 @@ impl Allocation {
         self.ipam.handle_rows_saved(now);
     }
 
-    /// Passes one thing on that the allocator says; whether there was any.
+    /// Handles one output of the allocator. Returns whether there was one.
     pub(crate) fn follow(&mut self, mesh: &mut Mesh, turn: &mut Turn, now: Instant) -> bool {
         if self.awaits_write {
             return false;
@@ -275,11 +282,10 @@ impl Allocation {
         let Some(output) = self.ipam.poll_output() else {
             return self.provide_state(mesh, now);
         };
+
         let us = mesh.name();
-        let (ring, weft) = (
-            AllocationChannel::Ring.name(),
-            AllocationChannel::Weft.name(),
-        );
+        let ring = AllocationChannel::Ring.name();
+        let weft = AllocationChannel::Weft.name();
         match output {
             IpamOutput::Persist(writes) => {
                 turn.keep(Record::Rows(writes));

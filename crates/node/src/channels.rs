@@ -3,9 +3,9 @@
 /// A part of a node that owns gossip channels.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Owner {
-    /// Address allocation, by one of its channels.
+    /// The address allocator, with one of its channels.
     Allocation(AllocationChannel),
-    /// Names, by one of their channels.
+    /// The name registry, with one of its channels.
     Names(NamesChannel),
     /// The shell, which exchanges diagnostic queries with other peers.
     Queries,
@@ -21,7 +21,7 @@ pub(crate) const QUERY_BYTES_MAX: usize = 256 << 10;
 pub(crate) enum NamesChannel {
     /// The channel as Weave Net uses it.
     Common,
-    /// As Wefts do among themselves.
+    /// The channel that only Weft peers use.
     Weft,
 }
 
@@ -43,7 +43,7 @@ impl NamesChannel {
 pub(crate) enum AllocationChannel {
     /// The ring, in Weave Net's format.
     Ring,
-    /// What only Wefts say to each other.
+    /// The messages that only Weft peers exchange.
     Weft,
 }
 
@@ -61,7 +61,7 @@ impl AllocationChannel {
 }
 
 impl Owner {
-    /// Who owns the channel of this name.
+    /// Returns the owner of the channel with this name.
     pub(crate) fn of(channel: &str) -> Option<Self> {
         let allocation = AllocationChannel::ALL.into_iter();
         let allocation = allocation.map(|own| (own.name(), Self::Allocation(own)));

@@ -16,13 +16,13 @@ pub struct RequestId(pub u64);
 
 /// A command that knows the type of its reply.
 pub trait Ask {
-    /// What it is replied to by.
+    /// The type of its reply.
     type Reply;
 
-    /// The command in the list of all.
+    /// Wraps it in a [`Command`].
     fn command(self) -> Command;
 
-    /// Its reply out of the list of all; `None` if that is the reply to another command.
+    /// Extracts its reply from a [`Reply`]. Returns `None` if that belongs to another command.
     fn read(reply: Reply) -> Option<Self::Reply>;
 }
 
@@ -35,14 +35,14 @@ pub struct Connect {
     pub replace: bool,
 }
 
-/// Remove direct peers by the text they were given as. The reply is what none was given as.
+/// Removes direct peers by the text that they were added with. The reply lists the texts that match no peer.
 #[derive(Debug)]
 pub struct Forget {
     /// The texts.
     pub peers: Vec<String>,
 }
 
-/// The addresses of direct peers are these now. Those nobody wants any more are left out.
+/// Updates the resolved addresses of direct peers. Peers that are no longer wanted are ignored.
 #[derive(Debug)]
 pub struct Readdress(pub Vec<DirectPeer>);
 
@@ -50,7 +50,7 @@ pub struct Readdress(pub Vec<DirectPeer>);
 #[derive(Debug)]
 pub struct DialOnce(pub Vec<std::net::IpAddr>);
 
-/// These are the host's own addresses, which other peers may be told.
+/// Sets the host's own addresses, which may be announced to other peers.
 #[derive(Debug)]
 pub struct SetAddresses(pub Vec<std::net::IpAddr>);
 
@@ -58,21 +58,20 @@ pub struct SetAddresses(pub Vec<std::net::IpAddr>);
 #[derive(Debug)]
 pub struct SendQuery(pub PeerName, pub Vec<u8>);
 
-/// Something about addresses. The reply may come much later, or not be wanted any more: see
-/// `Input::Cancelled`.
+/// A request to the address allocator. The reply may come much later, and `Input::Cancelled` withdraws the request.
 #[derive(Debug)]
 pub struct Addresses<Q>(pub Q);
 
-/// Something happened to a container.
+/// Reports an event in the life of a container.
 #[derive(Debug)]
 pub struct Container {
     /// Its id.
     pub ident: String,
-    /// What.
+    /// The event.
     pub event: ContainerEvent,
 }
 
-/// At start: the containers that run.
+/// Reports the containers that are running when the daemon starts.
 #[derive(Debug)]
 pub struct Running(pub BTreeSet<String>);
 
@@ -80,7 +79,7 @@ pub struct Running(pub BTreeSet<String>);
 #[derive(Debug)]
 pub struct Register(pub names::AddName);
 
-/// Sends a test through the tunnel of a connection. The reply comes at once; what becomes of it, the tunnel's status says.
+/// Probes the tunnel of a connection. The reply comes at once, and the result appears in the tunnel's status.
 #[derive(Debug)]
 pub struct TestTunnel(pub LinkId);
 
@@ -102,7 +101,7 @@ pub struct RelayReport {
     pub loss: Option<LossSummary>,
 }
 
-/// Has the keys of all connections between Wefts renewed. The reply comes at once; the tunnels' status says when they are.
+/// Renews the keys of all connections to Weft peers. The reply comes at once, and the tunnels' status shows the progress.
 #[derive(Debug)]
 pub struct RotateKeys;
 
@@ -167,11 +166,11 @@ pub enum Command {
 /// Any reply.
 #[derive(Debug)]
 pub enum Reply {
-    /// Nothing to say.
+    /// The command has no result.
     Done,
     /// Reply to [`Forget`].
     Forgotten {
-        /// What no direct peer was given as.
+        /// The texts that match no direct peer.
         unknown: Vec<String>,
     },
     /// Reply to [`SetPassphrases`] and [`RenewConnections`].

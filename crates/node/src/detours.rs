@@ -19,7 +19,7 @@ use crate::turn::Turn;
 const ROUND_INTERVAL: Duration = Duration::from_secs(5);
 /// The most links that can have a detour.
 const DETOURS_MAX: usize = 8;
-/// A hop counts as clean if it has lost less than one in so many probes, and has had at least so many.
+/// A hop counts as clean if it has had at least this many probes, and has lost less than one in this many.
 const CLEAN_PROBES: u32 = 50;
 
 /// The relay that routes would choose if a link were avoided.
@@ -104,11 +104,14 @@ impl Detours {
         now: Instant,
     ) {
         let RelayTest { relay, peer } = report.test;
-        let known = self
+        let Some(known) = self
             .relays
             .get_mut(&peer)
-            .filter(|known| known.name == relay);
-        let Some((known, tunnel)) = known.zip(tunnels.overlay().status_of(peer)) else {
+            .filter(|known| known.name == relay)
+        else {
+            return;
+        };
+        let Some(tunnel) = tunnels.overlay().status_of(peer) else {
             return;
         };
 

@@ -1,5 +1,5 @@
-//! What the data plane is given: routes, the table made of them and of the neighbours, and
-//! corrections of what it learned.
+//! Produces the data plane's inputs: the forwarding table, which consists of routes and neighbours, probes, and flushes of
+//! learned MAC addresses.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -24,7 +24,7 @@ pub(crate) struct Forwarding {
     table_stale: bool,
     /// To be sent once the table that knows their tunnels is published.
     probes: Vec<ProbeRequest>,
-    /// Peers at which the data plane may believe addresses to be, and that are gone.
+    /// Departed peers for which the data plane may still have learned MAC addresses.
     gone: BTreeSet<PeerName>,
 }
 
@@ -47,28 +47,28 @@ impl Forwarding {
         &self.routes
     }
 
-    /// The mesh has other routes or peers.
+    /// Records that the mesh's routes or peers have changed.
     pub(crate) fn routes_changed(&mut self) {
         self.routes_stale = true;
     }
 
-    /// Short ids have other owners. They change much more often than routes while a mesh forms, and cost
-    /// no search for routes.
+    /// Records that short ids have changed owners. While a mesh forms, that happens much more often than route changes, and it
+    /// needs no route computation.
     pub(crate) fn short_ids_changed(&mut self) {
         self.short_ids_stale = true;
     }
 
-    /// Tunnels changed.
+    /// Records that the tunnels have changed.
     pub(crate) fn neighbours_changed(&mut self) {
         self.table_stale = true;
     }
 
-    /// A tunnel wants a special frame sent.
+    /// Queues a probe frame for a tunnel.
     pub(crate) fn probe(&mut self, probe: ProbeRequest) {
         self.probes.push(probe);
     }
 
-    /// The data plane learned these, perhaps by a table older than the newest.
+    /// Checks newly learned MAC addresses for departed peers. The data plane may have learned them with an outdated table.
     pub(crate) fn check_sightings(&mut self, sightings: &[MacSighting]) {
         let peers = sightings.iter().map(|sighting| sighting.peer);
         self.gone
@@ -83,16 +83,19 @@ impl Forwarding {
             self.follow_short_ids(mesh);
         }
         self.short_ids_stale = false;
+
         if std::mem::take(&mut self.table_stale) {
             turn.push(Output::Program(self.table(overlay)));
         }
-        // Behind the table by which nothing more is learned there.
+
+        // The flush follows the new table, with which nothing more is learned for these peers.
         if !self.gone.is_empty() {
             let gone = std::mem::take(&mut self.gone);
             turn.push(Output::Correct(MacFlush {
                 departed_peers: gone,
             }));
         }
+
         // A later part of the same input may have ended a tunnel.
         let probes = self.probes.drain(..);
         for probe in probes.filter(|probe| overlay.is_registered(probe.link)) {
@@ -100,7 +103,7 @@ impl Forwarding {
         }
     }
 
-    /// The table as it is.
+    /// Returns the current forwarding table.
     pub(crate) fn table(&self, overlay: &mut Overlay) -> Arc<ForwardingTable> {
         Arc::new(ForwardingTable {
             us: self.us,
@@ -109,19 +112,20 @@ impl Forwarding {
         })
     }
 
-    /// Computes the routes anew. Equal ones stay the very same.
+    /// Recomputes the routes. If they are unchanged, the same `Arc` is kept.
     fn follow_routes(&mut self, mesh: &Mesh) {
         let routes = routes(mesh, self.us);
         if routes == *self.routes {
             return;
         }
+
         let old = std::mem::replace(&mut self.routes, Arc::new(routes));
         let gone = old.peers.iter().filter(|peer| !self.routes.knows(**peer));
         self.gone.extend(gone);
         self.table_stale = true;
     }
 
-    /// Takes over the owners of short ids alone.
+    /// Updates only the owners of short ids.
     fn follow_short_ids(&mut self, mesh: &Mesh) {
         let short_ids = mesh.short_ids();
         if short_ids != self.routes.short_ids {
@@ -135,13 +139,15 @@ fn routes(mesh: &Mesh, us: PeerName) -> Routes {
     let peers: Vec<_> = mesh.peers().collect();
     let mut unicast = mesh.unicast_routes().clone();
     unicast.remove(&us);
+
     let broadcast = peers.iter().filter_map(|&origin| {
-        let copies = mesh.broadcast_next_hops(origin);
-        (!copies.is_empty()).then_some((origin, copies))
+        let next_hops = mesh.broadcast_next_hops(origin);
+        (!next_hops.is_empty()).then_some((origin, next_hops))
     });
     let parents = peers
         .iter()
         .filter_map(|&origin| Some((origin, mesh.reverse_path_neighbour(origin)?)));
+
     Routes {
         broadcast: broadcast.collect(),
         parents: parents.collect(),

@@ -21,7 +21,7 @@ pub enum Input {
         local: SocketAddr,
         /// The other end.
         remote: SocketAddr,
-        /// Fresh bytes of the system.
+        /// Fresh random bytes from the system.
         seed: LinkSeed,
     },
     /// A dial succeeded.
@@ -32,7 +32,7 @@ pub enum Input {
         local: SocketAddr,
         /// The other end.
         remote: SocketAddr,
-        /// Fresh bytes of the system.
+        /// Fresh random bytes from the system.
         seed: LinkSeed,
     },
     /// A dial failed.
@@ -42,7 +42,7 @@ pub enum Input {
         /// Why, as the operator should read it.
         error: String,
     },
-    /// Bytes arrived on a link, cut anywhere.
+    /// Bytes arrived on a link. They may end anywhere in a message.
     LinkBytes {
         /// The link.
         link: LinkId,
@@ -79,28 +79,28 @@ pub enum Input {
     LinkStale {
         /// The link.
         link: LinkId,
-        /// How that showed.
+        /// The error that revealed it.
         error: String,
     },
-    /// News from the data plane about a tunnel.
+    /// An event from the data plane about a tunnel.
     Tunnel(TunnelEvent),
     /// The counters of a link's frames, which `Output::ReadCounts` has asked for.
     Counts(LinkId, FrameCounts),
-    /// The data plane learned where addresses are.
+    /// The data plane learned which peers these MAC addresses are at.
     Learned(Vec<MacSighting>),
     /// Containers of this host have sent unicast IP frames to these peers.
     SentTo(Vec<PeerName>),
     /// A request of the operator; answered by `Output::Reply` with the same id.
     Command {
-        /// Correlation.
+        /// The id that the reply will carry.
         id: RequestId,
         /// What is asked.
         command: Command,
     },
-    /// The time of day since 1970: it was set, or it left the course it had at the start of the node.
+    /// The wall-clock time since the Unix epoch. It is given when the clock was set, or has drifted since the node started.
     Clock(Duration),
     /// All records that could not be written are durable now.
     Saved,
-    /// Whoever gave the command of this number is gone: what still waits is replied to at once.
+    /// The caller of this command has gone away. If the command is still waiting, it gets its reply at once.
     Cancelled(RequestId),
 }

@@ -1,4 +1,4 @@
-//! Names in a node: gossip to and from the registry, and what it is told of the mesh.
+//! Connects the name registry to the mesh: gossip in both directions, and the registry's view of the topology.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -22,7 +22,7 @@ use crate::turn::Turn;
 pub(crate) struct Names {
     registry: Registry,
     known: MeshView,
-    /// Whether that may be outdated.
+    /// Whether `known` may be outdated.
     is_stale: bool,
 }
 
@@ -93,7 +93,7 @@ impl Names {
         self.registry.set_ipv6_addresses(which, now);
     }
 
-    /// Notes what in the mesh the registry is to be told of.
+    /// Marks the registry's view as outdated if this output of the mesh may affect it.
     pub(crate) fn watch(&mut self, output: &MeshOutput) {
         self.is_stale |= match output {
             MeshOutput::RoutesChanged
@@ -113,7 +113,7 @@ impl Names {
         };
     }
 
-    /// Tells the registry what changed in the mesh; whether anything did.
+    /// Updates the registry's view of the mesh. Returns whether it changed.
     pub(crate) fn tell(&mut self, mesh: &mut Mesh, now: Instant) -> bool {
         if !std::mem::take(&mut self.is_stale) {
             return false;
@@ -131,15 +131,16 @@ impl Names {
             incarnation_neighbours: mesh.neighbours_with(wire::names::RUNS_CAPABILITY),
             has_duplicate_peer: mesh.duplicate_peer().is_some(),
         };
-        let is_news = known != self.known;
-        if is_news {
+
+        let has_changed = known != self.known;
+        if has_changed {
             self.known.clone_from(&known);
             self.registry.handle_mesh(known, now);
         }
-        is_news
+        has_changed
     }
 
-    /// Gossip of one of our channels.
+    /// Handles gossip on one of the registry's channels.
     pub(crate) fn receive(
         &mut self,
         channel: NamesChannel,
@@ -153,8 +154,8 @@ impl Names {
         }
     }
 
-    /// Some neighbours are to get the state of one of our channels. That for Weave Net peers comes as an output,
-    /// perhaps a moment later.
+    /// Gives the mesh the state of a channel, for its neighbours. The state for Weave Net peers comes as an output of the
+    /// registry, possibly a moment later.
     pub(crate) fn provide_state(&mut self, mesh: &mut Mesh, channel: NamesChannel, now: Instant) {
         match channel {
             NamesChannel::Common => self.registry.handle_state_wanted(now),
@@ -165,7 +166,7 @@ impl Names {
         }
     }
 
-    /// Passes one thing on that the registry says; whether there was any.
+    /// Handles one output of the registry. Returns whether there was one.
     pub(crate) fn follow(&mut self, mesh: &mut Mesh, turn: &mut Turn, now: Instant) -> bool {
         let Some(output) = self.registry.poll_output() else {
             return false;

@@ -1,7 +1,10 @@
-//! The composition: hands each input to the part it concerns, lets the parts talk until all are silent,
-//! and collects what is left for the shell. What the parts say to each other is `tunnels`' (mesh and
-//! overlay), `allocation`'s (mesh and allocator), `names`' (mesh and registry) and `forwarding`'s (all of
-//! them and the data plane).
+//! [`Node`] passes each input to the component that it concerns, forwards messages between the components until none has
+//! output left, and collects the records and outputs for the shell. Each of these modules connects some components:
+//!
+//! - `tunnels`: the mesh and the overlay;
+//! - `allocation`: the mesh and the address allocator;
+//! - `names`: the mesh and the name registry;
+//! - `forwarding`: the mesh and the overlay on one side, and the data plane on the other.
 
 mod handover;
 
@@ -22,7 +25,9 @@ use wire::message::Delivery;
 
 use crate::allocation::Allocation;
 use crate::channels::{Owner, QUERIES, QUERY_BYTES_MAX};
-use crate::command::{Command, Connect, Container, Forget, Reply, RequestId, SetPassphrases};
+use crate::command::{
+    Command, Connect, Container, Forget, Reply, RequestId, SendQuery, SetPassphrases,
+};
 use crate::detours::Detours;
 use crate::forwarding::Forwarding;
 use crate::input::Input;
@@ -35,13 +40,13 @@ use crate::turn::Turn;
 
 pub use handover::Resumed;
 
-/// Most entries of names: those of others and our own.
+/// The limit on entries in the name registry: those of other peers plus our own.
 const NAMES_MAX: usize = ENTRIES_MAX + PEER_ENTRIES_MAX;
 
 /// Weave Net's MTU of bridge and containers, bytes.
 pub const MTU_BYTES: usize = 1376;
 
-/// What a node is told at start. Only the passphrases can change. Holds the passphrase, hence no `Debug`.
+/// The settings of a node. Only the passphrases can change later. It holds the passphrase, so it has no `Debug`.
 pub struct Config {
     /// The mesh's part. Its `overlays` are set from `tunnels`, and its `weft_capabilities` from
     /// `capabilities`.
@@ -50,24 +55,23 @@ pub struct Config {
     pub tunnels: Vec<Kind>,
     /// Largest IP packet that the bridge takes, bytes.
     pub mtu_bytes: usize,
-    /// Whether the kernel seals by IPsec what it forwards to addresses outside the trusted subnets.
+    /// Whether the kernel encrypts with IPsec what it forwards to addresses outside the trusted subnets.
     pub has_ipsec: bool,
-    /// What we offer to do where the other end offers it too, if we are announced as a Weft at all.
+    /// The capabilities that we announce if we identify as a Weft peer. Each is used where the other end announces it too.
     pub capabilities: Capabilities,
-    /// What other Wefts are told of our encrypted paths, if there is a choice.
+    /// What other Weft peers are told of our encrypted paths, if there is a choice.
     pub offer: Option<PathOffer>,
-    /// How often the keys of connections between Wefts are renewed, at least; up to [`renewal::INTERVAL_MAX`].
+    /// How often the keys of connections between Weft peers are renewed, at least; up to [`renewal::INTERVAL_MAX`].
     pub renewal_interval: Duration,
-    /// Address allocation, as the shell restored it. Without, what others say about addresses is
-    /// only passed on.
+    /// The address allocator, as the shell restored it. If `None`, gossip about addresses is only relayed.
     pub ipam: Option<Ipam>,
-    /// Names. Without, what others say about names is only passed on.
+    /// The settings of the name registry. If `None`, gossip about names is only relayed.
     pub names: Option<NamesConfig>,
 }
 
 impl Config {
-    /// The defaults around a mesh configuration: the kind that everybody has, nothing offered, no
-    /// address allocation, no names.
+    /// Returns the defaults for a mesh configuration: only the tunnel kind that every peer supports, no capabilities, no
+    /// address allocation and no names.
     pub fn new(mesh: MeshConfig) -> Self {
         Self {
             mesh,
@@ -84,7 +88,7 @@ impl Config {
 }
 
 /// One Weft peer: mesh, overlay, address allocation and names composed. Performs no I/O, reads no clock,
-/// draws no randomness but from its seed and those of links.
+/// and takes randomness only from its seed and the seeds of links.
 ///
 /// # Contract
 ///
@@ -121,7 +125,7 @@ impl Node {
     /// A peer without links. The seed feeds every random choice and key. The first output is a
     /// `Program` that knows nobody but us.
     pub fn new(config: Config, seed: [u8; 32], now: Instant) -> Self {
-        let mut node = Self::of_parts(config, seed, now);
+        let mut node = Self::assemble(config, seed, now);
         // A short id is stored once other peers know this one.
         if node.stored_short_id.is_some() {
             node.change_names(|names| names.expect_peers(now));
@@ -130,8 +134,8 @@ impl Node {
         node
     }
 
-    /// With parts that have not talked to each other yet.
-    fn of_parts(config: Config, seed: [u8; 32], now: Instant) -> Self {
+    /// Creates the components, which have not exchanged any messages yet.
+    fn assemble(config: Config, seed: [u8; 32], now: Instant) -> Self {
         let Config {
             mesh: mut mesh_config,
             tunnels: kinds,
@@ -143,6 +147,8 @@ impl Node {
             ipam,
             names,
         } = config;
+
+        // The mesh announces the tunnel kinds and capabilities in its handshake.
         let renews = mesh_config
             .password
             .is_some()
@@ -151,26 +157,32 @@ impl Node {
         let capabilities = capabilities.union(&renews.into_iter().chain(always).collect());
         mesh_config.overlays = Overlay::feature_value(&kinds);
         mesh_config.weft_capabilities = capabilities.words();
-        let of_names = [CAPABILITY, wire::names::RUNS_CAPABILITY].map(str::to_owned);
-        let of_names = of_names.into_iter().filter(|_| names.is_some());
-        mesh_config.weft_capabilities.extend(of_names);
-        mesh_config
-            .weft_capabilities
-            .extend(offer.iter().map(PathOffer::word));
-        let (us, stored_short_id) = (mesh_config.name, mesh_config.stored_short_id);
+        if names.is_some() {
+            let words = [CAPABILITY, wire::names::RUNS_CAPABILITY].map(str::to_owned);
+            mesh_config.weft_capabilities.extend(words);
+        }
+        if let Some(offer) = &offer {
+            mesh_config.weft_capabilities.push(offer.word());
+        }
+
+        let us = mesh_config.name;
+        let stored_short_id = mesh_config.stored_short_id;
         let keying = RenewalSettings::new(us, renewal_interval, &seed);
         let tunnels = Tunnels::new(
             kinds,
-            (capabilities, offer),
+            capabilities,
+            offer,
             mtu_bytes,
             has_ipsec,
             keying,
             &mesh_config,
         );
+
         let mut mesh = Mesh::new(mesh_config, seed, now);
         mesh.register_channel(QUERIES);
         let allocation = ipam.map(|ipam| Allocation::new(ipam, &mut mesh));
         let names = names.map(|config| Names::new(config, &mut mesh, now));
+
         Self {
             us,
             mesh,
@@ -185,7 +197,7 @@ impl Node {
         }
     }
 
-    /// Something happened.
+    /// Handles one input.
     pub fn handle_input(&mut self, input: Input, now: Instant) {
         let now = self.advance(now);
         match input {
@@ -214,9 +226,11 @@ impl Node {
             Input::LinkStale { link, error } => self.mesh.handle_link_stale(link, &error, now),
             Input::Tunnel(event) => self.tunnels.handle_event(event, &mut self.mesh, now),
             Input::Counts(link, counts) => self.tunnels.handle_counts(link, counts, now),
-            Input::SentTo(peers) => peers
-                .into_iter()
-                .for_each(|peer| self.mesh.note_traffic(peer, now)),
+            Input::SentTo(peers) => {
+                for peer in peers {
+                    self.mesh.note_traffic(peer, now);
+                }
+            }
             Input::Learned(sightings) => self.forwarding.check_sightings(&sightings),
             Input::Command { id, command } => return self.handle_command(id, command, now),
             Input::Clock(unix_time) => {
@@ -235,6 +249,7 @@ impl Node {
                 }
             }
         }
+
         self.settle();
     }
 
@@ -244,7 +259,7 @@ impl Node {
         self.tunnels.overlay().reseed(&fresh.0);
     }
 
-    /// Does what is due.
+    /// Runs the timers that are due.
     pub fn handle_timeout(&mut self, now: Instant) {
         let now = self.advance(now);
         self.tunnels.handle_timeout(now);
@@ -258,10 +273,11 @@ impl Node {
         if let Some(names) = &mut self.names {
             names.handle_timeout(now);
         }
+
         self.settle();
     }
 
-    /// When [`Self::handle_timeout`] wants to be called, and what for.
+    /// Returns when [`Self::handle_timeout`] is due next, and the name of that timer.
     pub fn poll_timeout(&self) -> Option<(Instant, &'static str)> {
         let allocation = self.allocation.as_ref().and_then(Allocation::poll_timeout);
         let timeouts = [
@@ -274,9 +290,9 @@ impl Node {
         timeouts.into_iter().flatten().min()
     }
 
-    /// Has `write` make the records durable, all or none, and returns what is to be done then.
+    /// Calls `write` to make the records durable, all or none, and returns the outputs to carry out afterwards.
     ///
-    /// If `write` returns why it cannot, the shell keeps those records and all later ones, and gives [`Input::Saved`] once it has
+    /// If `write` returns an error, the shell keeps those records and all later ones, and gives [`Input::Saved`] once it has
     /// written them. Until then address allocation refuses requests with that reason and sends nothing. Everything else goes on.
     #[must_use = "what is not done is lost"]
     pub fn end_turn(
@@ -286,12 +302,16 @@ impl Node {
         // What the allocator held back for its rows may lead to more rows, but only if a message cannot be sent or a write fails.
         while !self.turn.records.is_empty() {
             let mut records = std::mem::take(&mut self.turn.records);
-            let allocation = self.allocation.as_mut().filter(|it| it.awaits_write());
+            let allocation = self
+                .allocation
+                .as_mut()
+                .filter(|allocation| allocation.awaits_write());
             let Some(allocation) = allocation else {
-                // No output depends on these. The shell tells whoever asked.
+                // No output depends on these records. The shell reports a failure to whoever made the request.
                 let _ = write(records);
                 continue;
             };
+
             records.extend(allocation.take_rows());
             allocation.handle_written(write(records), self.now);
             self.settle();
@@ -299,7 +319,7 @@ impl Node {
         std::mem::take(&mut self.turn.outputs)
     }
 
-    /// What has come together for the end of this turn.
+    /// Returns the records and outputs that this turn has collected so far.
     pub fn turn(&self) -> &Turn {
         &self.turn
     }
@@ -309,7 +329,7 @@ impl Node {
         self.us
     }
 
-    /// The mesh part, to be looked at.
+    /// Returns the mesh, for inspection.
     pub fn mesh(&self) -> &Mesh {
         &self.mesh
     }
@@ -319,7 +339,7 @@ impl Node {
         self.snapshot().status(now)
     }
 
-    /// What a status is made of, by whoever wants one.
+    /// Returns a cheap snapshot, from which the caller can build a status.
     pub fn snapshot(&self) -> NodeSnapshot {
         NodeSnapshot {
             us: self.us,
@@ -335,7 +355,8 @@ impl Node {
 
     /// Counts for metrics.
     pub fn counts(&self) -> NodeCounts {
-        let (mesh, tunnels) = (self.mesh.counts(), self.tunnels.status());
+        let mesh = self.mesh.counts();
+        let tunnels = self.tunnels.status();
         NodeCounts {
             peers: mesh.peers,
             connections: by_class(&mesh.connections, &tunnels),
@@ -352,45 +373,51 @@ impl Node {
         }
     }
 
-    /// The address allocator, to be looked at.
+    /// Returns the address allocator, for inspection.
     pub fn ipam(&self) -> Option<&Ipam> {
         self.allocation.as_ref().map(Allocation::ipam)
     }
 
-    /// The registry of names, to be looked at.
+    /// Returns the name registry, for inspection.
     pub fn names(&self) -> Option<&Registry> {
         self.names.as_ref().map(Names::registry)
     }
 
     /// Returns the name, size and limit of the first bounded collection that exceeds its limit. `Some` is a bug.
     pub fn first_limit_exceeded(&self) -> Option<(&'static str, usize, usize)> {
-        let excess = self
+        let mesh_excess = self
             .mesh
             .footprint()
             .first_limit_exceeded(&self.mesh.footprint_limits());
-        let (tunnels, connections) = (self.tunnels.len(), self.mesh.footprint().connections);
-        let of_tunnels = || (tunnels > connections).then_some(("tunnels", tunnels, connections));
-        let of_requests = || {
+
+        let tunnels = self.tunnels.len();
+        let connections = self.mesh.footprint().connections;
+        let tunnel_excess = || (tunnels > connections).then_some(("tunnels", tunnels, connections));
+
+        let request_excess = || {
             self.allocation
                 .as_ref()
                 .and_then(Allocation::first_limit_exceeded)
         };
+
         let names = self.names().map_or(0, Registry::entry_count);
-        let of_names = || (names > NAMES_MAX).then_some(("names", names, NAMES_MAX));
-        excess
-            .or_else(of_tunnels)
-            .or_else(of_requests)
-            .or_else(of_names)
+        let name_excess = || (names > NAMES_MAX).then_some(("names", names, NAMES_MAX));
+
+        mesh_excess
+            .or_else(tunnel_excess)
+            .or_else(request_excess)
+            .or_else(name_excess)
     }
 
-    /// Whether the address is its holder's; without allocation that is not known.
-    fn holds(&self, add: &names::AddName) -> bool {
+    /// Whether the container still owns the name's address. Without an allocator that is unknown, and assumed.
+    fn owns_address(&self, add: &names::AddName) -> bool {
         self.allocation.as_ref().is_none_or(|allocation| {
             let mut owned = allocation.ipam().owned(&add.container).into_iter();
             owned.any(|cidr| cidr.address() == add.address)
         })
     }
 
+    /// Returns the current time, which never goes backwards.
     fn advance(&mut self, now: Instant) -> Instant {
         self.now = self.now.max(now);
         self.now
@@ -413,7 +440,7 @@ impl Node {
                 self.mesh.connect(peers, replace, now);
                 Some(Reply::Done)
             }
-            Command::Forget(it) => Some(self.forget(&it, now)),
+            Command::Forget(request) => Some(self.forget(&request, now)),
             Command::Readdress(peers) => {
                 self.mesh.update_addresses(peers, now);
                 Some(Reply::Done)
@@ -426,15 +453,15 @@ impl Node {
                 self.mesh.set_addresses(addresses);
                 Some(Reply::Done)
             }
-            Command::SendQuery(query) => {
-                let sent = self.mesh.gossip_unicast(QUERIES, query.0, query.1, now);
+            Command::SendQuery(SendQuery(peer, payload)) => {
+                let sent = self.mesh.gossip_unicast(QUERIES, peer, payload, now);
                 Some(Reply::Sent(sent.is_ok()))
             }
             Command::Ipam(request) => match &mut self.allocation {
                 Some(allocation) => allocation.ask(&mut self.mesh, id, request, now),
                 None => Some(Reply::Ipam(Err(Refusal::Disabled))),
             },
-            Command::Container(it) => Some(self.follow_container(&it, now)),
+            Command::Container(container) => Some(self.follow_container(&container, now)),
             Command::Running(containers) => Some(self.follow_running(containers, now)),
             Command::TestTunnel(link) => {
                 self.tunnels.test(link, now);
@@ -450,22 +477,28 @@ impl Node {
                 Some(Reply::Done)
             }
             Command::RenewConnections => Some(self.renew_connections(now)),
-            Command::SetPassphrases(it) => Some(self.set_passphrases(it, now)),
-            Command::Register(add) if !self.holds(&add) => Some(Reply::Names(Ok(0))),
+            Command::SetPassphrases(request) => Some(self.set_passphrases(request, now)),
+            Command::Register(add) if !self.owns_address(&add) => Some(Reply::Names(Ok(0))),
             Command::AddName(add) | Command::Register(add) => {
                 let names = self.names.as_mut().ok_or(names::AddError::Disabled);
                 Some(Reply::Names(names.and_then(|names| names.add(add, now))))
             }
-            Command::RetainNames(which) => Some(self.change_names(|it| it.retain(&which, now))),
-            Command::SetIpv6Addresses(which) => {
-                Some(self.change_names(|it| it.set_ipv6_addresses(which, now)))
+            Command::RetainNames(which) => {
+                Some(self.change_names(|names| names.retain(&which, now)))
             }
-            Command::SuspendNames(which) => Some(self.change_names(|it| it.suspend(&which, now))),
+            Command::SetIpv6Addresses(which) => {
+                Some(self.change_names(|names| names.set_ipv6_addresses(which, now)))
+            }
+            Command::SuspendNames(which) => {
+                Some(self.change_names(|names| names.suspend(&which, now)))
+            }
             Command::RemoveNames(which) => {
                 let names = self.names.as_mut().ok_or(names::AddError::Disabled);
                 Some(Reply::Names(names.map(|names| names.remove(&which, now))))
             }
         };
+
+        // The reply must come after all outputs that the command has caused.
         self.settle();
         if let Some(reply) = reply {
             self.turn.push(Output::Reply { id, reply });
@@ -476,8 +509,9 @@ impl Node {
         if let Some(allocation) = &mut self.allocation {
             allocation.handle_container(&container.ident, container.event, now);
         }
+
         let is_gone = container.event != ContainerEvent::Started;
-        if let Some(names) = self.names.as_mut().filter(|_| is_gone) {
+        if is_gone && let Some(names) = &mut self.names {
             names.handle_container_gone(&container.ident, now);
         }
         Reply::Done
@@ -499,13 +533,19 @@ impl Node {
         Reply::Disconnected(self.mesh.renew_connections(now))
     }
 
-    fn set_passphrases(&mut self, to: SetPassphrases, now: Instant) -> Reply {
-        Reply::Disconnected(self.mesh.set_passphrases(to.primary, to.secondary, now))
+    fn set_passphrases(&mut self, request: SetPassphrases, now: Instant) -> Reply {
+        Reply::Disconnected(
+            self.mesh
+                .set_passphrases(request.primary, request.secondary, now),
+        )
     }
 
-    /// Lets the parts talk to each other until all are silent, then publishes what changed.
+    /// Forwards messages between the components until none has output left, then publishes what changed.
+    ///
+    /// Each `follow_*` method handles one output of a component, and each `tell_*` method updates a component's view of the
+    /// mesh. They return whether they did anything.
     fn settle(&mut self) {
-        // The allocator first: its state is gossiped only with all its rows on their way.
+        // The allocator comes first, so that its state is gossiped only when all its rows are queued for writing.
         while self.follow_allocation()
             || self.follow_mesh()
             || self.follow_tunnels()
@@ -513,19 +553,22 @@ impl Node {
             || self.tell_names()
             || self.follow_names()
         {}
+
         self.tunnels.settle();
         self.detours.watch(&mut self.tunnels, self.now);
         let overlay = self.tunnels.overlay();
         self.forwarding.publish(&self.mesh, overlay, &mut self.turn);
+
+        // Control messages that had to wait for the new table can be sent now.
         if self.tunnels.release(&mut self.mesh) {
             self.settle();
         }
     }
 
     fn follow_allocation(&mut self) -> bool {
-        let (mesh, turn, now) = (&mut self.mesh, &mut self.turn, self.now);
         let allocation = self.allocation.as_mut();
-        allocation.is_some_and(|allocation| allocation.follow(mesh, turn, now))
+        allocation
+            .is_some_and(|allocation| allocation.follow(&mut self.mesh, &mut self.turn, self.now))
     }
 
     fn tell_allocation(&mut self) -> bool {
@@ -534,9 +577,8 @@ impl Node {
     }
 
     fn follow_names(&mut self) -> bool {
-        let (mesh, turn, now) = (&mut self.mesh, &mut self.turn, self.now);
         let names = self.names.as_mut();
-        names.is_some_and(|names| names.follow(mesh, turn, now))
+        names.is_some_and(|names| names.follow(&mut self.mesh, &mut self.turn, self.now))
     }
 
     fn tell_names(&mut self) -> bool {
@@ -545,9 +587,12 @@ impl Node {
     }
 
     fn follow_tunnels(&mut self) -> bool {
-        let (mesh, forwarding) = (&mut self.mesh, &mut self.forwarding);
-        self.tunnels
-            .follow(mesh, forwarding, &mut self.turn, self.now)
+        self.tunnels.follow(
+            &mut self.mesh,
+            &mut self.forwarding,
+            &mut self.turn,
+            self.now,
+        )
     }
 
     fn follow_mesh(&mut self) -> bool {
@@ -555,12 +600,14 @@ impl Node {
             return false;
         };
         let now = self.now;
+
         if let Some(allocation) = &mut self.allocation {
             allocation.watch(&output);
         }
         if let Some(names) = &mut self.names {
             names.watch(&output);
         }
+
         match output {
             MeshOutput::Dial { link, remote } => self.turn.push(Output::Dial { link, remote }),
             MeshOutput::DialDirect { link, port, remote } => {
@@ -603,7 +650,7 @@ impl Node {
         }
     }
 
-    /// Gossip goes to who owns its channel.
+    /// Passes gossip to the component that owns its channel.
     fn receive_gossip(&mut self, channel: &str, delivery: Delivery, payload: &[u8]) {
         let now = self.now;
         match Owner::of(channel) {
@@ -627,9 +674,10 @@ impl Node {
         }
     }
 
-    /// So does the question for its state.
+    /// Asks the owner of a channel for the state that the mesh wants to gossip.
     fn provide_state(&mut self, channel: &str) {
-        let (mesh, now) = (&mut self.mesh, self.now);
+        let mesh = &mut self.mesh;
+        let now = self.now;
         match (Owner::of(channel), &mut self.names, &mut self.allocation) {
             (Some(Owner::Names(channel)), Some(names), _) => {
                 names.provide_state(mesh, channel, now)

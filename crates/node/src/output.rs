@@ -56,13 +56,13 @@ pub enum Output {
         /// The link.
         link: LinkId,
     },
-    /// Publish to the data plane.
+    /// Publish a forwarding table to the data plane.
     Program(Arc<ForwardingTable>),
-    /// Correct what the data plane learned.
+    /// Flush MAC addresses that the data plane has learned.
     Correct(MacFlush),
-    /// Have the data plane send a special frame, after the `Program` queued before it.
+    /// Have the data plane send a probe frame, after the `Program` queued before it.
     Probe(ProbeRequest),
-    /// Names came or went: whoever answers questions wants to know.
+    /// Pass these changes of names to the DNS server.
     Names(Vec<ZoneChange>),
     /// A diagnostic query, or the reply to one, has come from this peer.
     Query(PeerName, Vec<u8>),
@@ -70,7 +70,7 @@ pub enum Output {
     TestRelay(RelayTest),
     /// Answer a command.
     Reply {
-        /// Correlation.
+        /// The id of the command.
         id: RequestId,
         /// The answer.
         reply: Reply,
@@ -88,7 +88,7 @@ pub enum Record {
     Rows(Vec<RowWrite>),
     /// A name that somebody gave to an address.
     Name {
-        /// It.
+        /// The name, with its container and address.
         name: names::AddName,
         /// Whether it is to be remembered, rather than forgotten.
         is_live: bool,

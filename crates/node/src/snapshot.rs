@@ -1,7 +1,6 @@
-//! What readers of a node's state are given: parts of it, shared as far as they are large.
+//! Snapshots of a node's state, which share the large parts instead of copying them.
 //!
-//! Taking one costs the caller of the node little; the copying, the counting and the formatting are
-//! left to whoever reads it, on a thread of its own if it likes.
+//! Taking a snapshot is cheap. Copying, counting and formatting are left to the reader, which may use another thread.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -56,9 +55,9 @@ pub struct NodeCounts {
     pub has_clone: bool,
     /// Where peers listen, for the firewall.
     pub addresses: BTreeSet<SocketAddr>,
-    /// Where peers are for sure, or the operator says so.
+    /// The addresses of peers that are confirmed, or that the operator has given.
     pub sure: BTreeSet<IpAddr>,
-    /// Where we dial peers, be it only because others tell of them.
+    /// The addresses that we dial, including those that are known only from other peers.
     pub told: BTreeSet<IpAddr>,
 }
 
@@ -69,7 +68,7 @@ pub struct ConnectionClass {
     pub established: bool,
     /// Name of the overlay in use, or `none`.
     pub tunnel: &'static str,
-    /// Whether what goes through it is sealed.
+    /// Whether its traffic is encrypted.
     pub encrypted: bool,
 }
 
@@ -92,15 +91,15 @@ impl NodeSnapshot {
 
     /// Returns the peers to which there is a connection.
     pub fn neighbours(&self) -> impl Iterator<Item = PeerName> {
-        self.tunnels.iter().map(|it| it.remote)
+        self.tunnels.iter().map(|tunnel| tunnel.remote)
     }
 
-    /// The status as of this snapshot, times to come counted from `now`.
+    /// Returns the status as of this snapshot. Future times are relative to `now`.
     pub fn status(&self, now: Instant) -> NodeStatus {
         let mut unicast = self.routes.unicast.clone();
         unicast.insert(self.us, PeerName::UNKNOWN);
-        let copies = |origin| self.routes.flood_targets(origin).to_vec();
-        self.status_with(self.mesh.status(&unicast, copies, now))
+        let flood_targets = |origin| self.routes.flood_targets(origin).to_vec();
+        self.status_with(self.mesh.status(&unicast, flood_targets, now))
     }
 
     /// The status without the peers and routes of the mesh, which are large.
@@ -111,21 +110,29 @@ impl NodeSnapshot {
     fn status_with(&self, mesh: MeshStatus) -> NodeStatus {
         // Tunnels cannot tell blocked UDP from a peer that is gone. Only the TCP link can.
         let links = mesh.connections.iter();
-        let silent = links.filter(|it| it.response != Response::Responding);
-        let silent = BTreeSet::from_iter(silent.map(|it| it.link));
+        let silent = links.filter(|connection| connection.response != Response::Responding);
+        let silent = BTreeSet::from_iter(silent.map(|connection| connection.link));
         let mut tunnels = self.tunnels.clone();
-        for tunnel in tunnels.iter_mut().filter(|it| silent.contains(&it.link)) {
+        for tunnel in tunnels
+            .iter_mut()
+            .filter(|tunnel| silent.contains(&tunnel.link))
+        {
             tunnel.reason = SelectionReason::NoResponse;
         }
-        let detoured = mesh.connections.iter().filter(|it| it.is_detoured);
-        let detoured = BTreeSet::from_iter(detoured.map(|it| it.link));
-        for tunnel in tunnels.iter_mut().filter(|it| detoured.contains(&it.link)) {
-            let lossy = tunnel
-                .loss
-                .avoided
-                .map(|(kind, _)| SelectionReason::PreferredLossy(kind));
-            tunnel.reason = lossy.unwrap_or(tunnel.reason);
+
+        let detoured = mesh
+            .connections
+            .iter()
+            .filter(|connection| connection.is_detoured);
+        let detoured = BTreeSet::from_iter(detoured.map(|connection| connection.link));
+        for tunnel in &mut tunnels {
+            if detoured.contains(&tunnel.link)
+                && let Some((kind, _)) = tunnel.loss.avoided
+            {
+                tunnel.reason = SelectionReason::PreferredLossy(kind);
+            }
         }
+
         NodeStatus {
             mesh,
             tunnels,
@@ -137,8 +144,7 @@ impl NodeSnapshot {
     }
 }
 
-/// Counts connections, each with whether it is established, by what they have in common. `tunnels`
-/// ascend by link.
+/// Counts connections by class. Each is given with whether it is established. `tunnels` must be sorted by link.
 pub(crate) fn by_class(
     connections: &[(LinkId, bool)],
     tunnels: &[TunnelStatus],

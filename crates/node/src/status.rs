@@ -1,4 +1,4 @@
-//! What there is to see of a node.
+//! The status of a node.
 
 use ipam::status::IpamStatus;
 use mesh::status::MeshStatus;

@@ -1,5 +1,4 @@
-//! Tunnels in a node: connections of the mesh get tunnels of the overlay, and what becomes of these is
-//! told to the mesh.
+//! Connects the mesh and the overlay: each mesh connection gets tunnels, and their state is reported back to the mesh.
 
 use std::time::{Duration, Instant};
 
@@ -18,15 +17,14 @@ use crate::forwarding::Forwarding;
 use crate::output::Output;
 use crate::turn::Turn;
 
-/// The overlay, and whom we trust to be reached in clear.
+/// The overlay, and the settings that decide which connections may be unencrypted.
 pub(crate) struct Tunnels {
     overlay: Overlay,
-    /// When the overlay wants to be called. Asking it means looking at every tunnel, and most inputs
-    /// are none of its business.
+    /// The overlay's next timeout. It is cached because computing it visits every tunnel, and most inputs do not affect it.
     due: Option<(Instant, &'static str)>,
-    /// Whether that may be outdated.
+    /// Whether `due` may be outdated.
     is_touched: bool,
-    /// Control messages that wait until the data plane has what they speak of.
+    /// Control messages that wait until the data plane has the table that they refer to.
     held: Vec<(LinkId, OverlayControl)>,
     encrypts: bool,
     /// Our name, if the kernel has IPsec.
@@ -35,11 +33,12 @@ pub(crate) struct Tunnels {
 }
 
 impl Tunnels {
-    /// No tunnels, of these kinds in order of preference. What we are capable of counts if the mesh
-    /// announces it.
+    /// Creates an overlay without tunnels. `kinds` is in order of preference. The capabilities apply only if the mesh
+    /// announces this peer as Weft.
     pub(crate) fn new(
         kinds: Vec<Kind>,
-        (capabilities, offer): (Capabilities, Option<PathOffer>),
+        capabilities: Capabilities,
+        offer: Option<PathOffer>,
         mtu_bytes: usize,
         has_ipsec: bool,
         keying: RenewalSettings,
@@ -65,41 +64,41 @@ impl Tunnels {
         }
     }
 
-    /// The overlay, for what is published of it.
+    /// Returns the overlay, without marking the cached timeout as outdated.
     pub(crate) fn overlay(&mut self) -> &mut Overlay {
         &mut self.overlay
     }
 
-    /// What there is to see of each tunnel.
+    /// Returns the status of each tunnel.
     pub(crate) fn status(&self) -> Vec<TunnelStatus> {
         self.overlay.status()
     }
 
-    /// How many connections have one.
+    /// Returns the number of connections that have tunnels.
     pub(crate) fn len(&self) -> usize {
         self.overlay.len()
     }
 
-    /// Does what is due.
+    /// Runs the overlay's timers if they are due.
     pub(crate) fn handle_timeout(&mut self, now: Instant) {
         if self.due.is_some_and(|(at, _)| at <= now) {
             self.touch().handle_timeout(now);
         }
     }
 
-    /// When that wants to be called, and what for: as of the last [`Self::settle`].
+    /// Returns the next timeout and its name, as of the last [`Self::settle`].
     pub(crate) fn poll_timeout(&self) -> Option<(Instant, &'static str)> {
         self.due
     }
 
-    /// Nothing more happens to tunnels for now.
+    /// Refreshes the cached timeout. Call it when an input has been fully processed.
     pub(crate) fn settle(&mut self) {
         if std::mem::take(&mut self.is_touched) {
             self.due = self.overlay.poll_timeout();
         }
     }
 
-    /// News from the data plane.
+    /// Handles an event from the data plane, and updates the mesh's view of the link's UDP path.
     pub(crate) fn handle_event(&mut self, event: TunnelEvent, mesh: &mut Mesh, now: Instant) {
         let link = event.link;
         self.touch().handle_tunnel_event(event, now);
@@ -127,17 +126,17 @@ impl Tunnels {
         self.touch().prepare_handover(now);
     }
 
-    /// Somebody wants to know whether one works now.
+    /// Probes a link's tunnel now.
     pub(crate) fn test(&mut self, link: LinkId, now: Instant) {
         self.touch().probe_now(link, now);
     }
 
-    /// Somebody wants fresh keys.
+    /// Starts renewing the keys of all tunnels.
     pub(crate) fn rotate_keys(&mut self, now: Instant) {
         self.touch().rotate_keys(now);
     }
 
-    /// All is published: sends what waited for that; whether there was any.
+    /// Sends the control messages that waited for the table to be published. Returns whether there were any.
     pub(crate) fn release(&mut self, mesh: &mut Mesh) -> bool {
         let was_any = !self.held.is_empty();
         for (link, control) in self.held.drain(..) {
@@ -146,12 +145,12 @@ impl Tunnels {
         was_any
     }
 
-    /// The other end says something about a tunnel.
+    /// Handles a control message from the other end of a link.
     pub(crate) fn handle_control(&mut self, link: LinkId, control: &OverlayControl, now: Instant) {
         self.touch().handle_control(link, control, now);
     }
 
-    /// There is a connection: it gets a tunnel.
+    /// Creates the tunnels of a new connection.
     pub(crate) fn add(&mut self, connection: Connection, now: Instant) {
         assert!(
             self.is_protected(&connection),
@@ -161,17 +160,17 @@ impl Tunnels {
         self.touch().handle_connection_added(params, now);
     }
 
-    /// Whether all could be handed over now.
+    /// Whether all tunnels could be handed over now.
     pub(crate) fn are_at_rest(&self) -> bool {
         self.overlay.can_hand_over()
     }
 
-    /// Those of a connection, for the process that goes on with it.
+    /// Serializes the tunnels of a connection for the next process.
     pub(crate) fn hand_over(&self, link: LinkId, now: Instant) -> Option<Writer> {
         self.overlay.save_connection(link, now)
     }
 
-    /// A connection goes on with the tunnels and keys that it had there, if it can.
+    /// Restores a connection's tunnels and keys from the previous process. Returns `None` if that is not possible.
     pub(crate) fn resume(
         &mut self,
         mut connection: Connection,
@@ -179,13 +178,15 @@ impl Tunnels {
         now: Instant,
     ) -> Option<()> {
         connection.data_key = Overlay::read_handover_key(&mut from);
-        let params = self
-            .is_protected(&connection)
-            .then(|| self.params(connection))?;
+        if !self.is_protected(&connection) {
+            return None;
+        }
+
+        let params = self.params(connection);
         self.touch().resume(params, &mut from, now)
     }
 
-    /// Whether it has a key, or needs none.
+    /// Whether a connection has a key, or needs none.
     fn is_protected(&self, connection: &Connection) -> bool {
         let is_trusted = connection.features.trusted && self.trusts(connection);
         connection.data_key.is_some() || !self.encrypts || is_trusted
@@ -194,13 +195,13 @@ impl Tunnels {
     fn params(&self, connection: Connection) -> ConnectionParams {
         let weft = connection.features.weft.as_ref();
         let words = weft.map_or(&[][..], |weft| &weft.capabilities);
-        let (capabilities, offer) = (
-            Capabilities::from_words(words),
-            PathOffer::from_words(words),
-        );
-        // Wefts that make no offer have none, and nothing guards the way to a trusted subnet against clear text.
+        let capabilities = Capabilities::from_words(words);
+        let offer = PathOffer::from_words(words);
+
+        // A Weft peer that makes no offer has no IPsec, and the path to a trusted subnet is not guarded against clear text.
         let is_for_ipsec = (weft.is_none() || offer.is_some()) && !self.trusts(&connection);
         let may_move = connection.data_key.is_some() || !self.encrypts;
+
         ConnectionParams {
             link: connection.link,
             remote: connection.remote,
@@ -220,13 +221,12 @@ impl Tunnels {
         }
     }
 
-    /// A connection is gone, and its tunnel with it.
+    /// Removes the tunnels of a connection that has ended.
     pub(crate) fn remove(&mut self, link: LinkId) {
         self.touch().handle_connection_removed(link);
     }
 
-    /// Passes one thing on that the overlay says, to the mesh or to be published; whether there was
-    /// any.
+    /// Handles one output of the overlay. Returns whether there was one.
     pub(crate) fn follow(
         &mut self,
         mesh: &mut Mesh,
@@ -262,13 +262,14 @@ impl Tunnels {
         true
     }
 
+    /// Returns the overlay for a change that may affect its next timeout.
     fn touch(&mut self) -> &mut Overlay {
         self.is_touched = true;
         &mut self.overlay
     }
 
     fn trusts(&self, connection: &Connection) -> bool {
-        // As the mesh sees it, which decides with the same subnets whether there is a key.
+        // This must agree with the mesh, which uses the same subnets to decide whether there is a key.
         let ip = connection.remote_address.ip().to_canonical();
         let mut subnets = self.trusted_subnets.iter();
         subnets.any(|subnet| subnet.contains(ip))

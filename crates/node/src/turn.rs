@@ -22,7 +22,7 @@ impl Turn {
     /// Whether something is to be sent on a link.
     pub fn sends_on(&self, link: LinkId) -> bool {
         let mut outputs = self.outputs.iter();
-        outputs.any(|output| matches!(output, Output::Send { link: on, .. } if *on == link))
+        outputs.any(|output| matches!(output, Output::Send { link: target, .. } if *target == link))
     }
 
     pub(crate) fn keep(&mut self, record: Record) {

@@ -1,12 +1,12 @@
-//! A node going on in another process, so that no peer notices (docs/internals/upgrade.md).
+//! Hands a node over to another process, so that no peer notices (docs/internals/upgrade.md).
 //!
 //! ```text
 //! record   topology | names, as a part | count | for each connection: link id | link, as a part | tunnels, as a part
 //!          | the state of a sparse mesh | the claim to the peer name
 //! ```
 //!
-//! Addresses are not in it: all that must be known of them is durable. A connection that is not in it, or cannot be taken
-//! over, ends as a broken link does, and is made anew.
+//! The record has no IPAM state, because all of that is durable. A connection that is missing from the record, or cannot be
+//! taken over, ends like a broken link and is established again.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -18,15 +18,15 @@ use wire::handover::{Reader, Writer};
 
 use super::{Config, Node};
 
-/// A node that goes on, and what its shell needs before the first turn.
+/// A resumed node, and what its shell needs before the first turn.
 pub struct Resumed {
-    /// It. Nothing of its turn may be done while the one before it could still go on.
+    /// The node. None of its outputs may be carried out while the previous process could still continue.
     pub node: Node,
-    /// The links that go on, by the numbers they had. Those accepted from now on must get higher ones.
+    /// The resumed links, with their previous ids. Links accepted from now on must get higher ids.
     pub links: Vec<LinkId>,
-    /// What to forward by.
+    /// The forwarding table.
     pub table: Arc<ForwardingTable>,
-    /// The names that live; no output tells of them.
+    /// The live names. No output announces them.
     pub names: Vec<ZoneChange>,
 }
 
@@ -43,26 +43,29 @@ impl Node {
         self.settle();
     }
 
-    /// Its record, and the links in it. Its turn must be done. Either it goes on or one that [resumes](Self::resume) the
-    /// record does, never both: they would seal by the same keys and numbers.
+    /// Returns the handover record and the links in it. The turn must have ended.
+    ///
+    /// Either this node continues or one that [resumes](Self::resume) the record does, never both, because they would encrypt
+    /// with the same keys and nonces.
     pub fn hand_over(&self, now: Instant) -> (Writer, Vec<LinkId>) {
         assert!(
             self.turn.is_empty(),
             "all that was sealed is with the shell"
         );
-        let whole = |link| {
-            Some((
-                link,
-                self.mesh.hand_over_link(link)?,
-                self.tunnels.hand_over(link, now)?,
-            ))
+
+        // A connection is handed over only if both its link and its tunnels can be.
+        let save_connection = |id| {
+            let link = self.mesh.hand_over_link(id)?;
+            let tunnels = self.tunnels.hand_over(id, now)?;
+            Some((id, link, tunnels))
         };
         let connections: Vec<_> = self
             .mesh
             .connections()
             .into_iter()
-            .filter_map(whole)
+            .filter_map(save_connection)
             .collect();
+
         let mut out = Writer::default();
         self.mesh.hand_over(&mut out);
         out.part(self.names().map(names::Registry::hand_over).as_ref());
@@ -72,30 +75,38 @@ impl Node {
         }
         self.mesh.hand_over_sparse(&mut out, now);
         self.mesh.hand_over_name_claim(&mut out, now);
+
         (out, connections.iter().map(|(id, ..)| *id).collect())
     }
 
-    /// Goes on from such a record, with the same name, trust and offer. `None` if it is none.
+    /// Resumes from a handover record. The name, trust and offer must be unchanged. Returns `None` if the record is invalid.
     pub fn resume(
         config: Config,
         mut from: Reader<'_>,
         seed: [u8; 32],
         now: Instant,
     ) -> Option<Resumed> {
-        let mut node = Self::of_parts(config, seed, now);
+        let mut node = Self::assemble(config, seed, now);
         let version = node.mesh.resume(&mut from)?;
         let names = match (&mut node.names, from.part()?) {
             (Some(names), Some(part)) => names.resume(part, now)?,
             (None, _) | (_, None) => Vec::new(),
         };
-        let (mut links, mut lost) = (Vec::new(), Vec::new());
+
+        let mut links = Vec::new();
+        let mut lost = Vec::new();
         for _ in 0..from.take::<usize>()? {
-            let (id, link, tunnels) = (from.take()?, from.part()??, from.part()??);
+            let id = from.take()?;
+            let link = from.part()??;
+            let tunnels = from.part()??;
             if let Some(connection) = node.mesh.resume_link(id, link, now) {
-                let is_whole = node.tunnels.resume(connection, tunnels, now).is_some();
-                if is_whole { &mut links } else { &mut lost }.push(id);
+                match node.tunnels.resume(connection, tunnels, now) {
+                    Some(()) => links.push(id),
+                    None => lost.push(id),
+                }
             }
         }
+
         node.mesh.resume_sparse(&mut from, now);
         node.mesh.resume_name_claim(&mut from, now);
         let outdated = node.mesh.finish_resuming(version, now);
@@ -104,6 +115,7 @@ impl Node {
             node.mesh
                 .connection_failed(link, "its tunnels cannot be taken over", now);
         }
+
         node.settle();
         let table = node.forwarding.table(node.tunnels.overlay());
         Some(Resumed {

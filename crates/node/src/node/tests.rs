@@ -42,7 +42,7 @@ fn node(n: u8, password: &str, now: Instant) -> Node {
     Node::new(config(n, password), [n; 32], now)
 }
 
-/// What is to be kept, and what is to be done then.
+/// Ends the turn, and returns its records and outputs.
 fn take(node: &mut Node) -> (Vec<Record>, Vec<Output>) {
     let mut kept = Vec::new();
     let outputs = node.end_turn(|records| {
@@ -325,7 +325,7 @@ fn with_a_password_every_published_tunnel_has_the_same_key_at_both_ends() {
     assert_eq!(pair.lane(0).unwrap().mtu_bytes, 1414);
 }
 
-/// F28: else by Weave Net's cipher.
+/// F28: otherwise they are encrypted with Weave Net's cipher.
 #[test]
 fn datagrams_are_sealed_by_aes_gcm_only_where_both_ends_offer_it() {
     for offers in [[true, true], [true, false], [false, true], [false, false]] {

@@ -58,7 +58,7 @@ impl Pair {
 
     fn answer(&self, id: u64) -> Option<&Reply> {
         let mut replies = self.replies.iter();
-        let found = replies.find(|(_, of, _)| *of == RequestId(id));
+        let found = replies.find(|(_, request, _)| *request == RequestId(id));
         found.map(|(_, _, reply)| reply)
     }
 

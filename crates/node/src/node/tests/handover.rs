@@ -1,4 +1,4 @@
-//! One of two nodes goes on in another.
+//! Handover: one of two nodes is resumed in a new node.
 
 use wire::handover::Reader;
 
