@@ -62,26 +62,31 @@ impl Events {
                 is_open: false,
             });
         }
+
         let due = self.0.iter_mut().filter_map(|(id, kind)| {
-            let first = present.iter().find(|it| it.id == *id);
+            let first = present.iter().find(|condition| condition.id == *id);
             if kind.is_present != first.is_some() {
-                (kind.is_present, kind.since) = (first.is_some(), now);
+                kind.is_present = first.is_some();
+                kind.since = now;
             }
+
             let pause = if kind.is_open {
                 REPEAT_PERIOD
             } else {
                 RETURN_PERIOD
             };
             let is_due = match first {
-                Some(it) => {
-                    now >= kind.since + it.delay
-                        && kind.warned_at.is_none_or(|at| now >= at + pause)
+                Some(condition) => {
+                    now >= kind.since + condition.delay
+                        && kind
+                            .warned_at
+                            .is_none_or(|warned_at| now >= warned_at + pause)
                 }
                 None => kind.is_open && now >= kind.since + END_DELAY,
             };
             is_due.then(|| Event {
                 id,
-                warning: first.map(|it| it.message.clone()),
+                warning: first.map(|condition| condition.message.clone()),
             })
         });
         due.collect()
@@ -91,7 +96,9 @@ impl Events {
     pub fn recorded(&mut self, event: &Event, now: Instant) {
         if let Some(kind) = self.0.get_mut(event.id) {
             kind.is_open = event.warning.is_some();
-            kind.warned_at = kind.is_open.then_some(now).or(kind.warned_at);
+            if kind.is_open {
+                kind.warned_at = Some(now);
+            }
         }
     }
 }
@@ -110,6 +117,7 @@ impl Event {
             ),
         };
         message.truncate(message.floor_char_boundary(MESSAGE_BYTES_MAX));
+
         let event = json!({
             "apiVersion": "v1",
             "kind": "Event",

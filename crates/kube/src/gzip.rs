@@ -63,8 +63,8 @@ mod tests {
     fn decompressed(data: &[u8], part_bytes: usize) -> Result<Vec<u8>, Failure> {
         let (mut gzip, mut plain) = (Gzip::default(), Vec::new());
         for part in data.chunks(part_bytes) {
-            gzip.handle_data(part, |it| {
-                plain.extend(it);
+            gzip.handle_data(part, |output| {
+                plain.extend(output);
                 Ok(())
             })?;
         }
@@ -84,7 +84,7 @@ mod tests {
             assert!(decompressed(&data[..at], part_bytes).is_err(), "{seed}");
             data[at] = random.random();
             let damaged = decompressed(&data, part_bytes).ok();
-            assert!(damaged.is_none_or(|it| it == plain), "{seed}");
+            assert!(damaged.is_none_or(|output| output == plain), "{seed}");
         }
     }
 

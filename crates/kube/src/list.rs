@@ -31,6 +31,8 @@ impl Splitter {
             if self.pending_bytes + self.envelope.len() > BODY_BYTES_MAX {
                 return Err(Failure::too_large());
             }
+
+            // Between two items only separators, the next item or the end of the array may follow.
             if self.is_in_array && self.depth == ARRAY_DEPTH {
                 match byte {
                     b',' | b' ' | b'\t' | b'\r' | b'\n' => continue,
@@ -39,12 +41,14 @@ impl Splitter {
                     _ => return Err(Failure::Invalid("an item is not an object".to_owned())),
                 }
             }
+
             self.track(byte);
             if !self.is_in_array {
                 self.envelope.push(byte);
                 self.is_in_array = byte == b'[' && !self.is_in_string && self.depth == ARRAY_DEPTH;
                 continue;
             }
+
             self.item.push(byte);
             if self.depth == ARRAY_DEPTH {
                 take(&self.item)?;
@@ -60,6 +64,7 @@ impl Splitter {
         &self.envelope
     }
 
+    /// Updates the nesting depth, and whether the text is inside a string.
     const fn track(&mut self, byte: u8) {
         match (self.is_in_string, byte) {
             (true, _) if self.is_escaped => self.is_escaped = false,
@@ -105,7 +110,7 @@ mod tests {
             let whole = [format!("{list}"), format!("{list:#}")][seed as usize % 2].clone();
             let (mut splitter, mut found) = (Splitter::default(), Vec::<Value>::new());
             for part in whole.as_bytes().chunks(random.random_range(1..40)) {
-                let take = |item: &[u8]| crate::request::parse(item).map(|it| found.push(it));
+                let take = |item: &[u8]| crate::request::parse(item).map(|value| found.push(value));
                 splitter.handle_data(part, take).unwrap();
             }
             list["items"] = json!([]);

@@ -197,23 +197,26 @@ impl Object {
             .os
             .as_deref()
             .is_none_or(|os| os == "linux");
-        let find = |name: &str| {
+
+        let condition = |name: &str| {
             self.status
                 .conditions
                 .iter()
                 .flatten()
-                .find(|it| it.r#type == name)
+                .find(|entry| entry.r#type == name)
         };
-        let is_network_up = find(CONDITION).is_some_and(|it| it.status == "False");
+        let is_network_up = condition(CONDITION).is_some_and(|entry| entry.status == "False");
         let is_set = |state: &Network| {
-            find(CONDITION).is_some_and(|it| it.reason == state.reason())
+            condition(CONDITION).is_some_and(|entry| entry.reason == state.reason())
                 && is_network_up == state.is_available()
         };
+
         let annotations = self.metadata.annotations.as_ref();
         let ipv6_address = match self.address(true) {
             Some(IpAddr::V6(address)) if is_linux => Some(address),
             Some(_) | None => None,
         };
+
         Node {
             uid: self.metadata.uid.chars().take(NAME_BYTES_MAX).collect(),
             // IPv4 is preferred, because Weave Net knows nothing else.
@@ -224,9 +227,13 @@ impl Object {
             ipv6_address,
             is_network_up,
             network: Network::ALL.into_iter().find(is_set),
-            is_ready: find("Ready").is_some_and(|it| it.status == "True"),
+            is_ready: condition("Ready").is_some_and(|entry| entry.status == "True"),
             is_other_os: !is_linux,
-            pod_range: self.spec.pod_range.as_ref().and_then(|it| it.parse().ok()),
+            pod_range: self
+                .spec
+                .pod_range
+                .as_ref()
+                .and_then(|text| text.parse().ok()),
             discards_ring: annotations.is_some_and(NodeAnnotations::discards_ring),
             asks_for_removal: annotations.is_some_and(NodeAnnotations::asks_for_removal),
             bridge: annotations.and_then(NodeAnnotations::bridge),
@@ -238,7 +245,7 @@ impl Object {
         let usable = self.status.addresses.iter().flatten().filter_map(|entry| {
             let rank = ["InternalIP", "ExternalIP"]
                 .iter()
-                .position(|it| *it == entry.r#type)?;
+                .position(|kind| *kind == entry.r#type)?;
             let address = entry.address.parse::<IpAddr>().ok()?.to_canonical();
             let is_remote =
                 !(address.is_loopback() || address.is_unspecified() || address.is_multicast());
@@ -336,7 +343,7 @@ mod tests {
             let node = Object::deserialize(object).unwrap().node();
             assert_eq!(
                 node.address,
-                expected.map(|it| it.parse().unwrap()),
+                expected.map(|text| text.parse().unwrap()),
                 "{addresses}"
             );
         }

@@ -30,15 +30,12 @@ pub fn node_addresses(nodes: &Nodes) -> BTreeMap<String, NodeAddresses> {
             Some(IpAddr::V4(address)) => Some(address),
             Some(IpAddr::V6(_)) | None => None,
         };
-        let (ipv6_address, bridge) = (node.ipv6_address, node.bridge);
-        (
-            name.clone(),
-            NodeAddresses {
-                address,
-                ipv6_address,
-                bridge,
-            },
-        )
+        let addresses = NodeAddresses {
+            address,
+            ipv6_address: node.ipv6_address,
+            bridge: node.bridge,
+        };
+        (name.clone(), addresses)
     });
     entries.collect()
 }

@@ -36,23 +36,31 @@ pub fn parse_services(response: Result<Vec<u8>, Failure>) -> Result<Vec<Cidr>, F
     struct Spec {
         cidrs: Option<Vec<String>>,
     }
-    if response.as_ref().is_err_and(|it| it.code() == Some(403)) {
+
+    if response
+        .as_ref()
+        .is_err_and(|failure| failure.code() == Some(403))
+    {
         return Ok(Vec::new());
     }
+
     let objects = optional::<List>(response)?
-        .and_then(|it| it.items)
+        .and_then(|list| list.items)
         .unwrap_or_default();
     let texts = objects
         .into_iter()
-        .flat_map(|it| it.spec.cidrs.unwrap_or_default());
-    Ok(texts.filter_map(|it| it.parse().ok()).collect())
+        .flat_map(|object| object.spec.cidrs.unwrap_or_default());
+    Ok(texts.filter_map(|text| text.parse().ok()).collect())
 }
 
 /// Describes the first of these ranges or single addresses of Services that overlaps one of the pods' ranges.
 pub fn services_overlap(pods: &[Cidr], services: impl IntoIterator<Item = Cidr>) -> Option<String> {
     let mut services = services.into_iter();
-    let (found, pods) =
-        services.find_map(|it| Some((it, pods.iter().find(|pods| pods.overlaps(&it))?)))?;
+    let (found, pods) = services.find_map(|service| {
+        let overlapping = pods.iter().find(|range| range.overlaps(&service))?;
+        Some((service, overlapping))
+    })?;
+
     let which = match (found.is_ipv6(), found.prefix_len()) {
         (false, 32) | (true, 128) => format!(", which contains {}", found.address()),
         _ => format!(" {found}"),
@@ -77,36 +85,41 @@ impl ProxySettings {
     pub fn parse(body: &[u8]) -> Option<Self> {
         let whole: Value = serde_json::from_slice(body).ok()?;
         let config = whole.get("kubeproxy.config.k8s.io")?;
-        let at = |path: &[&str]| {
+
+        let lookup = |path: &[&str]| {
             path.iter().try_fold(config, |value, name| {
                 let mut fields = value.as_object()?.iter();
                 Some(fields.find(|(key, _)| key.eq_ignore_ascii_case(name))?.1)
             })
         };
         let text = |path: &[&str]| {
-            at(path)
+            lookup(path)
                 .and_then(Value::as_str)
                 .unwrap_or_default()
                 .to_owned()
         };
+
         let backend = if text(&["mode"]) == "nftables" {
             "nftables"
         } else {
             "iptables"
         };
-        let listed = at(&["detectLocal", "clusterCIDRs"]).and_then(Value::as_array);
+        let listed = lookup(&["detectLocal", "clusterCIDRs"]).and_then(Value::as_array);
         let joined = text(&["clusterCIDR"]);
         let ranges = listed
             .into_iter()
             .flatten()
             .filter_map(Value::as_str)
             .chain(joined.split(','));
+
         Some(Self {
             masquerades_all: ["linux", backend]
                 .iter()
-                .any(|it| at(&[it, "masqueradeAll"]) == Some(&Value::Bool(true))),
+                .any(|section| lookup(&[section, "masqueradeAll"]) == Some(&Value::Bool(true))),
             detect_mode: text(&["detectLocalMode"]),
-            cluster_ranges: ranges.filter_map(|it| it.trim().parse().ok()).collect(),
+            cluster_ranges: ranges
+                .filter_map(|range| range.trim().parse().ok())
+                .collect(),
             bridge: text(&["detectLocal", "bridgeInterface"]),
             interface_prefix: text(&["detectLocal", "interfaceNamePrefix"]),
         })
@@ -120,8 +133,8 @@ impl ProxySettings {
                 "--cluster-cidr {}",
                 self.cluster_ranges
                     .iter()
-                    .find(|it| it.is_ipv6() == pods.is_ipv6())
-                    .filter(|it| !covers(**it, pods))?
+                    .find(|range| range.is_ipv6() == pods.is_ipv6())
+                    .filter(|range| !covers(**range, pods))?
             ),
             "BridgeInterface" if self.bridge == bridge => return None,
             "InterfaceNamePrefix" if bridge.starts_with(&self.interface_prefix) => return None,
@@ -140,7 +153,7 @@ impl ProxySettings {
 pub fn proxy_suspicion(node: &Node, pods: Ipv4Cidr) -> Option<String> {
     let assigned = node
         .pod_range
-        .filter(|it| !covers(pods.into(), (*it).into()))?;
+        .filter(|range| !covers(pods.into(), (*range).into()))?;
     Some(format!(
         "this Node's podCIDR {assigned} is outside the pods' range {pods}, so kube-proxy's --cluster-cidr probably differs too; it does not answer on port {PROXY_PORT}"
     ))
@@ -213,12 +226,15 @@ mod tests {
             let found = verdict(&body);
             let setting = found
                 .as_ref()
-                .and_then(|it| it.strip_prefix("kube-proxy has ")?.split(',').next());
+                .and_then(|message| message.strip_prefix("kube-proxy has ")?.split(',').next());
             assert_eq!(setting, expected, "{config}");
             for _ in 0..200 {
                 let mut damaged = body.clone();
                 damaged[random.random_range(0..body.len())] = random.random();
-                assert!(verdict(&damaged).is_none_or(|it| it.len() < 300 && !it.contains('\n')));
+                assert!(
+                    verdict(&damaged)
+                        .is_none_or(|message| message.len() < 300 && !message.contains('\n'))
+                );
             }
         }
     }

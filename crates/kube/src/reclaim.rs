@@ -30,7 +30,7 @@ pub struct View<'a> {
     pub reachable: &'a BTreeSet<PeerName>,
     /// Whether this peer has a ring. Without one, a removal would take over nothing.
     pub has_ring: bool,
-    /// Of how many peers it must reach most in order to create the ring; `None` if it leaves that to the allocator.
+    /// The cluster size, of which it must reach a majority to create the ring; `None` if it leaves that to the allocator.
     pub founders: Option<Size>,
 }
 
@@ -85,6 +85,7 @@ pub fn decide(registry: &Registry, view: View<'_>, removed: Option<PeerName>) ->
     if !view.nodes.contains_key(&view.own.node) {
         return Step::Idle;
     }
+
     if let Some(Ok(deleted)) = view.may_seed(registry) {
         let mut claimed = registry.clone();
         // Their ring is gone, so they have nothing to reclaim, and they may fill the list.
@@ -92,11 +93,14 @@ pub fn decide(registry: &Registry, view: View<'_>, removed: Option<PeerName>) ->
         claimed.add(view.own, true);
         return Step::Seed(claimed, deleted);
     }
+
     if !registry.is_current(view.own, view.has_ring) {
-        return write(registry, |it| it.add(view.own, view.has_ring));
+        return write(registry, |registry| registry.add(view.own, view.has_ring));
     }
+
+    // Take the first step that is possible for any listed peer.
     let listed = Listed::new(registry, view);
-    let mut otherwise = if view.has_ring {
+    let mut fallback = if view.has_ring {
         Step::Idle
     } else {
         Step::Wait
@@ -104,28 +108,35 @@ pub fn decide(registry: &Registry, view: View<'_>, removed: Option<PeerName>) ->
     for peer in listed.nodes.keys() {
         match step_for(*peer, registry, &listed) {
             step @ (Step::Write(_) | Step::Seed(..) | Step::Remove(..)) => return step,
-            Step::Wait => otherwise = Step::Wait,
+            Step::Wait => fallback = Step::Wait,
             Step::Idle => {}
         }
     }
-    otherwise
+    fallback
 }
 
+/// Returns the next step that concerns one listed peer.
 fn step_for(peer: PeerName, registry: &Registry, listed: &Listed<'_>) -> Step {
     let View { own, reachable, .. } = listed.view;
     let lock = registry.lock_on(peer);
     let is_ours = lock == Some(own.peer);
     let is_free = lock.is_none_or(|holder| listed.is_abandoned_by(holder));
+
+    // A peer that runs is never removed. Its lock is released unless another peer still holds it.
     if reachable.contains(&peer) {
         return match lock {
-            Some(_) if is_ours || is_free => write(registry, |it| it.set_lock(peer, None)),
+            Some(_) if is_ours || is_free => {
+                write(registry, |registry| registry.set_lock(peer, None))
+            }
             None if !listed.is_gone(peer) => Step::Idle,
             Some(_) | None => Step::Wait,
         };
     }
+
     if !listed.is_gone(peer) {
         return if is_ours { Step::Wait } else { Step::Idle };
     }
+
     if !listed.may_remove {
         Step::Wait
     } else if is_ours {
@@ -134,7 +145,7 @@ fn step_for(peer: PeerName, registry: &Registry, listed: &Listed<'_>) -> Step {
             .filter(|node| !listed.running.contains_key(*node));
         Step::Remove(peer, nodes.cloned().collect())
     } else if is_free {
-        write(registry, |it| it.set_lock(peer, Some(own.peer)))
+        write(registry, |registry| registry.set_lock(peer, Some(own.peer)))
     } else {
         Step::Wait
     }
@@ -160,14 +171,18 @@ struct Listed<'a> {
 impl<'a> Listed<'a> {
     fn new(registry: &Registry, view: View<'a>) -> Self {
         let mut nodes = BTreeMap::<_, BTreeSet<_>>::new();
-        let (mut existing, mut running) = (BTreeSet::new(), BTreeMap::new());
+        let mut existing = BTreeSet::new();
+        let mut running = BTreeMap::new();
         for Member { peer, node } in registry.members() {
-            if view.nodes.get(&node).is_some_and(|it| !it.has_left()) {
+            if view.nodes.get(&node).is_some_and(|node| !node.has_left()) {
                 existing.insert(node.clone());
-                running.extend(view.reachable.contains(&peer).then(|| (node.clone(), peer)));
+                if view.reachable.contains(&peer) {
+                    running.insert(node.clone(), peer);
+                }
             }
             nodes.entry(peer).or_default().insert(node);
         }
+
         let may_remove = view.has_ring && 2 * running.len() > existing.len();
         Self {
             view,

@@ -97,11 +97,15 @@ impl Registry {
             method: "PUT",
             ..get()
         };
+
+        // Without a resource version the ConfigMap does not exist yet, and has to be created.
         if !self.object.metadata.rest.contains_key("resourceVersion") {
-            (object["apiVersion"], object["kind"]) = ("v1".into(), "ConfigMap".into());
+            object["apiVersion"] = "v1".into();
+            object["kind"] = "ConfigMap".into();
             object["metadata"]["name"] = NAME.into();
             request = Request::new("POST", format!("/api/v1/namespaces/{NAMESPACE}/configmaps"));
         }
+
         request.body = Some(("application/json", object.to_string()));
         request
     }
@@ -128,15 +132,15 @@ impl Registry {
             .peers
             .iter()
             .flatten()
-            .filter(|it| is_name(&it.node_name));
+            .filter(|entry| is_name(&entry.node_name));
         entries
-            .map(|it| (it.node_name.as_str(), !it.no_ring))
+            .map(|entry| (entry.node_name.as_str(), !entry.no_ring))
             .collect()
     }
 
-    /// Returns whether a peer is listed under its Node, and truly as having a ring or none.
+    /// Returns whether a peer is listed under its Node, with the right value for whether it has a ring.
     pub(crate) fn is_current(&self, member: &Member, has_ring: bool) -> bool {
-        self.members().any(|it| it == *member)
+        self.members().any(|listed| listed == *member)
             && self.rings().get(member.node.as_str()) == Some(&has_ring)
     }
 
@@ -164,6 +168,7 @@ impl Registry {
         if !self.has(member.peer) {
             self.set_lock(member.peer, None);
         }
+
         self.remove(member.peer);
         self.list.peers.get_or_insert_default().push(Entry {
             peer_name: member.peer.to_string(),
@@ -182,7 +187,8 @@ impl Registry {
         let mut has_changed = false;
         for entry in self.list.peers.iter_mut().flatten() {
             if entry.node_name == node && !entry.no_ring {
-                (entry.no_ring, has_changed) = (true, true);
+                entry.no_ring = true;
+                has_changed = true;
             }
         }
         has_changed
@@ -201,7 +207,7 @@ impl Registry {
     pub fn has_removed(&self, own: &Member, is_same_node: bool) -> bool {
         let is_replaced = self
             .members()
-            .any(|it| it.node == own.node && it.peer != own.peer);
+            .any(|member| member.node == own.node && member.peer != own.peer);
         (!is_same_node || is_replaced)
             && self.list.peers.is_some()
             && (!self.has(own.peer) || self.is_locked(own.peer))

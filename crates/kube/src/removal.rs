@@ -80,7 +80,7 @@ pub fn pods_on(node: &str) -> Watch<PodObject> {
 /// Returns the UIDs of the pods that are without their network once the bridge's `ports` are deleted. `earlier` is the last result.
 pub fn disconnected(pods: &Pods, ports: usize, earlier: &BTreeSet<String>) -> BTreeSet<String> {
     // The kubelet reports an address late, for example after it has pulled an image.
-    let lacks_addresses = ports > pods.values().filter(|it| it.has_address).count();
+    let lacks_addresses = ports > pods.values().filter(|pod| pod.has_address).count();
     let found = pods.iter().filter(|(uid, pod)| {
         earlier.contains(*uid) || lacks_addresses || ports > 0 && pod.has_address
     });
@@ -96,7 +96,7 @@ pub fn with_address(pods: &Pods) -> impl Iterator<Item = String> {
 /// Names the first of the pods with these UIDs.
 pub fn names(pods: &Pods, uids: &BTreeSet<String>) -> String {
     let all = BTreeSet::from_iter(uids.iter().filter_map(|uid| Some(&pods.get(uid)?.name)));
-    let first = Vec::from_iter(all.iter().take(NAMED_MAX).map(|it| printable(it))).join(", ");
+    let first = Vec::from_iter(all.iter().take(NAMED_MAX).map(|name| printable(name))).join(", ");
     match all.len().saturating_sub(NAMED_MAX) {
         0 => first,
         more => format!("{first} and {more} more"),
@@ -122,9 +122,13 @@ mod tests {
                 "spec": {"hostNetwork": is_host}, "status": {"phase": phase, "podIP": address}});
             PodObject::deserialize(object).unwrap().entry()
         });
-        let pods = Pods::from_iter(entries.into_iter().filter_map(|(uid, it)| Some((uid, it?))));
+        let pods = Pods::from_iter(
+            entries
+                .into_iter()
+                .filter_map(|(uid, pod)| Some((uid, pod?))),
+        );
         let found = |ports, earlier: &[&str]| {
-            let earlier = earlier.iter().map(|it| (*it).to_owned()).collect();
+            let earlier = earlier.iter().map(|uid| (*uid).to_owned()).collect();
             names(&pods, &disconnected(&pods, ports, &earlier))
         };
         assert_eq!(found(0, &[]), "", "they belong to another network");

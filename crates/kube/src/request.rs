@@ -86,6 +86,7 @@ impl Failure {
         struct Details {
             retry_after_seconds: u64,
         }
+
         let status: Status = serde_json::from_slice(body).unwrap_or_default();
         let seconds = retry_after.and_then(|text| text.parse().ok());
         let seconds = seconds.unwrap_or(status.details.retry_after_seconds);
@@ -141,10 +142,10 @@ pub struct Backoff {
 impl Backoff {
     /// Returns the pause before the next attempt, which is at least what the server asked for.
     pub fn next(&mut self, failure: Option<&Failure>, random: u64) -> Duration {
-        let most = (PAUSE_MIN * (1 << self.failures.min(8))).min(PAUSE_MAX);
+        let ceiling = (PAUSE_MIN * (1 << self.failures.min(8))).min(PAUSE_MAX);
         self.failures = self.failures.saturating_add(1);
         let asked = failure.map_or(Duration::ZERO, Failure::retry_after);
-        asked.max(most / 2) + part_of(most / 2, random)
+        asked.max(ceiling / 2) + part_of(ceiling / 2, random)
     }
 
     /// Starts again with the shortest pause.

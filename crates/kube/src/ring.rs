@@ -47,16 +47,18 @@ pub fn may_seed(
     for (name, _) in nodes.iter().filter(|(_, node)| node.has_had_ring()) {
         rings.entry(name).or_insert(true);
     }
+
     let rings = rings.into_iter();
     let holders = rings.filter(|(node, has_ring)| *has_ring && *node != own);
     let holders = Vec::from_iter(holders.map(|(node, _)| node.to_owned()));
-    if let Some(holder) = holders.iter().find(|it| nodes.contains_key(*it)) {
+    if let Some(holder) = holders.iter().find(|name| nodes.contains_key(*name)) {
         return Err(Wait::Exists(holder.clone()));
     }
+
     let size = match size {
         Size::Nodes => nodes
             .values()
-            .filter(|it| !it.is_other_os && !it.has_left())
+            .filter(|node| !node.is_other_os && !node.has_left())
             .count(),
         Size::Given(size) => size,
     };

@@ -109,6 +109,7 @@ pub fn daemon_arguments(
         )
     };
     let peers = words(KUBE_PEERS);
+
     let mut arguments = Vec::from(DEFAULTS.map(str::to_owned));
     arguments.push(format!("--host-root={HOST_ROOT}"));
     if variable("NO_MASQ_LOCAL").as_deref() != Some("0") {
@@ -117,6 +118,7 @@ pub fn daemon_arguments(
     if variable(EXPECT_NPC).as_deref() != Some("0") {
         arguments.push("--expect-npc".to_owned());
     }
+
     arguments.extend(words(EXTRA_ARGS));
     let flags = FLAGS
         .iter()
@@ -150,7 +152,7 @@ mod tests {
             ("NO_MASQ_LOCAL", "0"),
             (KUBE_PEERS, "10.0.0.1 10.0.0.2"),
         ];
-        let variable = |name: &str| Some(set.iter().find(|it| it.0 == name)?.1.to_owned());
+        let variable = |name: &str| Some(set.iter().find(|(key, _)| *key == name)?.1.to_owned());
         assert_eq!(
             daemon_arguments(&variable, &["--mtu=1300".to_owned()])[DEFAULTS.len()..].join(" "),
             "--host-root=/host --expect-npc --conn-limit=5 --metrics-addr= --conn-limit=7 --mtu=1300 10.0.0.1 10.0.0.2"

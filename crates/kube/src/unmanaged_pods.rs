@@ -6,9 +6,10 @@ use std::time::{Duration, Instant};
 
 use wire::quote::printable;
 
-/// How long a pod's address must be unexplained: if something else visibly gave it out, and if it may only be outdated. After a
-/// reboot, the API has the former addresses until the kubelet has started each pod again.
+/// How long a pod is suspected before it is reported, if something else has evidently assigned its address.
 const DELAY_CERTAIN: Duration = Duration::from_secs(4);
+/// The same, if its address may only be outdated. After a reboot, the API has the former addresses until the kubelet has
+/// started each pod again.
 const DELAY_DOUBTFUL: Duration = Duration::from_secs(180);
 
 /// What this node knows of a pod's address.
@@ -33,16 +34,19 @@ impl Strays {
         pods: impl Iterator<Item = (&'a str, Ipv4Addr, Source)>,
         now: Instant,
     ) -> Vec<String> {
-        let (known, mut found) = (std::mem::take(&mut self.0), Vec::new());
+        let known = std::mem::take(&mut self.0);
+        let mut found = Vec::new();
         for (name, address, source) in pods {
             let delay = match source {
                 Source::Plugin => continue,
                 Source::Foreign => DELAY_CERTAIN,
                 Source::Unknown => DELAY_DOUBTFUL,
             };
+
             let key = (name.to_owned(), address);
             let since = known.get(&key).copied().unwrap_or(now);
             self.0.insert(key, since);
+
             if now >= since + delay {
                 let name = printable(name);
                 found.push(format!("the pod {name} at {address} did not come through Weft's CNI plugin, so Weft enforces no policy on it"));

@@ -27,6 +27,14 @@ const STABLE: Duration = Duration::from_secs(10);
 /// The length limit of a resource version or continue token.
 const TOKEN_BYTES_MAX: usize = 4096;
 
+// The HTTP status codes that decide how to recover from a failure.
+const BAD_REQUEST: u16 = 400;
+/// The resource version is too old.
+const GONE: u16 = 410;
+const TOO_MANY_REQUESTS: u16 = 429;
+/// The resource version is too new, after etcd was restored.
+const GATEWAY_TIMEOUT: u16 = 504;
+
 /// A kind of object, as the API server sends it.
 pub trait Resource: DeserializeOwned {
     /// What Weft keeps of it.
@@ -174,7 +182,7 @@ impl<R: Resource> Watch<R> {
     /// Returns the next request.
     pub fn request(&self, random: u64) -> Request {
         let get = |query: &[(&str, &str)]| {
-            let fields = Some(("fieldSelector", &*self.fields)).filter(|it| !it.1.is_empty());
+            let fields = (!self.fields.is_empty()).then_some(("fieldSelector", &*self.fields));
             let query = encode_form(query.iter().copied().chain(fields));
             let mut request = Request::new("GET", format!("{}?{query}", R::PATH));
             if fields.is_some() {
@@ -182,6 +190,7 @@ impl<R: Resource> Watch<R> {
             }
             request
         };
+
         match &self.phase {
             Phase::Listing { next, .. } => {
                 let limit = ("limit", &*self.page_items.to_string());
@@ -223,6 +232,8 @@ impl<R: Resource> Watch<R> {
             })?;
             return Ok(false);
         }
+
+        // A watch sends one event on each line.
         let mut has_changed = false;
         for part in data.split_inclusive(|byte| *byte == b'\n') {
             if self.buffer.len() + part.len() > BODY_BYTES_MAX {
@@ -254,15 +265,21 @@ impl<R: Resource> Watch<R> {
                 self.handle_page(page.envelope())
             }
         });
+
         let is_stable = is_watching && lasted >= STABLE;
         if is_stable && !matches!(ended, Err(Failure::Invalid(_) | Failure::Status { .. })) {
             self.backoff.reset();
         }
         let Err(failure) = ended else {
-            let is_hasty = is_watching && !is_stable;
-            let pause = is_hasty.then(|| self.backoff.next(None, random));
-            return (pause.unwrap_or_default(), None);
+            // A watch that ends early without an error is retried with backoff too.
+            let pause = if is_watching && !is_stable {
+                self.backoff.next(None, random)
+            } else {
+                Duration::ZERO
+            };
+            return (pause, None);
         };
+
         if count > 0 {
             // The server cuts off a page that takes a minute, and any user can create objects of a megabyte.
             self.page_items = self.page_items.div_ceil(4);
@@ -271,28 +288,29 @@ impl<R: Resource> Watch<R> {
         (pause, self.recover(failure))
     }
 
-    /// Chooses where to go on after a failure, and returns what to report.
+    /// Chooses where to continue after a failure, and returns the failure if it should be reported.
     fn recover(&mut self, failure: Failure) -> Option<Failure> {
         let code = failure.code();
-        // 410: the version is too old. 504: it is too new, after etcd was restored. An invalid event would come again.
-        let is_lost =
-            matches!(failure, Failure::Invalid(_)) || matches!(code, Some(400 | 410 | 504));
+        // Whether the position in the list or watch is unusable. An invalid event would be sent again.
+        let is_lost = matches!(failure, Failure::Invalid(_))
+            || matches!(code, Some(BAD_REQUEST | GONE | GATEWAY_TIMEOUT));
         let next = match &self.phase {
             Phase::Watching { .. } if is_lost => {
                 self.phase = Phase::default();
-                return Some(failure).filter(|_| code != Some(410));
+                return Some(failure).filter(|_| code != Some(GONE));
             }
             Phase::Watching { .. } => return Some(failure),
             Phase::Listing { next, .. } => next,
         };
+
         match next {
-            Next::Page { version, .. } if code == Some(410) => {
+            Next::Page { version, .. } if code == Some(GONE) => {
                 let version = version.clone();
                 self.phase = Phase::listing(Next::Everything { version });
                 return Some(Failure::Expired);
             }
             Next::Page { .. } if !is_lost => {}
-            Next::Everything { .. } if code == Some(429) => {}
+            Next::Everything { .. } if code == Some(TOO_MANY_REQUESTS) => {}
             // What has arrived may be deleted before the next attempt.
             Next::FirstPage | Next::Page { .. } | Next::Everything { .. } => {
                 self.phase = Phase::default();
@@ -306,16 +324,20 @@ impl<R: Resource> Watch<R> {
         let Phase::Listing { found, pages, next } = &mut self.phase else {
             return Ok(());
         };
+
         let version = checked(metadata.resource_version)?;
         *pages += 1;
         if metadata.r#continue.is_empty() {
+            // The list is complete, and replaces the items.
             let found = std::mem::take(found).into_iter();
             let new = Items::<R>::from_iter(found.filter_map(|(key, item)| Some((key, item?))));
             let old = self.items.take().unwrap_or_default();
             let keys = old.keys().chain(new.keys());
             self.changed
                 .extend(keys.filter(|key| old.get(*key) != new.get(*key)).cloned());
-            (self.items, self.page_items) = (Some(new), PAGE_ITEMS);
+
+            self.items = Some(new);
+            self.page_items = PAGE_ITEMS;
             self.phase = Phase::Watching { version };
         } else if *pages > found.len() + EMPTY_PAGES_MAX {
             return Err(Failure::Invalid("the list does not end".to_owned()));
@@ -332,7 +354,9 @@ impl<R: Resource> Watch<R> {
         if event.r#type == "ERROR" {
             return Err(Failure::of_status(None, None, body));
         }
-        let (object, items) = (parse::<R>(body)?, self.items.get_or_insert_default());
+
+        let object = parse::<R>(body)?;
+        let items = self.items.get_or_insert_default();
         let version = checked(object.version().to_owned())?;
         let (key, item) = object.entry();
         let has_changed = match (event.r#type.as_str(), item) {
@@ -343,7 +367,10 @@ impl<R: Resource> Watch<R> {
             ("ADDED" | "MODIFIED" | "DELETED", _) => items.remove(&key).is_some(),
             _ => false,
         };
-        self.changed.extend(has_changed.then_some(key));
+
+        if has_changed {
+            self.changed.insert(key);
+        }
         self.phase = Phase::Watching { version };
         Ok(has_changed)
     }
@@ -365,11 +392,15 @@ fn check_count<R: Resource>(count: usize) -> Result<(), Failure> {
     Ok(())
 }
 
+/// Checks the length of a resource version or continue token.
 fn checked(token: String) -> Result<String, Failure> {
-    let is_valid = (1..=TOKEN_BYTES_MAX).contains(&token.len());
-    is_valid
-        .then_some(token)
-        .ok_or_else(|| Failure::Invalid("its resource version is missing or too long".to_owned()))
+    if (1..=TOKEN_BYTES_MAX).contains(&token.len()) {
+        Ok(token)
+    } else {
+        Err(Failure::Invalid(
+            "its resource version is missing or too long".to_owned(),
+        ))
+    }
 }
 
 #[cfg(test)]

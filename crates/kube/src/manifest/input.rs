@@ -30,7 +30,8 @@ pub(super) fn find_daemon_set(text: &str) -> Result<Option<Value>, Box<serde_sap
     Ok(found)
 }
 
-fn is_meant(object: &Value) -> bool {
+/// Returns whether an object is the DaemonSet of Weft or Weave Net.
+fn is_target(object: &Value) -> bool {
     let metadata = &object["metadata"];
     object["kind"] == "DaemonSet" && metadata["name"] == NAME && metadata["namespace"] == NAMESPACE
 }
@@ -44,7 +45,7 @@ impl<'de> Deserialize<'de> for Found {
         let mut bytes_left = OBJECT_BYTES_MAX;
         let document = Builder::new(Place::Document, &mut bytes_left).deserialize(deserializer)?;
         let mut candidates = [&document["items"][0], &document].into_iter();
-        Ok(Self(candidates.find(|it| is_meant(it)).cloned()))
+        Ok(Self(candidates.find(|object| is_target(object)).cloned()))
     }
 }
 
@@ -131,15 +132,18 @@ impl<'de> Visitor<'de> for Builder<'_> {
     fn visit_seq<A: SeqAccess<'de>>(self, mut sequence: A) -> Result<Value, A::Error> {
         let mut values = Vec::new();
         loop {
-            let (is_item, mut own_bytes) = (self.place == Place::Items, OBJECT_BYTES_MAX);
+            // Each item of a list is an object with a size limit of its own.
+            let is_item = self.place == Place::Items;
+            let mut own_bytes = OBJECT_BYTES_MAX;
             let bytes_left = if is_item {
                 &mut own_bytes
             } else {
                 &mut *self.bytes_left
             };
+
             match sequence.next_element_seed(Builder::new(Place::Inside, bytes_left))? {
                 None => return Ok(values.into()),
-                Some(value) if !is_item || (values.is_empty() && is_meant(&value)) => {
+                Some(value) if !is_item || (values.is_empty() && is_target(&value)) => {
                     values.push(value)
                 }
                 Some(_) => {}

@@ -44,8 +44,9 @@ impl Live {
 /// Checks that the parts which a replacement changes are objects.
 fn check_shape(set: &Value) -> Result<(), Error> {
     let pod = &set["spec"]["template"]["spec"];
-    let is_container = |it: &Value| {
-        it.is_object() && (it["securityContext"].is_object() || it["securityContext"].is_null())
+    let is_container = |container: &Value| {
+        container.is_object()
+            && (container["securityContext"].is_object() || container["securityContext"].is_null())
     };
     if pod.is_object() && items_of(&pod["containers"]).all(is_container) {
         return Ok(());

@@ -46,7 +46,7 @@ pub struct Options {
 /// Returns the service account, its permissions and the DaemonSet.
 pub fn fresh(options: &Options) -> Vec<Value> {
     let account = object("v1", "ServiceAccount");
-    let of_cluster = json!([
+    let cluster_rules = json!([
         {"apiGroups": [""], "resources": ["nodes"], "verbs": ["get", "list", "watch"]},
         {"apiGroups": [""], "resources": ["nodes/status"], "verbs": ["patch"]},
         {"apiGroups": [""], "resources": ["pods", "namespaces"], "verbs": ["list", "watch"]},
@@ -55,13 +55,14 @@ pub fn fresh(options: &Options) -> Vec<Value> {
         {"apiGroups": [""], "resources": ["events"], "verbs": ["create"]},
     ]);
     // RBAC cannot restrict `create` to a name.
-    let of_namespace = json!([
+    let namespace_rules = json!([
         {"apiGroups": [""], "resources": ["configmaps"], "resourceNames": [NAME], "verbs": ["get", "update"]},
         {"apiGroups": [""], "resources": ["configmaps"], "verbs": ["create"]},
     ]);
+
     let mut objects = vec![account];
-    objects.extend(role("ClusterRole", of_cluster));
-    objects.extend(role("Role", of_namespace));
+    objects.extend(role("ClusterRole", cluster_rules));
+    objects.extend(role("Role", namespace_rules));
     objects.push(daemon_set(options));
     objects
 }
@@ -77,11 +78,10 @@ fn object(version: &str, kind: &str) -> Value {
 /// Returns a role and its binding to the service account.
 fn role(kind: &str, rules: Value) -> [Value; 2] {
     let version = format!("{RBAC}/v1");
-    let (mut role, mut binding) = (
-        object(&version, kind),
-        object(&version, &format!("{kind}Binding")),
-    );
+    let mut role = object(&version, kind);
     role["rules"] = rules;
+
+    let mut binding = object(&version, &format!("{kind}Binding"));
     binding["roleRef"] = json!({"apiGroup": RBAC, "kind": kind, "name": NAME});
     binding["subjects"] = json!([{"kind": "ServiceAccount", "name": NAME, "namespace": NAMESPACE}]);
     [role, binding]
@@ -99,6 +99,7 @@ fn daemon_set(options: &Options) -> Value {
         json!({"name": CONTAINER, "resources": {"requests": {"cpu": "50m", "memory": "64Mi"}}});
     run_weft(&mut pod, &mut container, options);
     pod["containers"] = json!([container]);
+
     let mut set = object("apps/v1", "DaemonSet");
     set["spec"] = json!({
         "selector": {"matchLabels": {"name": NAME}},
@@ -130,6 +131,7 @@ pub(super) fn run_weft(pod: &mut Value, container: &mut Value, options: &Options
     }
     container["command"] = json!(["weft", "kube", "--"]);
     container["securityContext"]["privileged"] = true.into();
+
     if !names(&container["env"]).any(|name| name == "HOSTNAME") {
         let source = json!({"fieldRef": {"fieldPath": "spec.nodeName"}});
         put(
@@ -147,6 +149,7 @@ pub(super) fn run_weft(pod: &mut Value, container: &mut Value, options: &Options
             put(&mut container["env"], json!({"name": name, "value": value}));
         }
     }
+
     // During an update two pods share the node's ports, so an HTTP probe would get the other pod's answer.
     container["readinessProbe"] = json!({"exec": {"command": ["weft", "kube", "ready"]}, "periodSeconds": 5, "timeoutSeconds": 5});
     if container["livenessProbe"].is_null() {
@@ -154,6 +157,7 @@ pub(super) fn run_weft(pod: &mut Value, container: &mut Value, options: &Options
         container["livenessProbe"] = json!({"exec": {"command": ["weft", "kube", "ready", "--", LIVENESS]},
             "periodSeconds": 15, "timeoutSeconds": 15, "failureThreshold": 4, "terminationGracePeriodSeconds": 5});
     }
+
     mount_node(pod, container, options);
     if let Some(secret) = &options.secret {
         // All keys are mounted, so that `passphrase.secondary` can come and go.
@@ -164,9 +168,10 @@ pub(super) fn run_weft(pod: &mut Value, container: &mut Value, options: &Options
         );
         let mount = json!({"name": "weft-secret", "mountPath": SECRET_DIRECTORY, "readOnly": true});
         put(&mut container["volumeMounts"], mount);
+
         let flag = Value::from(format!("--password-file={SECRET_DIRECTORY}/{SECRET_KEY}"));
         let given = items_of(&container["args"])
-            .filter(|it| **it != flag)
+            .filter(|argument| **argument != flag)
             .cloned();
         container["args"] = given.chain([flag.clone()]).collect();
     }
@@ -174,12 +179,16 @@ pub(super) fn run_weft(pod: &mut Value, container: &mut Value, options: &Options
 
 /// Mounts the node's files that Weft needs.
 pub(super) fn mount_node(pod: &mut Value, container: &mut Value, options: &Options) {
-    let root = items_of(&container["env"]).find(|it| it["name"] == "HOST_ROOT");
+    let root = items_of(&container["env"]).find(|variable| variable["name"] == "HOST_ROOT");
     let root = root
-        .and_then(|it| it["value"].as_str())
+        .and_then(|variable| variable["value"].as_str())
         .unwrap_or(HOST_ROOT)
         .to_owned();
-    let (directory, file) = ("DirectoryOrCreate", "FileOrCreate");
+
+    let directory = "DirectoryOrCreate";
+    let file = "FileOrCreate";
+    // Each row has the volume's name, its default path on the node, its `hostPath` type, the prefix of its path in the
+    // container, and the path that the operator has chosen.
     for (name, path, kind, prefix, chosen) in [
         ("weft-state", "/var/lib/weft", directory, "", &None),
         ("weft-run", "/run/weft", directory, "", &None),
@@ -202,11 +211,12 @@ pub(super) fn mount_node(pod: &mut Value, container: &mut Value, options: &Optio
         ("weft-modules", "/lib/modules", "", "", &None),
         ("xtables-lock", "/run/xtables.lock", file, "", &None),
     ] {
-        if chosen.is_some() || !names(&pod["volumes"]).any(|it| it == name) {
-            let inherited = name
-                .starts_with("weft-cni")
-                .then(|| host_path(pod, &format!("{prefix}{path}")));
-            let inherited = inherited.flatten();
+        if chosen.is_some() || !names(&pod["volumes"]).any(|existing| existing == name) {
+            let inherited = if name.starts_with("weft-cni") {
+                host_path(pod, &format!("{prefix}{path}"))
+            } else {
+                None
+            };
             let mut source =
                 json!({"path": chosen.as_deref().or(inherited.as_deref()).unwrap_or(path)});
             if !kind.is_empty() {
@@ -217,6 +227,7 @@ pub(super) fn mount_node(pod: &mut Value, container: &mut Value, options: &Optio
                 json!({"name": name, "hostPath": source}),
             );
         }
+
         let mut mount = json!({"name": name, "mountPath": format!("{prefix}{path}")});
         match name {
             // The runtime mounts each pod's network namespace there.
@@ -224,8 +235,10 @@ pub(super) fn mount_node(pod: &mut Value, container: &mut Value, options: &Optio
             "weft-machine-id" | "weft-modules" => mount["readOnly"] = true.into(),
             _ => {}
         }
-        retain(&mut container["volumeMounts"], |it| {
-            it["mountPath"] != mount["mountPath"] || it["name"] == name
+
+        // Remove any other volume's mount at the same path.
+        retain(&mut container["volumeMounts"], |other| {
+            other["mountPath"] != mount["mountPath"] || other["name"] == name
         });
         put(&mut container["volumeMounts"], mount);
     }
@@ -235,14 +248,16 @@ pub(super) fn mount_node(pod: &mut Value, container: &mut Value, options: &Optio
 /// the volumes to fit their runtime.
 fn host_path(pod: &Value, path: &str) -> Option<String> {
     let containers = items_of(&pod["containers"]).chain(items_of(&pod["initContainers"]));
-    let installers = containers.filter(|it| it["name"] == CONTAINER || it["name"] == "weave-init");
+    let installers = containers
+        .filter(|container| container["name"] == CONTAINER || container["name"] == "weave-init");
     let found = installers
-        .flat_map(|it| items_of(&it["volumeMounts"]))
+        .flat_map(|container| items_of(&container["volumeMounts"]))
         .filter_map(|mount| {
             let below = Path::new(path)
                 .strip_prefix(mount["mountPath"].as_str()?)
                 .ok()?;
-            let volume = items_of(&pod["volumes"]).find(|it| it["name"] == mount["name"])?;
+            let volume =
+                items_of(&pod["volumes"]).find(|volume| volume["name"] == mount["name"])?;
             let source = Path::new(volume["hostPath"]["path"].as_str()?)
                 .join(mount["subPath"].as_str().unwrap_or_default());
             Some((
@@ -250,14 +265,10 @@ fn host_path(pod: &Value, path: &str) -> Option<String> {
                 PathBuf::from_iter(source.join(below).components()),
             ))
         });
+
     // The innermost mount hides the others.
-    Some(
-        found
-            .min_by_key(|(depth, _)| *depth)?
-            .1
-            .to_str()?
-            .to_owned(),
-    )
+    let (_, innermost) = found.min_by_key(|(depth, _)| *depth)?;
+    innermost.to_str().map(str::to_owned)
 }
 
 pub(super) fn items_of(list: &Value) -> impl Iterator<Item = &Value> {
@@ -275,7 +286,7 @@ pub(super) fn retain(list: &mut Value, keeps: impl Fn(&Value) -> bool) {
 /// Replaces the item of the same name in a list, or appends it.
 pub(super) fn put(list: &mut Value, item: Value) {
     let mut items = Vec::from_iter(items_of(list).cloned());
-    match items.iter_mut().find(|it| it["name"] == item["name"]) {
+    match items.iter_mut().find(|old| old["name"] == item["name"]) {
         Some(old) => *old = item,
         None => items.push(item),
     }

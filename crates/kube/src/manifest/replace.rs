@@ -21,7 +21,8 @@ const RELEASE: &str = "weft-release-policy";
 
 /// Returns the DaemonSet that replaces Weave Net's, or an older one of Weft.
 pub fn replacement(live: &Live, options: &Options) -> Result<Value, Error> {
-    let (mut set, mut container) = (cleaned(live), main_container(live)?.clone());
+    let mut set = cleaned(live);
+    let mut container = main_container(live)?.clone();
     let is_weft = is_weft(&container);
     if !is_weft {
         inherit_policy_flags(live, &mut container);
@@ -33,25 +34,28 @@ pub fn replacement(live: &Live, options: &Options) -> Result<Value, Error> {
             ));
         }
     } else if options.secret.is_some()
-        && names(&container["env"]).any(|it| it.ends_with("_PASSWORD"))
+        && names(&container["env"]).any(|name| name.ends_with("_PASSWORD"))
     {
-        retain(&mut container["env"], |it| {
-            it["name"] != "WEAVE_PASSWORD" && it["name"] != "WEFT_PASSWORD"
+        retain(&mut container["env"], |variable| {
+            variable["name"] != "WEAVE_PASSWORD" && variable["name"] != "WEFT_PASSWORD"
         });
     }
+
     // A new pod cannot start beside Weave Net's, or beside one that has the same host ports.
     let has_ports = items_of(&container["ports"]).next().is_some();
     if !is_weft || has_ports || has_former_default_strategy(&set) {
         stop_overlap(&mut set);
     }
+
     let pod = &mut set["spec"]["template"]["spec"];
     run_weft(pod, &mut container, options);
-    retain(&mut container["env"], |it| !is_obsolete(it));
+    retain(&mut container["env"], |variable| !is_obsolete(variable));
     put(&mut pod["containers"], container);
+
     for list in ["containers", "initContainers"] {
         if let Some(containers) = pod.get_mut(list) {
-            retain(containers, |it| {
-                !DROPPED.iter().any(|name| it["name"] == *name)
+            retain(containers, |container| {
+                !DROPPED.iter().any(|name| container["name"] == *name)
             });
         }
     }
@@ -79,15 +83,17 @@ pub fn notices(live: &Live) -> Result<Vec<String>, Error> {
 /// Returns Weave Net's saved DaemonSet with a first container that gives each node's state back to it, and one that
 /// removes Weft's policy rules once `weave-npc` has its own.
 pub fn undo(saved: &Live, options: &Options) -> Result<Value, Error> {
-    let (mut set, main) = (cleaned(saved), main_container(saved)?);
+    let mut set = cleaned(saved);
+    let main = main_container(saved)?;
     if is_weft(main) {
         return Err(Error("this DaemonSet runs Weft: give the one of Weave Net that was saved before the migration".to_owned()));
     }
     stop_overlap(&mut set);
-    let is_needed = |it: &&Value| {
+
+    let is_needed = |variable: &&Value| {
         ["DB_PREFIX", "HOST_ROOT", "WEAVE_NO_FASTDP"]
             .iter()
-            .any(|name| it["name"] == *name)
+            .any(|name| variable["name"] == *name)
     };
     let mut container = json!({
         "name": UNDO,
@@ -100,6 +106,7 @@ pub fn undo(saved: &Live, options: &Options) -> Result<Value, Error> {
     });
     let pod = &mut set["spec"]["template"]["spec"];
     mount_node(pod, &mut container, options);
+
     if policy_controller(saved).is_some() {
         container["command"] = json!(["weft", "kube", "restore-weave", "--keep-policy"]);
         put(
@@ -114,8 +121,9 @@ pub fn undo(saved: &Live, options: &Options) -> Result<Value, Error> {
             }),
         );
     }
+
     let others = items_of(&pod["initContainers"])
-        .filter(|it| it["name"] != UNDO)
+        .filter(|other| other["name"] != UNDO)
         .cloned();
     pod["initContainers"] = [container].into_iter().chain(others).collect();
     Ok(set)
@@ -125,18 +133,17 @@ pub fn undo(saved: &Live, options: &Options) -> Result<Value, Error> {
 pub fn daemon_arguments(live: &Live) -> Result<Vec<String>, Error> {
     let container = main_container(live)?;
     // Kubernetes replaces `$(NAME)` by the value of a variable.
-    let literal = |it: &Value| {
-        it.as_str()
-            .filter(|it| !it.is_empty() && !it.contains("$("))
+    let literal = |value: &Value| {
+        value
+            .as_str()
+            .filter(|text| !text.is_empty() && !text.contains("$("))
             .map(str::to_owned)
     };
     let variable = |name: &str| {
-        literal(
-            &items_of(&container["env"])
-                .filter(|it| it["name"] == name)
-                .last()?["value"],
-        )
+        let definitions = items_of(&container["env"]).filter(|entry| entry["name"] == name);
+        literal(&definitions.last()?["value"])
     };
+
     let given = Option::<Vec<String>>::from_iter(items_of(&container["args"]).map(literal));
     Ok(settings::daemon_arguments(
         &variable,
@@ -146,12 +153,13 @@ pub fn daemon_arguments(live: &Live) -> Result<Vec<String>, Error> {
 
 fn main_container(live: &Live) -> Result<&Value, Error> {
     let mut containers = items_of(&live.daemon_set["spec"]["template"]["spec"]["containers"]);
-    let container = containers.find(|it| it["name"] == CONTAINER);
+    let container = containers.find(|container| container["name"] == CONTAINER);
     let container = container.ok_or_else(|| {
         Error(format!(
             "the DaemonSet {NAME} has no container named {CONTAINER}"
         ))
     })?;
+
     if is_weft(container) || installers::only_launches(&container["command"]) {
         return Ok(container);
     }
@@ -173,24 +181,27 @@ fn is_weft(container: &Value) -> bool {
 
 fn policy_controller(live: &Live) -> Option<&Value> {
     items_of(&live.daemon_set["spec"]["template"]["spec"]["containers"])
-        .find(|it| it["name"] == NPC)
+        .find(|container| container["name"] == NPC)
 }
 
 /// Gives the main container those flags of `weave-npc` that mean something to Weft.
 fn inherit_policy_flags(live: &Live, container: &mut Value) {
     let words = policy_controller(live).into_iter();
-    let words = words.flat_map(|it| items_of(&it["command"]).chain(items_of(&it["args"])));
-    let (mut words, mut flags) = (words.filter_map(Value::as_str), Vec::new());
+    let words = words.flat_map(|npc| items_of(&npc["command"]).chain(items_of(&npc["args"])));
+    let mut words = words.filter_map(Value::as_str);
+
+    let mut flags = Vec::new();
     while let Some(word) = words.next() {
         flags.extend(match word.split_once('=') {
             Some(("--allow-mcast", _)) => Some(word.to_owned()),
             Some(("--metrics-addr", address)) => Some(format!("--npc-metrics-addr={address}")),
-            None if word == "--metrics-addr" => {
-                words.next().map(|it| format!("--npc-metrics-addr={it}"))
-            }
+            None if word == "--metrics-addr" => words
+                .next()
+                .map(|address| format!("--npc-metrics-addr={address}")),
             Some(_) | None => None,
         });
     }
+
     if !flags.is_empty() {
         let own = items_of(&container["args"]).cloned();
         container["args"] = flags.into_iter().map(Value::from).chain(own).collect();
@@ -205,6 +216,7 @@ fn cleaned(live: &Live) -> Value {
         "metadata": {"name": NAME, "namespace": NAMESPACE},
         "spec": live.daemon_set["spec"],
     });
+
     let is_generated = |key: &str| {
         key.ends_with("/last-applied-configuration") || key.starts_with("deprecated.daemonset.")
     };
@@ -236,8 +248,9 @@ fn stop_overlap(set: &mut Value) {
 
 fn drop_unused_volumes(pod: &mut Value) {
     let containers = items_of(&pod["containers"]).chain(items_of(&pod["initContainers"]));
-    let used =
-        containers.flat_map(|it| names(&it["volumeMounts"]).chain(names(&it["volumeDevices"])));
+    let used = containers.flat_map(|container| {
+        names(&container["volumeMounts"]).chain(names(&container["volumeDevices"]))
+    });
     let used = Vec::from_iter(used.map(Value::from));
     retain(&mut pod["volumes"], |volume| used.contains(&volume["name"]));
 }

@@ -66,7 +66,7 @@ fn a_replacement_keeps_the_operators_settings_and_drops_weave_nets_containers() 
         assert_eq!(pod.pointer(kept), before.pointer(kept), "{kept}");
     }
     assert_eq!(
-        Vec::from_iter(names(&pod["volumes"]).filter(|it| !it.starts_with("weft-"))),
+        Vec::from_iter(names(&pod["volumes"]).filter(|name| !name.starts_with("weft-"))),
         ["weavedb", "xtables-lock"]
     );
     assert!(set["metadata"]["resourceVersion"].is_null());
@@ -109,7 +109,11 @@ fn a_migration_installs_the_plugin_where_weave_net_did() {
             .as_array()
             .unwrap();
         ["weft-cni-bin", "weft-cni-conf"].map(|name| {
-            volumes.iter().find(|it| it["name"] == name).unwrap()["hostPath"]["path"].clone()
+            volumes
+                .iter()
+                .find(|volume| volume["name"] == name)
+                .unwrap()["hostPath"]["path"]
+                .clone()
         })
     };
     for change in [replacement, undo] {
@@ -285,10 +289,10 @@ fn commands_that_need_weave_nets_image_are_removed_and_named() {
 #[test]
 fn a_sidecar_and_a_secret_are_named_before_a_migration_only() {
     let before = live(&[weave()]);
-    let said = notices(&before).unwrap();
+    let messages = notices(&before).unwrap();
     assert!(
-        said[0].contains("container exporter") && said[1].contains("key k of the Secret s"),
-        "{said:?}"
+        messages[0].contains("container exporter") && messages[1].contains("key k of the Secret s"),
+        "{messages:?}"
     );
 
     let after = live(&[replacement(&before, &options()).unwrap()]);

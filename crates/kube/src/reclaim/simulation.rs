@@ -61,7 +61,7 @@ impl World {
             random: StdRng::seed_from_u64(seed),
             nodes: machines
                 .iter()
-                .map(|it| (it.own.node.clone(), Node::default()))
+                .map(|machine| (machine.own.node.clone(), Node::default()))
                 .collect(),
             machines,
             stored: None,
@@ -73,7 +73,10 @@ impl World {
     }
 
     fn registry(&self) -> Registry {
-        let stored = self.stored.as_ref().map(|it| it.to_string().into_bytes());
+        let stored = self
+            .stored
+            .as_ref()
+            .map(|object| object.to_string().into_bytes());
         Registry::parse(stored.ok_or_else(|| Failure::of_status(Some(404), None, b""))).unwrap()
     }
 
@@ -92,11 +95,12 @@ impl World {
     }
 
     fn running(&self) -> BTreeSet<PeerName> {
-        let runs = |it: &&Machine| !matches!(it.phase, Phase::Stopped | Phase::Starting(_));
+        let runs =
+            |machine: &&Machine| !matches!(machine.phase, Phase::Stopped | Phase::Starting(_));
         self.machines
             .iter()
             .filter(runs)
-            .map(|it| it.own.peer)
+            .map(|machine| machine.own.peer)
             .collect()
     }
 
@@ -118,7 +122,7 @@ impl World {
             }
             Phase::Reading(removed) => {
                 if !registry.is_locked(own.peer) {
-                    machine.node_uid = machine.nodes.get(&own.node).map(|it| it.uid.clone());
+                    machine.node_uid = machine.nodes.get(&own.node).map(|node| node.uid.clone());
                 }
                 if registry.has(own.peer) && !registry.is_locked(own.peer) {
                     machine.range.get_or_insert_with(|| {
@@ -144,12 +148,16 @@ impl World {
                 Phase::Reading(removed.filter(|_| !is_stored))
             }
             Phase::Confirming(peer, nodes)
-                if !nodes.iter().any(|it| self.nodes.contains_key(it)) =>
+                if !nodes.iter().any(|name| self.nodes.contains_key(name)) =>
             {
-                let is_its = |it: &&Machine| it.own.peer == peer;
-                let node = self.machines.iter().find(is_its).map(|it| &it.own.node);
+                let has_peer = |machine: &&Machine| machine.own.peer == peer;
+                let node = self
+                    .machines
+                    .iter()
+                    .find(has_peer)
+                    .map(|machine| &machine.own.node);
                 assert!(
-                    node.is_none_or(|it| !self.nodes.contains_key(it)),
+                    node.is_none_or(|name| !self.nodes.contains_key(name)),
                     "a living node's peer is removed"
                 );
                 Phase::Removing(peer)
@@ -158,8 +166,8 @@ impl World {
                 self.removals += 1;
                 self.ranges
                     .iter_mut()
-                    .filter(|it| **it == peer)
-                    .for_each(|it| *it = own.peer);
+                    .filter(|owner| **owner == peer)
+                    .for_each(|owner| *owner = own.peer);
                 Phase::Reading(Some(peer))
             }
             Phase::Confirming(..) | Phase::Removing(_) => Phase::Reading(None),
@@ -237,7 +245,7 @@ fn no_range_gets_two_owners_and_every_deleted_nodes_range_comes_back() {
         world.run(1500, false);
         let (running, registry) = (world.running(), world.registry());
         assert_eq!(
-            BTreeSet::from_iter(registry.members().map(|it| it.peer)),
+            BTreeSet::from_iter(registry.members().map(|member| member.peer)),
             running
         );
         assert!(

@@ -66,14 +66,16 @@ impl World {
 
     fn beside(&self, index: usize) -> impl Iterator<Item = &Machine> {
         let side = self.machines[index].side;
-        self.machines.iter().filter(move |it| it.side == side)
+        self.machines
+            .iter()
+            .filter(move |machine| machine.side == side)
     }
 
     fn step(&mut self, index: usize) {
         match self.machines[index].decided.take() {
             Some(Step::Write(registry)) => drop(self.store(&registry)),
             Some(Step::Seed(registry, deleted)) => {
-                let is_confirmed = !deleted.iter().any(|it| self.nodes.contains_key(it));
+                let is_confirmed = !deleted.iter().any(|name| self.nodes.contains_key(name));
                 if is_confirmed && self.store(&registry) && self.machines[index].ring.is_none() {
                     self.rings += 1;
                     self.machines[index].ring = Some(self.rings);
@@ -81,13 +83,16 @@ impl World {
             }
             Some(_) => {}
             None => {
-                let stored = self.stored.as_ref().map(|it| it.to_string().into_bytes());
+                let stored = self
+                    .stored
+                    .as_ref()
+                    .map(|object| object.to_string().into_bytes());
                 let response = stored.ok_or_else(|| Failure::of_status(Some(404), None, b""));
                 let machine = &self.machines[index];
                 let view = View {
                     own: &machine.own,
                     nodes: &machine.nodes,
-                    reachable: &self.beside(index).map(|it| it.own.peer).collect(),
+                    reachable: &self.beside(index).map(|machine| machine.own.peer).collect(),
                     has_ring: machine.ring.is_some(),
                     founders: Some(Size::Nodes),
                 };
@@ -100,7 +105,7 @@ impl World {
     fn run(&mut self, random: &mut StdRng, is_disturbed: bool) {
         for _ in 0..400 {
             let index = random.random_range(0..self.machines.len());
-            let heard = self.beside(index).find_map(|it| it.ring);
+            let heard = self.beside(index).find_map(|machine| machine.ring);
             let machine = &mut self.machines[index];
             match random.random_range(0..12) {
                 0 if is_disturbed => machine.side = !machine.side,
@@ -110,7 +115,8 @@ impl World {
                 4 if self.machines.len() < MACHINES => self.join(),
                 _ => self.step(index),
             }
-            let rings = BTreeSet::from_iter(self.machines.iter().filter_map(|it| it.ring));
+            let rings =
+                BTreeSet::from_iter(self.machines.iter().filter_map(|machine| machine.ring));
             assert!(rings.len() <= 1, "the cluster has two rings");
         }
     }
@@ -124,7 +130,10 @@ fn a_cluster_gets_exactly_one_ring_also_after_every_node_was_reset() {
         world.join();
         for installation in 1..=2 {
             world.run(&mut random, true);
-            world.machines.iter_mut().for_each(|it| it.side = false);
+            world
+                .machines
+                .iter_mut()
+                .for_each(|machine| machine.side = false);
             world.run(&mut random, false);
             for machine in &mut world.machines {
                 assert_eq!(machine.ring.take(), Some(installation));
