@@ -6,6 +6,9 @@ use wire::{Cidr, Ipv4Cidr, embedded_ipv4};
 
 use crate::input::quoted;
 
+/// The number of bits in an IPv6 address that precede the embedded IPv4 address.
+pub(crate) const IPV6_LEADING_BITS: u8 = 96;
+
 /// The subnets and static addresses of one attachment.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Addresses {
@@ -39,12 +42,17 @@ impl Addresses {
     pub(crate) fn requested(&self, default_subnet: Option<Cidr>) -> Result<Vec<String>, String> {
         let default_subnet = default_subnet.filter(|_| self.subnets.is_empty());
         let known = Vec::from_iter(self.subnets.iter().chain(&default_subnet));
+
         let mut requested = Vec::new();
         for &(address, prefix) in &self.fixed {
             let subnet = known
                 .iter()
                 .find(|subnet| subnet.contains(embedded_ipv4(address).into()));
-            let leading_bits = if address.is_ipv6() { 96 } else { 0 };
+            let leading_bits = if address.is_ipv6() {
+                IPV6_LEADING_BITS
+            } else {
+                0
+            };
             let Some(prefix) = prefix.or_else(|| Some(leading_bits + subnet?.prefix_len())) else {
                 let known = Vec::from_iter(known.iter().map(ToString::to_string)).join(", ");
                 return Err(format!(
@@ -53,13 +61,14 @@ impl Addresses {
             };
             requested.push(format!("ip:{address}/{prefix}"));
         }
-        let has_none = |subnet: &&Cidr| {
+
+        let lacks_fixed_address = |subnet: &&Cidr| {
             !self
                 .fixed
                 .iter()
-                .any(|(it, _)| subnet.contains(embedded_ipv4(*it).into()))
+                .any(|(address, _)| subnet.contains(embedded_ipv4(*address).into()))
         };
-        let others = self.subnets.iter().filter(has_none);
+        let others = self.subnets.iter().filter(lacks_fixed_address);
         requested.extend(others.map(|subnet| format!("net:{subnet}")));
         Ok(requested)
     }
@@ -86,10 +95,15 @@ mod tests {
 
     fn requested(subnets: &[&str], fixed: &[&str]) -> Result<String, String> {
         let mut addresses = Addresses {
-            subnets: subnets.iter().filter_map(|it| parse_subnet(it)).collect(),
+            subnets: subnets
+                .iter()
+                .filter_map(|text| parse_subnet(text))
+                .collect(),
             fixed: Vec::new(),
         };
-        fixed.iter().try_for_each(|it| addresses.add_fixed(it))?;
+        fixed
+            .iter()
+            .try_for_each(|text| addresses.add_fixed(text))?;
         let default = parse_subnet("10.32.0.0/12").filter(|_| addresses.needs_default_subnet());
         Ok(addresses.requested(default)?.join(" "))
     }

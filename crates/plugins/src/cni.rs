@@ -59,7 +59,7 @@ impl Call {
     /// Parses the environment and the standard input of a plugin.
     pub fn parse(role: Role, environment: Environment<'_>, input: &[u8]) -> Result<Self, Error> {
         let command = required(environment, "CNI_COMMAND")?;
-        let since = match command.as_str() {
+        let minimum_version = match command.as_str() {
             "VERSION" => {
                 return Ok(Self {
                     operation: Operation::Version(version::report(input)),
@@ -74,14 +74,17 @@ impl Call {
                 return Err(Error::new(Code::InvalidEnvironment, message));
             }
         };
+
         let parsed = Input::parse(role, input)?;
-        if parsed.version < since {
-            let (have, need) = (parsed.version.as_str(), since.as_str());
+        if parsed.version < minimum_version {
+            let have = parsed.version.as_str();
+            let need = minimum_version.as_str();
             let message = format!(
                 "incompatible CNI versions: {command} needs {need}, and the configuration has {have}"
             );
             return Err(Error::new(Code::IncompatibleVersion, message));
         }
+
         let delegate = match parsed.delegate() {
             Err(_) if command == "DEL" => None,
             delegate => delegate?,

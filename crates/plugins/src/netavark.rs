@@ -135,6 +135,7 @@ pub fn create(input: &[u8]) -> Result<Value, String> {
     network.checked_subnets()?;
     network.checked_routes()?;
     policy::containers::Options::check_syntax(&Options::parse(&network)?.policy)?;
+
     let is_given = |text: &Option<String>| text.as_ref().is_some_and(|text| !text.is_empty());
     let is_foreign = |(name, value): (&String, &String)| {
         name != "driver" || !["", "none", "default"].contains(&value.as_str())
@@ -145,11 +146,17 @@ pub fn create(input: &[u8]) -> Result<Value, String> {
             "--ipv6 is not supported: containers get IPv6 addresses if Weft is launched with --ipv6-prefix",
         ),
         (
-            network.subnets.iter().any(|it| is_given(&it.gateway)),
+            network
+                .subnets
+                .iter()
+                .any(|subnet| is_given(&subnet.gateway)),
             "--gateway is not supported: each host is the gateway of its own containers; choose its address with 'weft expose'",
         ),
         (
-            network.subnets.iter().any(|it| it.lease_range.is_some()),
+            network
+                .subnets
+                .iter()
+                .any(|subnet| subnet.lease_range.is_some()),
             "--ip-range is not supported: use --subnet",
         ),
         (
@@ -160,6 +167,7 @@ pub fn create(input: &[u8]) -> Result<Value, String> {
     if let Some((_, refusal)) = refusals.into_iter().find(|(applies, _)| *applies) {
         return Err(refusal.to_owned());
     }
+
     // Otherwise Podman would allocate addresses itself, and run its own DNS server.
     stored.insert("ipam_options".to_owned(), json!({"driver": "none"}));
     stored.insert("dns_enabled".to_owned(), false.into());
@@ -176,6 +184,7 @@ impl Setup {
     pub fn parse(input: &[u8]) -> Result<Self, String> {
         let input: Input = decode(input)?;
         container_options::check(&input.network_options.options)?;
+
         let mut addresses = Addresses {
             subnets: input.network.checked_subnets()?,
             fixed: Vec::new(),
@@ -183,11 +192,13 @@ impl Setup {
         for text in &input.network_options.static_ips {
             addresses.add_fixed(text)?;
         }
+
         let mut options = Options::parse(&input.network)?;
         // Podman passes on all that it does not know, also what is meant for other drivers.
         if let Some(value) = input.network_options.options.get(RESOLVER) {
             options.set(RESOLVER, value)?;
         }
+
         Ok(Self {
             addresses,
             input,
@@ -202,12 +213,16 @@ impl Setup {
             input,
             options,
         } = self;
+
         let mut routes = input.network.checked_routes()?;
-        routes.extend(options.has_default_route.then(|| Route {
-            destination: "0.0.0.0/0".to_owned(),
-            metric: Some(options.metric),
-            ..Route::default()
-        }));
+        if options.has_default_route {
+            routes.push(Route {
+                destination: "0.0.0.0/0".to_owned(),
+                metric: Some(options.metric),
+                ..Route::default()
+            });
+        }
+
         let is_short_id =
             |name: &str| name.len() == SHORT_ID_CHARS && input.container_id.starts_with(name);
         let mut names = Vec::from_iter(
@@ -219,11 +234,15 @@ impl Setup {
         names.retain(|name| options.has_dns && !name.is_empty() && !is_short_id(name));
         names.sort();
         names.dedup();
+
         let mut policy = container_options::of_policy(&input.network_options.options)?;
         policy.extend(options.policy.clone());
+
         let mut ports = input.published_ports()?;
         // Podman's own internal networks publish no ports either.
-        ports.retain(|_| !input.network.internal);
+        if input.network.internal {
+            ports.clear();
+        }
 
         let given = |text: &Option<String>| text.clone().filter(|text| !text.is_empty());
         Ok(AddRequest {
@@ -256,12 +275,14 @@ impl Setup {
         let server = dns
             .filter(|_| self.options.lists_resolver)
             .map(|dns| &dns.server);
+
         let subnet = |address: &String| {
             let gateway = added
                 .gateway
                 .iter()
                 .chain(&added.ipv6_gateway)
-                .find(|it| is_on_link(it, address));
+                .find(|gateway| is_on_link(gateway, address));
+
             json!({"ipnet": address, "gateway": gateway})
         };
         let interfaces = added.interface.iter().map(|interface| {
@@ -283,12 +304,14 @@ impl Input {
     fn published_ports(&self) -> Result<Vec<PublishedPort>, String> {
         let mut ports = Vec::new();
         for mapping in &self.port_mappings {
-            let host_address = Some(&mapping.host_ip)
-                .filter(|it| !it.is_empty())
-                .map(|it| it.parse());
-            let host_address = host_address.transpose().map_err(|_| {
-                format!("invalid address {} in --publish", quoted(&mapping.host_ip))
-            })?;
+            let host_address = if mapping.host_ip.is_empty() {
+                None
+            } else {
+                let invalid =
+                    |_| format!("invalid address {} in --publish", quoted(&mapping.host_ip));
+                Some(mapping.host_ip.parse().map_err(invalid)?)
+            };
+
             ports.extend(mapping.protocol.split(',').map(|protocol| PublishedPort {
                 protocol: protocol.to_owned(),
                 host_address,
@@ -318,7 +341,7 @@ impl Network {
     fn checked_subnets(&self) -> Result<Vec<Cidr>, String> {
         self.subnets
             .iter()
-            .map(|it| ipv4_subnet("--subnet", &it.subnet))
+            .map(|entry| ipv4_subnet("--subnet", &entry.subnet))
             .collect()
     }
 
@@ -327,7 +350,7 @@ impl Network {
             let gateway = route
                 .gateway
                 .clone()
-                .filter(|it| it.parse::<std::net::Ipv4Addr>().is_ok());
+                .filter(|gateway| gateway.parse::<std::net::Ipv4Addr>().is_ok());
             Ok(Route {
                 destination: ipv4_subnet("--route", &route.destination)?.to_string(),
                 gateway: Some(gateway.ok_or("invalid --route: give it an IPv4 gateway")?),
@@ -367,6 +390,7 @@ impl Options {
             "0" | "false" => Ok(false),
             _ => Err(invalid("true or false")),
         };
+
         match name {
             "mtu" => self.mtu_bytes = Some(number()?).filter(|bytes| *bytes > 0),
             "metric" => self.metric = number()?,

@@ -46,7 +46,9 @@ impl Add {
         let id = given.id(environment)?;
         check_id(&id)?;
         let netns = required(environment, "CNI_NETNS")?;
-        let (arguments, input) = (Arguments::parse(environment)?, &given.json);
+        let arguments = Arguments::parse(environment)?;
+        let input = &given.json;
+
         let mut warnings = Vec::from_iter(arguments.warnings());
         for ignored in keys::in_plugin(given.role, input) {
             if ignored.changes_result {
@@ -54,6 +56,7 @@ impl Add {
             }
             warnings.push(ignored.message);
         }
+
         let mut add = Self {
             warnings,
             role: given.role,
@@ -73,12 +76,16 @@ impl Add {
             id,
             netns,
         };
+
         // The IPAM plugin gets the configuration of its caller, and only the section `ipam` is meant for it.
         if add.role == Role::Network {
             add.interface = Interface::parse(input, &arguments)?;
             add.dns = key(input, "dns")?;
+
+            // The previous result is passed on as raw JSON, but must be well-formed.
             key::<CniResult>(input, "prevResult")?;
             add.previous = key(input, "prevResult")?;
+
             if let Some(allocation) = Allocation::of(&arguments, &add.id.container) {
                 add.names.push(allocation.dns_name);
                 add.name = Some(allocation.name);
@@ -109,16 +116,22 @@ impl Add {
         default_subnet: Option<Cidr>,
     ) -> Result<AddRequest, Error> {
         let (addresses, mut gateway, mut routes) = match delegated {
-            Some(it) => (it.addresses.clone(), it.gateway.clone(), it.routes.clone()),
+            Some(assigned) => (
+                assigned.addresses.clone(),
+                assigned.gateway.clone(),
+                assigned.routes.clone(),
+            ),
             None => (
                 self.ipam
                     .addresses
                     .requested(default_subnet)
                     .map_err(invalid)?,
-                self.gateway(default_subnet).map(|it| it.to_string()),
+                self.gateway(default_subnet)
+                    .map(|gateway| gateway.to_string()),
                 self.ipam.routes.clone(),
             ),
         };
+
         // As in Weave Net, routes that are configured replace the default route.
         if self.role == Role::Ipam {
             routes.clear();
@@ -128,12 +141,12 @@ impl Add {
                 destination: "0.0.0.0/0".to_owned(),
                 ..Route::default()
             });
-        } else if routes
-            .iter()
-            .any(|it| it.destination == "0.0.0.0/0" && it.gateway.is_none() && it.scope.is_none())
-        {
+        } else if routes.iter().any(|route| {
+            route.destination == "0.0.0.0/0" && route.gateway.is_none() && route.scope.is_none()
+        }) {
             gateway.get_or_insert_with(|| HOST_GATEWAY.to_owned());
         }
+
         Ok(AddRequest {
             id: self.id.clone(),
             netns: Some(self.netns.clone()),
@@ -168,10 +181,11 @@ impl Add {
         });
         let candidates = [
             Some(&self.dns),
-            delegated.map(|it| &it.dns),
+            delegated.map(|assigned| &assigned.dns),
             own_dns.as_ref(),
         ];
         let dns = candidates.into_iter().flatten().find(|dns| !dns.is_empty());
+
         let (gateway, routes) = match self.role {
             Role::Network => (&added.gateway, &added.routes),
             Role::Ipam => (&request.gateway, &self.ipam.routes),
@@ -183,13 +197,18 @@ impl Add {
             routes: routes.clone(),
             dns: dns.cloned().unwrap_or_default(),
         };
+
         if self.version < Version::V0_3_0 {
             return assignment.to_legacy_result(self.version);
         }
-        let interface = added.interface.as_ref().map(|it| (it, self.netns.as_str()));
+        let interface = added
+            .interface
+            .as_ref()
+            .map(|interface| (interface, self.netns.as_str()));
         assignment.to_result(self.version, &self.previous, interface)
     }
 
+    /// Returns the configured gateway, or else the subnet's first address if the calling plugin gives that to the host.
     fn gateway(&self, default_subnet: Option<Cidr>) -> Option<Ipv4Addr> {
         let first_address = || {
             let addresses = &self.ipam.addresses;

@@ -57,17 +57,18 @@ impl Check {
             (Role::Network, None) => {}
             (Role::Ipam, _) => {
                 let is_listed =
-                    |address: &&String| self.previous.ips.iter().any(|it| it.address == **address);
+                    |address: &&String| self.previous.ips.iter().any(|ip| ip.address == **address);
                 let unlisted = checked
                     .endpoint
                     .addresses
                     .iter()
-                    .filter(|it| !is_listed(it));
-                problems.extend(
-                    unlisted.map(|it| format!("the allocated address {it} is not in prevResult")),
-                );
+                    .filter(|address| !is_listed(address));
+                problems.extend(unlisted.map(|address| {
+                    format!("the allocated address {address} is not in prevResult")
+                }));
             }
         }
+
         if problems.is_empty() {
             return Ok(());
         }
@@ -76,15 +77,17 @@ impl Check {
     }
 
     fn differences(&self, actual: &Interface, checked: &Checked) -> Vec<String> {
-        let (name, interfaces) = (&self.id.interface, &self.previous.interfaces);
+        let name = &self.id.interface;
+        let interfaces = &self.previous.interfaces;
         let Some(index) = interfaces
             .iter()
-            .position(|it| it.name == *name && !it.sandbox.is_empty())
+            .position(|listed| listed.name == *name && !listed.sandbox.is_empty())
         else {
             return vec![format!(
                 "prevResult has no interface {name} in the container"
             )];
         };
+
         let mut found = Vec::new();
         let expected = &interfaces[index];
         if !expected.mac.is_empty() && !expected.mac.eq_ignore_ascii_case(&actual.mac) {
@@ -99,23 +102,29 @@ impl Check {
                 actual.mtu_bytes
             ));
         }
+
+        // An interface without a sandbox is on the host.
         let has_host_end = |name: &String| {
             interfaces
                 .iter()
-                .any(|it| it.name == *name && it.sandbox.is_empty())
+                .any(|listed| listed.name == *name && listed.sandbox.is_empty())
         };
-        if interfaces.iter().any(|it| it.sandbox.is_empty()) && !has_host_end(&actual.host_name) {
+        if interfaces.iter().any(|listed| listed.sandbox.is_empty())
+            && !has_host_end(&actual.host_name)
+        {
             found.push(format!(
                 "the host end of {name} is {}, which prevResult does not list",
                 actual.host_name
             ));
         }
-        let own = self.previous.ips.iter().filter(|it| {
-            it.interface
-                .is_none_or(|at| usize::try_from(at) == Ok(index))
+
+        let own = self.previous.ips.iter().filter(|ip| {
+            ip.interface
+                .is_none_or(|owner| usize::try_from(owner) == Ok(index))
         });
-        let lost = own.filter(|it| !checked.endpoint.addresses.contains(&it.address));
-        found.extend(lost.map(|it| format!("interface {name} lacks the address {}", it.address)));
+        let lost = own.filter(|ip| !checked.endpoint.addresses.contains(&ip.address));
+        found.extend(lost.map(|ip| format!("interface {name} lacks the address {}", ip.address)));
+
         let missing = self
             .previous
             .routes
@@ -134,12 +143,19 @@ const PROBLEMS_MAX: usize = 20;
 
 /// Returns whether the namespace lacks a route of a family that the daemon lists. A chained plugin may have moved it to another table.
 fn is_missing(route: &CniRoute, checked: &Checked) -> bool {
-    let Ok(destination) = route.dst.parse().map(|it: Cidr| it.network()) else {
+    let Ok(destination) = route.dst.parse().map(|cidr: Cidr| cidr.network()) else {
         return false;
     };
-    if destination.is_ipv6() && !checked.endpoint.addresses.iter().any(|it| is_ipv6(it)) {
+    if destination.is_ipv6()
+        && !checked
+            .endpoint
+            .addresses
+            .iter()
+            .any(|address| is_ipv6(address))
+    {
         return false;
     }
+
     !checked.routes.iter().any(|actual| {
         actual.destination.parse::<Cidr>() == Ok(destination)
             && (route.gw.is_empty() || actual.gateway.as_ref() == Some(&route.gw))

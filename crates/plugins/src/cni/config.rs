@@ -51,7 +51,9 @@ impl Arguments {
                 let message = format!("CNI_ARGS: {} is not of the form KEY=VALUE", quoted(pair));
                 Error::new(Code::InvalidEnvironment, message)
             })?;
-            pairs.extend((!value.is_empty()).then(|| (name.to_owned(), value.to_owned())));
+            if !value.is_empty() {
+                pairs.insert(name.to_owned(), value.to_owned());
+            }
         }
         Ok(Self(pairs))
     }
@@ -98,6 +100,7 @@ impl Ipam {
             );
             return Err(Error::new(Code::UnsupportedField, message));
         }
+
         let mut addresses = Addresses::default();
         let subnet: String = key(input, "ipam.subnet")?;
         if !subnet.is_empty() {
@@ -106,6 +109,8 @@ impl Ipam {
                 invalid(format!("subnet given in config, but not parseable: {subnet}; use an IPv4 subnet, such as 10.32.1.0/24"))
             })?);
         }
+
+        // Static addresses come from the first of `runtimeConfig`, `args` and `CNI_ARGS` that has any.
         let mut fixed: Vec<String> = key(input, "runtimeConfig.ips")?;
         if fixed.is_empty() {
             fixed = key(input, "args.cni.ips")?;
@@ -113,15 +118,15 @@ impl Ipam {
         for text in &fixed {
             addresses.add_fixed(text).map_err(invalid)?;
         }
-        for text in arguments
-            .get("IP")
-            .filter(|_| fixed.is_empty())
-            .iter()
-            .flat_map(|it| it.split(','))
+        if fixed.is_empty()
+            && let Some(listed) = arguments.get("IP")
         {
             let blame = |error| Error::new(Code::InvalidEnvironment, format!("CNI_ARGS: {error}"));
-            addresses.add_fixed(text).map_err(blame)?;
+            for text in listed.split(',') {
+                addresses.add_fixed(text).map_err(blame)?;
+            }
         }
+
         let routes: Vec<CniRoute> = key(input, "ipam.routes")?;
         let is_set = |name: &str| input[name] == true;
         Ok(Self {
@@ -148,6 +153,7 @@ impl Interface {
                 return Err(Error::new(Code::UnsupportedField, message));
             }
         }
+
         let mac =
             key::<Option<String>>(input, "runtimeConfig.mac")?.or(key(input, "args.cni.mac")?);
         Ok(Self {
@@ -170,6 +176,7 @@ pub(super) fn names(given: &Input, arguments: &Arguments) -> Result<Vec<String>,
         List(Vec<String>),
         ByNetwork(BTreeMap<String, Option<Vec<String>>>),
     }
+
     let mut names = match key(&given.json, "runtimeConfig.aliases")? {
         Some(Aliases::List(names)) => names,
         Some(Aliases::ByNetwork(mut all)) => {
@@ -177,6 +184,7 @@ pub(super) fn names(given: &Input, arguments: &Arguments) -> Result<Vec<String>,
         }
         None => Vec::new(),
     };
+
     names.extend(arguments.get("NERDCTL_CNI_DHCP_HOSTNAME"));
     let listed = arguments.get(NAMES_ARGUMENT).unwrap_or_default();
     let listed = listed.split(',').map(str::trim);
@@ -191,12 +199,13 @@ pub(super) fn policy(given: &Input) -> Result<BTreeMap<String, String>, Error> {
         key: String,
         value: String,
     }
+
     let labels: Vec<Label> = key(&given.json, "args.cni.labels")?;
     // Without a prefix, a label is somebody else's.
     let own = labels
         .into_iter()
-        .filter(|it| it.key.contains('.') && policy::containers::resembles_key(&it.key));
-    Ok(own.map(|it| (it.key, it.value)).collect())
+        .filter(|label| label.key.contains('.') && policy::containers::resembles_key(&label.key));
+    Ok(own.map(|label| (label.key, label.value)).collect())
 }
 
 pub(super) fn invalid(message: String) -> Error {

@@ -60,6 +60,7 @@ pub fn render(hairpin: bool, chained: &[(Chained, &[u8])]) -> Value {
         .iter()
         .filter_map(|(_, output)| serde_json::from_slice::<Report>(output).ok());
     let reports = Vec::from_iter(reports);
+
     let is_supported = |version: &Version| {
         let lists = |report: &Report| {
             report
@@ -135,20 +136,23 @@ pub fn mistakes(file: &[u8]) -> Vec<String> {
         Ok(parsed) => parsed,
         Err(error) => return Vec::from_iter(syntax_error(file, &error)),
     };
+
     let entries = parsed["plugins"].as_array();
     let entries = entries.map_or_else(|| std::slice::from_ref(&parsed), Vec::as_slice);
-    let own = entries.iter().filter_map(|it| Some((role_of(it)?, it)));
+    let own = entries
+        .iter()
+        .filter_map(|entry| Some((role_of(entry)?, entry)));
+
     let mut found = Vec::new();
     if parsed["plugins"].is_array() && own.clone().next().is_some() {
         found.extend(keys::in_list(&parsed));
     }
+
     let fatal = |message| format!("no container starts: {message}");
     for (role, plugin) in own {
-        found.extend(
-            check_values(role, plugin, &parsed)
-                .err()
-                .map(|it| fatal(it.message)),
-        );
+        if let Err(error) = check_values(role, plugin, &parsed) {
+            found.push(fatal(error.message));
+        }
         for ignored in keys::in_plugin(role, plugin) {
             found.push(if ignored.changes_result {
                 fatal(ignored.message)

@@ -56,11 +56,13 @@ impl Input {
             #[serde(default, deserialize_with = "or_default")]
             name: String,
         }
+
         if input.len() > INPUT_BYTES_MAX {
             let message =
                 format!("the network configuration is larger than {INPUT_BYTES_MAX} bytes");
             return Err(Error::new(Code::InvalidConfig, message));
         }
+
         let object = serde_json::from_slice(input).map_err(|error| Error::undecodable(&error))?;
         let json = Value::Object(object);
         let Head { version, name } = decode(&json)?;
@@ -69,6 +71,7 @@ impl Input {
             let message = "the network configuration has no \"name\"";
             return Err(Error::new(Code::InvalidConfig, message));
         }
+
         Ok(Self {
             role,
             version,
@@ -109,6 +112,7 @@ impl Input {
             container: String,
             ifname: String,
         }
+
         let Some(list) = VALID_KEYS.iter().find_map(|key| self.json.get(key)) else {
             return Ok(None);
         };
@@ -120,14 +124,14 @@ impl Input {
                 interface: valid.ifname,
             })
         });
+
         let request = GcRequest {
             runtime: CNI.to_owned(),
             network: self.network.clone(),
             keep: keep.collect(),
         };
-        Ok(ManagedId::check_network(CNI, &self.network)
-            .ok()
-            .map(|()| request))
+        let is_network_valid = ManagedId::check_network(CNI, &self.network).is_ok();
+        Ok(is_network_valid.then_some(request))
     }
 }
 
@@ -139,7 +143,7 @@ pub fn with_valid_attachments(input: &[u8], valid: &[Kept]) -> Result<Vec<u8>, E
     let mut config: serde_json::Map<String, Value> =
         serde_json::from_slice(input).map_err(|error| Error::undecodable(&error))?;
     let entry =
-        |it: &Kept| serde_json::json!({"containerID": it.container, "ifname": it.interface});
+        |kept: &Kept| serde_json::json!({"containerID": kept.container, "ifname": kept.interface});
     for key in VALID_KEYS {
         config.insert(key.to_owned(), valid.iter().map(entry).collect());
     }

@@ -121,14 +121,25 @@ pub(super) struct IgnoredKey {
 }
 
 /// A section, and the object that the configuration has there.
-type Place<'a> = (&'a Section, &'a Value);
+#[derive(Clone, Copy)]
+struct Place<'a> {
+    section: &'a Section,
+    object: &'a Value,
+}
+
+impl<'a> Place<'a> {
+    const fn new(section: &'a Section, object: &'a Value) -> Self {
+        Self { section, object }
+    }
+}
 
 /// Returns the ignored keys in the input of a plugin, those that change the result first.
 pub(super) fn in_plugin(role: Role, plugin: &Value) -> Vec<IgnoredKey> {
-    let ipam = (&IPAM, &plugin["ipam"]);
-    let allocator = ipam.1["type"].as_str().unwrap_or_default();
+    let ipam = Place::new(&IPAM, &plugin["ipam"]);
+    let allocator = ipam.object["type"].as_str().unwrap_or_default();
     let is_delegated = role == Role::Network && !["", WEAVE_IPAM].contains(&allocator);
-    let own = (&PLUGIN, plugin);
+    let own = Place::new(&PLUGIN, plugin);
+
     let mut found = Vec::new();
     match role {
         // Another IPAM plugin gets the whole configuration, and may read any key of it.
@@ -139,11 +150,11 @@ pub(super) fn in_plugin(role: Role, plugin: &Value) -> Vec<IgnoredKey> {
         }
         // So may the plugin that calls this one.
         Role::Ipam => {
-            let caller = (&CALLER, plugin);
-            let settings = |key: &str| key != "type" && IPAM.settings.contains(&key);
+            let caller = Place::new(&CALLER, plugin);
+            let is_ipam_setting = |key: &str| key != "type" && IPAM.settings.contains(&key);
             for (key, value) in entries(plugin) {
                 let is_ours = key != "ipam" && key.eq_ignore_ascii_case("ipam");
-                if is_ours || settings(&key.to_ascii_lowercase()) {
+                if is_ours || is_ipam_setting(&key.to_ascii_lowercase()) {
                     let mut ignored = describe(key, value, caller, &[ipam], plugin);
                     ignored.changes_result &= is_ours;
                     found.push(ignored);
@@ -152,36 +163,57 @@ pub(super) fn in_plugin(role: Role, plugin: &Value) -> Vec<IgnoredKey> {
             found.extend(examine(ipam, &[], plugin));
         }
     }
-    let routes = ipam.1["routes"].as_array().filter(|_| !is_delegated);
+
+    let routes = ipam.object["routes"].as_array().filter(|_| !is_delegated);
     for route in routes.into_iter().flatten() {
-        found.extend(examine((&ROUTE, route), &[], plugin));
+        found.extend(examine(Place::new(&ROUTE, route), &[], plugin));
     }
     if role == Role::Network {
-        found.extend(examine((&DNS, &plugin["dns"]), &[], plugin));
-        let capabilities = examine((&CAPABILITIES, &plugin["capabilities"]), &[], plugin);
-        found.extend(capabilities.into_iter().filter(|it| it.is_near_miss));
+        found.extend(examine(Place::new(&DNS, &plugin["dns"]), &[], plugin));
+        let capabilities = examine(
+            Place::new(&CAPABILITIES, &plugin["capabilities"]),
+            &[],
+            plugin,
+        );
+        found.extend(
+            capabilities
+                .into_iter()
+                .filter(|ignored| ignored.is_near_miss),
+        );
     }
-    found.sort_by_key(|it| !it.changes_result);
+
+    found.sort_by_key(|ignored| !ignored.changes_result);
     found.truncate(REPORTED_MAX);
     found
 }
 
 /// Returns the messages for the keys of a list that are outside the entry of Weft's plugin, which never gets to see them.
 pub(super) fn in_list(list: &Value) -> Vec<String> {
-    let elsewhere = [(&PLUGIN, &Value::Null), (&IPAM, &Value::Null)];
-    let mut found = examine((&LIST, list), &elsewhere, &Value::Null);
+    let elsewhere = [
+        Place::new(&PLUGIN, &Value::Null),
+        Place::new(&IPAM, &Value::Null),
+    ];
+    let mut found = examine(Place::new(&LIST, list), &elsewhere, &Value::Null);
+
     let plugins = list["plugins"].as_array().into_iter().flatten();
-    for portmap in plugins.filter(|it| it["type"] == "portmap") {
+    for portmap in plugins.filter(|plugin| plugin["type"] == "portmap") {
         let is_misplaced = |(key, value): &(&String, &Value)| {
             let key = key.as_str();
             let is_setting = PLUGIN.settings.contains(&key) || IPAM.settings.contains(&key);
             is_setting && key != "type" && !is_empty(value)
         };
         found.extend(entries(portmap).filter(is_misplaced).map(|(key, value)| {
-            describe(key, value, (&PORTMAP, portmap), &elsewhere, &Value::Null)
+            describe(
+                key,
+                value,
+                Place::new(&PORTMAP, portmap),
+                &elsewhere,
+                &Value::Null,
+            )
         }));
     }
-    let messages = found.into_iter().map(|it| it.message);
+
+    let messages = found.into_iter().map(|ignored| ignored.message);
     messages.take(REPORTED_MAX).collect()
 }
 
@@ -191,7 +223,7 @@ fn entries(object: &Value) -> impl Iterator<Item = (&String, &Value)> {
 
 /// Returns the keys of one object that its section lacks. `elsewhere` has the places from which a setting may have strayed.
 fn examine(here: Place<'_>, elsewhere: &[Place<'_>], plugin: &Value) -> Vec<IgnoredKey> {
-    let (section, object) = here;
+    let Place { section, object } = here;
     let is_known = |key: &str| section.settings.contains(&key) || section.accepted.contains(&key);
     entries(object)
         .filter(|(key, _)| !is_known(key) && !is_annotation(key))
@@ -204,6 +236,7 @@ fn is_annotation(key: &str) -> bool {
     key.starts_with(['_', '#']) || key.contains(['/', '.']) && !key.starts_with("ipam.")
 }
 
+/// Describes an unknown key, and names the known key that was probably meant.
 fn describe(
     key: &str,
     value: &Value,
@@ -211,14 +244,16 @@ fn describe(
     elsewhere: &[Place<'_>],
     plugin: &Value,
 ) -> IgnoredKey {
-    let (found, title) = (quoted(key), here.0.title);
-    let Some(((section, object), meant)) = closest(key, here, elsewhere) else {
+    let found = quoted(key);
+    let title = here.section.title;
+    let Some((Place { section, object }, meant)) = closest(key, here, elsewhere) else {
         return IgnoredKey {
             message: format!("unknown key {found} in {title}: remove it"),
             changes_result: false,
             is_near_miss: false,
         };
     };
+
     let message = if section.title == title {
         format!("unknown key {found} in {title}: write \"{meant}\"")
     } else {
@@ -246,29 +281,36 @@ fn closest<'a>(
     // The documentation writes `ipam.subnet` for the key `subnet` in `ipam`.
     let is_path = key.starts_with("ipam.");
     let key = (key.len() <= KEY_BYTES_MAX).then(|| fold(key.trim_start_matches("ipam.")))?;
-    let accepted = here.0.accepted.iter().map(|name| (here, *name, *name));
+
+    // Each candidate is a place, a spelling to compare with, and the key that this spelling stands for.
+    let accepted = here
+        .section
+        .accepted
+        .iter()
+        .map(|name| (here, *name, *name));
     let settings = [here].into_iter().chain(elsewhere.iter().copied());
     let settings = settings.flat_map(|place| {
-        let names = place.0.settings.iter().map(|name| (*name, *name));
-        let names = names.chain(place.0.synonyms.iter().copied());
+        let names = place.section.settings.iter().map(|name| (*name, *name));
+        let names = names.chain(place.section.synonyms.iter().copied());
         names.map(move |(spelling, meant)| (place, spelling, meant))
     });
     // A `type` outside `ipam` names a network plugin.
-    let fits = |(place, _, meant): &(Place<'_>, &str, &str)| match place.0.title {
-        title if title == IPAM.title => is_path || *meant != "type" || here.0.title == title,
+    let fits = |(place, _, meant): &(Place<'_>, &str, &str)| match place.section.title {
+        title if title == IPAM.title => is_path || *meant != "type" || here.section.title == title,
         _ => !is_path,
     };
+
     let near = accepted
         .chain(settings)
         .filter(fits)
         .filter_map(|(place, spelling, meant)| {
-            let allowed = match spelling.len() {
+            let distance_max = match spelling.len() {
                 ..3 => 0,
                 3..8 => 1,
                 8.. => 2,
             };
             let distance = strsim::damerau_levenshtein(&key, &fold(spelling));
-            (distance <= allowed).then_some((distance, place, meant))
+            (distance <= distance_max).then_some((distance, place, meant))
         });
     let (_, place, meant) = near.min_by_key(|(distance, ..)| *distance)?;
     Some((place, meant))

@@ -8,7 +8,7 @@ const SHORT_ID_CHARS: usize = 8;
 /// An allocation of a task group.
 pub(super) struct Allocation {
     /// `JOB-GROUP`, as Nomad names a group's service, and `.NAMESPACE` outside the default namespace. All allocations of
-    /// a group share it. `GROUP.JOB` would be asked of the public DNS first, where `web.shop` may exist.
+    /// a group share it. `GROUP.JOB` would be looked up in the public DNS first, where `web.shop` may exist.
     pub(super) dns_name: String,
     /// `JOB-GROUP-ID`, for `weft ps`.
     pub(super) name: String,
@@ -31,5 +31,5 @@ impl Allocation {
 /// Replaces what a host name cannot contain.
 fn label(text: &str) -> String {
     text.to_ascii_lowercase()
-        .replace(|it: char| !it.is_ascii_alphanumeric(), "-")
+        .replace(|character: char| !character.is_ascii_alphanumeric(), "-")
 }

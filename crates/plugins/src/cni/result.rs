@@ -8,7 +8,7 @@ use serde_json::{Map, Value, json};
 use wire::{Cidr, Ipv4Cidr};
 
 use super::{Code, Error, Version};
-use crate::addresses::{is_ipv6, is_on_link, parse_subnet};
+use crate::addresses::{IPV6_LEADING_BITS, is_ipv6, is_on_link, parse_subnet};
 use crate::input::{or_default, quoted};
 
 /// A route as CNI writes it.
@@ -115,13 +115,12 @@ impl Assignment {
                 format!("cannot use the result of {name}: {why}"),
             )
         };
-        let (mut assignment, mut routes) = (
-            Self {
-                dns: result.dns,
-                ..Self::default()
-            },
-            result.routes,
-        );
+
+        let mut assignment = Self {
+            dns: result.dns,
+            ..Self::default()
+        };
+        let mut routes = result.routes;
         for found in result.ips.into_iter().chain(result.ip4).chain(result.ip6) {
             let address: Ipv4Cidr = found.address.parse().map_err(|_| {
                 unusable(format!(
@@ -137,6 +136,7 @@ impl Assignment {
         if assignment.addresses.is_empty() {
             return Err(unusable("it has no address".to_owned()));
         }
+
         let routes = routes.into_iter().map(CniRoute::checked);
         assignment.routes = routes.collect::<Result<_, _>>().map_err(unusable)?;
         Ok(assignment)
@@ -146,10 +146,16 @@ impl Assignment {
     pub fn of_existing(checked: Checked) -> Option<Self> {
         let is_default = checked.requested_gateway.as_deref() == Some(HOST_GATEWAY);
         let mut addresses = checked.endpoint.addresses;
+
         // The daemon derives the IPv6 addresses again, unless there are no others.
-        let has_ipv4 = addresses.iter().any(|it| !is_ipv6(it));
-        let is_derived = |it: &str| it.parse::<Cidr>().is_ok_and(|it| it.prefix_len() >= 96);
-        addresses.retain(|it| !is_ipv6(it) || !has_ipv4 && is_derived(it));
+        let has_ipv4 = addresses.iter().any(|address| !is_ipv6(address));
+        let is_derived = |address: &str| {
+            address
+                .parse::<Cidr>()
+                .is_ok_and(|cidr| cidr.prefix_len() >= IPV6_LEADING_BITS)
+        };
+        addresses.retain(|address| !is_ipv6(address) || !has_ipv4 && is_derived(address));
+
         (!addresses.is_empty()).then(|| Self {
             addresses,
             gateway: checked.requested_gateway.filter(|_| !is_default),
@@ -165,21 +171,24 @@ impl Assignment {
 
     /// Writes the result of versions 0.1.0 and 0.2.0, which have one address of each family and no interfaces.
     pub(super) fn to_legacy_result(&self, version: Version) -> Value {
-        let of_family = |is_meant: bool, gateway: &Option<String>| {
-            let address = self.addresses.iter().find(|it| is_ipv6(it) == is_meant)?;
+        let family_result = |wants_ipv6: bool, gateway: &Option<String>| {
+            let address = self
+                .addresses
+                .iter()
+                .find(|address| is_ipv6(address) == wants_ipv6)?;
             let routes = self
                 .routes
                 .iter()
-                .filter(|it| is_ipv6(&it.destination) == is_meant);
-            let routes = Vec::from_iter(routes.map(|it| route(it, version)));
+                .filter(|route| is_ipv6(&route.destination) == wants_ipv6);
+            let routes = Vec::from_iter(routes.map(|route| route_to_json(route, version)));
             Some(without_nulls(
                 json!({"ip": address, "gateway": gateway, "routes": routes}),
             ))
         };
         without_nulls(json!({
             "cniVersion": version.as_str(),
-            "ip4": of_family(false, &self.gateway),
-            "ip6": of_family(true, &self.ipv6_gateway),
+            "ip4": family_result(false, &self.gateway),
+            "ip6": family_result(true, &self.ipv6_gateway),
             "dns": self.dns,
         }))
     }
@@ -194,6 +203,8 @@ impl Assignment {
         let mut result = Map::from_iter([("cniVersion".to_owned(), Value::Null)]);
         result.extend(previous.clone());
         result["cniVersion"] = version.as_str().into();
+
+        // Appends items to one of the result's lists, and returns the new length of that list.
         let mut append = |key: &str, items: Vec<Value>| {
             let mut all = result
                 .get(key)
@@ -202,15 +213,20 @@ impl Assignment {
                 .unwrap_or_default();
             all.extend(items.into_iter().map(without_nulls));
             let count = all.len();
-            result.extend((count > 0).then(|| (key.to_owned(), all.into())));
+            if count > 0 {
+                result.insert(key.to_owned(), all.into());
+            }
             count
         };
+
+        // The addresses refer to the container's interface by its index, and it is the last in the list.
         let index = interface.map(|(interface, sandbox)| {
             let mtu = (version >= Version::V1_1_0).then_some(interface.mtu_bytes);
             let outer = json!({"name": interface.host_name, "mac": interface.host_mac});
             let inner = json!({"name": interface.name, "mac": interface.mac, "mtu": mtu, "sandbox": sandbox});
             append("interfaces", vec![outer, inner]) - 1
         });
+
         let ips = self.addresses.iter().enumerate().map(|(nth, address)| {
             let (family, gateway) = if is_ipv6(address) {
                 ("6", &self.ipv6_gateway)
@@ -219,15 +235,19 @@ impl Assignment {
             };
             let gateway = gateway
                 .as_ref()
-                .filter(|it| nth == 0 || is_on_link(it, address));
+                .filter(|gateway| nth == 0 || is_on_link(gateway, address));
             let family = (version < Version::V1_0_0).then_some(family);
             json!({"version": family, "interface": index, "address": address, "gateway": gateway})
         });
         append("ips", ips.collect());
         append(
             "routes",
-            self.routes.iter().map(|it| route(it, version)).collect(),
+            self.routes
+                .iter()
+                .map(|route| route_to_json(route, version))
+                .collect(),
         );
+
         // The plugin that came first decides the name servers, as it does the default route.
         if result
             .get("dns")
@@ -240,7 +260,7 @@ impl Assignment {
     }
 }
 
-fn route(route: &Route, version: Version) -> Value {
+fn route_to_json(route: &Route, version: Version) -> Value {
     let mut written = json!({"dst": route.destination, "gw": route.gateway});
     if version >= Version::V1_1_0 {
         written["mtu"] = route.mtu_bytes.into();

@@ -51,7 +51,7 @@ impl Version {
 pub(super) fn of_input(input: &[u8]) -> Version {
     let input: Option<Value> = serde_json::from_slice(input).ok();
     let version =
-        input.and_then(|it| Version::parse(it["cniVersion"].as_str().unwrap_or_default()));
+        input.and_then(|config| Version::parse(config["cniVersion"].as_str().unwrap_or_default()));
     version.unwrap_or(Version::V1_1_0)
 }
 

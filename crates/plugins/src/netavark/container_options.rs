@@ -7,9 +7,9 @@ use policy::containers::{Keys, resembles_key, select_keys};
 use crate::input::quoted;
 
 /// The options of one container that take effect.
-const OF_CONTAINER: [&str; 6] = ["ip", "ip6", "mac", "alias", "interface_name", "resolver"];
+const CONTAINER_OPTIONS: [&str; 6] = ["ip", "ip6", "mac", "alias", "interface_name", "resolver"];
 /// The options that only a network has.
-const OF_NETWORK: [&str; 4] = ["mtu", "metric", "no_default_route", "dns"];
+const NETWORK_OPTIONS: [&str; 4] = ["mtu", "metric", "no_default_route", "dns"];
 
 /// Returns the options of network policy. The daemon checks their values.
 pub(super) fn of_policy(options: &BTreeMap<String, String>) -> Result<Keys, String> {
@@ -21,10 +21,11 @@ pub(super) fn check(options: &BTreeMap<String, String>) -> Result<(), String> {
     for name in unknown(options) {
         let folded = String::from_iter(name.to_lowercase().chars().take(100));
         let distance = |known: &&str| strsim::damerau_levenshtein(&folded, known);
-        let known = OF_CONTAINER.into_iter().chain(OF_NETWORK);
+        let known = CONTAINER_OPTIONS.into_iter().chain(NETWORK_OPTIONS);
         let near = known.filter(|known| distance(known) <= if known.len() < 5 { 1 } else { 2 });
+
         let fix = match near.min_by_key(distance) {
-            Some(meant) if OF_CONTAINER.contains(&meant) => format!("write {meant}"),
+            Some(meant) if CONTAINER_OPTIONS.contains(&meant) => format!("write {meant}"),
             Some(meant) => format!("set it with 'podman network create -o {meant}=VALUE'"),
             None => continue,
         };
@@ -50,7 +51,7 @@ pub(super) fn warning(options: &BTreeMap<String, String>) -> Option<String> {
 fn unknown(options: &BTreeMap<String, String>) -> impl Iterator<Item = &String> {
     options
         .keys()
-        .filter(|name| !OF_CONTAINER.contains(&name.as_str()) && !resembles_key(name))
+        .filter(|name| !CONTAINER_OPTIONS.contains(&name.as_str()) && !resembles_key(name))
 }
 
 #[cfg(test)]

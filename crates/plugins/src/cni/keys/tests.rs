@@ -33,8 +33,8 @@ fn a_key_that_would_change_the_container_fails_only_add() {
         (json!({"ipam": {"Subnet": SUBNET}}), r#"write "subnet""#),
         (json!({"IPAM": {"subnet": SUBNET}}), r#"write "ipam""#),
     ];
-    let all = of_network.map(|it| (Role::Network, it)).into_iter();
-    for (role, (config, fix)) in all.chain(of_ipam.map(|it| (Role::Ipam, it))) {
+    let all = of_network.map(|case| (Role::Network, case)).into_iter();
+    for (role, (config, fix)) in all.chain(of_ipam.map(|case| (Role::Ipam, case))) {
         let error = parse(role, &[], &config).unwrap_err();
         assert!(
             error.code == Code::UnsupportedField as u32 && error.message.contains(fix),
@@ -121,7 +121,11 @@ fn a_file_also_shows_what_the_plugin_never_sees() {
         r#"no container starts: unknown key "Subnet""#,
     ];
     assert!(
-        found.len() == wanted.len() && found.iter().zip(wanted).all(|(it, text)| it.contains(text)),
+        found.len() == wanted.len()
+            && found
+                .iter()
+                .zip(wanted)
+                .all(|(message, text)| message.contains(text)),
         "{found:#?}"
     );
     let single =
